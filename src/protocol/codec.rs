@@ -121,9 +121,10 @@ pub fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(inpu
 /// # Panics
 /// Never for isx's own types: writing to memory does not fail and all sequences know their length.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    postcard::to_stdvec(value)
-        .expect("plain data with known lengths")
-        .into()
+    // Exactly as long as needed: rows and entries stay in memory, with all the capacity that they were made with.
+    let mut bytes = vec![0; length(value)];
+    postcard::to_slice(value, &mut bytes).expect("plain data with known lengths");
+    bytes.into()
 }
 
 /// How long [`encode`] would make it. Unit: bytes.
