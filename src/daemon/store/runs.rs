@@ -48,7 +48,7 @@ impl Sizes {
         synced: 2_500,
         runs: 3,
         behind: 3_000,
-        cache: 1_000,
+        cache: 2_000,
     };
 }
 
