@@ -2,6 +2,8 @@
 //!
 //! A run is a sequence of blocks in the table of blocks, each under the run's number and the first key that it covers. Every block is checked
 //! against its checksum when it is read, and names the key at which the next one begins. Damage is thus told, and told where it is.
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -248,8 +250,9 @@ impl RunRows {
                     return Ok(Some((key, value)));
                 }
             }
-            self.at = open.end();
-            self.passed.push((open.start.clone(), open.end()));
+            // A copy: a part of the block would keep all of it in memory until the reader ends.
+            self.at = Bytes::copy_from_slice(&open.end());
+            self.passed.push((open.start.clone(), self.at.clone()));
             self.open = None;
         }
     }
@@ -336,20 +339,19 @@ pub(super) fn covering<T>(
 pub(super) struct MergedRows {
     /// Newest first.
     sources: Vec<Source>,
+    /// The next row of each source that has one, least key first; of equal keys the newest.
+    heads: BinaryHeap<Reverse<(Bytes, usize)>>,
+    /// Sources whose next row is not read yet.
+    unread: Vec<usize>,
 }
 
 struct Source {
     run: u64,
     rows: RunRows,
-    next: Next,
+    /// Of its row in `heads`.
+    value: Option<Bytes>,
     /// Keys of which nothing counts that is older.
     hides: Ranges,
-}
-
-enum Next {
-    Unread,
-    Row(Entry),
-    Over,
 }
 
 impl MergedRows {
@@ -360,14 +362,22 @@ impl MergedRows {
         from: &Bytes,
         to: &Bytes,
     ) -> Self {
-        let source = |(run, hides): (&Run, Ranges)| Source {
-            run: run.number,
-            rows: RunRows::new(blocks.clone(), run.number, from.clone(), to.clone()),
-            next: if run.has_rows() { Next::Unread } else { Next::Over },
-            hides,
-        };
+        let (mut sources, mut unread) = (Vec::new(), Vec::new());
+        for (run, hides) in runs {
+            unread.extend(run.has_rows().then_some(sources.len()));
+            sources.push(Source {
+                run: run.number,
+                rows: RunRows::new(blocks.clone(), run.number, from.clone(), to.clone()),
+                value: None,
+                hides,
+            });
+        }
+        // The newest is read first: where it is damaged, it hides the older ones.
+        unread.reverse();
         Self {
-            sources: runs.map(source).collect(),
+            heads: BinaryHeap::with_capacity(sources.len()),
+            sources,
+            unread,
         }
     }
 
@@ -377,47 +387,39 @@ impl MergedRows {
     /// The number of the source that can't be read there, and why.
     pub(super) fn next(&mut self) -> Result<Option<Entry>, (usize, ReadFault)> {
         loop {
-            let Some(least) = self.least()? else { return Ok(None) };
-            let Next::Row((key, value)) = std::mem::replace(&mut self.sources[least].next, Next::Unread) else {
-                unreachable!("it has a row")
+            self.read_heads()?;
+            let Some(Reverse((key, least))) = self.heads.pop() else {
+                return Ok(None);
             };
-            for older in &mut self.sources[least + 1..] {
-                if matches!(&older.next, Next::Row((other, _)) if *other == key) {
-                    older.next = Next::Unread;
-                }
+            self.unread.push(least);
+            while let Some(&Reverse((ref other, older))) = self.heads.peek()
+                && *other == key
+            {
+                self.unread.insert(0, older);
+                self.heads.pop();
             }
             if !self.sources[..least].iter().any(|newer| newer.hides.contains(&key)) {
-                return Ok(Some((key, value)));
+                return Ok(Some((key, self.sources[least].value.take())));
             }
         }
     }
 
     /// The key of the next row, whether it counts or not; `None` at the end.
     pub(super) fn next_key(&mut self) -> Result<Option<Bytes>, (usize, ReadFault)> {
-        let least = self.least()?;
-        Ok(least.and_then(|least| match &self.sources[least].next {
-            Next::Row((key, _)) => Some(key.clone()),
-            _ => None,
-        }))
+        self.read_heads()?;
+        Ok(self.heads.peek().map(|Reverse((key, _))| key.clone()))
     }
 
-    /// The source with the least key, the newest of them.
-    fn least(&mut self) -> Result<Option<usize>, (usize, ReadFault)> {
-        let mut least: Option<(usize, &Bytes)> = None;
-        for (number, source) in self.sources.iter_mut().enumerate() {
-            if let Next::Unread = source.next {
-                source.next = match source.rows.next().map_err(|fault| (number, fault))? {
-                    Some(row) => Next::Row(row),
-                    None => Next::Over,
-                };
+    fn read_heads(&mut self) -> Result<(), (usize, ReadFault)> {
+        while let Some(&number) = self.unread.last() {
+            let source = &mut self.sources[number];
+            if let Some((key, value)) = source.rows.next().map_err(|fault| (number, fault))? {
+                source.value = value;
+                self.heads.push(Reverse((key, number)));
             }
-            if let Next::Row((key, _)) = &source.next
-                && least.is_none_or(|(_, other)| key < other)
-            {
-                least = Some((number, key));
-            }
+            self.unread.pop();
         }
-        Ok(least.map(|(number, _)| number))
+        Ok(())
     }
 
     /// Steps over what a source can't read. What is older there is out of date for all that is known. Returns the keys of which nothing is
