@@ -14,7 +14,69 @@ pub(super) struct Stretch {
     /// Empty where any key may be there.
     bits: Bytes,
     /// The first key that each block covers, in order.
-    blocks: Vec<Bytes>,
+    blocks: Keys,
+}
+
+/// Keys in order, in one allocation. On disk it is a list of byte strings.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct Keys {
+    text: Vec<u8>,
+    /// Where each key ends in `text`.
+    ends: Vec<u32>,
+}
+
+impl Keys {
+    pub(super) fn push(&mut self, key: &[u8]) {
+        self.text.extend_from_slice(key);
+        let end = u32::try_from(self.text.len()).expect("keys and their number are bounded");
+        self.ends.push(end);
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.ends.len()
+    }
+
+    fn get(&self, number: usize) -> &[u8] {
+        let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.text[start as usize..self.ends[number] as usize]
+    }
+
+    /// The number of the last key that is not greater than `key`.
+    fn floor(&self, key: &[u8]) -> Option<usize> {
+        let (mut low, mut high) = (0, self.count());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.get(middle) <= key {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        low.checked_sub(1)
+    }
+
+    fn bytes(&self) -> usize {
+        self.text.len() + size_of_val(&self.ends[..])
+    }
+}
+
+impl<K: AsRef<[u8]>> FromIterator<K> for Keys {
+    fn from_iter<I: IntoIterator<Item = K>>(all: I) -> Self {
+        let mut keys = Self::default();
+        all.into_iter().for_each(|key| keys.push(key.as_ref()));
+        keys
+    }
+}
+
+impl Serialize for Keys {
+    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_seq((0..self.count()).map(|number| self.get(number)))
+    }
+}
+
+impl<'de> Deserialize<'de> for Keys {
+    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        Ok(Vec::<Bytes>::deserialize(input)?.into_iter().collect())
+    }
 }
 
 /// What is known of a key before the file is read.
@@ -23,13 +85,13 @@ pub(super) enum Known<'f> {
     /// It is not there.
     Absent,
     /// It may be in the block that begins with this key, and in no other.
-    In(&'f Bytes),
+    In(&'f [u8]),
     Nothing,
 }
 
 impl Stretch {
     /// `hashes` of all keys that are there; `None` for a stretch that says nothing of them.
-    pub(super) fn new(start: Bytes, end: Bytes, hashes: Option<&[u64]>, blocks: Vec<Bytes>) -> Self {
+    pub(super) fn new(start: Bytes, end: Bytes, hashes: Option<&[u64]>, blocks: Keys) -> Self {
         let size = |hashes: &[u64]| (hashes.len() * BITS_PER_KEY).div_ceil(8 * LINE_BYTES).max(1) * LINE_BYTES;
         let mut bits = vec![0_u8; hashes.map_or(0, size)];
         for &hash in hashes.unwrap_or_default() {
@@ -45,9 +107,9 @@ impl Stretch {
         }
     }
 
-    /// About how much memory the beginnings of its blocks take: their keys are of much the same length. Unit: bytes.
-    fn blocks_bytes(&self) -> usize {
-        self.blocks.len() * (size_of::<Bytes>() + self.blocks.last().map_or(0, Bytes::len))
+    /// Memory that it takes. Unit: bytes.
+    fn bytes(&self) -> usize {
+        self.bits.len() + self.blocks.bytes()
     }
 
     fn may_hold(&self, hash: u64) -> bool {
@@ -58,50 +120,60 @@ impl Stretch {
 
 /// The stretches of one run, in order. There may be gaps: of the keys in them nothing is known.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Filter(Vec<Arc<Stretch>>);
+pub(super) struct Filter {
+    /// Where each stretch begins.
+    starts: Keys,
+    stretches: Vec<Arc<Stretch>>,
+    /// Memory that the stretches take. Unit: bytes.
+    bytes: usize,
+}
 
 impl Filter {
     /// Where a run may hold a key.
     pub(super) fn find(&self, key: &[u8], hash: u64) -> Known<'_> {
-        let behind = self.0.partition_point(|stretch| stretch.start.as_ref() <= key);
-        match behind.checked_sub(1).map(|at| &self.0[at]) {
+        match self.starts.floor(key).map(|at| &self.stretches[at]) {
             Some(stretch) if key < stretch.end.as_ref() => {
                 if !stretch.may_hold(hash) {
                     return Known::Absent;
                 }
                 let blocks = &stretch.blocks;
-                let behind = blocks.partition_point(|start| start.as_ref() <= key);
-                behind
-                    .checked_sub(1)
-                    .map_or(Known::Nothing, |at| Known::In(&blocks[at]))
+                blocks.floor(key).map_or(Known::Nothing, |at| Known::In(blocks.get(at)))
             }
             _ => Known::Nothing,
         }
     }
 }
 
-/// The filters of all runs, for all who read.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Filters(Arc<Mutex<BTreeMap<u64, Arc<Filter>>>>);
+/// The filters of all runs, shared by the writer and all readers.
+#[derive(Debug, Clone)]
+pub(super) struct Filters {
+    runs: Arc<Mutex<BTreeMap<u64, Arc<Filter>>>>,
+    bytes_max: usize,
+}
 
 impl Filters {
-    /// That of a run; none says nothing.
+    pub(super) fn new(bytes_max: usize) -> Self {
+        let runs = Arc::default();
+        Self { runs, bytes_max }
+    }
+
     pub(super) fn of(&self, run: u64) -> Option<Arc<Filter>> {
         self.lock().get(&run).cloned()
     }
 
-    /// Takes in the next stretch of a run. Where memory holds enough beginnings of blocks, those of this one are searched in the file.
+    /// Adds the next stretch of a run. Over the memory bound only its Bloom filter is kept, and reads search the file for its blocks.
     pub(super) fn add(&self, run: u64, mut stretch: Stretch) {
         let mut filters = self.lock();
-        let held: usize = filters
-            .values()
-            .flat_map(|filter| &filter.0)
-            .map(|held| held.blocks_bytes())
-            .sum();
-        if held + stretch.blocks_bytes() > BLOCKS_BYTES_MAX {
-            stretch.blocks = Vec::new();
-        }
-        Arc::make_mut(filters.entry(run).or_default()).0.push(Arc::new(stretch));
+        let held: usize = filters.values().map(|filter| filter.bytes).sum();
+        // A clone has no spare capacity.
+        stretch.blocks = match held + stretch.bytes() > self.bytes_max {
+            true => Keys::default(),
+            false => stretch.blocks.clone(),
+        };
+        let filter = Arc::make_mut(filters.entry(run).or_default());
+        filter.bytes += stretch.bytes();
+        filter.starts.push(&stretch.start);
+        filter.stretches.push(Arc::new(stretch));
     }
 
     /// Forgets those of runs that are gone.
@@ -111,7 +183,7 @@ impl Filters {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Filter>>> {
         // Whatever a panic left out is only not known.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -140,8 +212,6 @@ const BITS_PER_KEY: usize = 16;
 const PLACES: u64 = 5;
 /// Unit: bytes.
 const LINE_BYTES: usize = 64;
-/// For all runs: enough for some 8 GiB of rows with short keys. Unit: bytes.
-const BLOCKS_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -153,28 +223,32 @@ mod tests {
         let hashes: Vec<u64> = (0..8_000).map(|n| hash(key(2 * n).as_bytes())).collect();
         let (start, end) = (Bytes::from(key(0)), Bytes::from(key(16_000)));
         let blocks = (0..16_000).step_by(20).map(|n| Bytes::from(key(n))).collect();
-        let filter = Filter(vec![Arc::new(Stretch::new(start, end, Some(&hashes), blocks))]);
+        let filters = Filters::new(1 << 20);
+        filters.add(1, Stretch::new(start, end, Some(&hashes), blocks));
+        let filter = filters.of(1).expect("added");
         let find = |n| filter.find(key(n).as_bytes(), hash(key(n).as_bytes()));
         let may_hold = |n| find(n) != Known::Absent;
         assert!((0..8_000).all(|n| may_hold(2 * n)));
         let wrong = (0..8_000).filter(|n| may_hold(2 * n + 1)).count();
         assert!(wrong < 60, "{wrong} of 8,000 keys that are not there");
-        assert_eq!(find(39 * 20), Known::In(&key(39 * 20).into()));
-        assert_eq!(find(40 * 20 - 2), Known::In(&key(39 * 20).into()));
+        assert_eq!(find(39 * 20), Known::In(key(39 * 20).as_bytes()));
+        assert_eq!(find(40 * 20 - 2), Known::In(key(39 * 20).as_bytes()));
         assert_eq!(find(16_001), Known::Nothing, "nothing is known of what lies behind");
     }
     #[test]
     fn beginnings_of_blocks_take_a_bounded_amount_of_memory() {
-        let filters = Filters::default();
+        let filters = Filters::new(500_000);
         let key = |n: usize| Bytes::from(format!("{n:01000}"));
         for n in 0..80 {
             let (start, end) = (key(n), key(n + 1));
-            // Clones of one key, so that the test itself takes little.
-            filters.add(1, Stretch::new(start.clone(), end, None, vec![start; 1_000]));
+            filters.add(
+                1,
+                Stretch::new(start.clone(), end, None, [&start; 10].into_iter().collect()),
+            );
         }
         let filter = filters.of(1).expect("added");
-        let held: usize = filter.0.iter().map(|stretch| stretch.blocks_bytes()).sum();
-        assert!((BLOCKS_BYTES_MAX / 2..=BLOCKS_BYTES_MAX).contains(&held), "{held}");
+        let held: usize = filter.stretches.iter().map(|stretch| stretch.bytes()).sum();
+        assert!((250_000..=500_000).contains(&held), "{held}");
         assert_eq!(filter.find(&key(79), 0), Known::Nothing, "the file is searched");
     }
 }

@@ -113,10 +113,10 @@ pub(super) fn write_levels(levels: &Levels, tables: &mut Tables<'_>) -> Result<(
 }
 
 /// What an open file says of its runs: those that count, with their filters, and those that were never finished.
-pub(super) fn open(file: &File) -> Result<(Levels, Filters, Vec<u64>), ReadFault> {
+pub(super) fn open(file: &File, sizes: Sizes) -> Result<(Levels, Filters, Vec<u64>), ReadFault> {
     let [about, blocks, stretches] = file.views([Table::About, Table::Blocks, Table::Filters])?;
     let mut levels = super::view::read_levels(&about)?;
-    let (filters, mut left) = (Filters::default(), Vec::new());
+    let (filters, mut left) = (Filters::new(sizes.filters), Vec::new());
     let mut from = block_key(0, &[]);
     while let Some(key) = blocks.key_behind(&from, &block_key(u64::MAX, &[]), 0)? {
         let run = key.first_chunk().map(|number| u64::from_be_bytes(*number));

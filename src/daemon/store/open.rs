@@ -201,7 +201,7 @@ pub(super) fn assemble(
         path: files.state.clone(),
         source: fault.into(),
     };
-    let (levels, filters, left) = merge::open(&state).map_err(damaged)?;
+    let (levels, filters, left) = merge::open(&state, staging.sizes()).map_err(damaged)?;
     let written = Written {
         levels,
         left,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::block::{self, END_BYTES, Entry, ROW_BYTES};
-use super::filter::{Stretch, hash};
+use super::filter::{Keys, Stretch, hash};
 use super::layout::{Cause, ReadFault, Table};
 use super::levels::Run;
 use super::ranges::Ranges;
@@ -28,6 +28,8 @@ pub(super) struct Sizes {
     pub(super) runs: usize,
     /// Rows that were read or written lately. Unit: bytes.
     pub(super) cache: usize,
+    /// Bloom filters and the first keys of blocks. Unit: bytes.
+    pub(super) filters: usize,
     /// Whoever reads the file as it was holds up merges until this much waits for them. Unit: bytes.
     pub(super) behind: u64,
 }
@@ -42,6 +44,7 @@ impl Sizes {
         runs: 8,
         behind: 256 << 20,
         cache: 48 << 20,
+        filters: 64 << 20,
     };
     /// For the simulator.
     pub(super) const SMALL: Self = Self {
@@ -51,6 +54,7 @@ impl Sizes {
         runs: 3,
         behind: 3_000,
         cache: 2_000,
+        filters: 4_000,
     };
 }
 
@@ -74,10 +78,12 @@ pub(super) struct RunWriter {
     /// First key that the block under way covers.
     start: Bytes,
     block: Vec<u8>,
+    /// Key of the last row.
+    last: Vec<u8>,
     filtered_from: Bytes,
     hashes: Vec<u64>,
     /// Where the blocks since then begin.
-    blocks: Vec<Bytes>,
+    blocks: Keys,
     stretches: Vec<Stretch>,
     /// Size of the blocks written so far. Unit: bytes.
     pub(super) bytes: u64,
@@ -93,8 +99,9 @@ impl RunWriter {
             filtered_from: start.clone(),
             start,
             block: Vec::with_capacity(sizes.block),
+            last: Vec::new(),
             hashes: Vec::new(),
-            blocks: Vec::new(),
+            blocks: Keys::default(),
             stretches: Vec::new(),
             bytes: 0,
         }
@@ -116,7 +123,7 @@ impl RunWriter {
     /// If it is not behind the one before.
     pub(super) fn push(&mut self, key: &Bytes, value: Option<&[u8]>, tables: &mut Tables<'_>) -> Result<(), Cause> {
         assert!(
-            *key >= self.start && *key < LAST,
+            *key >= self.start && *key < LAST && (self.block.is_empty() || *key > self.last),
             "row {} is out of order",
             key.escape_ascii()
         );
@@ -124,8 +131,12 @@ impl RunWriter {
         // The end is the next row's key, whose length is not known: about that of this one.
         let around = RUN_BYTES + self.start.len() + CHECKSUM_BYTES + END_BYTES + key.len() + END_SPARE;
         if !self.block.is_empty() && self.block.len() + row + around > self.sizes.block {
-            self.cut(key, tables)?;
+            // The shortest key between the two rows: memory and redb's branch pages hold one for each block.
+            let same = key.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
+            self.cut(&key.slice(..=same), tables)?;
         }
+        self.last.clear();
+        self.last.extend_from_slice(key);
         block::push(&mut self.block, key, value);
         if self.has_filter {
             self.hashes.push(hash(key));
@@ -144,8 +155,8 @@ impl RunWriter {
         self.block.clear();
         // Copies: a part of a block that was read keeps all of it in memory.
         let end = Bytes::copy_from_slice(end);
-        self.blocks.push(std::mem::replace(&mut self.start, end));
-        if self.blocks.len() >= STRETCH_BLOCKS || self.start == LAST {
+        self.blocks.push(&std::mem::replace(&mut self.start, end));
+        if self.blocks.count() >= STRETCH_BLOCKS || self.start == LAST {
             self.stretch(tables)?;
         }
         Ok(())
@@ -165,7 +176,7 @@ impl RunWriter {
     pub(super) fn stretch(&mut self, tables: &mut Tables<'_>) -> Result<(), Cause> {
         let start = std::mem::replace(&mut self.filtered_from, self.start.clone());
         let blocks = std::mem::take(&mut self.blocks);
-        if blocks.is_empty() {
+        if blocks.count() == 0 {
             return Ok(());
         }
         let hashes = std::mem::take(&mut self.hashes);
