@@ -173,7 +173,7 @@ pub(super) fn number_key(number: u64) -> Bytes {
 }
 
 /// The format this build writes. One number for both files.
-pub(super) const FORMAT: u32 = 3;
+pub(super) const FORMAT: u32 = 4;
 /// The oldest format it reads.
 pub(super) const FORMAT_OLDEST: u32 = 2;
 pub(super) const FORMAT_KEY: Bytes = Bytes::from_static(b"format");

@@ -50,13 +50,21 @@ pub(super) struct Merging {
     pub(super) done: Bytes,
 }
 
+impl Merging {
+    fn places(&self) -> std::ops::Range<usize> {
+        self.first as usize..self.first as usize + self.count as usize
+    }
+}
+
 /// What counts in the table of blocks. One row, written in the same transaction as the blocks that it speaks of.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Levels {
     next: u64,
     /// Oldest first.
     runs: Vec<Run>,
-    merging: Option<Merging>,
+    /// Merges under way. Each later one takes runs that are newer than those of the ones before it, and is worked on first: a merge of a
+    /// large base takes minutes, and small runs must not pile up meanwhile.
+    merging: Vec<Merging>,
 }
 
 impl Levels {
@@ -92,70 +100,77 @@ impl Levels {
 
     /// From each of these keys on up to the next one, the runs that count, newest first.
     pub(super) fn parts(&self) -> Vec<(Bytes, Vec<&Run>)> {
-        let all = self.runs.iter().rev().collect();
-        let Some(merging) = &self.merging else {
-            return vec![(Bytes::new(), all)];
+        let mut starts: Vec<Bytes> = self.merging.iter().map(|merging| merging.done.clone()).collect();
+        starts.push(Bytes::new());
+        starts.sort_unstable();
+        starts.dedup();
+        let part = |start: Bytes| {
+            let mut runs: Vec<&Run> = self.runs.iter().collect();
+            for merging in self.merging.iter().rev().filter(|merging| start < merging.done) {
+                runs.splice(merging.places(), [&merging.into]);
+            }
+            runs.reverse();
+            (start, runs)
         };
-        let (older, rest) = self.runs.split_at(merging.first as usize);
-        let newer = &rest[merging.count as usize..];
-        let merged = newer.iter().rev().chain([&merging.into]).chain(older.iter().rev());
-        match merging.done.is_empty() {
-            true => vec![(Bytes::new(), all)],
-            false => vec![(Bytes::new(), merged.collect()), (merging.done.clone(), all)],
-        }
+        starts.into_iter().map(part).collect()
     }
 
     // --- merges ------------------------------------------------------------------------------------------------
 
     pub(super) fn merging(&mut self) -> Option<&mut Merging> {
-        self.merging.as_mut()
+        self.merging.last_mut()
     }
 
     pub(super) fn is_merging(&self) -> bool {
-        self.merging.is_some()
+        !self.merging.is_empty()
     }
 
-    /// Runs that are newer than those that are merged.
-    pub(super) fn waiting(&self) -> usize {
-        let merging = self.merging.as_ref();
-        merging.map_or(0, |merging| self.runs.len() - (merging.first + merging.count) as usize)
+    /// How far merges lag behind checkpoints, as a share of a whole merge: 0 where each ends before the next one is due. Runs of up to
+    /// `slack` bytes may always come while a merge lasts.
+    pub(super) fn lag(&self, slack: u64) -> f64 {
+        let lag = |merging: &Merging| {
+            let merged = bytes_of(&self.runs[merging.places()]).max(1);
+            let newer = bytes_of(&self.runs[merging.places().end..]);
+            newer as f64 / (merged / 3).max(slack) as f64 - merging.into.bytes as f64 / merged as f64
+        };
+        self.merging.iter().map(lag).fold(0.0, f64::max)
     }
 
     /// The runs that are merged, newest first, and whether nothing is older than they are.
     pub(super) fn merged(&self) -> (Vec<&Run>, bool) {
-        let Some(merging) = &self.merging else {
+        let Some(merging) = self.merging.last() else {
             return (Vec::new(), false);
         };
-        let first = merging.first as usize;
-        let runs = &self.runs[first..first + merging.count as usize];
-        (runs.iter().rev().collect(), first == 0)
+        (self.runs[merging.places()].iter().rev().collect(), merging.first == 0)
     }
 
     /// Which runs should be merged: from which one on, and how many.
     ///
     /// All of them once the newer ones weigh half of the base. So a row is written anew a bounded number of times, however many there
-    /// are, and what is out of date takes at most half as much room as what counts. Before that, where there are many small ones, the
-    /// neighbours that are smallest together: each costs every read a look at its filter.
-    pub(super) fn due(&self, runs_max: usize) -> Option<(usize, usize)> {
-        if self.merging.is_some() {
-            return None;
-        }
-        let (base, newer) = self.runs.split_first()?;
-        let weight: u64 = newer
-            .iter()
-            .map(|run| run.bytes + CLEARED_WEIGHT * run.cleared_bytes)
-            .sum();
+    /// are, and what is out of date takes at most half as much room as what counts.
+    ///
+    /// Each run costs every read a look at its filter, so the smallest neighbours are merged too: beyond `runs_max` runs where they are
+    /// under `cheap` bytes together, and beyond three times as many runs in any case.
+    pub(super) fn due(&self, runs_max: usize, cheap: u64) -> Option<(usize, usize)> {
+        let first = match &self.merging[..] {
+            [] if self.is_base_due() => return Some((0, self.runs.len())),
+            [] => 1,
+            [merging] if merging.first == 0 => merging.places().end,
+            _ => return None,
+        };
+        let free = self.runs.get(first..).filter(|free| free.len() > runs_max)?;
+        let windows = free.windows(runs_max).enumerate();
+        let (at, runs) = windows.min_by_key(|(_, runs)| bytes_of(runs))?;
+        (bytes_of(runs) < cheap || free.len() > 3 * runs_max).then_some((first + at, runs.len()))
+    }
+
+    fn is_base_due(&self) -> bool {
+        let Some((base, newer)) = self.runs.split_first() else {
+            return false;
+        };
+        let cleared: u64 = newer.iter().map(|run| run.cleared_bytes).sum();
         let has_clears = newer.iter().any(|run| !run.clears.is_empty());
-        if (newer.len() > 1 || has_clears) && weight >= base.bytes / 2 {
-            return Some((0, self.runs.len()));
-        }
-        if newer.len() <= runs_max {
-            return None;
-        }
-        let bytes = |runs: &[Run]| runs.iter().map(|run| run.bytes).sum::<u64>();
-        let windows = newer.windows(MERGED_AT_ONCE.min(newer.len())).enumerate();
-        let (at, runs) = windows.min_by_key(|(_, runs)| bytes(runs))?;
-        Some((at + 1, runs.len()))
+        (newer.len() > 1 || has_clears) && bytes_of(newer) + CLEARED_WEIGHT * cleared >= base.bytes / 2
     }
 
     /// Whether what is newer than the base weighs twice as much as it should before it is merged, and more than `bytes`.
@@ -163,7 +178,7 @@ impl Levels {
         let Some((base, newer)) = self.runs.split_first() else {
             return false;
         };
-        newer.iter().map(|run| run.bytes).sum::<u64>() > base.bytes.max(bytes)
+        bytes_of(newer) > base.bytes.max(bytes)
     }
 
     /// Begins to merge `count` runs from `first` on.
@@ -181,7 +196,7 @@ impl Levels {
         if first == 0 {
             (into.clears, into.cleared_bytes) = (Ranges::default(), 0);
         }
-        self.merging = Some(Merging {
+        self.merging.push(Merging {
             first: first as u32,
             count: count as u32,
             into,
@@ -191,11 +206,10 @@ impl Levels {
 
     /// Everything is in the new run: it takes the place of the others. Returns their numbers.
     pub(super) fn end(&mut self) -> Vec<u64> {
-        let Some(merging) = self.merging.take() else {
+        let Some(merging) = self.merging.pop() else {
             return Vec::new();
         };
-        let first = merging.first as usize;
-        let merged = self.runs.splice(first..first + merging.count as usize, [merging.into]);
+        let merged = self.runs.splice(merging.places(), [merging.into]);
         merged.map(|run| run.number).collect()
     }
 
@@ -209,15 +223,69 @@ impl Levels {
         if numbers.windows(2).any(|pair| pair[0] == pair[1]) || numbers.last() > Some(&self.next) {
             return Err(format!("runs {numbers:?} and a next one behind {}", self.next));
         }
-        let is_there = |merging: &Merging| merging.first as usize + merging.count as usize <= self.runs.len();
-        if !self.merging.as_ref().is_none_or(is_there) {
-            return Err("runs are merged that are not there".to_owned());
+        let ends = self
+            .merging
+            .iter()
+            .flat_map(|merging| [merging.places().start, merging.places().end]);
+        if !ends.chain([self.runs.len()]).is_sorted() {
+            return Err("runs are merged twice, or are merged and not there".to_owned());
         }
         Ok(())
     }
 }
 
+fn bytes_of(runs: &[Run]) -> u64 {
+    runs.iter().map(|run| run.bytes).sum()
+}
+
 /// How much more room that is hidden weighs than room that is used: disks that are full wait for it.
 const CLEARED_WEIGHT: u64 = 4;
-/// Runs made into one where there are too many. Unit: runs.
-const MERGED_AT_ONCE: usize = 4;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checkpoints of 20 MiB over a base of this size, with merges that write six times as fast. Returns the most runs that a read looks at
+    /// and the bytes that merges write per byte of checkpoints.
+    fn steady_load(base: u64) -> (usize, f64) {
+        const RUN: u64 = 20 << 20;
+        let (mut levels, mut most, mut written) = (Levels::default(), 0, 0);
+        let checkpoints = 3 * base / RUN;
+        for bytes in [base].into_iter().chain((0..checkpoints).map(|_| RUN)) {
+            let number = levels.number();
+            levels.add(Run {
+                number,
+                bytes,
+                ..Run::default()
+            });
+            for _ in 0..6 {
+                if let Some((first, count)) = levels.due(8, 64 << 20) {
+                    levels.begin(first, count);
+                }
+                let (runs, is_base) = levels.merged();
+                let whole = if is_base {
+                    base
+                } else {
+                    runs.iter().map(|run| run.bytes).sum()
+                };
+                let Some(merging) = levels.merging() else { break };
+                merging.into.bytes += RUN;
+                written += RUN;
+                if merging.into.bytes >= whole {
+                    levels.end();
+                }
+                assert_eq!(levels.check(), Ok(()));
+            }
+            most = most.max(levels.runs.len());
+        }
+        (most, written as f64 / (checkpoints * RUN) as f64)
+    }
+
+    #[test]
+    fn runs_and_rewrites_are_bounded_at_any_size() {
+        for base in [600 << 20, 6 << 30, 20 << 30] {
+            let (runs, rewrites) = steady_load(base);
+            assert!(runs < 70 && rewrites < 4.5, "{base}: {runs} runs, {rewrites} rewrites");
+        }
+    }
+}

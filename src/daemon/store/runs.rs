@@ -26,6 +26,8 @@ pub(super) struct Sizes {
     pub(super) synced: usize,
     /// Runs above the base. Unit: runs.
     pub(super) runs: usize,
+    /// Runs of this size together are cheap to merge, and no reason to hurry. Unit: bytes.
+    pub(super) slack: u64,
     /// Rows that were read or written lately. Unit: bytes.
     pub(super) cache: usize,
     /// Bloom filters and the first keys of blocks. Unit: bytes.
@@ -42,6 +44,7 @@ impl Sizes {
         piece: 512 << 10,
         synced: 2 << 20,
         runs: 8,
+        slack: 64 << 20,
         behind: 256 << 20,
         cache: 48 << 20,
         filters: 64 << 20,
@@ -51,7 +54,8 @@ impl Sizes {
         block: 400,
         piece: 900,
         synced: 2_500,
-        runs: 3,
+        runs: 2,
+        slack: 3_000,
         behind: 3_000,
         cache: 2_000,
         filters: 4_000,

@@ -16,8 +16,20 @@ pub(super) fn rows(file: &File, files: &Files, sizes: Sizes, progress: &dyn Fn()
         source,
     };
     let format = file.view(Table::About).and_then(|about| about.get(&FORMAT_KEY));
-    if format.map_err(|fault| damaged(fault.into()))?.as_deref() == Some(&FORMAT.to_le_bytes()) {
-        return Ok(());
+    let failed = |source| OpenError::Upgrade {
+        path: path.clone(),
+        source,
+    };
+    match format.map_err(|fault| damaged(fault.into()))?.as_deref() {
+        Some(found) if found == FORMAT.to_le_bytes() => return Ok(()),
+        // Format 4 differs only in that two merges may be under way.
+        Some(found) if found == 3_u32.to_le_bytes() => {
+            let marked = file.write(true, |tables| {
+                tables.put(Table::About, &FORMAT_KEY, &FORMAT.to_le_bytes())
+            });
+            return marked.map_err(failed);
+        }
+        _ => {}
     }
     let views = file.views([Table::Rows, Table::Installs]);
     let [rows, installs] = views.map_err(|fault| damaged(fault.into()))?;
@@ -26,10 +38,7 @@ pub(super) fn rows(file: &File, files: &Files, sizes: Sizes, progress: &dyn Fn()
         return Err(OpenError::Begun { path: path.clone() });
     }
     let rows = rows.all().map_err(|fault| damaged(fault.into()))?;
-    convert(file, rows, sizes, progress).map_err(|source| OpenError::Upgrade {
-        path: path.clone(),
-        source,
-    })
+    convert(file, rows, sizes, progress).map_err(failed)
 }
 
 fn convert(file: &File, rows: Rows, sizes: Sizes, progress: &dyn Fn()) -> Result<(), Cause> {

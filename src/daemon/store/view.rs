@@ -16,7 +16,7 @@ use isx_protocol::codec;
 /// All rows, whatever is written afterwards. The pages that it sees stay taken.
 pub(super) struct StateView {
     blocks: Arc<View>,
-    /// One, or two while runs are merged.
+    /// One, and another for each merge under way.
     parts: Vec<Part>,
 }
 

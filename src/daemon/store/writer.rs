@@ -210,7 +210,11 @@ impl StateWriter {
         }
         // A file that is read as it was can't use its pages again: it would grow by all that is merged, and never get smaller.
         let is_read = Arc::strong_count(&self.readers) > OWN_READERS;
-        let due = self.levels.due(self.sizes.runs);
+        // Another merge can begin only where the one under way has ended a block.
+        let due = self
+            .levels
+            .due(self.sizes.runs, self.sizes.slack)
+            .filter(|_| self.merge.is_none());
         if due.is_none() && !self.levels.is_merging() {
             return Ok(Merged::Nothing);
         }
@@ -252,9 +256,10 @@ impl StateWriter {
         }
     }
 
-    /// How long to rest before the next piece of a merge: half as long for each run that has come since it began.
+    /// How long to rest before the next piece of a merge: `rest` where merges keep up with checkpoints, and less the more they lag. Under a
+    /// steady load merges then run at a steady pace.
     pub fn merge_rest(&self, rest: Duration) -> Duration {
-        rest / (1 << self.levels.waiting().min(RESTS_HALVED_MAX))
+        rest.mul_f64((-self.levels.lag(self.sizes.slack) / LAG_HALVES_REST).exp2())
     }
 
     fn remove_left(&mut self, run: u64) -> Result<Merged, WriteError> {
@@ -396,7 +401,7 @@ fn trim_of(replicas: &[StoredReplica]) -> Trim {
 
 /// The store and this writer. Unit: references.
 const OWN_READERS: usize = 2;
-/// By then it does not rest at all, to speak of.
-const RESTS_HALVED_MAX: usize = 10;
+/// Unit: share of a whole merge.
+const LAG_HALVES_REST: f64 = 0.125;
 /// In one transaction. Unit: blocks.
 const BLOCKS_REMOVED: usize = 64;
