@@ -1,12 +1,17 @@
 //! State files of the earlier format, which had a row of the file for each row: they are written anew, as a run, at the first start.
 use bytes::Bytes;
+use raft::eraftpb::{ConfState, HardState};
 
 use super::OpenError;
-use super::layout::{Cause, FORMAT, FORMAT_KEY, Files, Table};
+use super::layout::{Cause, FORMAT, FORMAT_KEY, Files, StoredReplica, Table};
 use super::levels::{Levels, Run};
 use super::merge::write_levels;
 use super::runs::{RunWriter, Sizes};
 use super::tables::{File, Rows};
+use isx_core::state::LogSeq;
+use isx_protocol::id::ReplicaId;
+use isx_protocol::shard_clock::ShardClock;
+use isx_protocol::shard_map::ShardDescriptor;
 
 /// Brings a file to this isxd's format. A crash on the way leaves it as it was. `progress` is told of each piece.
 pub(super) fn rows(file: &File, files: &Files, sizes: Sizes, progress: &dyn Fn()) -> Result<(), OpenError> {
@@ -42,6 +47,12 @@ pub(super) fn rows(file: &File, files: &Files, sizes: Sizes, progress: &dyn Fn()
 }
 
 fn convert(file: &File, rows: Rows, sizes: Sizes, progress: &dyn Fn()) -> Result<(), Cause> {
+    // First, so that a file whose replicas can't be read stays in its format.
+    let replicas = file.view(Table::Replicas)?.all()?.map(|row| {
+        let (key, value) = row?;
+        Ok((key, with_client_records(&value)?))
+    });
+    let replicas = replicas.collect::<Result<Vec<_>, Cause>>()?;
     // An earlier attempt may have left some.
     file.write_piece(|tables| {
         for table in [Table::Blocks, Table::Filters] {
@@ -77,6 +88,9 @@ fn convert(file: &File, rows: Rows, sizes: Sizes, progress: &dyn Fn()) -> Result
             ..Run::default()
         });
         write_levels(&levels, tables)?;
+        for (key, replica) in &replicas {
+            tables.put(Table::Replicas, key, replica)?;
+        }
         tables.drop_table(Table::Rows)?;
         tables.drop_table(Table::Installs)?;
         tables.put(Table::About, &FORMAT_KEY, &FORMAT.to_le_bytes())
@@ -86,6 +100,33 @@ fn convert(file: &File, rows: Rows, sizes: Sizes, progress: &dyn Fn()) -> Result
         "the state file was written anew, in the format of this isxd"
     );
     Ok(())
+}
+
+/// The fields of a stored replica before its client records, behind the byte with its version.
+type BeforeClients = (
+    u8,
+    ReplicaId,
+    ShardDescriptor,
+    ConfState,
+    HardState,
+    u64,
+    u64,
+    LogSeq,
+    ShardClock,
+);
+
+/// Where a stored replica's client records begin.
+fn place_of_clients(replica: &[u8]) -> Result<usize, Cause> {
+    let (_, rest) = postcard::take_from_bytes::<BeforeClients>(replica)?;
+    Ok(replica.len() - rest.len())
+}
+
+/// A stored replica of format 2, with an empty list of client records.
+fn with_client_records(old: &[u8]) -> Result<Vec<u8>, Cause> {
+    let mut new = old.to_vec();
+    new.insert(place_of_clients(old)?, 0);
+    StoredReplica::decode(&new)?;
+    Ok(new)
 }
 
 #[cfg(test)]
@@ -115,7 +156,11 @@ mod tests {
         let state = dir.path().join(FileKind::State.name());
         // As the isxd before this one left it, in the middle of an install.
         let file = File::Redb(Arc::new(redb::Database::open(&state).expect("a file").into()));
+        let replica = file.view(Table::Replicas).and_then(|view| view.get(&number_key(1)));
+        let mut replica = replica.expect("readable").expect("there").to_vec();
+        replica.remove(place_of_clients(&replica).expect("a replica"));
         let written = file.write(true, |tables| {
+            tables.put(Table::Replicas, &number_key(1), &replica)?;
             for table in [Table::Blocks, Table::Filters] {
                 tables.drop_table(table)?;
             }
