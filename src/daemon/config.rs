@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use isx_core::memory::Memory;
 use isx_core::node::ServiceConfig;
 use isx_protocol::id::{ClusterId, NodeId, base32};
 use isx_protocol::key::{Position, check_entity_key, check_service};
@@ -18,7 +19,7 @@ use isx_protocol::operator::SkippedEntry;
 use isx_protocol::settings::variable;
 use isx_protocol::shard_map::{Membership, NodeInfo, check_copies, check_first_copies, usual_copies};
 use isx_protocol::spelling::nearest_field;
-use isx_protocol::units::SpanRange;
+use isx_protocol::units::{SpanRange, parse_size};
 use isx_security::lives::{LIFE, Lives};
 
 mod file;
@@ -69,6 +70,8 @@ pub struct Config {
     pub log_level: String,
     /// Threads that do network work and run the core. Unit: threads.
     pub io_threads: usize,
+    /// The memory for its data; `None` for a share of the machine. Unit: bytes.
+    pub memory: Option<u64>,
     /// Largest datagram to try for. Unit: bytes.
     pub mtu_max: u16,
     /// A connection that is silent for this long is gone.
@@ -220,6 +223,9 @@ impl Config {
         let log_level = r.optional("log.level", raw.log.level, "info".to_owned())?;
         log_filter(&log_level).map_err(|why| r.wrong("log.level", why))?;
         let io_threads = r.number("runtime.io_threads", raw.runtime.io_threads, 1, 1..=64)?;
+        let memory = raw.runtime.memory.map(|quantity| quantity.0);
+        let memory = r.optional("runtime.memory", memory, "auto".to_owned())?;
+        let memory = r.checked("runtime.memory", memory_bytes(&memory))?;
         let stop_timeout = r.span(
             "runtime.stop_timeout_s",
             raw.runtime.stop_timeout_s,
@@ -288,6 +294,7 @@ impl Config {
             log_format,
             log_level,
             io_threads: io_threads as usize,
+            memory,
             mtu_max: mtu_max as u16,
             idle_timeout,
             stop_timeout,
@@ -373,6 +380,19 @@ pub fn presplit_cuts(service: &str, count: u32) -> Vec<Position> {
         })
         .filter(|cut| *cut != Position::new(service, ""))
         .collect()
+}
+
+fn memory_bytes(text: &str) -> Result<Option<u64>, String> {
+    let (least, most) = (Memory::BYTES_MIN, Memory::BYTES_MAX);
+    match parse_size(text) {
+        _ if text == "auto" => Ok(None),
+        Ok(bytes) if (least..=most).contains(&bytes) => Ok(Some(bytes)),
+        _ => Err(format!(
+            "`{text}` is not `auto` or a size from {}MiB to {}GiB",
+            least >> 20,
+            most >> 30
+        )),
+    }
 }
 
 fn founders(r: &Resolver, raw: Vec<RawNode>) -> Result<Vec<NodeInfo>, ConfigError> {

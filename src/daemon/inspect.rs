@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::config::Config;
 use isx_core::entity::machine;
 use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX};
+use isx_core::memory::Memory;
 use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
 use isx_core::replica::Replica;
 use isx_core::state::{State as _, StateError, StoreIdentity};
@@ -355,6 +356,7 @@ fn config(identity: &StoreIdentity, founding: Option<&Config>) -> NodeConfig {
         services: founding.map(|config| config.services.clone()).unwrap_or_default(),
         conducts: false,
         requests_max: PENDING_REQUESTS_MAX,
+        memory: Memory::USUAL,
         log_tail_entries: LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: Span::secs(1 << 20),
         hibernation: Hibernation::USUAL,

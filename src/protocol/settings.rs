@@ -2,7 +2,7 @@
 use super::spelling::nearest;
 
 /// Keys of `isxd`'s configuration that a variable overrides, in the order of the file.
-pub const DAEMON_KEYS: [&str; 21] = [
+pub const DAEMON_KEYS: [&str; 22] = [
     "cluster.id",
     "cluster.name",
     "node.id",
@@ -20,6 +20,7 @@ pub const DAEMON_KEYS: [&str; 21] = [
     "log.format",
     "log.level",
     "runtime.io_threads",
+    "runtime.memory",
     "runtime.stop_timeout_s",
     "network.mtu_max",
     "network.idle_timeout_ms",

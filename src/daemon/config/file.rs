@@ -69,6 +69,7 @@ pub(super) struct RawLog {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawRuntime {
     pub(super) io_threads: Option<u64>,
+    pub(super) memory: Option<Quantity>,
     pub(super) stop_timeout_s: Option<Quantity>,
 }
 

@@ -5,7 +5,7 @@ use super::{Config, Source};
 use isx_protocol::settings::{DAEMON_KEYS, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 21] = [
+pub(super) const KEYS: [(&str, &str); 22] = [
     (
         "cluster.id",
         "The cluster's id: 26 characters, the same on every node. `isxctl cluster init` makes it.",
@@ -61,6 +61,10 @@ pub(super) const KEYS: [(&str, &str); 21] = [
     (
         "runtime.io_threads",
         "Threads that do network work and run the core: 1 to 64.",
+    ),
+    (
+        "runtime.memory",
+        "Memory for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a hundredth of the machine. [What it holds](../performance.md#memory)",
     ),
     (
         "runtime.stop_timeout_s",

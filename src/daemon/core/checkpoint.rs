@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use crate::broken::broken;
 use crate::disk::Disks;
 use crate::effect::Effect;
-use crate::limits::{CHECKPOINT_BYTES, CHECKPOINT_STAGGER, MEMTABLE_BYTES, MEMTABLE_BYTES_MAX};
+use crate::limits::{CHECKPOINT_BYTES, CHECKPOINT_STAGGER};
+use crate::memory::Memory;
 use crate::shards::Shards;
 use crate::slips::{Slip, slips};
 use crate::state::{LogBatch, LogSeq, ReplicaMeta, ShardWrite};
@@ -98,8 +99,8 @@ impl Checkpoint {
     }
 
     /// Whether memory has no room for more rows before the next checkpoint.
-    pub(crate) fn is_full(&self) -> bool {
-        self.made_bytes >= MEMTABLE_BYTES_MAX
+    pub(crate) fn is_full(&self, memory: Memory) -> bool {
+        self.made_bytes >= memory.memtable_max()
     }
 
     /// Checks that the numbers agree.
@@ -139,7 +140,7 @@ impl Checkpoint {
         let is_due = self.is_due
             || now.since(self.last) >= every
             || self.log_bytes >= CHECKPOINT_BYTES * eighths as usize / 8
-            || self.made_bytes >= MEMTABLE_BYTES * eighths / 8;
+            || self.made_bytes >= config.memory.memtable() * eighths / 8;
         if !is_due || self.is_running {
             return false;
         }

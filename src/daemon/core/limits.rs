@@ -1,4 +1,5 @@
 //! Every bound, with its unit and reason.
+use super::memory::Memory;
 use super::time::Span;
 use isx_protocol::codec::FRAME_BYTES_MAX;
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
@@ -32,7 +33,7 @@ pub const APPLY_BYTES_MAX: u64 = 256 << 10;
 /// Entries applied in one turn, with what comes behind in the next: in between a node answers its peers, even when it has just started
 /// and has minutes of work to catch up with. Some 20 ms of work. Unit: bytes.
 pub const TURN_BYTES_MAX: usize = 512 << 10;
-/// Log kept in memory per replica for followers that are behind; one further behind gets a snapshot. Unit: bytes.
+/// Log that a leader keeps in memory for followers that are behind; one further behind gets a snapshot. Unit: bytes.
 pub const LOG_TAIL_BYTES_MAX: usize = 16 << 20;
 /// Log kept in memory per replica for a follower that is getting a snapshot, which may take minutes. Unit: bytes.
 pub const FOLLOWED_LOG_BYTES_MAX: usize = 256 << 20;
@@ -95,10 +96,6 @@ pub const MESSAGE_DEPTH_MAX: u8 = 16;
 /// What the entries that a leader has proposed and not applied may write, as far as that can be told beforehand: patches of
 /// large documents are small in the log. Beyond it the leader is busy. Unit: bytes.
 pub const PROPOSED_MADE_BYTES_MAX: u64 = 128 << 20;
-/// A checkpoint is made after entries have written this much, however little log they are: it is all in memory. Unit: bytes.
-pub const MEMTABLE_BYTES: u64 = 64 << 20;
-/// A leader on a node whose entries have written this much while a checkpoint is still under way is busy. Unit: bytes.
-pub const MEMTABLE_BYTES_MAX: u64 = 256 << 20;
 /// Versions of which an entity remembers when and how they were made, the current one included. About 28 bytes each, in the
 /// row that every write writes anew. Unit: versions.
 pub const HEAD_VERSIONS_MAX: usize = 8;
@@ -115,8 +112,6 @@ pub const STASH_MESSAGES_MAX: usize = 256;
 pub const CHANGES_KEPT_MAX: usize = 8_192;
 /// ... and the memory that they may take. Unit: bytes.
 pub const CHANGES_KEPT_BYTES_MAX: usize = 1 << 20;
-/// All shards of a node together; each gets its share of this. Unit: bytes.
-pub const CHANGES_NODE_BYTES_MAX: usize = 128 << 20;
 /// Parts of a shard, taken over from others, whose changes reach back to different places. Unit: parts.
 pub const CHANGE_FLOORS_MAX: usize = 64;
 /// Questions for changes that wait on a node until there are some. Unit: questions.
@@ -129,6 +124,9 @@ pub const LOOK_BYTES_MAX: usize = 4 << 20;
 /// What one turn of the core answers those with who have waited for a majority, for a change or for the end of a freeze: thousands
 /// may wait for the same large document. The others are answered in the next turns. Unit: bytes.
 pub const TURN_ANSWERS_BYTES_MAX: usize = 4 << 20;
+
+/// The relations below hold for the smallest memory setting, and so for all.
+const LEAST: Memory = Memory::of(Memory::BYTES_MIN);
 
 const _: () = assert!(ENTRY_BYTES_MAX > DOCUMENT_BYTES_MAX);
 const _: () = assert!(ENTRY_BYTES_MAX + APPEND_BYTES_MAX as usize + DOCUMENT_BYTES_MAX < FRAME_BYTES_MAX);
@@ -147,11 +145,13 @@ const _: () = assert!(PEER_SILENT_AFTER.0 > LEASE.0 && PEER_SILENT_AFTER.0 > 2 *
 const _: () = assert!(CAUGHT_UP_WITHIN < LOG_TAIL_ENTRIES_MAX as u64);
 const _: () = assert!(ENTRY_BYTES_MAX < LOG_TAIL_BYTES_MAX && LOG_TAIL_BYTES_MAX < FOLLOWED_LOG_BYTES_MAX);
 // A checkpoint is due, also on the node that waits longest for it, before leaders refuse writes for want of one.
-const _: () = assert!(MEMTABLE_BYTES * (7 + CHECKPOINT_STAGGER) / 8 < MEMTABLE_BYTES_MAX);
+const _: () = assert!(LEAST.memtable() * (7 + CHECKPOINT_STAGGER) / 8 < LEAST.memtable_max());
 // The largest change may be proposed.
 const _: () = assert!(MADE_BYTES_MAX as u64 <= PROPOSED_MADE_BYTES_MAX);
 // An answer ends behind the row that goes beyond its bound.
 const _: () = assert!(LOOK_BYTES_MAX + 2 * DOCUMENT_BYTES_MAX < FRAME_BYTES_MAX);
 // The request that made the current version stays when another one has to go.
 const _: () = assert!(HEAD_REQUESTS_MAX >= 2);
-const _: () = assert!(CHANGES_KEPT_BYTES_MAX <= CHANGES_NODE_BYTES_MAX);
+const _: () = assert!(CHANGES_KEPT_BYTES_MAX <= LEAST.changes());
+// The largest change does not make a node busy by itself.
+const _: () = assert!((MADE_BYTES_MAX as u64) < LEAST.memtable_max());

@@ -19,6 +19,7 @@ pub mod integrity;
 pub mod latency;
 mod life;
 pub mod limits;
+pub mod memory;
 mod messages;
 pub mod node;
 mod peers;

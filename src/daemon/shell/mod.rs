@@ -27,6 +27,7 @@ mod inbox;
 mod issuing;
 mod join;
 mod link;
+mod memory;
 mod notify;
 mod pace;
 mod peers;
@@ -433,10 +434,12 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
         path: config.data_dir.clone(),
         source,
     })?;
-    let opened = isx_store::open_telling(&config.data_dir, check, tell).map_err(|source| StartError::Store {
-        path: config.data_dir.clone(),
-        source: Box::new(source),
-    })?;
+    let memory = memory::of(config.memory);
+    let opened =
+        isx_store::open_telling(&config.data_dir, check, memory, tell).map_err(|source| StartError::Store {
+            path: config.data_dir.clone(),
+            source: Box::new(source),
+        })?;
     notifier.status("recovering");
     let started_at = opened.recovered.last_seq.0;
     let mut store = opened.store;
@@ -455,6 +458,7 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
             services: config.services.clone(),
             conducts: true,
             requests_max: PENDING_REQUESTS_MAX,
+            memory,
             log_tail_entries: LOG_TAIL_ENTRIES_MAX,
             checkpoint_every: CHECKPOINT_EVERY,
             hibernation: Hibernation::USUAL,

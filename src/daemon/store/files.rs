@@ -10,10 +10,12 @@ use super::area::Area;
 use super::layout::Files;
 use super::log_file::LogFile;
 use super::open::{self, Opened, StoreIdentityCheck, owner};
-use super::paths::{STATE_CACHE_BYTES, create_log, exists, fresh, open_file, refused, remove_leftover, sync_dir, told};
+use super::paths::{create_log, exists, fresh, open_file, refused, remove_leftover, sync_dir, told};
+use super::runs::Sizes;
 use super::segments::Segments;
 use super::tables::File;
 use super::{FileKind, OpenError, migrate};
+use isx_core::memory::Memory;
 use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
 
 /// Opens the store in `dir`; makes it where there is none, `expected` says so and the mark of a first start is there, which
@@ -21,7 +23,7 @@ use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
 ///
 /// The state file's commits carry what redb needs to open at once after a kill, and the log is read anyway.
 pub fn open(dir: &Path, expected: StoreIdentityCheck) -> Result<Opened, OpenError> {
-    open_telling(dir, expected, |_, _| {})
+    open_telling(dir, expected, Memory::USUAL, |_, _| {})
 }
 
 /// As [`open`]; tells which file redb repairs after a crash and how far it is, from 0 to 1. The service manager may want
@@ -29,6 +31,7 @@ pub fn open(dir: &Path, expected: StoreIdentityCheck) -> Result<Opened, OpenErro
 pub fn open_telling(
     dir: &Path,
     expected: StoreIdentityCheck,
+    memory: Memory,
     progress: impl Fn(&'static str, f64) + Clone + 'static,
 ) -> Result<Opened, OpenError> {
     let state = dir.join(FileKind::State.name());
@@ -60,7 +63,7 @@ pub fn open_telling(
     // The store is on disk, and this node has told nobody anything yet.
     consume_mark(dir).map_err(told("use up the mark of a first start in", dir))?;
     let log_file = open_log(&log)?;
-    let state_file = open_file(&state, FileKind::State.name(), progress.clone())?;
+    let state_file = open_file(&state, FileKind::State.name(), memory, progress.clone())?;
     let (log_path, state_path) = (log.clone(), state.clone());
     // Not its length: redb makes a file longer long before it uses it.
     let size = |path: &Path| fs::metadata(path).map_or(0, |found| found.blocks() * 512);
@@ -71,9 +74,15 @@ pub fn open_telling(
         _lock: Some(Arc::new(lock)),
     };
     let staging = Area::Dir(dir.join(STAGING));
-    open::assemble(log_file, state_file, staging, files, Some(expected), &|| {
-        progress("rows of an earlier format", 0.5)
-    })
+    open::assemble(
+        log_file,
+        state_file,
+        staging,
+        files,
+        Sizes::real(memory),
+        Some(expected),
+        &|| progress("rows of an earlier format", 0.5),
+    )
 }
 
 /// Opens the store in `dir`, whosever it is, to look into it: files are repaired and an install is finished as at a start,
@@ -93,14 +102,22 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
         (false, true) => return Err(half(dir, FileKind::State, FileKind::Log)),
     }
     let log_file = open_log(&log)?;
-    let state_file = open_file(&state, FileKind::State.name(), |_, _| {})?;
+    let state_file = open_file(&state, FileKind::State.name(), Memory::USUAL, |_, _| {})?;
     let files = Files {
         log,
         state,
         bytes: Arc::new(|| 0),
         _lock: Some(Arc::new(lock)),
     };
-    open::assemble(log_file, state_file, Area::Dir(dir.join(STAGING)), files, None, &|| {})
+    open::assemble(
+        log_file,
+        state_file,
+        Area::Dir(dir.join(STAGING)),
+        files,
+        Sizes::real(Memory::USUAL),
+        None,
+        &|| {},
+    )
 }
 
 /// Makes both files. redb survives a crash at any time but one, while a file is first made (measured): so that happens
@@ -117,7 +134,6 @@ fn create(dir: &Path, log: &Path, state: &Path, expected: StoreIdentityCheck, st
     create_log(&fresh(log), |file| Segments::create(Box::new(file), identity))?;
     let path = fresh(state);
     let database = Database::builder()
-        .set_cache_size(STATE_CACHE_BYTES)
         .create(&path)
         .map_err(|error| refused(&path, error))?;
     let file = File::Redb(Arc::new(database.into()));
@@ -141,7 +157,7 @@ fn finish_creation(dir: &Path, log: &Path, state: &Path) -> Result<(), OpenError
     }
     let log_owner = open_log(log)?.owner();
     let state_owner = owner(
-        &open_file(&made, FileKind::State.name(), |_, _| {})?,
+        &open_file(&made, FileKind::State.name(), Memory::USUAL, |_, _| {})?,
         FileKind::State,
         &made,
     )?;

@@ -11,6 +11,7 @@ use super::paths::{create_log, exists, fresh, open_file, remove_leftover, sync_d
 use super::segments::{Record, Segments};
 use super::tables::{File, Rows};
 use super::{FileKind, OpenError};
+use isx_core::memory::Memory;
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
@@ -28,7 +29,7 @@ pub(super) fn log(
         return Ok(());
     }
     if !exists(log)? {
-        let file = open_file(&old, OLD_LOG, progress)?;
+        let file = open_file(&old, OLD_LOG, Memory::USUAL, progress)?;
         let identity = owner(&file, FileKind::Log, &old)?;
         if let Some(expected) = expected
             && (identity.cluster, identity.node) != (expected.cluster, expected.node)

@@ -10,6 +10,7 @@ use super::layout::{
     CHECKPOINT_KEY, Checkpointed, FORMAT, FORMAT_KEY, FORMAT_OLDEST, Files, ReadFault, StoredReplica, Table, row_error,
 };
 use super::log::{LogWriter, read_log};
+use super::runs::Sizes;
 use super::segments::{Fault, Medium, Segments};
 use super::staging::Staging;
 use super::state::Store;
@@ -145,6 +146,7 @@ pub(super) fn assemble(
     state: File,
     staging: Area,
     files: Files,
+    sizes: Sizes,
     expected: Option<StoreIdentityCheck>,
     progress: &dyn Fn(),
 ) -> Result<Opened, OpenError> {
@@ -170,7 +172,7 @@ pub(super) fn assemble(
     }
 
     let staging = Arc::new(Staging::new(staging));
-    upgrade::rows(&state, &files, staging.sizes(), progress)?;
+    upgrade::rows(&state, &files, sizes, progress)?;
     let (replicas, checkpointed) = read_state(&state, &files)?;
     let read = read_log(&mut log, &files, &replicas)?;
     // Each checkpoint names the last log write that was synced when it was frozen. A log that ends before it has lost
@@ -201,7 +203,7 @@ pub(super) fn assemble(
         path: files.state.clone(),
         source: fault.into(),
     };
-    let (levels, filters, left) = merge::open(&state, staging.sizes()).map_err(damaged)?;
+    let (levels, filters, left) = merge::open(&state, sizes).map_err(damaged)?;
     let written = Written {
         levels,
         left,
@@ -216,13 +218,14 @@ pub(super) fn assemble(
         files.clone(),
         staging.clone(),
         appended.clone(),
+        sizes.cache,
     );
     let store = store.map_err(damaged)?;
     Ok(Opened {
         identity,
         store,
         log: LogWriter::new(log, files.clone(), read.index, last_seq, appended),
-        writer: StateWriter::new(state, files, staging, filters, readers, written),
+        writer: StateWriter::new(state, files, staging, filters, readers, written, sizes),
         recovered,
         life,
     })

@@ -11,6 +11,7 @@ use super::layout::Cause;
 use super::log_file::LogFile;
 use super::segments::Segments;
 use super::tables::{File, guarded};
+use isx_core::memory::Memory;
 
 /// Makes a log under a temporary name.
 pub(super) fn create_log(
@@ -27,12 +28,13 @@ pub(super) fn create_log(
 pub(super) fn open_file(
     path: &Path,
     name: &'static str,
+    memory: Memory,
     progress: impl Fn(&'static str, f64) + 'static,
 ) -> Result<File, OpenError> {
     let opened = guarded(
         || {
             Ok(Database::builder()
-                .set_cache_size(STATE_CACHE_BYTES)
+                .set_cache_size(memory.page_cache())
                 .set_repair_callback(move |session| progress(name, session.progress()))
                 .open(path))
         },
@@ -93,6 +95,3 @@ pub(super) fn told(step: &'static str, path: &Path) -> impl FnOnce(io::Error) ->
     let path = path.to_owned();
     move |source| OpenError::Io { step, path, source }
 }
-
-/// redb's page cache; half of it may hold pages that a transaction has changed. Unit: bytes.
-pub(super) const STATE_CACHE_BYTES: usize = 64 << 20;

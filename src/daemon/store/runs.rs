@@ -14,6 +14,7 @@ use super::layout::{Cause, ReadFault, Table};
 use super::levels::Run;
 use super::ranges::Ranges;
 use super::tables::{CHECKSUM_BYTES, Tables, View};
+use isx_core::memory::Memory;
 
 /// How large the parts of a run are. The simulator's are small, so that it sees many.
 #[derive(Debug, Clone, Copy)]
@@ -38,17 +39,20 @@ pub(super) struct Sizes {
 
 impl Sizes {
     /// For files.
-    pub(super) const REAL: Self = Self {
-        // Two of redb's pages: a value that is longer gets twice as many.
-        block: 8192 - 20,
-        piece: 512 << 10,
-        synced: 2 << 20,
-        runs: 8,
-        slack: 64 << 20,
-        behind: 256 << 20,
-        cache: 48 << 20,
-        filters: 64 << 20,
-    };
+    pub(super) fn real(memory: Memory) -> Self {
+        Self {
+            // Two of redb's pages: a value that is longer gets twice as many.
+            block: 8192 - 20,
+            piece: 512 << 10,
+            synced: 2 << 20,
+            runs: 8,
+            slack: 64 << 20,
+            behind: 256 << 20,
+            cache: memory.row_cache(),
+            filters: memory.filters(),
+        }
+    }
+
     /// For the simulator.
     pub(super) const SMALL: Self = Self {
         block: 400,

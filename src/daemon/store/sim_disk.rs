@@ -23,6 +23,7 @@ use super::fault::{Switch, SyncOutcome};
 use super::layout::{Files, Table};
 use super::model::ModelFile;
 use super::open::{self, Opened, StoreIdentityCheck};
+use super::runs::Sizes;
 use super::segments::{self, Segments};
 use super::tables::File;
 use super::{FileKind, OpenError};
@@ -122,7 +123,7 @@ impl SimDisk {
         let state = pair.state.open(FileKind::State)?;
         let staging = Area::Model(pair.staging.clone());
         let files = Files::simulated(move || pair.log.bytes() + pair.state.bytes());
-        open::assemble(log, state, staging, files, Some(expected), &|| {})
+        open::assemble(log, state, staging, files, Sizes::SMALL, Some(expected), &|| {})
     }
 
     /// The machine goes down and up again. Whatever was opened before is dead. Of what was written and not synced, each

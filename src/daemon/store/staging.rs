@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 
 use super::area::{Area, Blob, Name, lock};
 use super::chunk::{hash_of, row_sum};
-use super::runs::Sizes;
 use isx_core::state::StagedCopy;
 use isx_protocol::codec;
 use isx_protocol::id::{ReplicaId, ShardId};
@@ -163,14 +162,6 @@ impl Staging {
                 lock(&self.contents).remove(&name);
                 let _ = self.area.remove(name);
             }
-        }
-    }
-
-    /// How large the parts of runs are in the file beside it.
-    pub(super) fn sizes(&self) -> Sizes {
-        match self.area {
-            Area::Dir(_) => Sizes::REAL,
-            Area::Model(_) => Sizes::SMALL,
         }
     }
 

@@ -67,12 +67,13 @@ impl Store {
         files: Files,
         staging: Arc<Staging>,
         appended: Arc<AtomicU64>,
+        cache_bytes: usize,
     ) -> Result<Self, ReadFault> {
         Ok(Self {
             active: Memtable::new(),
             undo: Undo::default(),
             frozen: None,
-            cache: RefCell::new(RowCache::new(staging.sizes().cache)),
+            cache: RefCell::new(RowCache::new(cache_bytes)),
             view: StateView::new(&state, &filters)?,
             kept: BTreeMap::new(),
             installing: BTreeMap::new(),

@@ -118,11 +118,12 @@ impl StateWriter {
         filters: Filters,
         readers: Arc<()>,
         written: Written,
+        sizes: Sizes,
     ) -> Self {
         Self {
             file,
             files,
-            sizes: staging.sizes(),
+            sizes,
             staging,
             levels: written.levels,
             filters,

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::news::{Documents, covered, news};
 use super::{Changes, Noted};
 use crate::broken::broken;
-use crate::limits::{CHANGES_KEPT_BYTES_MAX, CHANGES_NODE_BYTES_MAX, WATCHERS_MAX};
+use crate::limits::{CHANGES_KEPT_BYTES_MAX, WATCHERS_MAX};
 use crate::node::Shards;
 use crate::replica::{self, Read, Replica, Waiting};
 use crate::request::Requests;
@@ -142,11 +142,11 @@ impl Watchers {
     }
 
     /// Gives each shard that has any its share of the memory for latest changes.
-    pub(crate) fn share(&mut self, shards: &mut Shards) {
+    pub(crate) fn share(&mut self, bytes: usize, shards: &mut Shards) {
         let replicas = &mut shards.replicas;
         self.remembering
             .retain(|shard| replicas.get(shard).is_some_and(|replica| replica.changes.bytes() > 0));
-        let share = CHANGES_NODE_BYTES_MAX / self.remembering.len().max(1);
+        let share = bytes / self.remembering.len().max(1);
         let share = share.clamp(CHANGES_SHARE_MIN, CHANGES_KEPT_BYTES_MAX);
         if std::mem::replace(&mut self.kept_bytes_max, share) > share {
             for shard in &self.remembering {

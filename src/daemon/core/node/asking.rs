@@ -337,7 +337,7 @@ impl Node {
             return;
         };
         let made = intake::made_by(&write, state);
-        if self.checkpoint.is_full() || !replica.may_make(made) {
+        if self.checkpoint.is_full(self.config.memory) || !replica.may_make(made) {
             let text = format!("{shard} has as much to write as it may keep in memory; nothing was done");
             let mut error = WireError::new(Code::Busy, text);
             error.retry_after_ms = 100;

@@ -2,6 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::Hibernation;
+use crate::memory::Memory;
 use crate::planted::Planted;
 use crate::time::Span;
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
@@ -32,6 +33,8 @@ pub struct NodeConfig {
     pub founders: Vec<NodeInfo>,
     /// The services a new cluster begins with; the same on each founder.
     pub services: Vec<ServiceConfig>,
+    /// The memory for its data.
+    pub memory: Memory,
     /// Most log entries kept in memory for followers that are behind. The simulator makes it small, so that snapshots are
     /// frequent.
     #[doc(hidden)]

@@ -464,7 +464,7 @@ impl Node {
             }
             if applied {
                 self.answer_out_of_sight(replica, effects);
-                replica.finish_applying();
+                replica.finish_applying(self.config.memory.log_tails() / (self.shards.replicas.len() + 1));
             }
             let (map, requests) = (&self.map, &mut self.requests);
             self.watchers
@@ -752,7 +752,7 @@ impl Node {
         self.tend_ailing(effects);
         let alive = self.peers.alive(now);
         blocked::hand_over(&mut self.shards, &alive, &self.peers, now);
-        self.watchers.share(&mut self.shards);
+        self.watchers.share(self.config.memory.changes(), &mut self.shards);
         self.requests.trail.is_due = true;
     }
 

@@ -2,7 +2,7 @@
 use raft::eraftpb::ConfChangeV2;
 
 use super::Replica;
-use crate::limits::CAUGHT_UP_WITHIN;
+use crate::limits::{CAUGHT_UP_WITHIN, LOG_TAIL_BYTES_MAX};
 use crate::time::Time;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::message::BlockedEntry;
@@ -72,8 +72,8 @@ impl Replica {
         !self.stalled && self.reached() < self.committed()
     }
 
-    /// Tells Raft how far entries are applied, and lets old ones go.
-    pub fn finish_applying(&mut self) {
+    /// Tells Raft how far entries are applied, and lets old ones go. Of those that no follower is known to need, `spare_bytes` stay.
+    pub fn finish_applying(&mut self, spare_bytes: usize) {
         let applied = self.log().applied.0;
         let log = &self.raft.raft.raft_log;
         // After a restart the shape may be ahead of what Raft has given out again.
@@ -94,7 +94,11 @@ impl Replica {
         };
         let needed = self.following.iter().map(reached).min();
         let keep_from = needed.unwrap_or(applied).min(applied);
-        self.raft.mut_store().compact(keep_from, self.tail_max);
+        let slowest = progress.iter().map(|(_, progress)| progress.matched).min();
+        let slowest = slowest.filter(|_| self.is_leader()).unwrap_or(applied);
+        let log = self.raft.mut_store();
+        log.compact(keep_from, self.tail_max, LOG_TAIL_BYTES_MAX);
+        log.compact(keep_from.min(slowest), self.tail_max, spare_bytes);
         assert!(
             self.log().first() <= applied + 1,
             "{}: entry {} is the first in memory, and {applied} is applied",

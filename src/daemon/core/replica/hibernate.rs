@@ -21,7 +21,7 @@
 use std::collections::BTreeSet;
 
 use super::Replica;
-use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX};
+use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, LOG_TAIL_BYTES_MAX};
 use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SleepOffer;
@@ -246,7 +246,7 @@ impl Replica {
         self.correspondents.clear();
         if is_complete {
             let applied = self.applied();
-            self.raft.mut_store().compact(applied, TAIL_ASLEEP);
+            self.raft.mut_store().compact(applied, TAIL_ASLEEP, LOG_TAIL_BYTES_MAX);
         }
     }
 

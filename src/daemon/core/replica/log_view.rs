@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::limits::{FOLLOWED_LOG_BYTES_MAX, LOG_TAIL_BYTES_MAX};
+use crate::limits::FOLLOWED_LOG_BYTES_MAX;
 
 /// Log tail, hard state and membership of one replica.
 #[derive(Debug, Default)]
@@ -90,8 +90,8 @@ impl LogView {
 
     /// Shortens the tail to its bounds, not beyond `keep_from` unless that takes too much memory: then whoever needs it gets
     /// another snapshot, of which it has most rows by then.
-    pub fn compact(&mut self, keep_from: u64, entries_max: usize) {
-        while self.entries.len() > entries_max || self.entry_bytes > LOG_TAIL_BYTES_MAX {
+    pub fn compact(&mut self, keep_from: u64, entries_max: usize, bytes_max: usize) {
+        while self.entries.len() > entries_max || self.entry_bytes > bytes_max {
             match self.entries.front() {
                 Some(entry)
                     if entry.index < keep_from
@@ -213,9 +213,11 @@ mod tests {
         let mut log = LogView::new((0, 0), HardState::default(), ConfState::default());
         let many: Vec<Entry> = (1..=LOG_TAIL_ENTRIES_MAX as u64 + 100).map(|i| entry(i, 1)).collect();
         assert!(log.append(&many));
-        log.compact(50, LOG_TAIL_ENTRIES_MAX);
+        log.compact(50, LOG_TAIL_ENTRIES_MAX, usize::MAX);
         assert_eq!(log.first(), 50);
-        log.compact(1000, LOG_TAIL_ENTRIES_MAX);
+        log.compact(1000, LOG_TAIL_ENTRIES_MAX, usize::MAX);
         assert_eq!(log.first(), 101);
+        log.compact(1000, LOG_TAIL_ENTRIES_MAX, 0);
+        assert_eq!(log.first(), 1000);
     }
 }

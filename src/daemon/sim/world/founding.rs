@@ -14,6 +14,7 @@ use crate::network::Network;
 use crate::schedule::Schedule;
 use crate::trace::Trace;
 use isx_core::limits::PENDING_REQUESTS_MAX;
+use isx_core::memory::Memory;
 use isx_core::node::{Hibernation, NodeConfig, ServiceConfig};
 use isx_core::planted::{Planted, PlantedBug};
 use isx_core::state::StoreIdentity;
@@ -282,6 +283,7 @@ impl World {
             services: services.to_vec(),
             conducts: self.plan.conducts && !self.is_manual,
             requests_max: self.plan.requests_max,
+            memory: Memory::USUAL,
             log_tail_entries: self.plan.log_tail,
             checkpoint_every: Span::secs(5),
             hibernation: if self.is_manual {

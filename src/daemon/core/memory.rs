@@ -1,0 +1,77 @@
+//! One setting for a node's memory, and each part's share of it.
+//!
+//! The shares come from measured use under a steady load of puts (docs/performance.md). Requests in flight are not in here: `shares`
+//! bounds them.
+
+/// The memory for a node's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Memory {
+    /// A hundredth of what the program itself leaves. Unit: bytes.
+    percent: usize,
+}
+
+impl Memory {
+    /// The smallest setting. Unit: bytes.
+    pub const BYTES_MIN: u64 = 128 << 20;
+    /// The largest setting. Unit: bytes.
+    pub const BYTES_MAX: u64 = 64 << 30;
+    /// For tools and tests, which have no setting.
+    pub const USUAL: Self = Self::of(256 << 20);
+
+    /// Divides a setting. Unit: bytes.
+    ///
+    /// # Panics
+    /// Outside [`Self::BYTES_MIN`] to [`Self::BYTES_MAX`].
+    pub const fn of(bytes: u64) -> Self {
+        assert!(Self::BYTES_MIN <= bytes && bytes <= Self::BYTES_MAX);
+        Self {
+            percent: ((bytes - PROGRAM_BYTES) / 100) as usize,
+        }
+    }
+
+    /// A checkpoint is due when entries have written this many keys and values. The memtables take up to three times as much: one is written
+    /// while the next fills, and some nodes wait longer than others. Unit: bytes.
+    pub const fn memtable(self) -> u64 {
+        8 * self.percent as u64
+    }
+
+    /// Leaders refuse writes as busy when entries have written this much while a checkpoint is still under way. Unit: bytes.
+    pub const fn memtable_max(self) -> u64 {
+        4 * self.memtable()
+    }
+
+    /// Rows that were read or written lately. Unit: bytes.
+    pub const fn row_cache(self) -> usize {
+        30 * self.percent
+    }
+
+    /// redb's page cache. Unit: bytes.
+    pub const fn page_cache(self) -> usize {
+        8 * self.percent
+    }
+
+    /// Bloom filters of runs, and the first keys of their blocks. Unit: bytes.
+    pub const fn filters(self) -> usize {
+        16 * self.percent
+    }
+
+    /// Applied log entries of all replicas that no follower is known to need. Unit: bytes.
+    pub const fn log_tails(self) -> usize {
+        8 * self.percent
+    }
+
+    /// The latest changes of all shards, for watches. Unit: bytes.
+    pub const fn changes(self) -> usize {
+        6 * self.percent
+    }
+}
+
+/// Code, stacks and the buffers of a few connections. Unit: bytes.
+const PROGRAM_BYTES: u64 = 32 << 20;
+
+// The shares leave some room for what the allocator holds back.
+const _: () = {
+    let memory = Memory::USUAL;
+    let caches = memory.row_cache() + memory.page_cache() + memory.filters();
+    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 95 * memory.percent);
+};
