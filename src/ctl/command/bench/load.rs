@@ -47,7 +47,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "PER_S")]
     pub rate: Option<u32>,
     /// Size of each document
-    #[arg(long, default_value = "300", value_name = "SIZE", value_parser = size_within(20..=1_000_000))]
+    #[arg(long, alias = "value-bytes", default_value = "300", value_name = "SIZE", value_parser = size_within(20..=1_000_000))]
     pub value_size: u64,
     /// Number of different keys, chosen uniformly; 300 where nothing else is said with `--workload activity`
     #[arg(long, default_value_if("workload", "activity", "300"), default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
@@ -394,7 +394,7 @@ async fn work(client: Client, shared: Arc<Shared>, number: u32) -> Worker {
         let now = Instant::now();
         match result {
             Ok(version) => {
-                if let Some(version) = version {
+                if let Some(version) = version.filter(|_| args.verify) {
                     worker.written.insert(index, (version, false));
                 }
                 if shared.measuring.load(Relaxed) {
