@@ -31,6 +31,10 @@ mod slips;
 #[path = "simulation/windows.rs"]
 mod windows;
 
+/// A run spends an eighth of its time in the system's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn variable(name: &str, otherwise: u64) -> u64 {
     match std::env::var(name) {
         Ok(text) => text
