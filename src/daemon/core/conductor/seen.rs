@@ -7,7 +7,7 @@ use crate::limits::PEER_SILENT_AFTER;
 use crate::node::{NodeConfig, Shards};
 use crate::peers::Peers;
 use crate::placement::plan::{Step, StepKind, Why};
-use crate::replica::Replica;
+use crate::shards::Replicas;
 use crate::time::{Clock, Span, Time};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::DiskHealth;
@@ -22,7 +22,7 @@ pub(crate) struct Seen<'a> {
     pub(crate) map: &'a ShardMap,
     pub(crate) directory: &'a Directory,
     /// The replicas on this node.
-    pub(crate) replicas: &'a BTreeMap<ShardId, Replica>,
+    pub(crate) replicas: &'a Replicas,
     /// Every node that is a member or was heard from, this one too.
     pub(crate) nodes: BTreeMap<NodeId, SeenNode>,
     /// How many shards this node leads.

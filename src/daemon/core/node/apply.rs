@@ -469,7 +469,13 @@ impl Node {
         Ok(Response::Shard(Box::new(left.shard.clone())))
     }
 
-    fn take_over(&mut self, left: &mut Replica, right: &ShardDescriptor, mut taken: Replica, effects: &mut Effects) {
+    fn take_over(
+        &mut self,
+        left: &mut Replica,
+        right: &ShardDescriptor,
+        mut taken: Box<Replica>,
+        effects: &mut Effects,
+    ) {
         merge::widen(left, right);
         let (shard, boundary) = (left.shard.id, &right.range.start);
         self.messages.take_over(shard, &right.range);
@@ -506,7 +512,7 @@ impl Node {
         batch: &mut LogBatch,
         state: &mut dyn State,
         effects: &mut Effects,
-    ) -> Result<Option<Replica>, StateError> {
+    ) -> Result<Option<Box<Replica>>, StateError> {
         if !self.shards.replicas.contains_key(&right.id) {
             // After a restart: another shard's log may have to give birth to it first.
             let waiting: Vec<ShardId> = self.shards.replicas.keys().copied().collect();

@@ -136,7 +136,7 @@ impl Node {
             node.registry.remember(&directory);
         }
         node.load_directory(state, effects)?;
-        for (&shard, replica) in &node.shards.replicas {
+        for (&shard, replica) in node.shards.replicas.iter() {
             if replica.is_quarantined() {
                 node.integrity.suspect(shard);
             }
@@ -591,7 +591,7 @@ impl Node {
     // --- replicas ----------------------------------------------------------------------------------------------
 
     /// Puts a replica that was worked on back in its place.
-    pub(super) fn put_back(&mut self, replica: Replica) {
+    pub(super) fn put_back(&mut self, replica: Box<Replica>) {
         self.shards.put_back(replica, &self.registry);
     }
 
@@ -636,7 +636,7 @@ impl Node {
     }
 
     /// A copy that is out of `replicas` already: the rest of the node lets go of it.
-    pub(super) fn forget(&mut self, mut replica: Replica, why: &'static str, effects: &mut Effects) {
+    pub(super) fn forget(&mut self, mut replica: Box<Replica>, why: &'static str, effects: &mut Effects) {
         let shard = replica.shard.id;
         self.shards.forget(&replica);
         // A checkpoint under way has it alive.

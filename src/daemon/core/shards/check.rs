@@ -10,7 +10,7 @@ impl Shards {
     /// # Errors
     /// The invariant that does not hold, with the shards.
     pub(crate) fn check(&self) -> Result<(), String> {
-        for (&shard, replica) in &self.replicas {
+        for (&shard, replica) in self.replicas.iter() {
             self.check_place(shard, replica)?;
             self.check_noted(shard, replica)?;
         }

@@ -59,7 +59,7 @@ pub(crate) struct Beds {
 impl Shards {
     /// After the start all sleep, and wake in turn. A shard's usual first leader goes first.
     pub(crate) fn sleep_at_first(&mut self, messages: &Messages, config: &NodeConfig) {
-        for (&shard, replica) in &mut self.replicas {
+        for (&shard, replica) in self.replicas.iter_mut() {
             if may_sleep(shard, messages, config) {
                 replica.doze();
                 let first = replica.goes_first(|_| true);
@@ -184,7 +184,7 @@ impl Shards {
             return;
         }
         let alive = peers.alive(turn.now());
-        for (&shard, replica) in &self.replicas {
+        for (&shard, replica) in self.replicas.iter() {
             if replica.is_asleep() && replica.leader() == Some(peer) {
                 let first = replica.goes_first(|node| alive.contains(&node));
                 self.beds.waking[usize::from(!first)].push_back(shard);

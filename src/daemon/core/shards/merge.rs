@@ -137,7 +137,7 @@ impl Shards {
     }
 
     /// Takes the right shard's copy out, if it stands still as it should.
-    pub(crate) fn take_frozen(&mut self, right: &ShardDescriptor) -> Option<Replica> {
+    pub(crate) fn take_frozen(&mut self, right: &ShardDescriptor) -> Option<Box<Replica>> {
         let here = self.replicas.get(&right.id)?;
         let is_there = here.shard == *right && !here.is_installing();
         is_there.then(|| self.replicas.remove(&right.id)).flatten()

@@ -24,6 +24,7 @@ pub(crate) mod merge;
 mod progress;
 mod refusals;
 pub(crate) mod removal;
+mod replicas;
 pub(crate) mod snapshots;
 pub(crate) mod split;
 mod start;
@@ -39,7 +40,7 @@ use self::hibernation::Beds;
 use self::watch::Watch;
 use crate::command::Command;
 use crate::limits::TURN_BYTES_MAX;
-use crate::replica::{Replica, Waiting};
+use crate::replica::Waiting;
 use crate::state::ReplicaMeta;
 use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
@@ -47,11 +48,12 @@ use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::message::RaftMessage;
 
 pub use self::hibernation::Hibernation;
+pub(crate) use self::replicas::Replicas;
 
 /// The copies of shards that this node has, and those that come and go.
 #[derive(Default)]
 pub(crate) struct Shards {
-    pub(crate) replicas: BTreeMap<ShardId, Replica>,
+    pub(crate) replicas: Replicas,
     /// Start of the range of each initialized replica.
     pub(crate) by_start: BTreeMap<Position, ShardId>,
     /// Replicas that have work for the next `settle`.

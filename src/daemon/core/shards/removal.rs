@@ -30,7 +30,7 @@ impl Shards {
         }
         let is_warm = turn.now().since(started) > Span::secs(3);
         let mut found = Vec::new();
-        for (&shard, replica) in &self.replicas {
+        for (&shard, replica) in self.replicas.iter() {
             if self.condemned.contains_key(&shard) {
                 continue;
             }
@@ -96,7 +96,7 @@ impl Shards {
 
     /// Begins to destroy a condemned copy, unless something stands in the way. What is returned is out of `replicas`, and the
     /// rest of the node is to let go of it. `last_write`: the last log write given out.
-    pub(crate) fn bury(&mut self, shard: ShardId, last_write: LogSeq, turn: &mut Turn) -> Option<Replica> {
+    pub(crate) fn bury(&mut self, shard: ShardId, last_write: LogSeq, turn: &mut Turn) -> Option<Box<Replica>> {
         if self.replicas.get(&shard).is_some_and(Replica::is_installing) {
             return None;
         }

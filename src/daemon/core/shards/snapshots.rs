@@ -13,13 +13,16 @@ use isx_protocol::key::Position;
 use isx_protocol::message::{RaftMessage, SnapshotManifest};
 use isx_protocol::shard_map::ShardDescriptor;
 
+/// Replicas that are out of the map, and may go back.
+pub(crate) type Taken = Vec<Box<Replica>>;
+
 /// A snapshot about which a replica's Raft is being asked.
 pub(crate) struct Offer {
     shard: ShardId,
     /// Where the replica's range began before.
     start: Position,
     /// Replicas that the snapshot takes the place of: out of the way until Raft has answered.
-    aside: Vec<Replica>,
+    aside: Taken,
     /// Their shards, and those that they or the replica had absorbed.
     dead: Vec<ShardId>,
 }
@@ -106,7 +109,7 @@ impl Shards {
         let absorbed = absorbed.filter(|(absorber, _)| *absorber == shard || taken_over.contains(absorber));
         incoming.also.extend(absorbed.map(|(_, meta)| meta.clone()));
         let dead = incoming.also.iter().map(|meta| meta.shard.id).collect();
-        let aside: Vec<Replica> = taken_over.iter().filter_map(|id| self.replicas.remove(id)).collect();
+        let aside: Taken = taken_over.iter().filter_map(|id| self.replicas.remove(id)).collect();
         let ranges = aside.iter().map(|replica| replica.shard.range.clone());
         incoming.clear.extend(ranges);
         replica.offer_snapshot(from, raft.message, incoming);
@@ -122,7 +125,7 @@ impl Shards {
 
     /// Raft has been asked. Returns the shard as it is by the snapshot, and the replicas that are no more; `None` where Raft did
     /// not want it.
-    pub(crate) fn end_offer(&mut self, offer: Offer) -> Option<(ShardDescriptor, Vec<Replica>)> {
+    pub(crate) fn end_offer(&mut self, offer: Offer) -> Option<(ShardDescriptor, Taken)> {
         let replica = self.replicas.get_mut(&offer.shard)?;
         if !replica.end_offer() {
             let aside = offer.aside.into_iter();

@@ -141,7 +141,7 @@ impl Shards {
             floor.is_none_or(|&floor| id > floor),
             "{id} of {shard} begins, and copies up to {floor:?} were destroyed here"
         );
-        let mut replica = Replica::new(meta, log, id, config.node, seed);
+        let mut replica = Box::new(Replica::new(meta, log, id, config.node, seed));
         replica.set_tail(config.log_tail_entries);
         if replica.is_initialized() {
             self.by_start.insert(replica.shard.range.start.clone(), shard);

@@ -173,7 +173,7 @@ impl Shards {
     }
 
     /// Puts a replica that was worked on back in its place.
-    pub(crate) fn put_back(&mut self, mut replica: Replica, registry: &Registry) {
+    pub(crate) fn put_back(&mut self, mut replica: Box<Replica>, registry: &Registry) {
         let shard = replica.shard.id;
         self.watch.note(&mut replica);
         if replica.is_leader() && registry.is_untold(&replica.shard) {

@@ -16,11 +16,11 @@ impl Voters {
     /// Whether a leader has just come to have other voters.
     pub fn is_change(&mut self, replica: &Replica<'_>) -> bool {
         let shard = replica.shard;
-        let voters: Vec<ReplicaId> = shard.replicas.iter().filter(|r| r.role.votes()).map(|r| r.id).collect();
         let known = self.voters.entry(shard.id).or_default();
         if !replica.is_leader || known.0 >= shard.epoch {
             return false;
         }
+        let voters: Vec<ReplicaId> = shard.replicas.iter().filter(|r| r.role.votes()).map(|r| r.id).collect();
         let is_first = known.1.is_empty();
         let changed = known.1 != voters;
         *known = (shard.epoch, voters);
