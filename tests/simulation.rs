@@ -242,6 +242,17 @@ fn hedging(seed: u64, secs: u64) -> Options {
     }
 }
 
+/// Faults with weights of their own, three to seven nodes, and bounds that are tiny or huge.
+#[test]
+fn a_swarm_is_survived() {
+    let (_, failures) = sweep("a_swarm_is_survived", seeds(24), |seed| Options {
+        nodes: 3 + seed as usize % 5,
+        plan: Some(Plan::swarm(seed)),
+        ..options(seed, variable("ISX_SIM_SECS", 20))
+    });
+    assert!(failures.is_empty(), "{failures:?} failed");
+}
+
 /// The same seed gives the same run, event by event.
 #[test]
 fn a_seed_is_one_run() {

@@ -15,6 +15,10 @@ enum Kind {
     Windows,
     /// Months pass, and old messages arrive.
     Years,
+    /// Faults with weights, and tiny or huge bounds.
+    Swarm,
+    /// Quick restarts while two nodes are cut off from each other.
+    Blinks,
 }
 
 /// In which run each slip shows itself, by kind and seed, and what it breaks there; `None` for an assertion. A search begins with
@@ -34,6 +38,8 @@ const SHOWN_IN: &[(Slip, Kind, u64, Option<Property>)] = &[
     (Slip::SessionsShareMarks, Kind::Faults, 1, Some(Property::Back)),
     (Slip::ClosesUncounted, Kind::Windows, 1, Some(Property::Once)),
     (Slip::SendsWhileClosing, Kind::Faults, 1, Some(Property::Drain)),
+    (Slip::TurnsNeverEnd, Kind::Swarm, 1, Some(Property::Turn)),
+    (Slip::VotesAtOnce, Kind::Blinks, 1, Some(Property::Lease)),
 ];
 
 impl Kind {
@@ -55,6 +61,15 @@ impl Kind {
                 let windows: Vec<Window> = Window::all().collect();
                 windows::dying_in(windows[seed as usize * 7 % windows.len()], seed, 12)
             }
+            Kind::Swarm => Options {
+                plan: Some(Plan::swarm(seed)),
+                ..usual
+            },
+            Kind::Blinks => Options {
+                nodes: 3,
+                plan: Some(Plan::only(&[Fault::Blink])),
+                ..usual
+            },
             Kind::Years => Options {
                 plan: Some(Plan {
                     late_copies: 300,

@@ -29,10 +29,10 @@ pub const INFLIGHT_APPENDS_MAX: usize = 64;
 /// Raft's `max_uncommitted_size`: a leader that can't commit stops accepting. Unit: bytes.
 pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Entries applied from one ready. Unit: bytes.
-pub const APPLY_BYTES_MAX: u64 = 256 << 10;
+pub const APPLY_BYTES_MAX: u64 = TURN_BYTES_MAX as u64 / 2;
 /// Entries applied in one turn, with what comes behind in the next: in between a node answers its peers, even when it has just started
-/// and has minutes of work to catch up with. Some 20 ms of work. Unit: bytes.
-pub const TURN_BYTES_MAX: usize = 512 << 10;
+/// and has minutes of work to catch up with. Some 10 ms of work. Unit: bytes.
+pub const TURN_BYTES_MAX: usize = 256 << 10;
 /// Log that a leader keeps in memory for followers that are behind; one further behind gets a snapshot. Unit: bytes.
 pub const LOG_TAIL_BYTES_MAX: usize = 16 << 20;
 /// Log kept in memory per replica for a follower that is getting a snapshot, which may take minutes. Unit: bytes.

@@ -48,6 +48,10 @@ all_slips! {
     ClosesUncounted,
     /// Messages go into a session that is being closed.
     SendsWhileClosing,
+    /// A node applies all that is committed in one turn, however much it is.
+    TurnsNeverEnd,
+    /// A node that has just started votes, although a lease may rest on what it said before.
+    VotesAtOnce,
 }
 
 #[cfg(any(test, feature = "planted"))]

@@ -79,7 +79,7 @@ use self::wire::Close;
 use super::config::Config;
 use isx_core::limits::{
     CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, SCRUB_EVERY, THAW_AFTER,
-    VERIFY_EVERY,
+    TURN_BYTES_MAX, VERIFY_EVERY,
 };
 use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
 use isx_core::state::StateError;
@@ -459,6 +459,7 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
             conducts: true,
             requests_max: PENDING_REQUESTS_MAX,
             memory,
+            turn_bytes: TURN_BYTES_MAX,
             log_tail_entries: LOG_TAIL_ENTRIES_MAX,
             checkpoint_every: CHECKPOINT_EVERY,
             hibernation: Hibernation::USUAL,

@@ -1,6 +1,6 @@
 //! What goes wrong in a run, drawn from its seed: first which kinds of fault it has (some runs have one kind only, so
 //! that none hides another), then when, where and for how long. Most are aimed at nodes that lead something.
-use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, THAW_AFTER};
+use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, THAW_AFTER, TURN_BYTES_MAX};
 use isx_core::node::Hibernation;
 use isx_core::time::Span;
 
@@ -81,6 +81,9 @@ faults! {
         /// written since the last sync any may be there and any may be missing. Files without redb have no sectors: there the
         /// commit is there or not.
         ReorderedWrites,
+        /// Two nodes do not reach each other. When one of them is about to ask for votes, all others restart within 20 to 250 ms: they
+        /// have promised a lease, and do not remember it.
+        Blink,
     }
 }
 
@@ -152,6 +155,12 @@ pub struct Plan {
     pub requests_max: usize,
     /// Processes die here whenever they come there.
     pub window: Option<Window>,
+    /// Entries that a node applies in one turn: with few, a start takes many turns. Unit: bytes.
+    pub turn_bytes: usize,
+    /// How often a node makes a checkpoint: often makes many runs and merges, seldom makes long logs.
+    pub checkpoint_every: Span,
+    /// Writes that are held up for seconds, and answered writes that come again. Unit: per mille.
+    pub late_requests: u32,
 }
 
 impl Plan {
@@ -177,6 +186,9 @@ impl Plan {
             lost_replies: 0,
             requests_max: PENDING_REQUESTS_MAX,
             window: None,
+            turn_bytes: TURN_BYTES_MAX,
+            checkpoint_every: Span::secs(5),
+            late_requests: 0,
         }
     }
 
@@ -208,10 +220,7 @@ impl Plan {
             thaw_after: THAW_AFTER,
             forsaken: 0,
             late_copies: [0, 50, 300][rng.usize(..3)],
-            late_max: Span::secs(60),
-            lost_replies: 0,
-            requests_max: PENDING_REQUESTS_MAX,
-            window: None,
+            ..Self::none()
         };
         if plan.conducts && rng.u32(..4) == 0 {
             plan.kinds.push(Fault::Rot);
@@ -219,6 +228,29 @@ impl Plan {
         plan.thaw_after = [Span::millis(200), Span::secs(1), THAW_AFTER][rng.usize(..3)];
         plan.forsaken = [0, 0, 300][rng.usize(..3)];
         plan
+    }
+
+    /// The faults of [`Plan::drawn`], each with a weight of its own, and bounds that are tiny or huge (swarm testing: Groce et al., 2012).
+    pub fn swarm(seed: u64) -> Self {
+        let mut plan = Self::drawn(seed);
+        let mut rng = fastrand::Rng::with_seed(!seed);
+        plan.kinds.push(Fault::Crash);
+        plan.kinds.extend(
+            [Fault::Blink, Fault::ReorderedWrites]
+                .into_iter()
+                .filter(|_| rng.bool()),
+        );
+        let weighted = plan
+            .kinds
+            .iter()
+            .flat_map(|&kind| std::iter::repeat_n(kind, [1, 1, 2, 5][rng.usize(..4)]));
+        Self {
+            kinds: weighted.collect(),
+            turn_bytes: [600, 4_000, TURN_BYTES_MAX][rng.usize(..3)],
+            checkpoint_every: Span::millis([300, 1_000, 5_000, 60_000][rng.usize(..4)]),
+            late_requests: [0, 30, 200][rng.usize(..3)],
+            ..plan
+        }
     }
 
     /// Nothing goes wrong but this.

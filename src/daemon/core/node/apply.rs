@@ -537,8 +537,8 @@ impl Node {
         if self.shards.condemned.contains_key(&shard) {
             return Ok(());
         }
-        // Each call applies a bounded number of bytes.
-        for _ in 0..1_000 {
+        // Each call applies a bounded number of bytes, and the committed part of the log has an end.
+        loop {
             let Some(mut replica) = self.shards.replicas.remove(&shard) else {
                 return Ok(());
             };

@@ -35,6 +35,9 @@ pub struct NodeConfig {
     pub services: Vec<ServiceConfig>,
     /// The memory for its data.
     pub memory: Memory,
+    /// Entries applied in one turn: `TURN_BYTES_MAX`, but for the simulator, whose logs are short. Unit: bytes.
+    #[doc(hidden)]
+    pub turn_bytes: usize,
     /// Most log entries kept in memory for followers that are behind. The simulator makes it small, so that snapshots are
     /// frequent.
     #[doc(hidden)]

@@ -336,7 +336,7 @@ impl Node {
         let mut before = std::mem::take(&mut self.shards.touched);
         let mut work = before.split_off(&std::mem::take(&mut self.shards.left_at));
         while let Some(shard) = work.pop_first().or_else(|| before.pop_first()) {
-            if self.shards.is_turn_over() {
+            if self.shards.is_turn_over(self.config.turn_bytes) {
                 self.shards.left_at = shard;
                 self.shards.touched.insert(shard);
                 self.shards.touched.append(&mut work);
@@ -473,7 +473,7 @@ impl Node {
             if !replica.has_work() {
                 break;
             }
-            if round == SETTLE_ROUNDS_MAX || self.shards.is_turn_over() {
+            if round == SETTLE_ROUNDS_MAX || self.shards.is_turn_over(self.config.turn_bytes) {
                 self.shards.touched.insert(replica.shard.id);
                 break;
             }

@@ -112,6 +112,11 @@ impl Replica {
         self.tail_max = entries;
     }
 
+    /// Applies at most so many bytes of entries at a time, and at least one entry.
+    pub fn set_apply_bytes(&mut self, bytes: u64) {
+        self.raft.raft.set_max_committed_size_per_ready(bytes);
+    }
+
     /// The entry that this copy stands before, because it can't apply it.
     pub fn blocked(&self) -> Option<&Blocked> {
         self.blocked.as_ref()

@@ -39,8 +39,8 @@ use self::births::Births;
 use self::hibernation::Beds;
 use self::watch::Watch;
 use crate::command::Command;
-use crate::limits::TURN_BYTES_MAX;
 use crate::replica::Waiting;
+use crate::slips::{Slip, slips};
 use crate::state::ReplicaMeta;
 use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
@@ -102,8 +102,8 @@ impl Shards {
     }
 
     /// Whether what is left to apply must wait for the next turn.
-    pub(crate) fn is_turn_over(&self) -> bool {
-        self.applied_bytes >= TURN_BYTES_MAX
+    pub(crate) fn is_turn_over(&self, turn_bytes: usize) -> bool {
+        self.applied_bytes >= turn_bytes && !slips(Slip::TurnsNeverEnd)
     }
 
     /// Whether the replica here stands still for a merge.

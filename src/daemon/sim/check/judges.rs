@@ -1,6 +1,6 @@
 //! The checkers that watch a run while it lasts.
 use super::{
-    Cover, Family, Lead, Ledger, Log, Mail, Once, Parking, Property, Same, Still, Violation, Voters, replicas,
+    Cover, Family, Lead, Ledger, Log, Mail, Once, Parking, Property, Same, Still, Turns, Violation, Voters, replicas,
 };
 use isx_core::node::Node;
 use isx_core::state::ReplicaMeta;
@@ -32,6 +32,8 @@ pub struct Judges {
     pub parking: Parking,
     /// S20 STILL.
     pub still: Still,
+    /// L6 TURN.
+    pub turns: Turns,
     /// Copies that were destroyed in this round.
     destroyed: Vec<(ShardId, ReplicaId)>,
 }

@@ -25,6 +25,7 @@
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
 //! | L4 SERVE | `serve.rs` |
+//! | L6 TURN | `turn.rs` |
 use std::fmt;
 
 use isx_core::node::Node;
@@ -56,6 +57,7 @@ mod still;
 #[cfg(test)]
 mod tests;
 mod told;
+mod turn;
 mod versions;
 mod voters;
 mod watch;
@@ -82,6 +84,7 @@ pub use same::Same;
 pub(crate) use serve::judge_findings;
 pub use serve::{Judged, SickReport};
 pub use still::Still;
+pub use turn::Turns;
 pub use voters::Voters;
 pub use watch::Watcher;
 
@@ -132,6 +135,8 @@ pub enum Property {
     CatchUp,
     /// While a machine is half broken, or all are far apart, every shard serves reads and writes within a bound.
     Serve,
+    /// A node applies a bounded part of its logs in one round.
+    Turn,
 }
 
 impl fmt::Display for Property {
@@ -159,6 +164,7 @@ impl fmt::Display for Property {
             Property::Drain => "L2 DRAIN",
             Property::CatchUp => "L3 DONE",
             Property::Serve => "L4 SERVE",
+            Property::Turn => "L6 TURN",
         })
     }
 }

@@ -64,7 +64,11 @@ impl World {
             }
             process.node.step(clock, input, &mut process.store, &mut effects);
         }
+        self.judges.turns.begins(&process.node);
         process.node.settle(clock, &mut process.store, &mut effects);
+        self.judges
+            .turns
+            .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
         if self.dies_unseen(machine, &effects) {
             return Ok(());
         }
@@ -141,6 +145,7 @@ impl World {
                 Effect::Persist { seq, batch } => {
                     if !self.is_lost(machine) {
                         self.judges.log.written(id, &batch)?;
+                        self.judges.turns.written(&batch);
                     }
                     let Some(process) = &mut self.machines[machine].process else {
                         return Ok(());

@@ -284,8 +284,9 @@ impl World {
             conducts: self.plan.conducts && !self.is_manual,
             requests_max: self.plan.requests_max,
             memory: Memory::USUAL,
+            turn_bytes: self.plan.turn_bytes,
             log_tail_entries: self.plan.log_tail,
-            checkpoint_every: Span::secs(5),
+            checkpoint_every: self.plan.checkpoint_every,
             hibernation: if self.is_manual {
                 Hibernation::NEVER
             } else {

@@ -18,6 +18,11 @@ pub(super) enum Relief {
     Space(usize),
     Fast(usize),
     Lose(usize),
+    /// A process restarts at once, and its connection to one peer takes longer.
+    Blink {
+        machine: usize,
+        from: usize,
+    },
     /// The power goes off in the next commit of the state file, if there is one until then.
     PowerOff {
         machine: usize,
@@ -172,6 +177,19 @@ impl World {
                 self.cut(cuts, length);
             }
             Fault::Pair => self.cut(vec![(machine, other), (other, machine)], length),
+            Fault::Blink => {
+                let pause = Span::millis(self.fault_rng.u64(200..900));
+                self.cut(vec![(machine, other), (other, machine)], Span(pause.0 + length.0));
+                for third in (0..nodes).filter(|third| ![machine, other].contains(third)) {
+                    self.schedule.after(
+                        pause,
+                        Event::Relief(Relief::Blink {
+                            machine: third,
+                            from: machine,
+                        }),
+                    );
+                }
+            }
             Fault::Flap => {
                 let every = Span::millis(self.fault_rng.u64(50..1_500));
                 let cuts = vec![(machine, other), (other, machine)];
@@ -259,8 +277,17 @@ impl World {
         match relief {
             // `heal` has taken back all cuts already.
             _ if self.is_healed
-                && matches!(relief, Relief::Mend(_) | Relief::Flap { .. } | Relief::PowerOff { .. }) => {}
+                && matches!(
+                    relief,
+                    Relief::Mend(_) | Relief::Flap { .. } | Relief::PowerOff { .. } | Relief::Blink { .. }
+                ) => {}
             Relief::PowerOff { machine, until } => self.power_off_in_commit(machine, until),
+            Relief::Blink { machine, from } => {
+                self.crash(machine, false);
+                self.cut(vec![(machine, from), (from, machine)], Span::millis(300));
+                let down = Span::millis(self.fault_rng.u64(20..250));
+                self.schedule.after(down, Event::Start { machine });
+            }
             Relief::Lose(machine) => self.lose(machine),
             Relief::Mend(cuts) => {
                 for (from, to) in cuts {
