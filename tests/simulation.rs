@@ -253,6 +253,30 @@ fn a_swarm_is_survived() {
     assert!(failures.is_empty(), "{failures:?} failed");
 }
 
+/// Writes are held up for seconds, and answered ones come again; with every third seed after months. Clients restart meanwhile.
+fn straggling(usual: Options) -> Options {
+    let mut plan = Plan {
+        late_requests: 700,
+        gap_max: Span::secs(4),
+        log_tail: 60,
+        ..Plan::only(&[Fault::Crash, Fault::Isolate, Fault::ClientCut])
+    };
+    plan.kinds.extend(usual.seed.is_multiple_of(3).then_some(Fault::Leap));
+    Options {
+        plan: Some(plan),
+        ..usual
+    }
+}
+
+/// S2 and S3 with client records that end, come back, are doubled and are months late, over splits, merges and moves.
+#[test]
+fn late_and_doubled_requests_take_effect_once() {
+    let (_, failures) = sweep("late_and_doubled_requests_take_effect_once", seeds(12), |seed| {
+        straggling(options(seed, variable("ISX_SIM_SECS", 20)))
+    });
+    assert!(failures.is_empty(), "{failures:?} failed");
+}
+
 /// The same seed gives the same run, event by event.
 #[test]
 fn a_seed_is_one_run() {

@@ -19,6 +19,8 @@ enum Kind {
     Swarm,
     /// Quick restarts while two nodes are cut off from each other.
     Blinks,
+    /// Writes arrive seconds or months late, and twice.
+    Stragglers,
 }
 
 /// In which run each slip shows itself, by kind and seed, and what it breaks there; `None` for an assertion. A search begins with
@@ -40,6 +42,11 @@ const SHOWN_IN: &[(Slip, Kind, u64, Option<Property>)] = &[
     (Slip::SendsWhileClosing, Kind::Faults, 1, Some(Property::Drain)),
     (Slip::TurnsNeverEnd, Kind::Swarm, 1, Some(Property::Turn)),
     (Slip::VotesAtOnce, Kind::Blinks, 1, Some(Property::Lease)),
+    (Slip::NumbersAreUsedAgain, Kind::Stragglers, 1, Some(Property::Calm)),
+    (Slip::LateCopiesAreApplied, Kind::Stragglers, 1, Some(Property::Once)),
+    (Slip::SplitForgetsClients, Kind::Stragglers, 1, Some(Property::Once)),
+    (Slip::MergeForgetsClients, Kind::Stragglers, 1, Some(Property::Once)),
+    (Slip::SnapshotForgetsClients, Kind::Stragglers, 1, Some(Property::Same)),
 ];
 
 impl Kind {
@@ -70,6 +77,7 @@ impl Kind {
                 plan: Some(Plan::only(&[Fault::Blink])),
                 ..usual
             },
+            Kind::Stragglers => straggling(usual),
             Kind::Years => Options {
                 plan: Some(Plan {
                     late_copies: 300,

@@ -52,6 +52,16 @@ all_slips! {
     TurnsNeverEnd,
     /// A node that has just started votes, although a lease may rest on what it said before.
     VotesAtOnce,
+    /// A client that restarts keeps its client number, and counts its requests from 1 again.
+    NumbersAreUsedAgain,
+    /// A copy of a request that its client has called answered is applied like a new one.
+    LateCopiesAreApplied,
+    /// The right half of a split begins without client records.
+    SplitForgetsClients,
+    /// A merged shard has the client records of its left part only.
+    MergeForgetsClients,
+    /// A replica keeps its own client records when it installs a snapshot.
+    SnapshotForgetsClients,
 }
 
 #[cfg(any(test, feature = "planted"))]
@@ -68,7 +78,7 @@ pub fn make(slip: Option<Slip>) {
 
 /// Whether the nodes on this thread make this slip.
 #[inline]
-pub(crate) fn slips(slip: Slip) -> bool {
+pub fn slips(slip: Slip) -> bool {
     #[cfg(any(test, feature = "planted"))]
     return MADE.get() == Some(slip);
     #[cfg(not(any(test, feature = "planted")))]

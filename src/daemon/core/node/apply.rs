@@ -244,7 +244,7 @@ impl Node {
             return Ok((outcome_unknown(write.id), None));
         }
         let planted = self.config.planted.bug();
-        if replica.clients.has_answer(write.id) {
+        if replica.clients.has_answer(write.id) && !slips(Slip::LateCopiesAreApplied) {
             // A late copy. The caller has the answer, and the entity may have forgotten the request.
             let Response::Error(late) = outcome_unknown(write.id) else {
                 unreachable!("it is an error")
@@ -489,7 +489,9 @@ impl Node {
         self.watchers.joined(left, std::mem::take(&mut taken.changes), boundary);
         self.messages
             .take_clock(left, &taken.clock, boundary, self.config.planted.bug());
-        left.clients.take_over(&taken.clients, left.clock.now_ms());
+        if !slips(Slip::MergeForgetsClients) {
+            left.clients.take_over(&taken.clients, left.clock.now_ms());
+        }
         if taken.schema.revision > left.schema.revision {
             left.take_schema(taken.schema.clone());
         }

@@ -227,7 +227,9 @@ impl Replica {
         self.log_from = incoming.log_from;
         self.shard = incoming.manifest.shard;
         self.clock = incoming.manifest.clock;
-        self.clients = incoming.manifest.clients;
+        if !slips(Slip::SnapshotForgetsClients) {
+            self.clients = incoming.manifest.clients;
+        }
         self.entities = incoming.manifest.entities;
         self.bytes = incoming.manifest.bytes;
         self.take_schema(incoming.manifest.schema);

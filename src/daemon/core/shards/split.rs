@@ -86,7 +86,9 @@ pub(crate) fn cut(
         meta.schema = parent.schema.clone();
     }
     meta.bytes = bytes;
-    meta.clients = parent.clients.clone();
+    if !slips(Slip::SplitForgetsClients) {
+        meta.clients = parent.clients.clone();
+    }
     meta.written_off = parent.is_written_off();
     meta.history = parent.history;
     (meta, changes)

@@ -48,6 +48,7 @@ impl Client {
             }
             44 => {
                 if let Some(mut write) = self.last_written.take() {
+                    self.restart_ids();
                     let other = self.document(&format!("never-{tag}"));
                     write.change = match write.change {
                         Change::Post(_) => Change::Post(other),

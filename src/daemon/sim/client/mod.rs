@@ -21,6 +21,7 @@ use self::hedge::Hedger;
 use self::task::{Attempt, FamilyKind, Kind, Step, Task, position_of};
 use self::visits::Visits;
 use crate::check::{Moment, Once, Property, Record, Violation, Watcher};
+use isx_core::slips::{Slip, slips};
 use isx_core::time::{Span, Time};
 use isx_protocol::activity::Sent;
 use isx_protocol::client_record::RequestIds;
@@ -161,6 +162,8 @@ pub struct Client {
     next_number: u64,
     /// Ids of its writes of entities.
     ids: RequestIds,
+    /// The client number that they began with.
+    ids_of: u64,
     /// Attempts whose answers would still be understood.
     attempts: BTreeMap<u64, Attempt>,
     splits_left: u32,
@@ -218,7 +221,8 @@ impl Client {
             token: 0,
             next_tag: 1,
             next_number: 1,
-            ids: RequestIds::new(rng.u64(..)),
+            ids: RequestIds::new(seed),
+            ids_of: seed,
             attempts: BTreeMap::new(),
             mode,
             splits_left: 10,
@@ -249,6 +253,13 @@ impl Client {
     /// So much time has passed that no node need remember a request id.
     pub fn forget_ids(&mut self) {
         self.last_written = None;
+        self.restart_ids();
+    }
+
+    /// The program starts again. What it has left open stays open, and its requests count from 1 under a new client number.
+    fn restart_ids(&mut self) {
+        self.ids_of = self.ids_of.wrapping_add(u64::from(!slips(Slip::NumbersAreUsedAgain)));
+        self.ids = RequestIds::new(self.ids_of);
     }
 
     /// Gives it other things to do from its next task on; call `wake` with `token` to start it.

@@ -92,6 +92,7 @@ impl World {
                     };
                     let place = self.machines.len() + client;
                     if let Some(at) = self.network.stream(now, place, machine) {
+                        let delay = self.holds_up(client, tag, &principal, &request);
                         let asked = Event::Asked {
                             machine,
                             client,
@@ -100,7 +101,10 @@ impl World {
                             principal,
                             request,
                         };
-                        self.schedule.at(at, asked);
+                        match delay {
+                            Some(delay) => self.schedule.at(at + delay, Event::Late(Box::new(asked))),
+                            None => self.schedule.at(at, asked),
+                        }
                     }
                 }
             }

@@ -297,6 +297,7 @@ impl World {
                 continue;
             }
             let messages = self.lose_replies(messages);
+            let messages = self.hold_up_forwards(machine, to, messages);
             self.keep_mail(machine, to, &messages);
             let [first, second] = self.network.send(now, machine, to);
             if let Some(at) = second {

@@ -185,6 +185,7 @@ impl World {
             losing: false,
             lost: None,
             sick: Sick::default(),
+            stragglers: Default::default(),
         }
     }
 

@@ -30,7 +30,7 @@ impl World {
         let is_mail = |message: &Message| matches!(message, Message::Deliver { .. } | Message::Delivered { .. });
         self.schedule.leap(span, |event| match event {
             Event::Frame { messages, .. } => messages.iter().all(is_mail),
-            Event::Asked { .. } | Event::Answer { .. } => false,
+            Event::Asked { .. } | Event::Answer { .. } | Event::Late(_) => false,
             _ => true,
         });
         self.leapt = Span(self.leapt.0 + span.0);
@@ -51,6 +51,7 @@ impl World {
         }
         // Request ids are remembered for minutes.
         self.clients.iter_mut().for_each(Client::forget_ids);
+        self.repeat_answered_writes();
         let mut old = self.old_mail.clone();
         self.mail_rng.shuffle(&mut old);
         for (from, to, messages) in old.into_iter().take(REPEATED_MAX) {

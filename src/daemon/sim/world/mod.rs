@@ -6,7 +6,7 @@
 //! | `options.rs`, `founding.rs`, `ending.rs` | what a run is like, how it begins, how it ends and is judged |
 //! | `life.rs`, `driver.rs`, `storage.rs`, `copying.rs` | a process: its start and end, its rounds and effects, its disk, its snapshots |
 //! | `callers.rs` | requests of clients, and their answers |
-//! | `trouble.rs`, `sick.rs`, `loss.rs`, `leap.rs`, `late.rs`, `windows.rs` | what goes wrong |
+//! | `trouble.rs`, `sick.rs`, `loss.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +47,7 @@ mod manual;
 mod options;
 mod sick;
 mod storage;
+mod stragglers;
 mod trouble;
 mod visits;
 mod windows;
@@ -105,6 +106,7 @@ pub struct World {
     /// The machine that was lost for good.
     lost: Option<Loss>,
     sick: Sick,
+    stragglers: stragglers::Stragglers,
 }
 
 enum Event {
@@ -129,6 +131,8 @@ enum Event {
         principal: Principal,
         request: Box<Request>,
     },
+    /// A request or a frame arrives seconds late, unless all faults have ended.
+    Late(Box<Event>),
     /// The driver hands an answer to the connection.
     HandOut {
         machine: usize,
@@ -353,6 +357,7 @@ impl World {
                 hint,
             } => {
                 self.moment += 1;
+                self.copy_later(client, tag, &response);
                 self.trace.note(&[20, client as u64, tag]);
                 self.trace.line(now, || {
                     format!("c{} hears {tag}: {}", client + 1, BriefResponse(&response))
@@ -415,6 +420,8 @@ impl World {
                 self.housekeeping()?;
                 self.schedule.after(HOUSEKEEPING, Event::Housekeeping);
             }
+            Event::Late(_) if self.is_healed => {}
+            Event::Late(event) => self.schedule.after(Span(0), *event),
             Event::Strike => self.strike(),
             Event::Relief(relief) => self.relieve(relief),
             Event::Start { machine } => self.start(machine)?,
