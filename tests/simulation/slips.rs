@@ -19,6 +19,8 @@ enum Kind {
     Swarm,
     /// Quick restarts while two nodes are cut off from each other.
     Blinks,
+    /// Many checkpoints and merges, and the power goes off in them.
+    Store,
     /// Writes arrive seconds or months late, and twice.
     Stragglers,
 }
@@ -47,6 +49,14 @@ const SHOWN_IN: &[(Slip, Kind, u64, Option<Property>)] = &[
     (Slip::SplitForgetsClients, Kind::Stragglers, 1, Some(Property::Once)),
     (Slip::MergeForgetsClients, Kind::Stragglers, 1, Some(Property::Once)),
     (Slip::SnapshotForgetsClients, Kind::Stragglers, 1, Some(Property::Same)),
+    (Slip::RecordsAreNotBound, Kind::Store, 1, Some(Property::Log)),
+    (Slip::LogIsCutBeforeSync, Kind::Store, 1, Some(Property::Log)),
+    (Slip::LogIsCutTooFar, Kind::Store, 1, Some(Property::Log)),
+    (Slip::RunGoesBeforeItsMerge, Kind::Store, 1, Some(Property::True)),
+    (Slip::MergeDropsRemovals, Kind::Store, 1, Some(Property::Same)),
+    (Slip::FilterHidesARow, Kind::Store, 1, Some(Property::Same)),
+    (Slip::FrozenRowsAreNotRead, Kind::Store, 1, Some(Property::Same)),
+    (Slip::InstallKeepsOldRows, Kind::Store, 1, Some(Property::Same)),
 ];
 
 impl Kind {
@@ -78,6 +88,17 @@ impl Kind {
                 ..usual
             },
             Kind::Stragglers => straggling(usual),
+            Kind::Store => Options {
+                nodes: 3,
+                plan: Some(Plan {
+                    checkpoint_every: Span::millis(300),
+                    slow_disks: true,
+                    log_tail: 60,
+                    length_max: Span::secs(1),
+                    ..Plan::only(&[Fault::Crash, Fault::ReorderedWrites, Fault::Isolate])
+                }),
+                ..usual
+            },
             Kind::Years => Options {
                 plan: Some(Plan {
                     late_copies: 300,

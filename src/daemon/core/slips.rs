@@ -62,6 +62,22 @@ all_slips! {
     MergeForgetsClients,
     /// A replica keeps its own client records when it installs a snapshot.
     SnapshotForgetsClients,
+    /// A log record's checksum does not cover its segment and place: what a recycled segment held before counts.
+    RecordsAreNotBound,
+    /// The log is cut behind a checkpoint whose run is not synced.
+    LogIsCutBeforeSync,
+    /// A segment of the log goes although its last entries are in no checkpoint.
+    LogIsCutTooFar,
+    /// A run is removed when its merge begins, before the merged rows are synced.
+    RunGoesBeforeItsMerge,
+    /// A merge of small runs drops removals, so that older rows come back.
+    MergeDropsRemovals,
+    /// A run's filter leaves out one key in 64.
+    FilterHidesARow,
+    /// A read misses the rows that a checkpoint is writing.
+    FrozenRowsAreNotRead,
+    /// Rows that a snapshot does not have stay when it is installed.
+    InstallKeepsOldRows,
 }
 
 #[cfg(any(test, feature = "planted"))]

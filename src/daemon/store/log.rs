@@ -24,6 +24,7 @@ use raft::eraftpb::HardState;
 use super::layout::{Files, StoredReplica};
 use super::segments::{Floors, Record, Segments};
 use super::{Durable, FileKind, OpenError, Trim, WriteError};
+use isx_core::slips::{Slip, slips};
 use isx_core::state::{LogBatch, LogSeq, ShardWrite};
 use isx_protocol::id::ShardId;
 
@@ -291,7 +292,9 @@ struct Part {
 
 impl Part {
     fn counts(&self, durable: Durable) -> bool {
-        let entries = self.entries.is_some_and(|(_, last)| last > durable.applied);
+        let entries = self
+            .entries
+            .is_some_and(|(_, last)| last > durable.applied + 20 * u64::from(slips(Slip::LogIsCutTooFar)));
         let hard_state = self.hard_state && self.seq > durable.covered;
         self.seq > durable.log_from && (entries || hard_state)
     }

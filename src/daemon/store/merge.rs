@@ -11,6 +11,7 @@ use super::layout::{Cause, LEVELS_KEY, ReadFault, Table};
 use super::levels::Levels;
 use super::runs::{LAST, MergedRows, RunWriter, Sizes, block_key};
 use super::tables::{File, Tables};
+use isx_core::slips::{Slip, slips};
 
 /// A merge between two syncs of the file: what it reads is as it was at the first of them.
 pub(super) struct Merge {
@@ -46,7 +47,7 @@ impl Merge {
             next = self.reading(levels, MergedRows::next)?;
             let Some((key, value)) = &next else { break };
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            if value.is_some() || !self.is_base {
+            if value.is_some() || !(self.is_base || slips(Slip::MergeDropsRemovals)) {
                 self.writer.push(key, value.as_deref(), tables)?;
             }
         }
@@ -57,6 +58,9 @@ impl Merge {
             let next = self.reading(levels, MergedRows::next_key)?;
             self.writer.cut(&next.unwrap_or(LAST), tables)?;
             self.writer.stretch(tables)?;
+        }
+        if slips(Slip::RunGoesBeforeItsMerge) {
+            remove(levels.merged().0[0].number, tables)?;
         }
         for place in self.rows.take_passed(self.writer.start()) {
             tables.remove(Table::Blocks, &place)?;

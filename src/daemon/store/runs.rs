@@ -15,6 +15,7 @@ use super::levels::Run;
 use super::ranges::Ranges;
 use super::tables::{CHECKSUM_BYTES, Tables, View};
 use isx_core::memory::Memory;
+use isx_core::slips::{Slip, slips};
 
 /// How large the parts of a run are. The simulator's are small, so that it sees many.
 #[derive(Debug, Clone, Copy)]
@@ -146,7 +147,7 @@ impl RunWriter {
         self.last.clear();
         self.last.extend_from_slice(key);
         block::push(&mut self.block, key, value);
-        if self.has_filter {
+        if self.has_filter && !(slips(Slip::FilterHidesARow) && hash(key).is_multiple_of(64)) {
             self.hashes.push(hash(key));
         }
         Ok(())

@@ -32,6 +32,7 @@ use super::tables::{File, SharedRange};
 use super::view::StateView;
 use super::writer::{CheckpointJob, InstallJob};
 use isx_core::integrity::slice::{SLICES_AT_ONCE, Slice};
+use isx_core::slips::{Slip, slips};
 use isx_core::state::{Install, LogSeq, ReplicaMeta, State, StateError, Undo};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
@@ -267,7 +268,12 @@ impl State for Store {
         if let Some(value) = cache.get(key, hash) {
             return Ok(value);
         }
-        let frozen = || self.frozen.as_ref().and_then(|frozen| frozen.get(key));
+        let frozen = || {
+            self.frozen
+                .as_ref()
+                .filter(|_| !slips(Slip::FrozenRowsAreNotRead))?
+                .get(key)
+        };
         let value = match self.active.get(key).or_else(frozen) {
             Some(value) => value.clone(),
             None => {

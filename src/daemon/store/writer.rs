@@ -17,6 +17,7 @@ use super::runs::{RunWriter, Sizes, block_key};
 use super::staging::Staging;
 use super::tables::{File, Tables};
 use super::{FileKind, Trim, WriteError};
+use isx_core::slips::{Slip, slips};
 use isx_core::state::{LogSeq, StagedCopy};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
@@ -325,11 +326,10 @@ impl StateWriter {
         };
         let (mut run, mut levels) = (run, std::mem::take(&mut self.levels));
         let filters = self.filters.clone();
-        // With quick-repair: opening the file after a kill must not depend on its size.
-        let written = self.file.write(true, |tables| {
+        let body = |tables: &mut Tables<'_>| {
             if run.is_some() || clears.is_some() {
                 let mut new = Run {
-                    clears: clears.unwrap_or_default(),
+                    clears: clears.filter(|_| !slips(Slip::InstallKeepsOldRows)).unwrap_or_default(),
                     cleared_bytes,
                     ..Run::default()
                 };
@@ -351,7 +351,12 @@ impl StateWriter {
                 tables.put(Table::Replicas, &key, &replica.encode()?)?;
             }
             tables.put(Table::About, &CHECKPOINT_KEY, &postcard::to_stdvec(&checkpointed)?)
-        });
+        };
+        let written = match slips(Slip::LogIsCutBeforeSync) {
+            true => self.file.write_piece(body),
+            // With quick-repair: opening the file after a kill must not depend on its size.
+            false => self.file.write(true, body),
+        };
         self.levels = levels;
         self.unsynced = 0;
         match written {

@@ -249,6 +249,9 @@ impl World {
                         // It would be replaced, and nobody would ever know of the fault that led there.
                         return Err(Violation::new(Property::CatchUp, format!("{event} (on {id})")));
                     }
+                    if let CoreEvent::Quarantined { .. } = &event {
+                        self.judge_damage(id, &event)?;
+                    }
                     self.judges.mail.see(&event)?;
                     if !self.stage.schemas.is_empty() {
                         self.judges.family.see(&event)?;

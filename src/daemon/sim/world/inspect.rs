@@ -89,6 +89,19 @@ impl World {
         self.compare_logs()
     }
 
+    /// S14 TRUE: a cluster replaces a replica that is damaged or differs, and so hides the bug that made it so. Only a run that damages
+    /// rows on purpose may have one.
+    pub(super) fn judge_damage(&self, node: NodeId, what: &dyn std::fmt::Display) -> Result<(), Violation> {
+        // A planted bug is left to the property that its test names.
+        if self.stage.rots || self.is_manual || self.bug != PlantedBug::None {
+            return Ok(());
+        }
+        Err(Violation::new(
+            Property::True,
+            format!("no disk was damaged, and on {node}: {what}"),
+        ))
+    }
+
     /// S8 over all replicas.
     pub(super) fn compare_rows(&mut self) -> Result<(), Violation> {
         for machine in 0..self.machines.len() {
@@ -118,7 +131,8 @@ impl World {
                         ControlFlow::Continue(())
                     })
                 });
-                if let Err(StateError::Checksum { .. }) = scanned {
+                if let Err(error @ StateError::Checksum { .. }) = &scanned {
+                    self.judge_damage(owner.id, error)?;
                     // Nothing that was read; whether it is made good again is for S14.
                     continue;
                 }
