@@ -336,7 +336,7 @@ const SHOWN_IN: &[(PlantedBug, u64)] = &[
     (PlantedBug::SplitIsNotPinned, 42),
 ];
 
-/// Runs seeds with the bug, several at a time, until one fails, and demands that it breaks one of `properties`, or an assertion. The
+/// Runs seeds with the bug until one fails, and demands that it breaks one of `properties`, or an assertion. The
 /// first seed that fails decides, however many run beside it.
 fn search(bug: PlantedBug, count: u64, properties: &[Property], options: impl Fn(u64) -> Options + Sync) {
     let known = SHOWN_IN.iter().filter(|(of, _)| *of == bug).map(|(_, seed)| *seed);
@@ -346,7 +346,8 @@ fn search(bug: PlantedBug, count: u64, properties: &[Property], options: impl Fn
         .collect();
     let (next, failed) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     std::thread::scope(|scope| {
-        for _ in 0..jobs() {
+        // Other searches run beside this one, and most end with their first seed: a second thread would work in vain.
+        for _ in 0..variable("ISX_SIM_JOBS", 1) {
             scope.spawn(|| {
                 while failed.lock().unwrap().is_empty() {
                     let at = next.fetch_add(1, Ordering::Relaxed);
