@@ -494,6 +494,7 @@ struct World {
     checkpointing: bool,
     installing: BTreeMap<ShardId, ()>,
     trims: VecDeque<Trim>,
+    power_cuts: u64,
     snapshots: Vec<(SnapshotRows, BTreeMap<Bytes, Bytes>)>,
 }
 
@@ -517,6 +518,7 @@ impl World {
             checkpointing: false,
             installing: BTreeMap::new(),
             trims: VecDeque::new(),
+            power_cuts: 0,
             snapshots: Vec::new(),
         }
     }
@@ -551,7 +553,7 @@ impl World {
             }
             _ => {
                 if self.rng.bool() {
-                    self.disk.crash(self.rng.u64(..));
+                    self.cut_power();
                 }
                 self.restart();
             }
@@ -644,7 +646,7 @@ impl World {
             Ok(seq) => assert!(batches.is_empty() || seq == self.seq),
             Err(error) => {
                 assert!(power_off.is_some(), "{error}");
-                self.disk.crash(self.rng.u64(..));
+                self.cut_power();
                 self.restart_to_one_of(vec![
                     (before, self.metas.clone()),
                     (self.synced.clone(), self.metas.clone()),
@@ -653,7 +655,7 @@ impl World {
             }
         }
         if power_off.is_some() {
-            self.disk.crash(self.rng.u64(..));
+            self.cut_power();
             self.restart();
         }
     }
@@ -755,7 +757,7 @@ impl World {
                 synced.insert(shard, replica.clone());
                 let result = match self.opened.writer.install(&mut job) {
                     Ok(None) if power_off.is_some() => {
-                        self.disk.crash(self.rng.u64(..));
+                        self.cut_power();
                         return self.restart();
                     }
                     Ok(None) => {
@@ -781,13 +783,13 @@ impl World {
                 self.trims.push_back(trim);
                 self.done.push_back(done);
                 if power_off.is_some() {
-                    self.disk.crash(self.rng.u64(..));
+                    self.cut_power();
                     self.restart();
                 }
             }
             Err(error) => {
                 assert!(power_off.is_some(), "{error}");
-                self.disk.crash(self.rng.u64(..));
+                self.cut_power();
                 self.restart_to_one_of(vec![(self.synced.clone(), self.metas.clone()), (synced, metas)]);
             }
         }
@@ -808,7 +810,7 @@ impl World {
             }
         }
         if power_off.is_some() {
-            self.disk.crash(self.rng.u64(..));
+            self.cut_power();
             self.restart();
         }
     }
@@ -868,6 +870,12 @@ impl World {
             self.snapshots
                 .push((self.opened.store.snapshot(&range_of(shard)).unwrap(), expected));
         }
+    }
+
+    /// Each sector that is not synced is old, new, or as one of the writes in between left it.
+    fn cut_power(&mut self) {
+        self.disk.crash(self.rng.u64(..));
+        self.power_cuts += 1;
     }
 
     fn restart(&mut self) {
@@ -968,22 +976,24 @@ fn newer(synced: &HardState, meta: Option<&ReplicaMeta>) -> HardState {
 
 const SHARDS: u64 = 5;
 
+/// Runs seeds until the power was cut so often, or as often as `ISX_POWER_CUTS` says.
+fn survives(disk: fn() -> SimDisk, usual: u64) {
+    let wanted = std::env::var("ISX_POWER_CUTS").map_or(usual, |text| text.parse().expect("a number"));
+    let (mut cuts, mut seed) = (0, 0);
+    while cuts < wanted {
+        let mut world = World::new(disk(), seed);
+        (0..1_500).for_each(|_| world.step());
+        (cuts, seed) = (cuts + world.power_cuts, seed + 1);
+    }
+    println!("{cuts} power cuts in {seed} seeds");
+}
+
 #[test]
 fn the_model_never_loses_or_invents_anything() {
-    for seed in 0..60 {
-        let mut world = World::new(SimDisk::modelled(), seed);
-        for _ in 0..1500 {
-            world.step();
-        }
-    }
+    survives(SimDisk::modelled, 2_500);
 }
 
 #[test]
 fn redb_never_loses_or_invents_anything() {
-    for seed in 0..10 {
-        let mut world = World::new(SimDisk::redb(), seed);
-        for _ in 0..500 {
-            world.step();
-        }
-    }
+    survives(SimDisk::redb, 500);
 }
