@@ -129,6 +129,12 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Con
         let Ok(bytes) = outcome else {
             break outcome;
         };
+        if session.principal.role > Role::Nobody {
+            let rows = shared
+                .read_ahead
+                .rows_of(requests.iter().map(|(frame, _)| &frame.request));
+            shared.read_ahead.load(rows).await;
+        }
         hand_in(&shared, &session, requests, bytes);
     };
     if let Err(error) = end {

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::inbox::{DiskReport, Inbox, Report};
+use super::read_ahead::ReadAhead;
 use super::telemetry::{Counters, chain, count};
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::id::ShardId;
@@ -50,6 +51,7 @@ impl Disk {
     pub(super) fn start(
         log: LogWriter,
         state: StateWriter,
+        read_ahead: Arc<ReadAhead>,
         inbox: &Arc<Inbox>,
         counters: &Arc<Counters>,
     ) -> std::io::Result<Self> {
@@ -62,7 +64,7 @@ impl Disk {
         let (counters, state_counters) = (counters.clone(), counters.clone());
         let log_thread = std::thread::Builder::new()
             .name("isx-log".to_owned())
-            .spawn(move || reports.run(|reports| write_log(log, &log_jobs, reports, &counters)))?;
+            .spawn(move || reports.run(|reports| write_log(log, &read_ahead, &log_jobs, reports, &counters)))?;
         let reports = Reports {
             what: "the state file",
             inbox: inbox.clone(),
@@ -123,6 +125,7 @@ impl Disk {
 
 fn write_log(
     mut log: LogWriter,
+    read_ahead: &ReadAhead,
     jobs: &Receiver<LogJob>,
     reports: &Reports,
     counters: &Counters,
@@ -144,9 +147,13 @@ fn write_log(
             log.trim(trim)?;
         }
         if !batches.is_empty() {
+            let loading = read_ahead.entries(&batches);
             let began = Instant::now();
             let seq = log.append(&batches)?;
             counters.log_sync.add(began.elapsed());
+            if let Some(wait) = loading {
+                wait();
+            }
             batches.clear();
             count(&counters.log_commits);
             reports.push(DiskReport::Persisted(seq));

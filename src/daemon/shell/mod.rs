@@ -34,6 +34,7 @@ mod peers;
 mod places;
 mod queue;
 mod quic;
+mod read_ahead;
 mod room;
 mod session;
 mod shutdown;
@@ -73,6 +74,7 @@ use self::join::Joins;
 use self::notify::Notifier;
 use self::pace::CopyPace;
 use self::peers::Peers;
+use self::read_ahead::ReadAhead;
 use self::shutdown::Signals;
 use self::telemetry::Counters;
 use self::wire::Close;
@@ -339,6 +341,7 @@ pub(crate) struct Shared {
     receiving: Semaphore,
     staging: Arc<Staging>,
     copy_pace: CopyPace,
+    read_ahead: Arc<ReadAhead>,
 }
 
 type Started = Result<(Arc<Inbox>, SocketAddr), StartError>;
@@ -485,7 +488,9 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
 
     let system = |what| move |source| StartError::System { what, source };
     let inbox = Arc::new(Inbox::default());
-    let disk = Disk::start(opened.log, opened.writer, &inbox, &counters).map_err(system("the disk threads"))?;
+    let read_ahead = ReadAhead::start(store.reader());
+    let disk = Disk::start(opened.log, opened.writer, read_ahead.clone(), &inbox, &counters)
+        .map_err(system("the disk threads"))?;
     if surroundings.is_service {
         let signals = Signals::listen().map_err(system("signals"))?;
         tokio::spawn(signals.forward(inbox.clone()));
@@ -514,6 +519,7 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
         sending: Semaphore::new(snapshots::SENDING_MAX),
         receiving: Semaphore::new(snapshots::RECEIVING_MAX),
         staging: store.staging().clone(),
+        read_ahead,
         copy_pace: CopyPace::new(Pace::Normal.bytes_per_second()),
     });
     // The founders, or whom the last checkpoint knew: also those that have left.

@@ -78,7 +78,7 @@ pub use sim_disk::{SimDisk, SimFile};
 pub use slice::KeptSlice;
 pub use snapshot::SnapshotRows;
 pub use staging::{Stage, StageError, Staging};
-pub use state::Store;
+pub use state::{FileReader, Store};
 pub use tables::is_guarded;
 pub use writer::{CheckpointJob, InstallJob, Merged, StateWriter};
 

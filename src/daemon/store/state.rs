@@ -17,8 +17,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 
@@ -44,7 +44,8 @@ pub struct Store {
     frozen: Option<Arc<Memtable>>,
     /// Of all of these, what was read or written lately.
     cache: RefCell<RowCache>,
-    view: StateView,
+    view: Arc<StateView>,
+    reader: FileReader,
     /// Slices that wait to be summed up.
     kept: BTreeMap<(ShardId, u64), KeptSlice>,
     /// Installs that are not on the disk yet, and the rows that each takes the place of.
@@ -60,6 +61,22 @@ pub struct Store {
     appended: Arc<AtomicU64>,
 }
 
+/// Lets other threads bring rows of the state file into the page cache, so that the store's own thread does not wait for the disk.
+#[derive(Clone)]
+pub struct FileReader(Arc<Mutex<Weak<StateView>>>);
+
+impl FileReader {
+    /// Reads the blocks that a get of this row would read, and returns whether the file has the row. Damage is left to that get.
+    pub fn load(&self, key: &[u8]) -> bool {
+        let view = self.lock().upgrade();
+        view.is_some_and(|view| matches!(view.get(key, hash(key)), Ok(Some(_))))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Weak<StateView>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Store {
     pub(super) fn new(
         state: File,
@@ -70,12 +87,14 @@ impl Store {
         appended: Arc<AtomicU64>,
         cache_bytes: usize,
     ) -> Result<Self, ReadFault> {
+        let view = Arc::new(StateView::new(&state, &filters)?);
         Ok(Self {
+            reader: FileReader(Arc::new(Mutex::new(Arc::downgrade(&view)))),
             active: Memtable::new(),
             undo: Undo::default(),
             frozen: None,
             cache: RefCell::new(RowCache::new(cache_bytes)),
-            view: StateView::new(&state, &filters)?,
+            view,
             kept: BTreeMap::new(),
             installing: BTreeMap::new(),
             broken: None,
@@ -198,6 +217,11 @@ impl Store {
         self.kept.remove(&(shard, index))
     }
 
+    /// A reader for other threads. It follows checkpoints and merges, and does not keep the file open.
+    pub fn reader(&self) -> FileReader {
+        self.reader.clone()
+    }
+
     /// Where snapshots to this node are staged.
     pub fn staging(&self) -> &Arc<Staging> {
         &self.staging
@@ -247,7 +271,10 @@ impl Store {
 
     fn refresh(&mut self) {
         match StateView::new(&self.state, &self.filters) {
-            Ok(view) => self.view = view,
+            Ok(view) => {
+                self.view = Arc::new(view);
+                *self.reader.lock() = Arc::downgrade(&self.view);
+            }
             Err(fault) => self.broken = Some(fault.into()),
         }
     }
