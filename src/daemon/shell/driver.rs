@@ -44,6 +44,7 @@ use isx_store::Store;
 
 mod measuring;
 mod serving;
+mod starting;
 
 use measuring::{Measured, Timed};
 use serving::{Ask, Asker, HandedOn, lane};
@@ -162,6 +163,7 @@ impl Driver {
         let mut members_due = start;
         let mut watchdog_due = start;
         let mut reports = Vec::new();
+        let mut replay = Some(starting::Replay::new());
         // What the node wants done before anything has happened.
         self.drain();
         loop {
@@ -181,7 +183,8 @@ impl Driver {
             if self.queue.hold_floods(is_strained) {
                 due = due.min(Instant::now() + FLOODS_WAIT);
             }
-            if !self.queue.is_ready() {
+            // A timer would round "now" up to the next millisecond.
+            if !self.queue.is_ready() && (replay.is_none() || due > Instant::now()) {
                 tokio::select! {
                     biased;
                     () = self.shared.inbox.filled() => {}
@@ -212,6 +215,7 @@ impl Driver {
             self.node.settle(clock, &mut self.store, &mut self.effects);
             self.shared.copy_pace.set(self.node.copy_rate());
             self.drain();
+            replay.take_if(|replay| replay.ends_with(now.elapsed(), &self.node, &self.notifier));
             // A node that halts leaves its last entry as it is.
             debug_assert!(
                 self.ended.is_some() || self.store.check() == Ok(()),

@@ -313,7 +313,7 @@ pub(crate) struct Shared {
     cluster: ClusterId,
     node: NodeId,
     store_id: u128,
-    /// The how manieth start of the store.
+    /// How many times the store has been started.
     life: u64,
     /// Tells this process from any other on a copy of its disk.
     boot: u64,

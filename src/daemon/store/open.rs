@@ -54,7 +54,7 @@ pub struct Opened {
     pub writer: StateWriter,
     /// What the core starts from.
     pub recovered: Recovered,
-    /// The how manieth start of this store it is, from 1 on.
+    /// How many times this store has been started, this start included.
     pub life: u64,
 }
 

@@ -392,6 +392,18 @@ impl Node {
         self.shards.replicas.values()
     }
 
+    /// Committed entries that the last turn had no time to apply.
+    pub fn entries_left(&self) -> u64 {
+        let waiting = self
+            .shards
+            .touched
+            .iter()
+            .filter_map(|shard| self.shards.replicas.get(shard));
+        waiting
+            .map(|replica| replica.committed().saturating_sub(replica.reached()))
+            .sum()
+    }
+
     /// How often this node has compared the copies of a shard from end to end.
     pub fn shards_verified(&self) -> u64 {
         self.counters.get("shards_verified")
