@@ -20,6 +20,9 @@ use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::Change;
 
+/// A preload keeps this much under way, so that each log entry holds many puts. Unit: bytes.
+const PRELOAD_IN_FLIGHT_BYTES: u64 = 512 << 10;
+
 /// What each request does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Workload {
@@ -448,7 +451,10 @@ async fn preload(
     let next = Arc::new(AtomicU64::new(0));
     // Ends with its caller, whom Ctrl-C may interrupt.
     let mut tasks = JoinSet::new();
-    for _ in 0..args.clients.max(64) {
+    for _ in 0..args
+        .clients
+        .max(PRELOAD_IN_FLIGHT_BYTES.div_ceil(args.value_size).clamp(64, 1_024) as u32)
+    {
         let (client, args, next, progress) = (client.clone(), args.clone(), Arc::clone(&next), progress.clone());
         let service = service.to_owned();
         tasks.spawn(async move {
