@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 mod common;
-use common::{Cluster, PATIENCE, test};
+use common::{Cluster, PATIENCE, test, variable};
 
 /// Keys of one round; each gets a field for each write.
 const KEYS: u64 = 48;
@@ -399,13 +399,6 @@ async fn judge(client: &Client, asked: &[Asked], counts: &mut Counts, false_answ
             (Some(true), false) => false_answers.push(format!("done, and is not there: {}", asked.tell())),
         }
     }
-}
-
-fn variable(name: &str, otherwise: u64) -> u64 {
-    let set = std::env::var(name).ok();
-    set.map_or(otherwise, |text| {
-        text.parse().unwrap_or_else(|_| panic!("{name} is `{text}`"))
-    })
 }
 
 #[test]

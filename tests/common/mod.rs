@@ -261,6 +261,14 @@ pub async fn caught_up(client: &Client, node: NodeId) {
     }
 }
 
+/// A number from the environment.
+pub fn variable(name: &str, otherwise: u64) -> u64 {
+    let set = std::env::var(name).ok();
+    set.map_or(otherwise, |text| {
+        text.parse().unwrap_or_else(|_| panic!("{name} is `{text}`"))
+    })
+}
+
 pub fn test(body: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
