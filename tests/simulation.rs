@@ -26,6 +26,10 @@ use isx_sim::{Engine, Options, Phase, Report, Step, Window};
 
 #[path = "simulation/freezes.rs"]
 mod freezes;
+#[path = "simulation/kinds.rs"]
+mod kinds;
+#[path = "simulation/night.rs"]
+mod night;
 #[path = "simulation/slips.rs"]
 mod slips;
 #[path = "simulation/windows.rs"]

@@ -8,6 +8,7 @@ use crate::check::{
 };
 use crate::client::{Mode, VISITED};
 use crate::fault::Fault;
+use crate::trace::Trace;
 use isx_core::planted::PlantedBug;
 use isx_core::slips;
 use isx_core::time::{Span, Time};
@@ -28,6 +29,17 @@ pub fn run(options: &Options) -> Result<Report, Failure> {
         at: world.schedule.now(),
         violation,
     })
+}
+
+/// Runs a seed and returns its faults, in order, up to where it fails or panics.
+pub fn story(options: &Options) -> Vec<String> {
+    slips::make(options.slip);
+    let mut world = World::new(options);
+    world.trace = Trace::kept();
+    _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run_whole(options.span)));
+    let mut lines = world.trace.take_lines();
+    lines.retain(|line| line.starts_with("---") || line.ends_with(" is down") || line.ends_with(" starts"));
+    lines
 }
 
 impl World {

@@ -46,10 +46,7 @@ impl World {
         };
         let engine = options.engine.unwrap_or(drawn_engine);
         let mut rng_of_hedges = fastrand::Rng::with_seed(stream(options.seed, 7));
-        let mut plan = options
-            .plan
-            .clone()
-            .unwrap_or_else(|| Plan::drawn(stream(options.seed, 1)));
+        let mut plan = options.faults();
         if options.hedges {
             plan.lost_replies = [0, 100, 500][rng_of_hedges.usize(..3)];
             plan.requests_max = [PENDING_REQUESTS_MAX, 4, 12][rng_of_hedges.usize(..3)];

@@ -52,7 +52,7 @@ mod trouble;
 mod visits;
 mod windows;
 
-pub use ending::run;
+pub use ending::{run, story};
 pub use options::{Failure, Options, Report};
 
 /// A cluster with its clients and everything that goes wrong.

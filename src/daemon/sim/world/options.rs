@@ -61,6 +61,13 @@ impl Options {
             print: false,
         }
     }
+
+    /// The plan that is given, or the one that the seed draws.
+    pub fn faults(&self) -> Plan {
+        self.plan
+            .clone()
+            .unwrap_or_else(|| Plan::drawn(super::stream(self.seed, 1)))
+    }
 }
 
 /// What a run came to.

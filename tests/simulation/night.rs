@@ -1,0 +1,127 @@
+//! The sweep that runs by itself, `cargo xtask sweep --hours 8`: all kinds of runs in turn. Each seed that fails gets a file in
+//! `target/tmp/sweep`, with the smallest run that was found to break the same property and the faults of that run.
+use std::time::{Duration, Instant};
+
+use super::kinds::Kind;
+use super::*;
+use isx_core::slips::Slip;
+
+/// Any change makes another run of a seed, so a smaller world gets this many seeds to show the failure.
+const SEEDS_PER_STEP: u64 = 4;
+
+fn run_of(seed: u64) -> (Kind, Options) {
+    let kind = Kind::ALL[seed as usize % Kind::ALL.len()];
+    (kind, kind.run(seed))
+}
+
+/// One run of each kind, or as many as fit into `ISX_SWEEP_MINUTES`.
+#[test]
+fn all_kinds_in_turn() {
+    let (began, limit) = (
+        Instant::now(),
+        Duration::from_secs(60 * variable("ISX_SWEEP_MINUTES", 0)),
+    );
+    let (mut first, count) = seeds(Kind::ALL.len() as u64);
+    let (mut sums, mut failed) = ([0; 5], Vec::new());
+    loop {
+        let (reports, failures) = sweep("all_kinds_in_turn", (first, count), |seed| run_of(seed).1);
+        for report in reports {
+            let secs = Span(report.ended.0 - report.leapt.0).as_millis() / 1_000;
+            let figures = [1, secs, report.faults, report.windows, report.messages];
+            sums.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
+        }
+        if !limit.is_zero() {
+            failures.iter().copied().for_each(keep);
+        }
+        failed.extend(failures);
+        first += count;
+        let [runs, secs, faults, windows, messages] = sums;
+        println!(
+            "{} s, next seed {first}: {runs} runs passed with {secs} simulated s, {faults} faults, {windows} crashes in windows, {messages} messages; failed: {failed:?}",
+            began.elapsed().as_secs()
+        );
+        if began.elapsed() >= limit {
+            break;
+        }
+    }
+    assert!(failed.is_empty(), "{failed:?} failed");
+}
+
+fn keep(seed: u64) {
+    let (kind, run) = run_of(seed);
+    let (broken, text) = outcome(&run).expect_err("a seed is one run");
+    let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("sweep");
+    std::fs::create_dir_all(&folder).expect("a folder for failed seeds");
+    let path = folder.join(format!("{seed}.txt"));
+    let small = shrink(run, broken);
+    let (_, end) = outcome(&small).expect_err("a seed is one run");
+    let story = isx_sim::story(&small).join("\n");
+    let again =
+        format!("ISX_SEED={seed} ISX_SIM_TRACE=1 cargo test --test simulation -- all_kinds_in_turn --nocapture");
+    let text = format!(
+        "{kind:?}: {text}\nrepeat it: {again}\n\nThe smallest run that breaks the same:\n{small:#?}\n\n{story}\n{end}\n"
+    );
+    std::fs::write(&path, text).expect("a file for the seed");
+    println!("kept {}", path.display());
+}
+
+/// Takes away time, nodes and kinds of faults for as long as some seed still breaks the same property.
+fn shrink(mut run: Options, broken: Option<Property>) -> Options {
+    let fails = |smaller: Options| {
+        let mut runs = (smaller.seed..smaller.seed + SEEDS_PER_STEP).map(|seed| Options {
+            seed,
+            ..smaller.clone()
+        });
+        runs.find(|run| outcome(run).is_err_and(|(property, _)| property == broken))
+    };
+    while let Some(found) = smaller(&run).into_iter().find_map(fails) {
+        run = found;
+    }
+    run
+}
+
+/// Runs that each lack one thing.
+fn smaller(run: &Options) -> Vec<Options> {
+    let plan = run.faults();
+    let same = || Options {
+        plan: Some(plan.clone()),
+        ..run.clone()
+    };
+    let mut runs = Vec::new();
+    if run.span > Span::secs(3) {
+        runs.push(Options {
+            span: Span(run.span.0 / 2),
+            ..same()
+        });
+    }
+    if run.nodes != 3 && !plan.kinds.contains(&Fault::Wipe) {
+        runs.push(Options { nodes: 3, ..same() });
+    }
+    for kind in Fault::ALL.iter().filter(|kind| plan.kinds.contains(kind)) {
+        let mut plan = plan.clone();
+        plan.kinds.retain(|other| other != kind);
+        runs.push(Options {
+            plan: Some(plan),
+            ..same()
+        });
+    }
+    runs
+}
+
+#[test]
+fn a_failure_shrinks_to_the_fault_that_shows_it() {
+    let run = Options {
+        slip: Some(Slip::LogIsCutBeforeSync),
+        nodes: 5,
+        plan: Some(Plan {
+            checkpoint_every: Span::millis(300),
+            ..Plan::only(&[Fault::Crash, Fault::Crash, Fault::WallClock, Fault::Drift])
+        }),
+        ..options(1, 20)
+    };
+    let (broken, _) = outcome(&run).expect_err("the slip is found");
+    let small = shrink(run, broken);
+    assert_eq!((small.nodes, &small.faults().kinds[..]), (3, &[Fault::Crash; 2][..]));
+    assert!(small.span <= Span::secs(10), "{}", small.span);
+    assert!(isx_sim::story(&small).iter().any(|line| line.contains("Crash")));
+}
