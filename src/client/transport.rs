@@ -59,6 +59,8 @@ pub(super) fn client_config(identity: &Identity, endpoints: &[String]) -> Result
         .receive_window(CONNECTION_WINDOW.into())
         .send_window(CONNECTION_WINDOW.into())
         .mtu_discovery_config(Some(mtu))
+        // quinn batches ten datagrams of any size, and the kernel refuses a batch of more than 64 KiB.
+        .enable_segmentation_offload(!is_local)
         .ack_frequency_config(Some(acks))
         .datagram_receive_buffer_size(None);
     config.transport_config(Arc::new(transport));

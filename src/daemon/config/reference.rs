@@ -72,7 +72,7 @@ pub(super) const KEYS: [(&str, &str); 22] = [
     ),
     (
         "network.mtu_max",
-        "Largest datagram to try for; 65,000 on loopback, where the default depends on `node.listen`. Unit: bytes.",
+        "Largest datagram to try for; 8,192 on loopback, where the default depends on `node.listen`. Unit: bytes.",
     ),
     (
         "network.idle_timeout_ms",

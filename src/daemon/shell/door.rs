@@ -356,13 +356,29 @@ struct DoorSocket {
     door: Arc<Door>,
 }
 
+/// What one system call can send: the kernel cuts a batch out of a single UDP datagram. Unit: bytes.
+const BATCH_BYTES_MAX: usize = 65_000;
+
+/// Cuts a batch of datagrams into batches that the kernel takes. quinn batches ten of any size and ignores EMSGSIZE, so that with jumbo
+/// frames each large burst would be lost, and its retransmission too.
+fn sendable<'t>(transmit: &Transmit<'t>) -> impl Iterator<Item = Transmit<'t>> {
+    let bytes = transmit
+        .segment_size
+        .map_or(usize::MAX, |each| (BATCH_BYTES_MAX / each).max(1) * each);
+    transmit.contents.chunks(bytes).map(|contents| Transmit {
+        contents,
+        ..transmit.clone()
+    })
+}
+
 impl AsyncUdpSocket for DoorSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         self.socket.clone().create_io_poller()
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_send(transmit)
+        // If a later part would block, quinn sends all again, and the receiver drops the packets that it has.
+        sendable(transmit).try_for_each(|part| self.socket.try_send(&part))
     }
 
     fn poll_recv(
@@ -429,6 +445,32 @@ mod tests {
     use super::*;
 
     const KEY: u64 = 7;
+
+    /// The kernel itself judges each batch, for datagrams of all sizes that a configuration allows.
+    #[test]
+    fn the_kernel_takes_each_batch_of_datagrams() {
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
+        let state = quinn::udp::UdpSocketState::new((&socket).into()).expect("its options");
+        for each in [1_200, 1_452, 6_500, 6_551, 8_192, 8_972, 32_501, 65_000] {
+            let contents = vec![0; each * state.max_gso_segments().min(10)];
+            let batch = Transmit {
+                destination: socket.local_addr().expect("bound"),
+                ecn: None,
+                contents: &contents,
+                segment_size: Some(each),
+                src_ip: None,
+            };
+            let mut sent = 0;
+            for part in sendable(&batch) {
+                state
+                    .try_send((&socket).into(), &part)
+                    .unwrap_or_else(|error| panic!("{each} bytes each: {error}"));
+                assert_eq!(part.contents.len() % each, 0);
+                sent += part.contents.len();
+            }
+            assert_eq!(sent, contents.len());
+        }
+    }
 
     fn gate(now: Instant) -> Gate {
         Gate::new(HashedConnectionIdGenerator::from_key(KEY), now)
