@@ -42,12 +42,17 @@ impl Memory {
 
     /// Rows that were read or written lately. Unit: bytes.
     pub const fn row_cache(self) -> usize {
-        30 * self.percent
+        28 * self.percent
     }
 
     /// redb's page cache. Unit: bytes.
     pub const fn page_cache(self) -> usize {
-        8 * self.percent
+        4 * self.percent
+    }
+
+    /// Where blocks lie in the state file. Unit: bytes.
+    pub const fn shortcuts(self) -> usize {
+        5 * self.percent
     }
 
     /// Bloom filters of runs, and the first keys of their blocks. Unit: bytes.
@@ -72,6 +77,6 @@ const PROGRAM_BYTES: u64 = 32 << 20;
 // The shares leave some room for what the allocator holds back.
 const _: () = {
     let memory = Memory::USUAL;
-    let caches = memory.row_cache() + memory.page_cache() + memory.filters();
+    let caches = memory.row_cache() + memory.page_cache() + memory.shortcuts() + memory.filters();
     assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 95 * memory.percent);
 };

@@ -1,7 +1,7 @@
 //! Keeps reads from the disk off the core's thread.
 //!
 //! The core reads rows synchronously. While the state file is in the kernel's page cache that takes microseconds, and this module does
-//! nothing. Once the process reads from the device, other threads load the entities of requests before the core sees the requests, and the
+//! nothing. Once reads wait for the device, other threads load the entities of requests before the core sees the requests, and the
 //! entities of log entries before the core hears that the entries are synced. Listings and an entity's other rows are not loaded ahead.
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -22,12 +22,12 @@ use isx_store::FileReader;
 const THREADS: usize = 8;
 /// Fewer are not worth another thread. Unit: rows.
 const ROWS_PER_THREAD_MIN: usize = 4;
-/// How often the kernel is asked what the process has read.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// Less than this between two looks costs the core about a millisecond. Unit: bytes.
-const COLD_BYTES: u64 = 64 << 10;
+/// How often the store is asked how many reads have waited.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Fewer between two looks cost the core less than loading ahead would. Unit: reads.
+const COLD_READS: u64 = 20;
 /// Rows are loaded ahead for so long after the last such reads. Unit: looks.
-const COLD_FOR: u32 = 8;
+const COLD_FOR: u32 = 4;
 
 /// Loads rows on other threads while the file is not in memory.
 pub(super) struct ReadAhead {
@@ -39,7 +39,7 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Starts to watch the process's reads, for as long as the result lives.
+    /// Starts to watch the store's reads, for as long as the result lives.
     pub(super) fn start(reader: FileReader) -> Arc<Self> {
         let this = Arc::new(Self {
             reader,
@@ -98,28 +98,16 @@ impl ReadAhead {
 }
 
 async fn watch(ahead: Weak<ReadAhead>) {
-    let (mut before, mut cold_for) = (0, 0_u32);
-    while let Some(read) = read_from_devices() {
-        cold_for = match read.saturating_sub(before) >= COLD_BYTES {
+    let mut cold_for = 0_u32;
+    while let Some(ahead) = ahead.upgrade() {
+        cold_for = match ahead.reader.take_waits() >= COLD_READS {
             true => COLD_FOR,
             false => cold_for.saturating_sub(1),
         };
-        before = read;
-        match ahead.upgrade() {
-            Some(ahead) => ahead.is_cold.store(cold_for > 0, Ordering::Relaxed),
-            None => return,
-        }
+        ahead.is_cold.store(cold_for > 0, Ordering::Relaxed);
+        drop(ahead);
         tokio::time::sleep(LOOK_EVERY).await;
     }
-}
-
-/// What the page cache could not serve so far; `None` where the kernel does not count it. Unit: bytes.
-fn read_from_devices() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/self/io").ok()?;
-    text.lines()
-        .find_map(|line| line.strip_prefix("read_bytes: "))?
-        .parse()
-        .ok()
 }
 
 fn head_row(entity: &Position) -> Bytes {

@@ -57,6 +57,7 @@ mod paths;
 mod ranges;
 mod runs;
 mod segments;
+mod shortcut;
 mod sim_disk;
 mod slice;
 mod snapshot;

@@ -2,14 +2,15 @@
 use std::fs::{self, File as OsFile};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
 
 use super::OpenError;
 use super::layout::Cause;
 use super::log_file::LogFile;
 use super::segments::Segments;
+use super::shortcut::Shortcuts;
 use super::tables::{File, guarded};
 use isx_core::memory::Memory;
 
@@ -31,20 +32,37 @@ pub(super) fn open_file(
     memory: Memory,
     progress: impl Fn(&'static str, f64) + 'static,
 ) -> Result<File, OpenError> {
+    let file = OsFile::options()
+        .read(true)
+        .write(true)
+        .open(path)
+        .map_err(told("open", path))?;
+    if file.metadata().map_err(told("open", path))?.len() == 0 {
+        // redb would make a new database in it.
+        return Err(OpenError::Damaged {
+            path: path.to_owned(),
+            source: "it is empty".into(),
+        });
+    }
+    let same = file.try_clone().map_err(told("open", path))?;
+    let backend = FileBackend::new(file).map_err(|error| refused(path, error))?;
+    let mut builder = Database::builder();
+    builder
+        .set_cache_size(memory.page_cache())
+        .set_repair_callback(move |session| progress(name, session.progress()));
     let opened = guarded(
         || {
-            Ok(Database::builder()
-                .set_cache_size(memory.page_cache())
-                .set_repair_callback(move |session| progress(name, session.progress()))
-                .open(path))
+            Ok(File::watched(
+                &builder,
+                Shortcuts::new(backend, Some(same), memory.shortcuts()),
+            ))
         },
         |source| OpenError::Damaged {
             path: path.to_owned(),
             source,
         },
     )?;
-    let database = opened.map_err(|error| refused(path, error))?;
-    Ok(File::Redb(Arc::new(database.into())))
+    opened.map_err(|error| refused(path, error))
 }
 
 pub(super) fn refused(path: &Path, error: DatabaseError) -> OpenError {

@@ -34,7 +34,7 @@ pub(super) struct Sizes {
     pub(super) cache: usize,
     /// Bloom filters and the first keys of blocks. Unit: bytes.
     pub(super) filters: usize,
-    /// Whoever reads the file as it was holds up merges until this much waits for them. Unit: bytes.
+    /// A reader of an old view holds up merges until this much waits for them. Unit: bytes.
     pub(super) behind: u64,
 }
 

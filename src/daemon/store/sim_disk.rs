@@ -25,6 +25,7 @@ use super::model::ModelFile;
 use super::open::{self, Opened, StoreIdentityCheck};
 use super::runs::Sizes;
 use super::segments::{self, Segments};
+use super::shortcut::Shortcuts;
 use super::tables::File;
 use super::{FileKind, OpenError};
 
@@ -295,18 +296,18 @@ impl Medium {
                 let backend = Backend::of(sectors);
                 let opened = super::tables::guarded(
                     || {
-                        Database::builder()
-                            .set_cache_size(CACHE_BYTES)
-                            .create_with_backend(backend)
-                            .map_err(|error| Box::new(error) as _)
+                        File::watched(
+                            Database::builder().set_cache_size(CACHE_BYTES),
+                            Shortcuts::new(backend, None, 4 << 10),
+                        )
+                        .map_err(|error| Box::new(error) as _)
                     },
                     |cause| cause,
                 );
-                let database = opened.map_err(|source| OpenError::Damaged {
+                opened.map_err(|source| OpenError::Damaged {
                     path: kind.name().into(),
                     source,
-                })?;
-                Ok(File::Redb(Arc::new(database.into())))
+                })
             }
         }
     }

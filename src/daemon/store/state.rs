@@ -12,8 +12,8 @@
 //! Jobs must be written in the order in which they were made. Between `checkpoint` and `checkpointed` it makes no
 //! difference whether a read finds a row in frozen or in the file: both have the same value. A frozen memtable that
 //! still holds rows of a range for which `install` was called does no harm either: it is written before, and the
-//! install removes them; reads of that range between `install` and `installed` see the old rows or nothing, and nobody
-//! may ask. Nothing may be put there in that time.
+//! install removes them; reads of that range between `install` and `installed` see the old rows or nothing, and the core
+//! must not ask. Nothing may be put there in that time.
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -63,17 +63,33 @@ pub struct Store {
 
 /// Lets other threads bring rows of the state file into the page cache, so that the store's own thread does not wait for the disk.
 #[derive(Clone)]
-pub struct FileReader(Arc<Mutex<Weak<StateView>>>);
+pub struct FileReader {
+    view: Arc<Mutex<Weak<StateView>>>,
+    waits: Arc<AtomicU64>,
+}
 
 impl FileReader {
     /// Reads the blocks that a get of this row would read, and returns whether the file has the row. Damage is left to that get.
     pub fn load(&self, key: &[u8]) -> bool {
         let view = self.lock().upgrade();
-        view.is_some_and(|view| matches!(view.get(key, hash(key)), Ok(Some(_))))
+        view.is_some_and(|view| matches!(self.get(&view, key, hash(key)), Ok(Some(_))))
+    }
+
+    /// Gets and loads that had to wait for the device since the last call.
+    pub fn take_waits(&self) -> u64 {
+        self.waits.swap(0, Ordering::Relaxed)
+    }
+
+    fn get(&self, view: &StateView, key: &[u8], hash: u64) -> Result<Option<Bytes>, ReadFault> {
+        let found = view.get(key, hash);
+        if super::shortcut::has_waited() {
+            self.waits.fetch_add(1, Ordering::Relaxed);
+        }
+        found
     }
 
     fn lock(&self) -> MutexGuard<'_, Weak<StateView>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -89,7 +105,10 @@ impl Store {
     ) -> Result<Self, ReadFault> {
         let view = Arc::new(StateView::new(&state, &filters)?);
         Ok(Self {
-            reader: FileReader(Arc::new(Mutex::new(Arc::downgrade(&view)))),
+            reader: FileReader {
+                view: Arc::new(Mutex::new(Arc::downgrade(&view))),
+                waits: Arc::default(),
+            },
             active: Memtable::new(),
             undo: Undo::default(),
             frozen: None,
@@ -158,12 +177,12 @@ impl Store {
     pub fn installed(&mut self, shard: ShardId) {
         let ranges = self.installing.remove(&shard);
         assert!(ranges.is_some(), "{shard} is installed, and was not to be");
-        // Somebody may have looked all the same.
+        // A read may have cached rows of the range meanwhile.
         self.cache.get_mut().clear();
         self.refresh();
     }
 
-    /// Runs were merged: what they took is free when nobody reads it any more.
+    /// Runs were merged: what they took is free when no view reads it any more.
     pub fn merged(&mut self) {
         self.refresh();
     }
@@ -305,7 +324,7 @@ impl State for Store {
             Some(value) => value.clone(),
             None => {
                 self.readable()?;
-                self.view.get(key, hash)?
+                self.reader.get(&self.view, key, hash)?
             }
         };
         cache.put(Bytes::copy_from_slice(key), value.clone(), hash);

@@ -14,6 +14,7 @@ use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase, WriteTransacti
 
 use super::layout::{Cause, ReadFault, TABLES, Table};
 use super::model::{ModelHandle, Op};
+use super::shortcut::{Shortcuts, Watched};
 
 /// redb met something that it takes for impossible, which is how it meets some kinds of damage.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +60,7 @@ pub(super) enum File {
 /// A redb file. Closing it reads and writes pages too, so that damage can make redb panic there as well.
 pub(super) struct OpenDatabase {
     database: Option<Database>,
+    shortcuts: Option<Arc<Shortcuts>>,
 }
 
 impl OpenDatabase {
@@ -71,6 +73,7 @@ impl From<Database> for OpenDatabase {
     fn from(database: Database) -> Self {
         Self {
             database: Some(database),
+            shortcuts: None,
         }
     }
 }
@@ -92,6 +95,14 @@ impl Drop for OpenDatabase {
 }
 
 impl File {
+    /// Opens a redb file whose blocks can be read by shortcuts. An empty file becomes a new database.
+    pub(super) fn watched(builder: &redb::Builder, shortcuts: Arc<Shortcuts>) -> Result<Self, redb::DatabaseError> {
+        let database = Some(builder.create_with_backend(Watched(shortcuts.clone()))?);
+        shortcuts.opened();
+        let shortcuts = Some(shortcuts);
+        Ok(File::Redb(Arc::new(OpenDatabase { database, shortcuts })))
+    }
+
     /// Makes all changes of `body` in one transaction and syncs it, with the pieces that were written before it. After an error the
     /// file's content is unknown until it is opened again.
     ///
@@ -160,7 +171,12 @@ impl File {
                     let transaction = database.get().begin_read().map_err(ReadFault::failed)?;
                     for table in tables {
                         let opened = transaction.open_table(table.definition()).map_err(ReadFault::failed)?;
-                        views.push(View::Redb { table, opened });
+                        let shortcuts = database.shortcuts.clone().filter(|_| table == Table::Blocks);
+                        views.push(View::Redb {
+                            table,
+                            opened,
+                            shortcuts,
+                        });
                     }
                     Ok(())
                 },
@@ -232,23 +248,15 @@ impl Tables<'_> {
 
     /// Sets a value.
     pub(super) fn put(&mut self, table: Table, key: &Bytes, value: &[u8]) -> Result<(), Cause> {
-        let checksum = checksum(table, key, value).to_le_bytes();
+        let sealed = [&checksum(table, key, value).to_le_bytes(), value].concat();
         match self {
-            Tables::Redb(tables) => {
-                let mut place = tables
+            Tables::Redb(tables) => drop(
+                tables
                     .table(table)?
-                    .insert_reserve(key.as_ref(), CHECKSUM_BYTES + value.len())
-                    .map_err(redb::Error::from)?;
-                let place = place.as_mut();
-                place[..CHECKSUM_BYTES].copy_from_slice(&checksum);
-                place[CHECKSUM_BYTES..].copy_from_slice(value);
-            }
-            Tables::Model(operations) => {
-                let mut sealed = Vec::with_capacity(CHECKSUM_BYTES + value.len());
-                sealed.extend_from_slice(&checksum);
-                sealed.extend_from_slice(value);
-                operations.push(Op::Put(table, key.clone(), sealed.into()));
-            }
+                    .insert(&key[..], &sealed[..])
+                    .map_err(redb::Error::from)?,
+            ),
+            Tables::Model(operations) => operations.push(Op::Put(table, key.clone(), sealed.into())),
         }
         Ok(())
     }
@@ -285,6 +293,7 @@ pub(super) enum View {
     Redb {
         table: Table,
         opened: ReadOnlyTable<&'static [u8], &'static [u8]>,
+        shortcuts: Option<Arc<Shortcuts>>,
     },
     Model {
         table: Table,
@@ -302,7 +311,7 @@ impl View {
     /// Gives a value to `read`; `None` where there is none.
     pub(super) fn read<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> T) -> Result<Option<T>, ReadFault> {
         match self {
-            View::Redb { table, opened } => guarded(
+            View::Redb { table, opened, .. } => guarded(
                 || match opened.get(key).map_err(ReadFault::failed)? {
                     Some(guard) => Ok(Some(read(checked(*table, key, guard.value())?))),
                     None => Ok(None),
@@ -320,6 +329,16 @@ impl View {
         }
     }
 
+    /// Gives a block to `read` if a shortcut leads to it. `None` says nothing about the block.
+    pub(super) fn shortcut<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        let View::Redb { table, shortcuts, .. } = self else {
+            return None;
+        };
+        shortcuts
+            .as_ref()?
+            .read(key, |sealed| read(checked(*table, key, sealed).ok()?))
+    }
+
     /// Gives the last value with `from <= key <= to` to `read`, with its key; `None` where there is none.
     pub(super) fn last<T>(
         &self,
@@ -328,7 +347,7 @@ impl View {
         read: impl FnOnce(&[u8], &[u8]) -> Result<T, ReadFault>,
     ) -> Result<Option<T>, ReadFault> {
         match self {
-            View::Redb { table, opened } => guarded(
+            View::Redb { table, opened, .. } => guarded(
                 || {
                     let mut range = opened.range::<&[u8]>(from..=to).map_err(ReadFault::failed)?;
                     let Some((key, value)) = range.next_back().transpose().map_err(ReadFault::failed)? else {
@@ -389,7 +408,7 @@ impl View {
 
     fn bounded(&self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Result<Rows, ReadFault> {
         Ok(match self {
-            View::Redb { table, opened } => guarded(
+            View::Redb { table, opened, .. } => guarded(
                 || {
                     let range = opened.range::<&[u8]>((start, end)).map_err(ReadFault::failed)?;
                     Ok(Rows::Redb {
@@ -460,7 +479,7 @@ impl Iterator for Rows {
     }
 }
 
-/// A range of an ordered map that somebody else may replace, but not change, while it is read.
+/// A range of an ordered map that its owner may replace, but not change, while it is read.
 pub(super) struct SharedRange<V> {
     map: Arc<BTreeMap<Bytes, V>>,
     start: Bound<Bytes>,
@@ -543,6 +562,33 @@ mod tests {
             assert!(checked(Table::Rows, b"ab", &flipped).is_err(), "bit {bit}");
         }
         assert!(checked(Table::Rows, b"ab", b"abc").is_err());
+    }
+
+    /// Blocks of all sizes come and go, so that redb moves them and uses their pages again.
+    #[test]
+    fn shortcuts_lead_to_nearly_all_blocks_and_never_to_another_one() {
+        let shortcuts = Shortcuts::new(redb::backends::InMemoryBackend::new(), None, 64 << 10);
+        let file = File::watched(&Database::builder(), shortcuts).expect("made");
+        let key = |n: usize| Bytes::from(format!("block {:04}", n * 7 % 1_000));
+        let value = |n: usize| vec![n as u8; n * 131 % 8_100];
+        for first in (0..1_000).step_by(100) {
+            let written = file.write(true, |tables| {
+                (first..first + 100).try_for_each(|n: usize| {
+                    tables.put(Table::Blocks, &key(n), &value(n))?;
+                    n.checked_sub(300)
+                        .map_or(Ok(()), |old| tables.remove(Table::Blocks, &key(old)))
+                })
+            });
+            written.expect("written");
+        }
+        let view = file.view(Table::Blocks).expect("there");
+        let found = |&n: &usize| {
+            let found = view.shortcut(&key(n), |block| Some(block == value(n)));
+            assert_ne!(found, Some(false), "block {n}");
+            found.is_some()
+        };
+        assert!((700..1_000).filter(found).count() > 290);
+        assert!((0..700).filter(found).count() < 600, "some pages were used again");
     }
 
     #[test]

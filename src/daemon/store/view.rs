@@ -9,7 +9,7 @@ use super::filter::{Filter, Filters, Known};
 use super::layout::{LEVELS_KEY, ReadFault, Table};
 use super::levels::{Levels, Run};
 use super::ranges::Ranges;
-use super::runs::{LAST, MergedRows, beginning, covering};
+use super::runs::{LAST, MergedRows, beginning, block_key, covering};
 use super::tables::{File, View};
 use isx_protocol::codec;
 
@@ -68,11 +68,14 @@ impl StateView {
             let known = filter.as_ref().map_or(Known::Nothing, |filter| filter.find(key, hash));
             if run.has_rows() && known != Known::Absent {
                 let find = |content: &[u8]| {
-                    let (rows, _) = block::split(content)?;
+                    let (rows, _) = block::split(content).filter(|(_, end)| key < *end)?;
                     Some(block::find(rows, key).map(|value| value.map(Bytes::copy_from_slice)))
                 };
                 let found = match known {
-                    Known::In(start) => beginning(&self.blocks, run.number, start, key, find)?,
+                    Known::In(start) => match self.blocks.shortcut(&block_key(run.number, start), find) {
+                        None => beginning(&self.blocks, run.number, start, key, find)?,
+                        found => found,
+                    },
                     _ => None,
                 };
                 // Where it is damaged, the search among all blocks says so.
@@ -149,7 +152,7 @@ impl Iterator for StateRows {
                 return Some(Err(ReadFault::Checksum { key }));
             }
             match row {
-                // Copied, or whoever keeps a short value would keep its whole block.
+                // Copied, or a caller that keeps a short value would keep its whole block.
                 Ok(Some((key, Some(value)))) => {
                     return Some(Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))));
                 }

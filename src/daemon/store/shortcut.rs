@@ -1,0 +1,202 @@
+//! Reads a block with one system call, without redb's tree, cache and locks.
+//!
+//! Through redb, a block that is not cached costs a descent of the tree, a zeroed page and an eviction, and the reader may have to write out
+//! one of the writer's pages first. So the store watches the leaf pages that redb writes and reads, and notes where in the file each value lies.
+//!
+//! A note is only a hint. The bytes count if their checksum fits the table and the key, and otherwise the reader asks redb. That is safe for
+//! blocks alone: a process never stores two contents under one block's key. If redb changes the layout of its leaves, reads get slower and
+//! a test fails.
+use std::cell::{Cell, RefCell};
+use std::io::{self, IoSliceMut};
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use redb::{BackendError, StorageBackend};
+use rustix::io::{Errno, ReadWriteFlags, preadv2};
+
+use super::filter::hash;
+
+/// A note is `offset | length | part of the key's hash`, which reaches over the first TiB of a file. Unit: bits.
+const TAG_BITS: u32 = 11;
+const LENGTH_BITS: u32 = 13;
+const OFFSET_BITS: u32 = 64 - LENGTH_BITS - TAG_BITS;
+/// First byte of a leaf page of redb.
+const LEAF: u8 = 1;
+
+thread_local! {
+    /// Used again and again, so that it stays in the processor's cache.
+    static BUFFER: RefCell<[u8; 1 << LENGTH_BITS]> = const { RefCell::new([0; 1 << LENGTH_BITS]) };
+    static HAS_WAITED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether this thread has read from the device, and not from the page cache, since the last call.
+pub(super) fn has_waited() -> bool {
+    HAS_WAITED.take()
+}
+
+/// One line of the processor's cache, newest note first. Threads that race may lose a note.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Set([AtomicU64; 8]);
+
+/// A file, and where values were last seen in it.
+#[derive(Debug)]
+pub(super) struct Shortcuts {
+    backend: Box<dyn StorageBackend>,
+    /// The same file, where it is a real one.
+    file: Option<std::fs::File>,
+    sets: Vec<Set>,
+    is_open: AtomicBool,
+}
+
+impl Shortcuts {
+    /// The notes take `bytes` of memory.
+    pub(super) fn new(backend: impl StorageBackend, file: Option<std::fs::File>, bytes: usize) -> Arc<Self> {
+        // Not every file system can say whether a read would wait.
+        let can_tell = |file: &std::fs::File| matches!(read_cached(file, 0, &mut [0]), Ok(_) | Err(Errno::AGAIN));
+        Arc::new(Self {
+            backend: Box::new(backend),
+            file: file.filter(can_tell),
+            sets: std::iter::repeat_with(Set::default)
+                .take(bytes.div_ceil(size_of::<Set>()))
+                .collect(),
+            is_open: AtomicBool::new(false),
+        })
+    }
+
+    /// Begins to take notes. While redb repairs a file it may read blocks of a commit that it then rolls back, whose keys are used again.
+    pub(super) fn opened(&self) {
+        self.is_open.store(true, Relaxed);
+    }
+
+    /// Gives `check` the bytes where this key's value was last seen. They may be anything by now.
+    pub(super) fn read<T>(&self, key: &[u8], check: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        let (set, tag) = self.place(key);
+        let note = set
+            .0
+            .iter()
+            .map(|note| note.load(Relaxed))
+            .find(|note| tag_of(*note) == tag)?;
+        let (offset, length) = (
+            note >> (LENGTH_BITS + TAG_BITS),
+            (note >> TAG_BITS) % (1 << LENGTH_BITS),
+        );
+        BUFFER.with_borrow_mut(|buffer| {
+            let value = &mut buffer[..length as usize];
+            self.read_at(offset, value).ok()?;
+            check(value)
+        })
+    }
+
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        if let Some(file) = &self.file {
+            if read_cached(file, offset, out) == Ok(out.len()) {
+                return Ok(());
+            }
+            HAS_WAITED.set(true);
+        }
+        self.backend.read(offset, out)
+    }
+
+    fn note(&self, offset: u64, page: &[u8]) {
+        if !self.is_open.load(Relaxed) {
+            return;
+        }
+        for (key, value) in (0..).map_while(|number| pair(page, number)) {
+            let (offset, length) = (offset + value.start as u64, value.len() as u64);
+            if offset >> OFFSET_BITS != 0 || length >> LENGTH_BITS != 0 {
+                continue;
+            }
+            let (set, tag) = self.place(key);
+            let mut note = (offset << LENGTH_BITS | length) << TAG_BITS | tag;
+            for slot in &set.0 {
+                note = slot.swap(note, Relaxed);
+                if note == 0 || tag_of(note) == tag {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn place(&self, key: &[u8]) -> (&Set, u64) {
+        let hash = hash(key);
+        let set = ((hash >> 32) * self.sets.len() as u64) >> 32;
+        (&self.sets[set as usize], tag_of(hash).max(1))
+    }
+}
+
+fn tag_of(number: u64) -> u64 {
+    number % (1 << TAG_BITS)
+}
+
+fn read_cached(file: &std::fs::File, offset: u64, out: &mut [u8]) -> rustix::io::Result<usize> {
+    preadv2(file, &mut [IoSliceMut::new(out)], offset, ReadWriteFlags::NOWAIT)
+}
+
+/// A key of a leaf and where its value lies; `None` behind the last one, and for any other page.
+///
+/// redb's docs/design.md has the layout: `type: u8 | padding: u8 | pairs: u16 | ends of keys: u32* | ends of values: u32* | keys | values`.
+fn pair(page: &[u8], number: usize) -> Option<(&[u8], Range<usize>)> {
+    let &[LEAF, _, low, high] = page.first_chunk()? else {
+        return None;
+    };
+    let pairs = Some(usize::from(u16::from_le_bytes([low, high]))).filter(|&pairs| number < pairs)?;
+    let end = |at: usize| Some(u32::from_le_bytes(*page.get(4 + 4 * at..)?.first_chunk()?) as usize);
+    let span = |at: usize| Some(at.checked_sub(1).map_or(Some(4 + 8 * pairs), end)?..end(at)?);
+    let value = span(pairs + number).filter(|value| page.get(value.clone()).is_some())?;
+    Some((page.get(span(number)?)?, value))
+}
+
+/// The file as redb gets it.
+#[derive(Debug)]
+pub(super) struct Watched(pub(super) Arc<Shortcuts>);
+
+/// Methods for locks, which are the file's own.
+macro_rules! locks {
+    ($($name:ident -> $result:ty,)+) => {$(
+        fn $name(&self, start: Bound<u64>, end: Bound<u64>) -> Result<$result, BackendError> {
+            self.0.backend.$name(start, end)
+        }
+    )+};
+}
+
+impl StorageBackend for Watched {
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read_at(offset, out)?;
+        self.0.note(offset, out);
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.backend.write(offset, data)?;
+        self.0.note(offset, data);
+        Ok(())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.0.backend.len()
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.0.backend.set_len(length)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.0.backend.sync_data()
+    }
+
+    fn close(&self) -> io::Result<()> {
+        self.0.backend.close()
+    }
+
+    locks! {
+        try_lock_range -> bool,
+        try_lock_shared_range -> bool,
+        lock_range -> (),
+        lock_shared_range -> (),
+        unlock_range -> (),
+        query_lock_range -> bool,
+    }
+}
