@@ -185,9 +185,14 @@ rules! {
 
 /// The line for a field of a type, or of a type's variant.
 pub fn rule(of: &str, variant: &str, field: &str) -> Option<&'static Rule> {
-    let separator = if variant.is_empty() { "" } else { "::" };
-    let name = || [of, separator, variant].into_iter().flat_map(str::bytes);
-    let at = RULES.binary_search_by(|rule| rule.of.bytes().cmp(name()).then_with(|| rule.field.cmp(field)));
+    // Each text of each request is looked up, so the name is put together on the stack. No rule has a longer one.
+    let (mut name, mut length) = ([0; 96], 0);
+    for part in [of, if variant.is_empty() { "" } else { "::" }, variant] {
+        name.get_mut(length..length + part.len())?
+            .copy_from_slice(part.as_bytes());
+        length += part.len();
+    }
+    let at = RULES.binary_search_by(|rule| (rule.of.as_bytes(), rule.field).cmp(&(&name[..length], field)));
     at.ok().map(|at| &RULES[at])
 }
 
