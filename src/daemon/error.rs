@@ -190,7 +190,7 @@ fn of_open(error: &OpenError) -> u8 {
         | OpenError::Unrelated { .. }
         | OpenError::Swapped { .. }
         | OpenError::Format { .. }
-        | OpenError::Begun { .. }
+        | OpenError::Earlier { .. }
         | OpenError::LogBehind { .. } => exit::CONFIG,
         OpenError::Damaged { .. } | OpenError::Row { .. } | OpenError::Create { .. } | OpenError::Upgrade { .. } => {
             exit::DISK

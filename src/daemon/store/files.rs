@@ -14,7 +14,7 @@ use super::paths::{create_log, exists, fresh, open_file, refused, remove_leftove
 use super::runs::Sizes;
 use super::segments::Segments;
 use super::tables::File;
-use super::{FileKind, OpenError, migrate};
+use super::{FileKind, OpenError, upgrade};
 use isx_core::memory::Memory;
 use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
 
@@ -32,7 +32,7 @@ pub fn open_telling(
     dir: &Path,
     expected: StoreIdentityCheck,
     memory: Memory,
-    progress: impl Fn(&'static str, f64) + Clone + 'static,
+    progress: impl Fn(&'static str, f64) + 'static,
 ) -> Result<Opened, OpenError> {
     let state = dir.join(FileKind::State.name());
     let log = dir.join(FileKind::Log.name());
@@ -40,7 +40,7 @@ pub fn open_telling(
         return Err(absent(dir, expected));
     }
     let lock = lock(dir)?;
-    migrate::log(dir, &log, Some(expected), progress.clone())?;
+    upgrade::refuse_old_log(dir, &log)?;
     match (exists(&log)?, exists(&state)?) {
         (true, true) => {
             remove_leftover(&fresh(&log))?;
@@ -63,7 +63,7 @@ pub fn open_telling(
     // The store is on disk, and this node has told nobody anything yet.
     consume_mark(dir).map_err(told("use up the mark of a first start in", dir))?;
     let log_file = open_log(&log)?;
-    let state_file = open_file(&state, FileKind::State.name(), memory, progress.clone())?;
+    let state_file = open_file(&state, FileKind::State.name(), memory, progress)?;
     let (log_path, state_path) = (log.clone(), state.clone());
     // Not its length: redb makes a file longer long before it uses it.
     let size = |path: &Path| fs::metadata(path).map_or(0, |found| found.blocks() * 512);
@@ -81,7 +81,6 @@ pub fn open_telling(
         files,
         Sizes::real(memory),
         Some(expected),
-        &|| progress("rows of an earlier format", 0.5),
     )
 }
 
@@ -94,7 +93,7 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
     let lock = lock(dir)?;
     let state = dir.join(FileKind::State.name());
     let log = dir.join(FileKind::Log.name());
-    migrate::log(dir, &log, None, |_, _| {})?;
+    upgrade::refuse_old_log(dir, &log)?;
     match (exists(&log)?, exists(&state)?) {
         (true, true) => {}
         (false, false) => return Err(OpenError::NoStore { path: dir.to_owned() }),
@@ -116,7 +115,6 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
         files,
         Sizes::real(Memory::USUAL),
         None,
-        &|| {},
     )
 }
 

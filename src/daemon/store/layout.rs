@@ -50,41 +50,28 @@ pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(super) enum Table {
-    /// Both files: format, identity; in the state file also the bookkeeping of the last checkpoint.
+    /// Format, identity and the bookkeeping of the last checkpoint.
     About = 0,
     /// State file: shard -> `ReplicaMeta`.
     Replicas = 1,
-    /// State file of the earlier format: the rows of all entities.
-    Rows = 2,
-    /// Log file of the earlier format: sequence -> one group commit.
-    Log = 3,
-    /// ... and shard -> log writes up to here hold no entry that counts; see `log`.
-    Floors = 4,
-    /// State file of the earlier format: shard -> what is left of an install that has begun.
-    Installs = 5,
+    // 2 to 5 belong to earlier formats.
     /// State file: run and first key -> rows that lie next to each other; see `runs`.
     Blocks = 6,
     /// State file: run and first key -> which keys it may hold from there on; see `filter`.
     Filters = 7,
 }
 
-/// Number of tables in the enum. Unit: tables.
+/// One more than the highest number of a table. Unit: tables.
 pub(super) const TABLES: usize = 8;
 
 impl Table {
-    /// Tables of each file.
+    /// Tables of the state file.
     pub(super) const OF_STATE: [Table; 4] = [Table::About, Table::Replicas, Table::Blocks, Table::Filters];
-    /// Tables of each file.
-    pub(super) const OF_LOG: [Table; 3] = [Table::About, Table::Log, Table::Floors];
 
     pub(super) fn definition(self) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
         TableDefinition::new(match self {
             Table::About => "about",
             Table::Replicas => "replicas",
-            Table::Rows => "rows",
-            Table::Log => "log",
-            Table::Floors => "floors",
-            Table::Installs => "installs",
             Table::Blocks => "blocks",
             Table::Filters => "filters",
         })
@@ -172,10 +159,10 @@ pub(super) fn number_key(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// The format this build writes. One number for both files.
+/// The format this build writes.
 pub(super) const FORMAT: u32 = 4;
 /// The oldest format it reads.
-pub(super) const FORMAT_OLDEST: u32 = 2;
+pub(super) const FORMAT_OLDEST: u32 = 3;
 pub(super) const FORMAT_KEY: Bytes = Bytes::from_static(b"format");
 pub(super) const LEVELS_KEY: Bytes = Bytes::from_static(b"levels");
 pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(b"checkpoint");

@@ -23,8 +23,8 @@
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
-//! `log` over `segments` over `log_file`, `migrate` and `upgrade` (files of earlier formats), `state` and `cache` over `view` (rows in memory, and as the file
-//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
+//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` and `cache` over `view` (rows in memory, and as the file
+//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `shortcut` (blocks with one read), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -48,7 +48,6 @@ mod levels;
 pub mod log;
 mod log_file;
 mod merge;
-mod migrate;
 mod model;
 mod open;
 #[cfg(test)]
@@ -211,7 +210,7 @@ pub enum OpenError {
         /// What it is.
         found: &'static str,
     },
-    /// Made by a newer or much older isxd.
+    /// Made by a newer isxd.
     #[error(
         "`{path}` has format {found}; this isxd reads {oldest} to {newest}: use the isxd that wrote it, or a newer one"
     )]
@@ -261,17 +260,19 @@ pub enum OpenError {
         /// What the state file has seen.
         needed: LogSeq,
     },
-    /// An install that an earlier isxd has begun, in its format.
+    /// A format that this build no longer reads.
     #[error(
-        "`{path}` is of an earlier format, and a snapshot is half installed in it: start the isxd that wrote it once more, stop it when it serves, and start this one again"
+        "`{path}` was written by an earlier isxd, in a format that this one does not read. Start the cluster with that isxd, copy the \
+         entities out with its `isxctl campaign export`, and load them into a new cluster with `isxctl campaign import`; the same \
+         for each other service"
     )]
-    Begun {
-        /// The state file.
+    Earlier {
+        /// The file.
         path: PathBuf,
     },
-    /// A state file of an earlier format could not be written anew.
+    /// A state file of the format before this one could not be marked.
     #[error(
-        "cannot write the rows of `{path}` anew, in the format of this isxd, which takes as much room again as they do; its rows are as they were, and the next start tries again"
+        "cannot write the new format number into `{path}`; its rows are as they were, and the next start tries again"
     )]
     Upgrade {
         /// The state file.
@@ -311,7 +312,7 @@ impl OpenError {
             | OpenError::Foreign { .. }
             | OpenError::Swapped { .. }
             | OpenError::Format { .. }
-            | OpenError::Begun { .. }
+            | OpenError::Earlier { .. }
             | OpenError::Upgrade { .. } => NEEDED,
             OpenError::Create { .. } => "what was begun is removed by the next start; delete nothing else",
             OpenError::Half { .. }

@@ -18,7 +18,6 @@ pub(super) enum Op {
     Put(Table, Bytes, Bytes),
     Remove(Table, Bytes),
     RemoveRange(Table, Bytes, Bytes),
-    Clear(Table),
 }
 
 /// The file, shared by all who have it open.
@@ -149,11 +148,6 @@ impl State {
                     }
                 }
                 Op::Remove(table, key) => self.remove(table, &key),
-                Op::Clear(table) => {
-                    let cleared = std::mem::take(&mut self.tables[table as usize]);
-                    let bytes = cleared.iter().map(|(key, value)| key.len() + value.len());
-                    self.bytes -= bytes.sum::<usize>() as u64;
-                }
                 Op::RemoveRange(table, start, end) => {
                     let range = self.tables[table as usize].range(start..end);
                     for key in range.map(|(key, _)| key.clone()).collect::<Vec<_>>() {

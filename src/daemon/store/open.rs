@@ -88,11 +88,7 @@ pub(super) fn format(file: &File, kind: FileKind, identity: &StoreIdentity) -> R
         identity: *identity,
     };
     let result = file.write(true, |tables| {
-        let of_kind = match kind {
-            FileKind::Log => &Table::OF_LOG[..],
-            FileKind::State => &Table::OF_STATE[..],
-        };
-        for &table in of_kind {
+        for table in Table::OF_STATE {
             tables.create(table)?;
         }
         tables.put(Table::About, &FORMAT_KEY, &FORMAT.to_le_bytes())?;
@@ -121,7 +117,10 @@ pub(super) fn owner(file: &File, kind: FileKind, path: &std::path::Path) -> Resu
             .try_into()
             .map_err(|_| damaged("its format number is not a number".into()))?,
     );
-    if !(FORMAT_OLDEST..=FORMAT).contains(&found) {
+    if found < FORMAT_OLDEST {
+        return Err(OpenError::Earlier { path: path.to_owned() });
+    }
+    if found > FORMAT {
         return Err(OpenError::Format {
             path: path.to_owned(),
             found,
@@ -148,7 +147,6 @@ pub(super) fn assemble(
     files: Files,
     sizes: Sizes,
     expected: Option<StoreIdentityCheck>,
-    progress: &dyn Fn(),
 ) -> Result<Opened, OpenError> {
     let identity = owner(&state, FileKind::State, &files.state)?;
     let log_identity = log.owner();
@@ -172,7 +170,6 @@ pub(super) fn assemble(
     }
 
     let staging = Arc::new(Staging::new(staging));
-    upgrade::rows(&state, &files, sizes, progress)?;
     let (replicas, checkpointed) = read_state(&state, &files)?;
     let read = read_log(&mut log, &files, &replicas)?;
     // Each checkpoint names the last log write that was synced when it was frozen. A log that ends before it has lost
@@ -196,7 +193,11 @@ pub(super) fn assemble(
         last_seq,
     };
     let life = match expected {
-        Some(_) => begin_life(&state, &files.state)?,
+        Some(_) => {
+            let path = files.state.clone();
+            upgrade::mark(&state).map_err(|source| OpenError::Upgrade { path, source })?;
+            begin_life(&state, &files.state)?
+        }
         None => 0,
     };
     let damaged = |fault: ReadFault| OpenError::Damaged {

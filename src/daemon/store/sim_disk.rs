@@ -124,7 +124,7 @@ impl SimDisk {
         let state = pair.state.open(FileKind::State)?;
         let staging = Area::Model(pair.staging.clone());
         let files = Files::simulated(move || pair.log.bytes() + pair.state.bytes());
-        open::assemble(log, state, staging, files, Sizes::SMALL, Some(expected), &|| {})
+        open::assemble(log, state, staging, files, Sizes::SMALL, Some(expected))
     }
 
     /// The machine goes down and up again. Whatever was opened before is dead. Of what was written and not synced, each

@@ -227,25 +227,6 @@ impl Tables<'_> {
         Ok(())
     }
 
-    /// Makes a table, or empties it.
-    pub(super) fn clear(&mut self, table: Table) -> Result<(), Cause> {
-        self.drop_table(table)?;
-        self.create(table)
-    }
-
-    /// Removes a table, if there is one.
-    pub(super) fn drop_table(&mut self, table: Table) -> Result<(), Cause> {
-        match self {
-            Tables::Redb(tables) => {
-                tables.open[table as usize] = None;
-                let deleted = tables.transaction.delete_table(table.definition());
-                deleted.map_err(redb::Error::from)?;
-            }
-            Tables::Model(operations) => operations.push(Op::Clear(table)),
-        }
-        Ok(())
-    }
-
     /// Sets a value.
     pub(super) fn put(&mut self, table: Table, key: &Bytes, value: &[u8]) -> Result<(), Cause> {
         let sealed = [&checksum(table, key, value).to_le_bytes(), value].concat();
@@ -549,19 +530,19 @@ mod tests {
             sealed.extend_from_slice(value);
             sealed
         };
-        let sealed = seal(Table::Rows, b"ab", b"cd");
-        assert_eq!(checked(Table::Rows, b"ab", &sealed).unwrap(), b"cd");
-        assert!(checked(Table::Log, b"ab", &sealed).is_err());
-        assert!(checked(Table::Rows, b"ac", &sealed).is_err());
+        let sealed = seal(Table::Blocks, b"ab", b"cd");
+        assert_eq!(checked(Table::Blocks, b"ab", &sealed).unwrap(), b"cd");
+        assert!(checked(Table::Filters, b"ab", &sealed).is_err());
+        assert!(checked(Table::Blocks, b"ac", &sealed).is_err());
         // The same bytes cut elsewhere are another value.
-        let shifted = seal(Table::Rows, b"abc", b"d");
+        let shifted = seal(Table::Blocks, b"abc", b"d");
         assert_ne!(sealed[..4], shifted[..4]);
         for bit in 0..sealed.len() * 8 {
             let mut flipped = sealed.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(checked(Table::Rows, b"ab", &flipped).is_err(), "bit {bit}");
+            assert!(checked(Table::Blocks, b"ab", &flipped).is_err(), "bit {bit}");
         }
-        assert!(checked(Table::Rows, b"ab", b"abc").is_err());
+        assert!(checked(Table::Blocks, b"ab", b"abc").is_err());
     }
 
     /// Blocks of all sizes come and go, so that redb moves them and uses their pages again.
