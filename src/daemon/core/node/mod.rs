@@ -306,7 +306,7 @@ impl Node {
         self.shards.start_snapshots(&self.registry, &mut turn!(self, effects));
         let turn = &mut turn!(self, effects);
         self.shards
-            .put_to_bed(&self.messages, &self.peers, &self.registry, turn);
+            .put_to_sleep(&self.messages, &self.peers, &self.registry, turn);
         self.maybe_checkpoint(state, effects);
         self.life.end(&self.shards, &self.peers, &mut turn!(self, effects));
         // A check looks at all that the node knows: behind one log write in eight, which is a fifth of the time of a simulation less.
@@ -725,7 +725,7 @@ impl Node {
         for peer in self.peers.tend(self.life.started(), &self.map, turn) {
             self.shards.wake_followers_of(peer, &self.peers, turn);
         }
-        self.shards.tend_beds(&self.peers, self.life.may_vote(now), turn);
+        self.shards.tend_sleep_queue(&self.peers, self.life.may_vote(now), turn);
         if self.clockwork.begins_report(now) {
             self.tend_with_report(effects);
         }

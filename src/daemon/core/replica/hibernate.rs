@@ -96,7 +96,7 @@ impl Replica {
 
     /// Sleeps without having agreed with anybody: there is nobody to elect a leader with, or it is not this replica's turn.
     /// False where that can't be: it leads, or somebody waits here.
-    pub fn doze(&mut self) -> bool {
+    pub fn sleep(&mut self) -> bool {
         let may = !self.is_leader() && !self.is_waited_for();
         if may {
             self.fall_asleep(false);
@@ -134,7 +134,7 @@ impl Replica {
     }
 
     /// Whether this leader should offer sleep, after so many quiet ticks.
-    pub fn is_tired(&self, after_ticks: u32) -> bool {
+    pub fn is_idle_for(&self, after_ticks: u32) -> bool {
         let after_ticks = if self.rest.is_hurried {
             HURRIED_TICKS.min(after_ticks)
         } else {

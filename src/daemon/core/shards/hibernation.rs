@@ -43,9 +43,9 @@ impl Hibernation {
 
 /// What is to be done about sleep.
 #[derive(Debug, Default)]
-pub(crate) struct Beds {
+pub(crate) struct SleepQueue {
     /// Leaders that should offer sleep when the step has settled.
-    tired: Vec<ShardId>,
+    idle: Vec<ShardId>,
     /// Offers and answers that have arrived: looked at behind all else that arrived with them.
     heard: Vec<(NodeId, SleepOffer, bool)>,
     /// To be woken in turn: first those that have to call an election, then the others.
@@ -61,9 +61,9 @@ impl Shards {
     pub(crate) fn sleep_at_first(&mut self, messages: &Messages, config: &NodeConfig) {
         for (&shard, replica) in self.replicas.iter_mut() {
             if may_sleep(shard, messages, config) {
-                replica.doze();
+                replica.sleep();
                 let first = replica.goes_first(|_| true);
-                self.beds.waking[usize::from(!first)].push_back(shard);
+                self.sleep_queue.waking[usize::from(!first)].push_back(shard);
             }
         }
     }
@@ -71,7 +71,7 @@ impl Shards {
     /// What a tick means for those that rest: who should offer sleep, who is awake for nothing, who is next to wake.
     ///
     /// `may_vote`: this node's votes count again after its start.
-    pub(crate) fn tend_beds(&mut self, peers: &Peers, may_vote: bool, turn: &Turn) {
+    pub(crate) fn tend_sleep_queue(&mut self, peers: &Peers, may_vote: bool, turn: &Turn) {
         let Some(after) = turn.config.hibernation.after_ticks else {
             return;
         };
@@ -83,8 +83,8 @@ impl Shards {
             };
             // Those that came together need not leave together.
             let after = after + (shard.0 % u64::from(1 + after / 4)) as u32;
-            if replica.is_tired(after) {
-                self.beds.tired.push(shard);
+            if replica.is_idle_for(after) {
+                self.sleep_queue.idle.push(shard);
             } else if !replica.is_leader()
                 && replica.leader().is_none()
                 && !replica.may_be_elected(|n| alive.contains(&n))
@@ -93,8 +93,8 @@ impl Shards {
             }
         }
         for shard in hopeless {
-            if self.replicas.get_mut(&shard).is_some_and(Replica::doze) {
-                self.beds.waking[1].push_back(shard);
+            if self.replicas.get_mut(&shard).is_some_and(Replica::sleep) {
+                self.sleep_queue.waking[1].push_back(shard);
                 self.touched.insert(shard);
             }
         }
@@ -102,25 +102,27 @@ impl Shards {
     }
 
     fn wake_next(&mut self, alive: &BTreeSet<NodeId>, peers: &Peers, may_vote: bool, turn: &Turn) {
-        if self.beds.stuck_among.as_ref() == Some(alive) || self.beds.waking.iter().all(VecDeque::is_empty) {
+        if self.sleep_queue.stuck_among.as_ref() == Some(alive)
+            || self.sleep_queue.waking.iter().all(VecDeque::is_empty)
+        {
             return;
         }
-        self.beds.stuck_among = None;
+        self.sleep_queue.stuck_among = None;
         let (now, me) = (turn.now(), turn.config.node);
         // Where those before them have not gone back to sleep, the machine has enough to do. Some are kept awake by requests.
         let replicas = &self.replicas;
-        self.beds.roused.retain(|(at, shard)| {
+        self.sleep_queue.roused.retain(|(at, shard)| {
             now.since(*at) < ROUSED_FOR && replicas.get(shard).is_some_and(|replica| !replica.is_asleep())
         });
-        let wakes_max = ROUSED_MAX.saturating_sub(self.beds.roused.len());
+        let wakes_max = ROUSED_MAX.saturating_sub(self.sleep_queue.roused.len());
         let wakes_max = wakes_max.min(turn.config.hibernation.wakes_per_tick);
         let mut woken = 0;
-        for queue in 0..self.beds.waking.len() {
-            for _ in 0..self.beds.waking[queue].len() {
+        for queue in 0..self.sleep_queue.waking.len() {
+            for _ in 0..self.sleep_queue.waking[queue].len() {
                 if woken == wakes_max {
                     return;
                 }
-                let Some(shard) = self.beds.waking[queue].pop_front() else {
+                let Some(shard) = self.sleep_queue.waking[queue].pop_front() else {
                     break;
                 };
                 let Some(replica) = self.replicas.get(&shard).filter(|replica| replica.is_asleep()) else {
@@ -134,14 +136,14 @@ impl Shards {
                 }
                 let is_leader = replica.is_leader();
                 if !is_leader && (!may_vote || !replica.may_be_elected(|node| alive.contains(&node))) {
-                    self.beds.waking[queue].push_back(shard);
+                    self.sleep_queue.waking[queue].push_back(shard);
                     continue;
                 }
                 // One that led before a restart knows best that it does no more: the others wait for its heartbeats.
                 let led = replica.vote() == replica.id.0 && replica.leader().is_none();
                 let goes_first = !is_leader && (led || replica.goes_first(|node| alive.contains(&node)));
                 woken += 1;
-                self.beds.roused.push_back((now, shard));
+                self.sleep_queue.roused.push_back((now, shard));
                 self.rouse(shard, goes_first, peers);
                 if let Some(replica) = self.replicas.get_mut(&shard) {
                     replica.hurry();
@@ -149,7 +151,7 @@ impl Shards {
             }
         }
         if woken == 0 && may_vote {
-            self.beds.stuck_among = Some(alive.clone());
+            self.sleep_queue.stuck_among = Some(alive.clone());
         }
     }
 
@@ -187,34 +189,34 @@ impl Shards {
         for (&shard, replica) in self.replicas.iter() {
             if replica.is_asleep() && replica.leader() == Some(peer) {
                 let first = replica.goes_first(|node| alive.contains(&node));
-                self.beds.waking[usize::from(!first)].push_back(shard);
+                self.sleep_queue.waking[usize::from(!first)].push_back(shard);
             }
         }
-        self.beds.stuck_among = None;
+        self.sleep_queue.stuck_among = None;
     }
 
     /// A peer is there again: leaders that sleep without it wake and see to it. With `all`, it was perhaps started anew, and
     /// knows of no leader: all that lead it do.
     pub(crate) fn wake_leaders_of(&mut self, peer: NodeId, all: bool) {
-        self.beds.stuck_among = None;
+        self.sleep_queue.stuck_among = None;
         for &shard in &self.watch.led {
             let Some(replica) = self.replicas.get(&shard).filter(|replica| replica.is_asleep()) else {
                 continue;
             };
             if replica.sleeps_without(peer) || (all && replica.shard.replica_on(peer).is_some()) {
-                self.beds.waking[1].push_back(shard);
+                self.sleep_queue.waking[1].push_back(shard);
             }
         }
     }
 
     /// An offer of sleep, or the answer to one. It is looked at when all that came before it is done.
     pub(crate) fn sleep_heard(&mut self, from: NodeId, offer: SleepOffer, is_answer: bool) {
-        self.beds.heard.push((from, offer, is_answer));
+        self.sleep_queue.heard.push((from, offer, is_answer));
     }
 
     /// Behind everything else of this step: offers, answers, and who falls asleep.
-    pub(crate) fn put_to_bed(&mut self, messages: &Messages, peers: &Peers, registry: &Registry, turn: &mut Turn) {
-        for (from, offer, is_answer) in std::mem::take(&mut self.beds.heard) {
+    pub(crate) fn put_to_sleep(&mut self, messages: &Messages, peers: &Peers, registry: &Registry, turn: &mut Turn) {
+        for (from, offer, is_answer) in std::mem::take(&mut self.sleep_queue.heard) {
             let shard = offer.shard;
             let is_condemned = self.condemned.contains_key(&shard) || self.burying.contains(&shard);
             if is_condemned || !may_sleep(shard, messages, turn.config) || self.touched.contains(&shard) {
@@ -236,7 +238,7 @@ impl Shards {
             }
             self.put_back(replica, registry);
         }
-        for shard in std::mem::take(&mut self.beds.tired) {
+        for shard in std::mem::take(&mut self.sleep_queue.idle) {
             if !may_sleep(shard, messages, turn.config) {
                 continue;
             }

@@ -36,7 +36,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use raft::eraftpb::{Entry, HardState};
 
 use self::births::Births;
-use self::hibernation::Beds;
+use self::hibernation::SleepQueue;
 use self::watch::Watch;
 use crate::command::Command;
 use crate::replica::Waiting;
@@ -63,7 +63,7 @@ pub(crate) struct Shards {
     /// Where the last turn had no time left: the next one begins there.
     pub(crate) left_at: ShardId,
     pub(crate) watch: Watch,
-    beds: Beds,
+    sleep_queue: SleepQueue,
     /// Log writes found at start for shards that have no meta yet.
     pub(crate) orphans: BTreeMap<ShardId, Orphan>,
     /// Raft messages for replicas that may be about to come about.
