@@ -7,10 +7,10 @@ use super::draft::{Draft, Stop};
 use super::due;
 use super::effects::{NoRules, Rules};
 use super::inbox::deliver;
-use super::ledger;
 use super::machine::{self, Context, Delta};
 use super::message::*;
 use super::outbox::acknowledge;
+use super::pool;
 use super::tentative::{Reservation, Sums, operations, reservation_rest, sums_rest};
 use super::testing::Rows;
 use super::timer::Timer;
@@ -241,7 +241,7 @@ impl World {
         let range = KeyRange::all_of("campaign");
         let (mut all, mut from, mut resume) = (LedgerPage::default(), from.clone(), Bytes::new());
         loop {
-            let query = ledger::Query {
+            let query = pool::Query {
                 from: &from,
                 to,
                 resume: &resume,
@@ -250,7 +250,7 @@ impl World {
                 clock: &ShardClock::default(),
                 now_ms: self.clock_ms,
             };
-            let page = ledger::page(&query, &Budget, &Budgeted::new(&self.rows)).expect("rows");
+            let page = pool::page(&query, &Budget, &Budgeted::new(&self.rows)).expect("rows");
             assert!(page.items.len() <= limit);
             all.items.extend(page.items);
             all.pools.extend(page.pools);

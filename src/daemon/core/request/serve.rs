@@ -3,7 +3,7 @@ use std::ops::ControlFlow;
 
 use crate::budget::Budgeted;
 use crate::entity::machine::{self, Context, Delta};
-use crate::entity::{ledger, pair, schema, tentative, traces};
+use crate::entity::{pair, pool, schema, tentative, traces};
 use crate::messages::Messages;
 use crate::node::{NodeConfig, PlantedBug};
 use crate::replica::{self, Replica};
@@ -85,7 +85,7 @@ impl Reader<'_> {
                 resume,
                 limit,
             } => {
-                let query = ledger::Query {
+                let query = pool::Query {
                     from,
                     to,
                     resume,
@@ -95,7 +95,7 @@ impl Reader<'_> {
                     now_ms: self.replica.clock_now(self.clock.now).0,
                 };
                 let rules = judge_to_read(self.replica, self.config)?;
-                Response::Ledger(Box::new(ledger::page(&query, &rules, self.rows)?))
+                Response::Ledger(Box::new(pool::page(&query, &rules, self.rows)?))
             }
             Request::TryWrite(write) => self.try_write(write)?,
             _ => Response::Error(WireError::new(Code::BadRequest, "not a read")),
