@@ -47,7 +47,7 @@ pub const FOLLOW_SNAPSHOT_WITHIN: Span = Span::secs(10);
 /// How fast a snapshot is installed at the least. Unit: bytes per ms.
 pub const INSTALL_BYTES_PER_MS: u64 = 8 << 10;
 /// Requests to a shard that stands still for a merge wait on the node for at most this long.
-pub const PARK_FOR: Span = Span::secs(2);
+pub const WAIT_FOR_MERGE: Span = Span::secs(2);
 /// Requests in hand per node. Unit: requests.
 pub const PENDING_REQUESTS_MAX: usize = 100_000;
 /// A checkpoint is made after this long, if anything changed.

@@ -16,14 +16,14 @@ pub(crate) struct Answered {
     /// Shards at which somebody is left who could have been answered.
     left: BTreeSet<ShardId>,
     /// Requests are left that waited for a shard that stood still.
-    parked_left: bool,
+    waiting_left: bool,
 }
 
 impl Answered {
-    /// A new turn begins. Gives what the last one has left: shards, and whether requests that were parked.
+    /// A new turn begins. Gives what the last one has left: shards, and whether any waiting requests.
     pub(crate) fn begin(&mut self) -> (BTreeSet<ShardId>, bool) {
         let last = std::mem::take(self);
-        (last.left, last.parked_left)
+        (last.left, last.waiting_left)
     }
 
     /// Whether no more may be answered in this turn.
@@ -50,13 +50,13 @@ impl Answered {
         self.left.insert(shard);
     }
 
-    /// Requests that were parked are asked again in the next turn.
-    pub(crate) fn leave_parked(&mut self) {
-        self.parked_left = true;
+    /// Waiting requests are asked again in the next turn.
+    pub(crate) fn leave_waiting(&mut self) {
+        self.waiting_left = true;
     }
 
     /// Whether the next turn has to follow at once.
     pub(crate) fn has_left(&self) -> bool {
-        self.parked_left || !self.left.is_empty()
+        self.waiting_left || !self.left.is_empty()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Asked, Requests};
-use crate::limits::PARK_FOR;
+use crate::limits::WAIT_FOR_MERGE;
 use crate::shares::Held;
 use crate::time::{Span, Time};
 use crate::turn::Turn;
@@ -36,7 +36,7 @@ impl Requests {
     /// Lets a request wait for a while. `Err` is why it can't be served now, or why it must not wait: its caller is told.
     pub(crate) fn postpone(&mut self, asked: Asked, why: WireError, turn: &mut Turn) -> Result<(), WireError> {
         // The caller must be told before it gives up: until then nothing was done.
-        let until = (turn.now() + PARK_FOR).min(asked.waiting.deadline - Span::millis(20));
+        let until = (turn.now() + WAIT_FOR_MERGE).min(asked.waiting.deadline - Span::millis(20));
         if until <= turn.now() || self.waits.queue.len() >= turn.config.requests_max {
             return Err(why);
         }
@@ -78,7 +78,7 @@ impl Requests {
 
     /// This turn has answered as much as it may: it is asked again in the next one.
     pub(crate) fn wait_for_next_turn(&mut self, postponed: Postponed) {
-        self.answered.leave_parked();
+        self.answered.leave_waiting();
         self.wait_on(postponed);
     }
 }
