@@ -17,7 +17,7 @@
 //! crash n2    restart n2
 //! ask n1 get KEY | put KEY JSON | split s-1 KEY s-9 | transfer s-1 n2
 //! ask n1 add s-1 n4 r1000 | promote s-1 r1000 [for r1] | remove s-1 r1
-//! ask n1 freeze s-2 into s-1 | merge s-1 s-2 | bump s-1 | thaw s-2
+//! ask n1 seal s-2 into s-1 | merge s-1 s-2 | bump s-1 | unseal s-2
 //! ask n2 as 4 put KEY JSON      the same write again, under the id of what was asked as 1.4
 //! answer n2,n3 500 put KEY JSON ask n2, let 500 ms pass among n2 and n3, tell the answers; also with all of the above, and
 //!                               schema TOML, its lines separated by |
@@ -258,7 +258,7 @@ impl Runner {
             }
             ["thaw", right] => {
                 let right = self.descriptor(right)?;
-                let left = right.frozen.ok_or("that shard is not frozen")?.into;
+                let left = right.sealed.ok_or("that shard is not frozen")?.into;
                 let proof = self.world.shard(left).ok_or("nobody knows the left shard")?.clone();
                 Request::ThawShard {
                     shard: right.id,

@@ -480,7 +480,7 @@ fn finds_a_destroyed_member() {
     );
 }
 
-/// A planted bug: the left shard takes over before all replicas of the right one have applied the freeze.
+/// A planted bug: the left shard takes over before all replicas of the right one have applied the seal.
 #[test]
 fn finds_a_merge_before_all_have_frozen() {
     let plan = Plan {

@@ -38,7 +38,7 @@ pub fn meta(shard: u64, applied: u64) -> ReplicaMeta {
             id: ReplicaId(1),
             role: ReplicaRole::Voter,
         }],
-        frozen: None,
+        sealed: None,
         held: None,
         newest_replica: ReplicaId(1),
         absorbed: Vec::new(),

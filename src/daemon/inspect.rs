@@ -362,7 +362,7 @@ fn config(identity: &StoreIdentity, founding: Option<&Config>) -> NodeConfig {
         checkpoint_every: Span::secs(1 << 20),
         hibernation: Hibernation::USUAL,
         close_sessions_after: Span::secs(1 << 20),
-        thaw_after: Span::secs(1 << 20),
+        unseal_after: Span::secs(1 << 20),
         tells_messages: false,
         verify_every: Span::secs(1 << 20),
         scrub_every: Span::secs(1 << 20),

@@ -108,7 +108,7 @@ codes! {
     /// The key is not in the shard that was named, or the epoch is old.
     StaleRoute = 1007, Retry, ThisAttempt, "the request was routed by an outdated map",
         "The shard no longer holds this key: it was split or moved after the sender learnt its map. The answer carries the newer descriptor; the client library routes again by itself.";
-    /// Frozen for a merge.
+    /// Sealed for a merge.
     ShardFrozen = 1008, Retry, ThisAttempt, "the shard is being merged",
         "The shard stands still for the moment in which its left neighbour takes it over. isxctl and the client library repeat such requests by themselves. If the merge does not come about, the shard serves again by itself after five seconds; `isxctl health SHARD_STANDS_STILL` says what is in the way of that, and `isxctl shard thaw` ends it at once.";
     /// Another membership change.
@@ -117,7 +117,7 @@ codes! {
     /// The learner is behind, or the others are.
     NotCaughtUp = 1010, Retry, ThisAttempt, "a replica has not caught up",
         "A replica must have nearly the whole log, and be heard from, before it may vote. The message names the replica and how far it is.";
-    /// Not every replica has applied the freeze.
+    /// Not every replica has applied the seal.
     NotFrozenYet = 1011, Retry, ThisAttempt, "not all replicas of the shard are known to stand still",
         "A merge waits until every replica of the right shard has applied the freeze. The message names the nodes that are missing; if one stays away, give the merge up: it is never urgent.";
     /// Not let in yet.

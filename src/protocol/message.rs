@@ -221,8 +221,8 @@ pub struct Report {
     pub copy_rate: u64,
     /// What the operators want of copies; only from the node that leads the directory.
     pub copies: Option<CopyRules>,
-    /// Shards whose freeze its copy has applied, and the epoch since which they are frozen.
-    pub frozen: Vec<(ShardId, Epoch)>,
+    /// Shards whose seal its copy has applied, and the epoch since which they are sealed.
+    pub sealed: Vec<(ShardId, Epoch)>,
     /// The key that its certificate is for.
     pub key: Option<KeyHash>,
     /// Entries that its copies can't apply.

@@ -231,7 +231,7 @@ mod tests {
             },
             epoch: Epoch(1),
             replicas: Vec::new(),
-            frozen: None,
+            sealed: None,
             held: None,
             absorbed: Vec::new(),
             newest_replica: Default::default(),

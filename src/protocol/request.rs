@@ -190,7 +190,7 @@ pub enum Request {
     HoldShard {
         /// The shard.
         shard: ShardId,
-        /// For how long, at most [`super::units::FREEZE`]; 0 ends it, and a freeze for a merge as well. Unit: ms.
+        /// For how long, at most [`super::units::FREEZE`]; 0 ends it, and a seal for a merge as well. Unit: ms.
         for_ms: u64,
         /// Makes a repeat harmless.
         id: RequestId,
@@ -213,7 +213,7 @@ pub enum Request {
         /// Makes a repeat harmless.
         id: RequestId,
     },
-    /// First step of a merge: the right shard stands still until its left neighbour takes it over, or it is thawed; it sees to
+    /// First step of a merge: the right shard stands still until its left neighbour takes it over, or it is unsealed; it sees to
     /// that itself after a while.
     FreezeShard {
         /// The right shard.
@@ -227,22 +227,22 @@ pub enum Request {
         /// Makes a repeat harmless.
         id: RequestId,
     },
-    /// Second step of a merge: the left shard takes over the frozen one.
+    /// Second step of a merge: the left shard takes over the sealed one.
     MergeShards {
         /// The left shard.
         left: ShardId,
-        /// Its epoch, as when the right one was frozen.
+        /// Its epoch, as when the right one was sealed.
         left_epoch: Epoch,
-        /// The right shard, as the freeze left it.
+        /// The right shard, as the seal left it.
         right: Box<ShardDescriptor>,
         /// Makes a repeat harmless.
         id: RequestId,
     },
-    /// Takes a freeze back.
+    /// Takes a seal back.
     ThawShard {
-        /// The frozen shard.
+        /// The sealed shard.
         shard: ShardId,
-        /// The left shard at a later epoch than the merge was planned for, without the frozen one: the merge can never
+        /// The left shard at a later epoch than the merge was planned for, without the sealed one: the merge can never
         /// happen any more.
         proof: Box<ShardDescriptor>,
         /// Makes a repeat harmless.

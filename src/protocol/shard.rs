@@ -24,14 +24,14 @@ impl ReplicaRole {
     }
 }
 
-/// A shard that its left neighbour is to absorb: it serves nothing until it is absorbed or thawed.
+/// A shard that its left neighbour is to absorb: it serves nothing until it is absorbed or unsealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Frozen {
+pub struct Sealed {
     /// The left neighbour.
     pub into: ShardId,
     /// The neighbour's epoch for which the merge was planned: at any other it is off.
     pub left_epoch: Epoch,
-    /// The log entry that froze the shard: nothing behind it changes rows.
+    /// The log entry that sealed the shard: nothing behind it changes rows.
     pub index: u64,
     /// That entry's term.
     pub term: u64,
@@ -69,7 +69,7 @@ pub struct ShardDescriptor {
     /// Its copies, by replica id.
     pub replicas: Vec<ReplicaDescriptor>,
     /// Set while it waits to be absorbed by its left neighbour.
-    pub frozen: Option<Frozen>,
+    pub sealed: Option<Sealed>,
     /// Set while an operator keeps writes away, and for a while after.
     pub held: Option<Held>,
     /// Shards that this one has absorbed, and those that they had: the latest [`ABSORBED_KEPT`]. They are no more.

@@ -10,7 +10,7 @@ use super::op::{Intent, Overlay};
 use super::policy::Policy;
 use super::schema::bundle::SchemaText;
 
-pub use super::shard::{ABSORBED_KEPT, Frozen, Held, ReplicaDescriptor, ReplicaRole, ShardDescriptor};
+pub use super::shard::{ABSORBED_KEPT, Held, ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
 
 /// Where a node stands in the life of a member; how well it is, is another question (`Health`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -586,7 +586,7 @@ mod tests {
             range,
             epoch: Epoch(epoch),
             replicas: Vec::new(),
-            frozen: None,
+            sealed: None,
             held: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),

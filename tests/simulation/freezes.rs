@@ -1,7 +1,7 @@
 //! Shards that stand still for a merge which does not come about.
 use super::*;
 
-/// Merges half of whose conductors die behind the freeze. Nobody but the frozen shards themselves takes the freezes back: 20 s
+/// Merges half of whose conductors die behind the seal. Nobody but the sealed shards themselves takes the seals back: 20 s
 /// after the last fault none is left.
 fn forsaken(seed: u64, secs: u64) -> Options {
     let plan = Plan::drawn(seed);
@@ -23,9 +23,9 @@ fn forsaken_shards_serve_again() {
         forsaken(seed, secs)
     });
     let sum = |what: usize| reports.iter().map(|report| report.operations[what]).sum::<usize>();
-    let (freezes, merges, thaws) = (sum(1), sum(2), sum(3));
+    let (seals, merges, unseals) = (sum(1), sum(2), sum(3));
     println!(
-        "{} seeds of {secs} s: {freezes} freezes, {merges} merges, {thaws} thaws",
+        "{} seeds of {secs} s: {seals} freezes, {merges} merges, {unseals} thaws",
         reports.len()
     );
     assert!(
@@ -34,24 +34,24 @@ fn forsaken_shards_serve_again() {
         failures.len()
     );
     assert!(
-        reports.len() < 10 || (merges > 0 && thaws > merges / 4),
+        reports.len() < 10 || (merges > 0 && unseals > merges / 4),
         "too little happened"
     );
 }
 
-/// A planted bug: a frozen shard serves again when its time is up, although its left neighbour may have the merge in its log
+/// A planted bug: a sealed shard serves again when its time is up, although its left neighbour may have the merge in its log
 /// and nobody to apply it yet.
 #[test]
 fn finds_a_thaw_without_a_proof() {
     let plan = Plan {
         slow_disks: true,
-        thaw_after: Span::millis(200),
+        unseal_after: Span::millis(200),
         // Where it leads the left shard as well, the merge is in the others' logs when it dies.
         forsaken: 700,
         ..Plan::only(&[Fault::Isolate, Fault::Pause, Fault::SlowDisk, Fault::StalledDisk])
     };
     finds(
-        PlantedBug::ThawsUnproven,
+        PlantedBug::UnsealsUnproven,
         plan,
         &[
             Property::Cover,

@@ -114,7 +114,7 @@ fn shard(id: ShardId, start: Position, end: Position) -> ShardDescriptor {
         epoch: Epoch(4),
         range: KeyRange { start, end },
         replicas: (1..=3).map(replica).collect(),
-        frozen: None,
+        sealed: None,
         held: None,
         absorbed: Vec::new(),
         quarantined: Vec::new(),

@@ -55,7 +55,7 @@ pub enum Command {
     /// End a joint configuration. Travels like `ChangeReplicas`.
     LeaveJoint,
     /// Stand still until the left neighbour takes over.
-    Freeze {
+    Seal {
         /// The shard must still be at this epoch.
         epoch: Epoch,
         /// The left neighbour.
@@ -65,17 +65,17 @@ pub enum Command {
         /// The operator's request.
         id: RequestId,
     },
-    /// Take over the right neighbour. It proves that all of the neighbour's replicas have applied the freeze.
+    /// Take over the right neighbour. It proves that all of the neighbour's replicas have applied the seal.
     Merge {
         /// The shard must still be at this epoch.
         left_epoch: Epoch,
-        /// The neighbour as the freeze left it.
+        /// The neighbour as the seal left it.
         right: Box<ShardDescriptor>,
         /// The operator's request.
         id: RequestId,
     },
-    /// Take a freeze back.
-    Thaw {
+    /// Take a seal back.
+    Unseal {
         /// The left neighbour, after the merge became impossible.
         proof: Box<ShardDescriptor>,
         /// The operator's request.
@@ -145,9 +145,9 @@ impl Command {
             Command::Split { .. }
             | Command::ChangeReplicas { .. }
             | Command::LeaveJoint
-            | Command::Freeze { .. }
+            | Command::Seal { .. }
             | Command::Merge { .. }
-            | Command::Thaw { .. }
+            | Command::Unseal { .. }
             | Command::Hold { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
@@ -193,9 +193,9 @@ impl Command {
             Command::Split { .. }
             | Command::ChangeReplicas { .. }
             | Command::LeaveJoint
-            | Command::Freeze { .. }
+            | Command::Seal { .. }
             | Command::Merge { .. }
-            | Command::Thaw { .. }
+            | Command::Unseal { .. }
             | Command::Hold { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
@@ -215,11 +215,9 @@ impl Command {
             Command::Write(write) => write.change.size() + write.key.len() + write.service.len() + 40,
             Command::Split { .. } => 600,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
-            Command::Freeze { .. } | Command::Hold { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {
-                100
-            }
+            Command::Seal { .. } | Command::Hold { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => 100,
             Command::Verify { from, .. } => from.len() + 40,
-            Command::Merge { .. } | Command::Thaw { .. } => 2_000,
+            Command::Merge { .. } | Command::Unseal { .. } => 2_000,
             Command::Schema(schema) => schema.size(),
             Command::Directory(command) => command.size(),
             Command::Deliver(parcels) => parcels.iter().map(Parcel::size).sum(),

@@ -37,7 +37,7 @@ pub enum Event {
         shard: ShardDescriptor,
     },
     /// A shard stands still until its left neighbour takes it over.
-    Frozen {
+    Sealed {
         /// The shard.
         shard: ShardId,
         /// The left neighbour.
@@ -62,7 +62,7 @@ pub enum Event {
         to: NodeId,
     },
     /// A shard serves again: the merge was given up.
-    Thawed {
+    Unsealed {
         /// The shard.
         shard: ShardId,
     },
@@ -267,7 +267,7 @@ impl fmt::Display for Event {
                 }
                 Ok(())
             }
-            Event::Frozen { shard, into } => write!(f, "{shard} stands still for {into}"),
+            Event::Sealed { shard, into } => write!(f, "{shard} stands still for {into}"),
             Event::Audited(entry) => {
                 let who = if entry.who.is_empty() { "a stranger" } else { &entry.who };
                 write!(f, "audit: {} by {who}", entry.call)?;
@@ -286,7 +286,7 @@ impl fmt::Display for Event {
                     "BACK_AND_FORTH a copy of {shard} went from {from} to {to} and back: it rests"
                 )
             }
-            Event::Thawed { shard } => write!(f, "{shard} serves again"),
+            Event::Unsealed { shard } => write!(f, "{shard} serves again"),
             Event::Merged { left, right } => write!(f, "{} took over {right}: {} {}", left.id, left.epoch, left.range),
             Event::Destroyed { shard, replica, why } => write!(f, "{shard} {replica} destroyed: {why}"),
             Event::Stalled { shard } => write!(f, "{shard} can't go on: the shard that it takes over is not here"),

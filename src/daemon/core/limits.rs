@@ -88,7 +88,7 @@ pub const OUTBOX_SHARD_MAX: u64 = 1_000_000;
 /// A session between two entities with nothing outstanding ends after this long.
 pub const CLOSE_SESSIONS_AFTER: Span = Span::secs(5);
 /// A shard that stands still for a merge serves again after this long, once the merge is ruled out.
-pub const THAW_AFTER: Span = Span::secs(5);
+pub const UNSEAL_AFTER: Span = Span::secs(5);
 /// How far ahead of what is known of a shard a planned epoch may be. Unit: epochs.
 pub const EPOCHS_AHEAD_MAX: u64 = 65_536;
 /// Messages that cause one another. Unit: messages.
@@ -121,7 +121,7 @@ pub const WATCHERS_MAX: usize = 16_384;
 pub const LOOK_ROWS_MAX: usize = 4_096;
 /// ... and what they may hold. An answer ends behind the row that goes beyond it. Unit: bytes.
 pub const LOOK_BYTES_MAX: usize = 4 << 20;
-/// What one turn of the core answers those with who have waited for a majority, for a change or for the end of a freeze: thousands
+/// What one turn of the core answers those with who have waited for a majority, for a change or for the end of a seal: thousands
 /// may wait for the same large document. The others are answered in the next turns. Unit: bytes.
 pub const TURN_ANSWERS_BYTES_MAX: usize = 4 << 20;
 

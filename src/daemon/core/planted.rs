@@ -17,10 +17,10 @@ pub enum PlantedBug {
     ParentLingers,
     /// A replica that has not heard from a leader for a while is destroyed without proof.
     DestroysUnheard,
-    /// A merge does not wait until all replicas have applied the freeze.
+    /// A merge does not wait until all replicas have applied the seal.
     MergesEarly,
     /// A shard that stands still for a merge serves again when its time is up, without a proof that the merge can't happen.
-    ThawsUnproven,
+    UnsealsUnproven,
     /// A sleeping leader answers reads by itself, as if its lease never ended.
     ReadsAsleep,
     /// A sleeping replica hears neither who asks for its vote nor that its leader is gone.

@@ -167,8 +167,8 @@ impl Schemas {
 
     /// An entry brings a schema.
     pub(crate) fn apply(&mut self, replica: &mut Replica, schema: &Bundle) -> Result<Response, StateError> {
-        // Behind a freeze nothing changes, and what is proposed twice is old the second time.
-        if replica.shard.frozen.is_none() && schema.revision > replica.schema.revision {
+        // Behind a seal nothing changes, and what is proposed twice is old the second time.
+        if replica.shard.sealed.is_none() && schema.revision > replica.schema.revision {
             self.read(replica.shard.range.service(), schema)?;
             replica.take_schema(schema.clone());
         }
@@ -203,7 +203,7 @@ impl Schemas {
                 return false;
             };
             let waits = proposed.is_some_and(|at| now.since(at) < PROPOSE_AGAIN_AFTER);
-            if !waits && replica.shard.frozen.is_none() {
+            if !waits && replica.shard.sealed.is_none() {
                 let waiting = Waiting {
                     waiter: Waiter::Own,
                     deadline: now + PROPOSE_AGAIN_AFTER,

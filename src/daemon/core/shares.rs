@@ -50,7 +50,7 @@ held! {
     Watches = WATCHERS_MAX, "questions for changes that wait";
     /// Requests that another node was asked to answer. Unit: requests.
     Forwards = PENDING_REQUESTS_MAX, "requests handed on to other nodes";
-    /// Requests that wait until a shard is merged or thawed. Unit: requests.
+    /// Requests that wait until a shard is merged or unsealed. Unit: requests.
     Waits = 16_384, "requests to shards that stand still";
     /// Comparisons of a shard's replicas that somebody waits for. Unit: requests.
     Comparisons = 256, "comparisons of replicas that are waited for";

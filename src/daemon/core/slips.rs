@@ -33,11 +33,11 @@ all_slips! {
     /// A merged shard goes on with the epoch of its left part.
     MergeForgetsEpoch,
     /// The clock of a shard that stands still goes on.
-    ClockRunsInFreeze,
+    ClockRunsInSeal,
     /// A shard that stands still takes messages and timers.
-    FrozenTakesMessages,
+    SealedTakesMessages,
     /// A shard that stands still takes writes that were on their way.
-    FrozenTakesWrites,
+    SealedTakesWrites,
     /// A copy that was taken over is there again after a restart.
     AbsorbedNeverEnds,
     /// A copy goes because an older descriptor does not name it.

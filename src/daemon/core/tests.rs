@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::effect::{Effect, Effects};
 use super::input::{Input, SessionId};
-use super::limits::{CLOSE_SESSIONS_AFTER, THAW_AFTER, TICK};
+use super::limits::{CLOSE_SESSIONS_AFTER, TICK, UNSEAL_AFTER};
 use super::node::{Hibernation, Node, NodeConfig, Planted, ServiceConfig};
 use super::state::{LogBatch, LogSeq, Recovered, State, StateError, Undo};
 use super::time::{Clock, Span, Time};
@@ -122,8 +122,8 @@ mod reads;
 mod rights;
 mod shares;
 mod status;
-mod thaw;
 mod turns;
+mod unseal;
 pub mod wire;
 
 fn founders(count: u64) -> Vec<NodeInfo> {
@@ -167,7 +167,7 @@ fn config(founder: &NodeInfo, founders: &[NodeInfo], conducts: bool) -> NodeConf
         checkpoint_every: Span::secs(5),
         hibernation: Hibernation::NEVER,
         close_sessions_after: CLOSE_SESSIONS_AFTER,
-        thaw_after: THAW_AFTER,
+        unseal_after: UNSEAL_AFTER,
         tells_messages: false,
         key: None,
         signs: false,

@@ -80,8 +80,8 @@ use self::telemetry::Counters;
 use self::wire::Close;
 use super::config::Config;
 use isx_core::limits::{
-    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, SCRUB_EVERY, THAW_AFTER,
-    TURN_BYTES_MAX, VERIFY_EVERY,
+    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX,
+    UNSEAL_AFTER, VERIFY_EVERY,
 };
 use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
 use isx_core::state::StateError;
@@ -467,7 +467,7 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
             checkpoint_every: CHECKPOINT_EVERY,
             hibernation: Hibernation::USUAL,
             close_sessions_after: CLOSE_SESSIONS_AFTER,
-            thaw_after: THAW_AFTER,
+            unseal_after: UNSEAL_AFTER,
             tells_messages: false,
             key: Some(key),
             signs: authority.is_some(),

@@ -1,6 +1,6 @@
 //! What goes wrong in a run, drawn from its seed: first which kinds of fault it has (some runs have one kind only, so
 //! that none hides another), then when, where and for how long. Most are aimed at nodes that lead something.
-use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, THAW_AFTER, TURN_BYTES_MAX};
+use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, TURN_BYTES_MAX, UNSEAL_AFTER};
 use isx_core::node::Hibernation;
 use isx_core::time::Span;
 
@@ -142,8 +142,8 @@ pub struct Plan {
     /// Sessions between entities end after they had nothing to say for so long.
     pub close_sessions_after: Span,
     /// A shard that stands still for a merge ends that by itself after so long.
-    pub thaw_after: Span,
-    /// The directory's leader dies when a shard was frozen: whoever asked for that does not go on with it. Unit: per mille.
+    pub unseal_after: Span,
+    /// The directory's leader dies when a shard was sealed: whoever asked for that does not go on with it. Unit: per mille.
     pub forsaken: u32,
     /// Messages between entities that come again long after they were sent. Unit: per mille.
     pub late_copies: u32,
@@ -179,7 +179,7 @@ impl Plan {
             conducts: true,
             hibernation: Hibernation::USUAL,
             close_sessions_after: Span::millis(500),
-            thaw_after: THAW_AFTER,
+            unseal_after: UNSEAL_AFTER,
             forsaken: 0,
             late_copies: 100,
             late_max: Span::secs(60),
@@ -217,7 +217,7 @@ impl Plan {
                 wakes_per_tick: [1, 3, 50][rng.usize(..3)],
             },
             close_sessions_after: Span::millis([200, 1_000, 5_000][rng.usize(..3)]),
-            thaw_after: THAW_AFTER,
+            unseal_after: UNSEAL_AFTER,
             forsaken: 0,
             late_copies: [0, 50, 300][rng.usize(..3)],
             ..Self::none()
@@ -225,7 +225,7 @@ impl Plan {
         if plan.conducts && rng.u32(..4) == 0 {
             plan.kinds.push(Fault::Rot);
         }
-        plan.thaw_after = [Span::millis(200), Span::secs(1), THAW_AFTER][rng.usize(..3)];
+        plan.unseal_after = [Span::millis(200), Span::secs(1), UNSEAL_AFTER][rng.usize(..3)];
         plan.forsaken = [0, 0, 300][rng.usize(..3)];
         plan
     }

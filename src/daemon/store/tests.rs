@@ -47,7 +47,7 @@ pub(super) fn meta(shard: ShardId, applied: u64) -> ReplicaMeta {
             range: range_of(shard),
             epoch: Epoch(1),
             replicas: Vec::new(),
-            frozen: None,
+            sealed: None,
             held: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),

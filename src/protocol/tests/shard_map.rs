@@ -30,7 +30,7 @@ fn history(steps: &[Step]) -> (Vec<ShardDescriptor>, Vec<ShardDescriptor>) {
         range: KeyRange::all_of("campaign"),
         epoch: Epoch(1),
         replicas: Vec::new(),
-        frozen: None,
+        sealed: None,
         held: None,
         newest_replica: Default::default(),
         absorbed: Vec::new(),

@@ -1,4 +1,4 @@
-//! `shard freeze` keeps writes away from a shard for a while; `shard thaw` ends that, and ends a merge's freeze as well.
+//! `shard freeze` keeps writes away from a shard for a while; `shard thaw` ends that, and ends a merge's seal as well.
 use std::time::Duration;
 
 use serde_json::json;
@@ -37,13 +37,13 @@ pub(crate) async fn hold(env: &Environment, shard: ShardId, span: Duration) -> E
     })
 }
 
-/// Ends a freeze, an operator's or a merge's.
+/// Ends an operator's freeze or a merge's seal.
 pub(crate) async fn thaw(env: &Environment, shard: ShardId, dry_run: bool) -> Ended {
     let cluster = Cluster::ask(env).await?;
     let before = find_shard(&cluster, shard)?.clone();
-    let into = before.frozen.map(|frozen| frozen.into);
+    let into = before.sealed.map(|sealed| sealed.into);
     let now = ask(env, shard, 0).await?;
-    if !dry_run && (now.frozen.is_some() || now.held.is_some()) {
+    if !dry_run && (now.sealed.is_some() || now.held.is_some()) {
         let text = format!("{shard} was frozen again meanwhile");
         return Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl shard show {}", shard)));
     }
@@ -62,7 +62,7 @@ pub(crate) async fn thaw(env: &Environment, shard: ShardId, dry_run: bool) -> En
 /// What a thaw did to the shard, or would do.
 fn told(before: &ShardDescriptor, is_held: bool, dry_run: bool) -> String {
     let shard = before.id;
-    match (before.frozen.map(|frozen| frozen.into), dry_run) {
+    match (before.sealed.map(|sealed| sealed.into), dry_run) {
         (Some(DIRECTORY_SHARD), true) => {
             format!("{shard} is closed because its service is dropped: that can't be ended here\n")
         }

@@ -34,8 +34,8 @@ pub(crate) fn bounds(range: &KeyRange) -> (String, String) {
 /// What operators laid down for a shard, and what it is going through.
 fn marks_of(cluster: &Cluster, shard: &ShardDescriptor) -> Vec<String> {
     let mut marks = Vec::new();
-    if let Some(frozen) = shard.frozen {
-        marks.push(match frozen.into {
+    if let Some(sealed) = shard.sealed {
+        marks.push(match sealed.into {
             DIRECTORY_SHARD => "closed to be dropped".to_owned(),
             into => format!("frozen for {into}"),
         });

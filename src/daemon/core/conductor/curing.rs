@@ -14,7 +14,7 @@ impl Conductor {
         self.last_cure = now;
         let quarantined = see.map.shards().filter(|shard| !shard.quarantined.is_empty());
         let is_due = |shard: &&ShardDescriptor| {
-            let is_busy = shard.is_joint() || shard.frozen.is_some();
+            let is_busy = shard.is_joint() || shard.sealed.is_some();
             !is_busy && !self.had_trouble(shard.id, CURE_AGAIN_AFTER, now) && !self.is_asked(shard.id)
         };
         let due: Vec<&ShardDescriptor> = quarantined.filter(is_due).collect();

@@ -106,8 +106,8 @@ pub(crate) struct Conductor {
     leaders_told: Time,
     /// Learners without a task, and since when.
     strays: BTreeMap<(ShardId, ReplicaId), Time>,
-    /// Since when a merge's right shard is seen frozen, by the left one.
-    frozen_since: BTreeMap<ShardId, Time>,
+    /// Since when a merge's right shard is seen sealed, by the left one.
+    sealed_since: BTreeMap<ShardId, Time>,
     /// Tasks that were taken back because their shards refuse them.
     laid_by: BTreeMap<ShardId, LaidBy>,
     /// Those who wait to hear what is in the way of a drop.
@@ -210,7 +210,7 @@ impl Conductor {
 
     /// An answer to something that the conductor asked.
     pub(crate) fn answered(&mut self, token: u64, response: Response) {
-        self.stands_still |= matches!(&response, Response::Shard(shard) if shard.frozen.is_some());
+        self.stands_still |= matches!(&response, Response::Shard(shard) if shard.sealed.is_some());
         self.answers.push((token, response));
     }
 
@@ -306,7 +306,7 @@ impl Conductor {
         let ledger = &see.directory.ledger;
         for task in ledger.tasks.values() {
             let TaskStep::Merge { right } = task.step else { continue };
-            let stands_still = see.map.shard(right).is_some_and(|right| right.frozen.is_some());
+            let stands_still = see.map.shard(right).is_some_and(|right| right.sealed.is_some());
             if !stands_still || self.is_asked(task.shard) {
                 continue;
             }
@@ -413,8 +413,8 @@ const LEADERS_AT_ONCE: usize = 256;
 const SETTLE_FIRST: Span = Span::millis(2_500);
 /// ... and plans once.
 const SETTLED_AFTER: Span = Span::millis(3_000);
-/// A shard is frozen for a few milliseconds where all is well.
-const FROZEN_FOR: Span = Span::secs(1);
+/// A shard is sealed for a few milliseconds where all is well.
+const SEALED_FOR: Span = Span::secs(1);
 /// Who does not answer within this is asked again.
 pub(crate) const ASK_TIMEOUT: Span = Span::secs(5);
 const RETRY_AFTER: Span = Span::millis(100);

@@ -46,7 +46,7 @@ impl Conductor {
         if asked_to_spread.is_some() || ledger.settings.auto_rebalance {
             (goals.replicas, goals.bytes, goals.leaders, goals.load) = (true, true, true, true);
         }
-        // A merge stands still until all copies have applied the freeze: for as long as the slowest disk takes.
+        // A merge stands still until all copies have applied the seal: for as long as the slowest disk takes.
         let are_well = view.nodes.iter().all(|node| !node.disk.is_slow);
         (goals.split, goals.merge) = (ledger.settings.auto_split, ledger.settings.auto_split && are_well);
         let mut running = see.running_steps();

@@ -1,6 +1,6 @@
 //! What one shard is going through for an operation: the next step, from how it is now.
 use super::{
-    AskedKind, Asks, Conductor, FROZEN_FOR, Next, RECENT_MAX, RETRY_AFTER, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, Seen,
+    AskedKind, Asks, Conductor, Next, RECENT_MAX, RETRY_AFTER, SEALED_FOR, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, Seen,
     step_id,
 };
 use crate::directory::ledger::LedgerCommand;
@@ -16,7 +16,7 @@ impl Conductor {
     pub(super) fn tend_tasks(&mut self, see: &Seen<'_>, out: &mut Asks) {
         let now = see.now();
         let ledger = &see.directory.ledger;
-        self.frozen_since.retain(|shard, _| ledger.tasks.contains_key(shard));
+        self.sealed_since.retain(|shard, _| ledger.tasks.contains_key(shard));
         for task in ledger.tasks.values() {
             let op = ledger.ops.get(&task.op);
             // A copy on a node that will not come back would hold up the shard's healing for ever.
@@ -26,7 +26,7 @@ impl Conductor {
             };
             let is_off = aims_at_lost || op.is_none_or(|op| op.state.is_over());
             if let TaskStep::Merge { right } = task.step {
-                self.watch_frozen(see, task, right, is_off, out);
+                self.watch_sealed(see, task, right, is_off, out);
             }
             if self.had_trouble(task.shard, RETRY_AFTER, now) || self.is_asked(task.shard) {
                 continue;
@@ -44,13 +44,13 @@ impl Conductor {
         }
     }
 
-    /// A frozen shard serves nobody: a merge that does not come about at once is given up.
-    fn watch_frozen(&mut self, see: &Seen<'_>, task: &Task, right: ShardId, is_off: bool, out: &mut Asks) {
-        if see.map.shard(right).is_none_or(|right| right.frozen.is_none()) {
+    /// A sealed shard serves nobody: a merge that does not come about at once is given up.
+    fn watch_sealed(&mut self, see: &Seen<'_>, task: &Task, right: ShardId, is_off: bool, out: &mut Asks) {
+        if see.map.shard(right).is_none_or(|right| right.sealed.is_none()) {
             return;
         }
-        let since = *self.frozen_since.entry(task.shard).or_insert(see.now());
-        if is_off || see.now().since(since) <= FROZEN_FOR {
+        let since = *self.sealed_since.entry(task.shard).or_insert(see.now());
+        if is_off || see.now().since(since) <= SEALED_FOR {
             return;
         }
         let trouble = self.trouble.get(&task.shard);
@@ -97,7 +97,7 @@ impl Conductor {
         let tasks = &see.directory.ledger.tasks;
         let mut strays = Vec::new();
         for shard in see.map.shards() {
-            if tasks.contains_key(&shard.id) || shard.is_joint() || shard.frozen.is_some() {
+            if tasks.contains_key(&shard.id) || shard.is_joint() || shard.sealed.is_some() {
                 continue;
             }
             let voters = shard.replicas.iter().filter(|replica| replica.role.votes()).count();
@@ -149,7 +149,7 @@ impl Conductor {
                 Next::Wait
             };
         };
-        if shard.is_joint() || shard.frozen.is_some() {
+        if shard.is_joint() || shard.sealed.is_some() {
             return Next::Wait;
         }
         if !shard.quarantined.is_empty() {
@@ -258,16 +258,16 @@ impl Conductor {
         };
         let id = step_id(task.op, right.id, Epoch(left.epoch.0 ^ right.epoch.0 << 24));
         let ask = |request| Next::Ask(Box::new(request));
-        match right.frozen {
-            Some(frozen) if frozen.into != left.id => Next::Wait,
-            Some(frozen) if frozen.left_epoch == left.epoch && !is_off => ask(Request::MergeShards {
+        match right.sealed {
+            Some(sealed) if sealed.into != left.id => Next::Wait,
+            Some(sealed) if sealed.left_epoch == left.epoch && !is_off => ask(Request::MergeShards {
                 left: left.id,
                 left_epoch: left.epoch,
                 right: Box::new(right.clone()),
                 id,
             }),
             // Given up, or the left one has moved on: first make sure that the merge can't happen any more.
-            Some(frozen) if frozen.left_epoch >= left.epoch => ask(Request::BumpEpoch {
+            Some(sealed) if sealed.left_epoch >= left.epoch => ask(Request::BumpEpoch {
                 shard: left.id,
                 epoch: left.epoch,
                 id,
@@ -283,11 +283,11 @@ impl Conductor {
             None if left.is_held(see.clock.wall_ms) || right.is_held(see.clock.wall_ms) => Next::End,
             None if left.range.end != right.range.start || left.settled_nodes() != right.settled_nodes() => Next::End,
             None => {
-                // A freeze stops the shard: not before everybody who has to confirm it is there and has all entries.
+                // A seal stops the shard: not before everybody who has to confirm it is there and has all entries.
                 let absent = right.replicas.iter().find(|replica| !see.is_up(replica.node));
                 let load = self.loads.get(&right.id);
                 let is_behind = load.is_some_and(|(_, load)| !load.behind.is_empty());
-                if absent.is_some() || is_behind || left.is_joint() || right.is_joint() || left.frozen.is_some() {
+                if absent.is_some() || is_behind || left.is_joint() || right.is_joint() || left.sealed.is_some() {
                     return Next::Wait;
                 }
                 ask(Request::FreezeShard {

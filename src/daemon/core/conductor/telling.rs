@@ -119,8 +119,8 @@ impl Seen<'_> {
                 format!("{what}  {phase}")
             }
             TaskStep::Merge { right } => {
-                let frozen = self.map.shard(right).is_some_and(|right| right.frozen.is_some());
-                format!("{shard} merge {right}  {}", if frozen { "frozen" } else { "waiting" })
+                let sealed = self.map.shard(right).is_some_and(|right| right.sealed.is_some());
+                format!("{shard} merge {right}  {}", if sealed { "frozen" } else { "waiting" })
             }
         }
     }

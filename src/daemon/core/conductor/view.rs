@@ -166,7 +166,7 @@ impl Conductor {
         see.directory.ledger.tasks.contains_key(&shard.id)
             || right_of_merges.contains(&shard.id)
             || shard.is_joint()
-            || shard.frozen.is_some()
+            || shard.sealed.is_some()
             || self.splitting.contains_key(&shard.id)
     }
 }

@@ -170,7 +170,7 @@ impl Directory {
                 epoch: self.map.first_epoch(&new.name),
                 newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
                 replicas,
-                frozen: None,
+                sealed: None,
                 held: None,
                 absorbed: Vec::new(),
                 quarantined: Vec::new(),

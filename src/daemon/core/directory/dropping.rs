@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! directory's log   BEGIN(drop 1040) ........................ FINISH | service, schema and shards are forgotten
-//! each shard's log        CLOSE: frozen for drop 1040, if it is empty
+//! each shard's log        CLOSE: sealed for drop 1040, if it is empty
 //! ```
 //! A shard is closed by an entry of its own log, which does nothing where there is anything left in it; behind it nothing
 //! changes. The directory lets go of the service only when all its keys lie in shards that are closed for this drop, so
@@ -44,8 +44,8 @@ pub(crate) fn is_closed_for(shard: &ShardDescriptor, drop: u64) -> bool {
 
 /// The drop that a shard is closed for.
 pub(crate) fn closed_for(shard: &ShardDescriptor) -> Option<u64> {
-    let frozen = shard.frozen.filter(|frozen| frozen.into == DIRECTORY_SHARD)?;
-    Some(frozen.left_epoch.0.saturating_sub(CLOSED))
+    let sealed = shard.sealed.filter(|sealed| sealed.into == DIRECTORY_SHARD)?;
+    Some(sealed.left_epoch.0.saturating_sub(CLOSED))
 }
 
 impl Directory {

@@ -252,7 +252,7 @@ impl Integrity {
 
 /// Whether a replica's rows are to be compared with those of others now.
 fn is_comparable(replica: &Replica) -> bool {
-    replica.shard.frozen.is_none() && !replica.is_quarantined()
+    replica.shard.sealed.is_none() && !replica.is_quarantined()
 }
 
 fn own(now: Time) -> Waiting {

@@ -225,7 +225,7 @@ fn check(shard: &ShardDescriptor, id: ReplicaId) -> Result<(), WireError> {
     if shard.replica(id).is_none() {
         return bad(format!("{id} is no copy of {}", shard.id));
     }
-    if shard.frozen.is_some() {
+    if shard.sealed.is_some() {
         return bad(format!("{} is being merged", shard.id));
     }
     let stays = |other: ReplicaId| other != id && !shard.is_quarantined(other);

@@ -168,10 +168,10 @@ impl Timers {
         let waits_for = self.proposed.map(|at| at + PROPOSE_TIMERS_AGAIN_AFTER);
         let left = Span::millis(first.saturating_sub(clock).min(TIMER_FAR_MS));
         let book_after = Span((left.0 / BOOK_PART).clamp(BOOK_AFTER_MIN.0, BOOK_AFTER_MAX.0));
-        let is_frozen = replica.shard.frozen.is_some();
+        let is_sealed = replica.shard.sealed.is_some();
         let alarm = match waits_for.filter(|&until| until > now) {
             Some(until) => until,
-            None if is_frozen => now + PROPOSE_TIMERS_AGAIN_AFTER,
+            None if is_sealed => now + PROPOSE_TIMERS_AGAIN_AFTER,
             None if is_due || unbooked >= book_after => {
                 replica.propose(Command::Due(self.due(clock)), super::own_waiting(now));
                 self.proposed = Some(now);

@@ -11,7 +11,7 @@ use crate::messages::planted;
 use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiting};
 use crate::request::serve::known_or;
-use crate::shards::{closing, freeze, hold, membership, merge, split, thaw};
+use crate::shards::{closing, hold, membership, merge, seal, split, unseal};
 use crate::slips::{Slip, slips};
 use crate::state::{LogBatch, LogSeq, State, StateError};
 use crate::turn::turn;
@@ -115,8 +115,8 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
-        if replica.shard.frozen.is_none() || slips(Slip::ClockRunsInFreeze) {
-            // Behind a freeze nothing changes: copies are taken over at different indexes.
+        if replica.shard.sealed.is_none() || slips(Slip::ClockRunsInSeal) {
+            // Behind a seal nothing changes: copies are taken over at different indexes.
             replica.clock.advance(payload.elapsed_ms);
         }
         // Each would be answered with the outcome of another one's command.
@@ -179,9 +179,9 @@ impl Node {
         let response = match command {
             Command::Write(write) => return self.apply_write(replica, entry, write, wall_ms, state, effects),
             Command::Split { .. }
-            | Command::Freeze { .. }
+            | Command::Seal { .. }
             | Command::Hold { .. }
-            | Command::Thaw { .. }
+            | Command::Unseal { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::ChangeReplicas { .. }
@@ -194,9 +194,9 @@ impl Node {
                 Response::Asked
             }
             Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_)
-                if replica.shard.frozen.is_some() && !slips(Slip::FrozenTakesMessages) =>
+                if replica.shard.sealed.is_some() && !slips(Slip::SealedTakesMessages) =>
             {
-                return Ok((Response::Error(freeze::refusal(&replica.shard)), None));
+                return Ok((Response::Error(seal::refusal(&replica.shard)), None));
             }
             Command::Deliver(_) | Command::Due(_)
                 if let Some(error) = hold::refusal(&replica.shard, replica.clock.now_ms()) =>
@@ -223,8 +223,8 @@ impl Node {
     ) -> Result<Answer, StateError> {
         self.meet_poison(&write.change);
         let position = Position::new(&write.service, &write.key);
-        if replica.shard.frozen.is_some() && !slips(Slip::FrozenTakesWrites) {
-            return Ok((Response::Error(freeze::refusal(&replica.shard)), None));
+        if replica.shard.sealed.is_some() && !slips(Slip::SealedTakesWrites) {
+            return Ok((Response::Error(seal::refusal(&replica.shard)), None));
         }
         if let Some(strange) = self.router().strange(replica, &position, true) {
             return Ok(strange);
@@ -303,7 +303,7 @@ impl Node {
                 }
                 response
             }
-            Command::Freeze {
+            Command::Seal {
                 epoch,
                 into,
                 left_epoch,
@@ -318,28 +318,28 @@ impl Node {
                     return Ok(Response::Error(error));
                 }
                 let (map, turn) = (&mut self.map, &mut turn!(self, effects));
-                let frozen = freeze::apply(replica, entry, *epoch, *into, *left_epoch, map, turn);
-                if frozen == Ok(true) {
+                let sealed = seal::apply(replica, entry, *epoch, *into, *left_epoch, map, turn);
+                if sealed == Ok(true) {
                     // Each moment that the others do not know is a moment in which nobody serves these keys.
                     self.clockwork.report_at_once();
                     self.requests.wake_waiting();
                 }
-                shape_now(replica, frozen)
+                shape_now(replica, sealed)
             }
             Command::Hold { for_ms, .. } => {
                 let (map, turn) = (&mut self.map, &mut turn!(self, effects));
                 let held = hold::apply(replica, *for_ms, wall_ms, map, turn);
                 self.reshaped(replica, held)
             }
-            Command::Thaw { proof, .. } => {
-                let thawed = thaw::apply(replica, proof, &mut self.map, &mut turn!(self, effects));
-                if thawed == Ok(true) {
+            Command::Unseal { proof, .. } => {
+                let unsealed = unseal::apply(replica, proof, &mut self.map, &mut turn!(self, effects));
+                if unsealed == Ok(true) {
                     self.requests.wake_waiting();
                 }
-                self.reshaped(replica, thawed)
+                self.reshaped(replica, unsealed)
             }
             Command::BumpEpoch { epoch, .. } => {
-                let is_news = thaw::leave_behind(replica, *epoch, &mut self.map);
+                let is_news = unseal::leave_behind(replica, *epoch, &mut self.map);
                 self.reshaped(replica, Ok(is_news))
             }
             Command::Quarantine { replica: id } => self.apply_quarantine(replica, *id, effects),
@@ -454,7 +454,7 @@ impl Node {
         if let Some(error) = hold::refusal(&left.shard, left.clock.now_ms()) {
             return Ok(Response::Error(error));
         }
-        let Some(taken) = self.bring_to_freeze(right, seq, batch, state, effects)? else {
+        let Some(taken) = self.bring_to_seal(right, seq, batch, state, effects)? else {
             left.stall();
             effects.push(Effect::Event(Event::Stalled { shard: left.shard.id }));
             // Whoever leads replaces the copy, where there are others.
@@ -506,8 +506,8 @@ impl Node {
         }));
     }
 
-    /// Takes the right shard's copy out of the node, with everything applied up to its freeze. `None` if it is not here.
-    fn bring_to_freeze(
+    /// Takes the right shard's copy out of the node, with everything applied up to its seal. `None` if it is not here.
+    fn bring_to_seal(
         &mut self,
         right: &ShardDescriptor,
         seq: LogSeq,
@@ -522,10 +522,10 @@ impl Node {
                 self.settle_inside(shard, seq, batch, state, effects)?;
             }
         }
-        if self.shards.prove_freeze(right) {
+        if self.shards.prove_seal(right) {
             self.settle_inside(right.id, seq, batch, state, effects)?;
         }
-        Ok(self.shards.take_frozen(right))
+        Ok(self.shards.take_sealed(right))
     }
 
     fn settle_inside(
@@ -610,14 +610,14 @@ impl Node {
 
     // --- standing still ----------------------------------------------------------------------------------------
 
-    /// Ends freezes that have lasted too long, step by step, where this node leads the shard that stands still.
-    pub(super) fn tend_freezes(&mut self, state: &mut dyn State, effects: &mut Effects) {
-        for (waiting, response) in self.shards.note_freezes(&self.map, self.clock.now) {
+    /// Ends seals that have lasted too long, step by step, where this node leads the shard that stands still.
+    pub(super) fn tend_seals(&mut self, state: &mut dyn State, effects: &mut Effects) {
+        for (waiting, response) in self.shards.note_seals(&self.map, self.clock.now) {
             self.reply(waiting, response, None, None, effects);
         }
-        for shard in self.shards.freezes.shards() {
+        for shard in self.shards.seals.shards() {
             let (map, config) = (&mut self.map, &self.config);
-            let tended = self.shards.tend_freeze(shard, map, config, self.clock.now);
+            let tended = self.shards.tend_seal(shard, map, config, self.clock.now);
             for (waiting, response) in tended.answers {
                 self.reply(waiting, response, None, None, effects);
             }

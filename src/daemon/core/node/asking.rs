@@ -11,7 +11,7 @@ use crate::integrity::{blocked, quarantine};
 use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
 use crate::request::route::{Route, Router};
 use crate::request::{Asked, admit, intake, serve, status};
-use crate::shards::{freeze, hold, membership, merge, split, thaw};
+use crate::shards::{hold, membership, merge, seal, split, unseal};
 use crate::state::{State, StateError};
 use crate::time::Time;
 use crate::turn::turn;
@@ -168,7 +168,7 @@ impl Node {
             // A watch has nothing to wait for while nothing is written.
             Request::Changes { .. } => None,
             _ => match request.call().kind {
-                Kind::Read | Kind::Write => replica.shard.frozen.is_some().then(|| freeze::refusal(&replica.shard)),
+                Kind::Read | Kind::Write => replica.shard.sealed.is_some().then(|| seal::refusal(&replica.shard)),
                 Kind::Shard | Kind::Operator | Kind::Local => None,
             },
         }
@@ -216,7 +216,7 @@ impl Node {
                     Err(response) => self.reply(waiting, response, None, None, effects),
                 }
             }
-            Request::HoldShard { for_ms: 0, .. } if self.shards.is_frozen(shard) => {
+            Request::HoldShard { for_ms: 0, .. } if self.shards.is_sealed(shard) => {
                 if let Err(refusal) = self.shards.thaw_asked(shard, waiting, self.clock.now) {
                     self.reply(waiting, Response::Error(refusal), None, None, effects);
                 }
@@ -252,7 +252,7 @@ impl Node {
                 hold::check_proposal(shard, for_ms, &self.map),
                 Command::Hold { for_ms, id },
             ),
-            Request::FreezeShard { into, left_epoch, .. } if freeze::is_frozen_for(shard, into, left_epoch) => {
+            Request::FreezeShard { into, left_epoch, .. } if seal::is_sealed_for(shard, into, left_epoch) => {
                 return Err(is_done());
             }
             Request::FreezeShard {
@@ -262,14 +262,14 @@ impl Node {
                 id,
                 ..
             } => {
-                let command = Command::Freeze {
+                let command = Command::Seal {
                     epoch,
                     into,
                     left_epoch,
                     id,
                 };
                 let (map, me) = (&self.map, self.config.node);
-                let checked = freeze::check_proposal(shard, epoch, into, left_epoch, map, me);
+                let checked = seal::check_proposal(shard, epoch, into, left_epoch, map, me);
                 (checked, command)
             }
             Request::MergeShards { right, .. } if merge::is_merged(shard, &right) => return Err(is_done()),
@@ -280,11 +280,9 @@ impl Node {
                 let checked = merge::check_proposal(shard, left_epoch, &right, shards, peers, config);
                 (checked, Command::Merge { left_epoch, right, id })
             }
-            Request::ThawShard { proof, id, .. } => (thaw::check(shard, &proof), Command::Thaw { proof, id }),
+            Request::ThawShard { proof, id, .. } => (unseal::check(shard, &proof), Command::Unseal { proof, id }),
             Request::BumpEpoch { epoch, .. } if shard.epoch > epoch => return Err(is_done()),
-            Request::BumpEpoch { epoch, id, .. } => {
-                (freeze::check_ahead(shard, epoch), Command::BumpEpoch { epoch, id })
-            }
+            Request::BumpEpoch { epoch, id, .. } => (seal::check_ahead(shard, epoch), Command::BumpEpoch { epoch, id }),
             Request::AllocateIds { count, .. } => (Ok(()), Command::Directory(DirectoryCommand::AllocateIds { count })),
             Request::NoteAudit { entries, .. } => (Ok(()), Command::Directory(DirectoryCommand::Audit(entries))),
             Request::RegisterNode { node, token, .. } => {
@@ -539,7 +537,7 @@ impl Node {
         ailments.extend(quarantine::findings(&self.shards));
         ailments.extend(self.shards.overdue_births());
         ailments.extend(self.integrity.differences());
-        ailments.extend(self.shards.freeze_findings(self.clock.now));
+        ailments.extend(self.shards.seal_findings(self.clock.now));
         let overview = status::Overview {
             clock: self.clock,
             started: self.life.started(),

@@ -58,8 +58,8 @@ pub struct NodeConfig {
     /// Sessions between entities with nothing outstanding end after this long: `CLOSE_SESSIONS_AFTER`, but for the
     /// simulator, which has not got the time.
     pub close_sessions_after: Span,
-    /// A shard that stands still for a merge serves again after this long: `THAW_AFTER`, but for the simulator.
-    pub thaw_after: Span,
+    /// A shard that stands still for a merge serves again after this long: `UNSEAL_AFTER`, but for the simulator.
+    pub unseal_after: Span,
     /// Whether every message between entities is told as an event, and `relay` is accepted: for the simulator.
     #[doc(hidden)]
     pub tells_messages: bool,

@@ -100,7 +100,7 @@ impl Node {
             leads,
             led: self.shards.led(),
             news: self.shards.news(&self.registry, self.checkpoint.persisted()),
-            frozen: self.shards.frozen_here(),
+            sealed: self.shards.sealed_here(),
             blocked: blocked::here(&self.shards),
             writes: self.peers.copies.own_writes(now),
             copy_rate: self.peers.copies.rate(),
@@ -377,7 +377,7 @@ impl Node {
             true => Vec::new(),
             false => self.shards.taken_over_by(&manifest.shard)?,
         };
-        if self.shards.has_freeze_already(&manifest.shard) {
+        if self.shards.has_seal_already(&manifest.shard) {
             return Err("a snapshot of a freeze that the log has");
         }
         let taken = taken_over.iter().filter_map(|id| self.shards.replicas.get(id));
@@ -535,7 +535,7 @@ impl Node {
             id: RequestId(0),
         };
         let takes = |replica: &&Replica| {
-            let stands = replica.shard.frozen.is_some() || hold::refusal_now(replica, now).is_some();
+            let stands = replica.shard.sealed.is_some() || hold::refusal_now(replica, now).is_some();
             let leads = replica.is_leader() && !stands && !self.disks.is_refusing() && replica.blocked().is_none();
             leads && replica.waiting() < PENDING_REQUESTS_MAX
         };

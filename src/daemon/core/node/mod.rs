@@ -166,7 +166,7 @@ impl Node {
             Input::Ticked => {
                 self.ticked(effects);
                 self.conduct(state, effects);
-                self.tend_freezes(state, effects);
+                self.tend_seals(state, effects);
             }
             Input::Greeted { hello } => {
                 let turn = &mut turn!(self, effects);
@@ -566,7 +566,7 @@ impl Node {
     fn answered_inside(&mut self, waiter: Waiter, response: Response) {
         match waiter {
             Waiter::Conductor { token } => self.conductor.answered(token, response),
-            Waiter::Thaw { shard, token } => self.shards.freezes.answered(shard, token, response),
+            Waiter::Unseal { shard, token } => self.shards.seals.answered(shard, token, response),
             Waiter::Dispatch { shard, term } => {
                 self.messages.leadership_confirmed(shard, term, false, self.clock.now);
             }
@@ -655,8 +655,8 @@ impl Node {
         self.checkpoint.leave_out(shard);
         self.watchers
             .dismiss(&replica, &self.map, &mut self.requests, &mut turn!(self, effects));
-        // Behind a freeze no entry takes effect.
-        let is_absorbed = replica.shard.frozen.is_some() && (why == merge::ABSORBED || why == closing::DROPPED);
+        // Behind a seal no entry takes effect.
+        let is_absorbed = replica.shard.sealed.is_some() && (why == merge::ABSORBED || why == closing::DROPPED);
         let hint = RouteHint::find(&self.map, &replica.shard.range.start);
         let (harmless, unknown) = replica.take_waiting();
         for waiting in harmless {

@@ -14,7 +14,7 @@ pub(super) fn try_shard(node: &Node, shard: ShardId, trial: ShardTrial) -> Optio
         ShardTrial::TransferLeader { to } => {
             may_lead(&replica.shard, to).map_or_else(Response::Error, |_| Response::Asked)
         }
-        ShardTrial::HoldShard { for_ms: 0 } if node.shards.is_frozen(shard) => is_done(),
+        ShardTrial::HoldShard { for_ms: 0 } if node.shards.is_sealed(shard) => is_done(),
         ShardTrial::HoldShard { .. } => match node.command_for(replica, trial.request(shard)) {
             Ok(_) => is_done(),
             Err(response) => response,

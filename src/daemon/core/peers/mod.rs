@@ -28,8 +28,8 @@ pub(crate) struct Peers {
     connected: BTreeSet<NodeId>,
     /// Not heard from for so long that others should lead in their place.
     silent: BTreeSet<NodeId>,
-    /// The freezes that their replicas have applied.
-    frozen: BTreeMap<NodeId, Vec<(ShardId, Epoch)>>,
+    /// The seals that their replicas have applied.
+    sealed: BTreeMap<NodeId, Vec<(ShardId, Epoch)>>,
     /// The entries that their replicas can't apply.
     blocked: BTreeMap<NodeId, Vec<BlockedEntry>>,
     /// The directory's leader that loads were last told to, and how often.
@@ -45,7 +45,7 @@ impl Peers {
             heard: BTreeMap::new(),
             connected: BTreeSet::new(),
             silent: BTreeSet::new(),
-            frozen: BTreeMap::new(),
+            sealed: BTreeMap::new(),
             blocked: BTreeMap::new(),
             load_told: (None, 0),
             distances: Distances::default(),
@@ -129,22 +129,22 @@ impl Peers {
         self.connected.contains(&peer)
     }
 
-    /// What a peer reports of its replicas and writes. True where its replicas have applied other freezes than before.
+    /// What a peer reports of its replicas and writes. True where its replicas have applied other seals than before.
     pub(crate) fn reported(&mut self, from: NodeId, report: &Report, now: Time) -> bool {
         self.blocked.insert(from, report.blocked.clone());
         self.copies.reported(from, report, now);
-        let known = self.frozen.entry(from).or_default();
-        let is_news = *known != report.frozen;
+        let known = self.sealed.entry(from).or_default();
+        let is_news = *known != report.sealed;
         if is_news {
-            known.clone_from(&report.frozen);
+            known.clone_from(&report.sealed);
         }
         is_news
     }
 
-    /// Whether a peer's replica of a shard has applied the freeze that began this epoch.
-    pub(crate) fn has_frozen(&self, peer: NodeId, shard: ShardId, epoch: Epoch) -> bool {
-        let frozen = self.frozen.get(&peer);
-        frozen.is_some_and(|frozen| frozen.contains(&(shard, epoch)))
+    /// Whether a peer's replica of a shard has applied the seal that began this epoch.
+    pub(crate) fn has_sealed(&self, peer: NodeId, shard: ShardId, epoch: Epoch) -> bool {
+        let sealed = self.sealed.get(&peer);
+        sealed.is_some_and(|sealed| sealed.contains(&(shard, epoch)))
     }
 
     /// Whether a peer's replica can't apply this entry.

@@ -176,7 +176,7 @@ pub struct ShardView {
     pub rule: u16,
     /// Its leader was chosen by the operator.
     pub is_pinned: bool,
-    /// A change of it is under way, or it is frozen: it is left alone.
+    /// A change of it is under way, or it is sealed: it is left alone.
     pub is_busy: bool,
     /// It was cut by hand: not merged.
     pub is_sticky: bool,

@@ -29,7 +29,7 @@ pub enum Waiter {
         token: u64,
     },
     /// This node, which wants a shard that it leads to stand still no longer.
-    Thaw {
+    Unseal {
         /// The shard that stands still.
         shard: ShardId,
         /// Its name for the question.

@@ -256,7 +256,7 @@ impl Replica {
         self.is_initialized()
             && !self.is_waited_for()
             && !self.stalled
-            && self.shard.frozen.is_none()
+            && self.shard.sealed.is_none()
             && !self.shard.is_joint()
             && !raft.has_pending_conf()
             && (raft.raft_log.committed, raft.raft_log.persisted, self.applied()) == (last, last, last)

@@ -78,7 +78,7 @@ pub fn empty_meta(id: ShardId) -> ReplicaMeta {
             range: no_range(),
             epoch: Epoch(0),
             replicas: Vec::new(),
-            frozen: None,
+            sealed: None,
             held: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),

@@ -14,7 +14,7 @@ pub struct Standing {
     /// Snapshots are asked for or under way.
     pub is_sending: bool,
     /// The shard stands still for a merge.
-    pub is_frozen: bool,
+    pub is_sealed: bool,
     /// The shard's epoch.
     pub epoch: Epoch,
 }
@@ -27,7 +27,7 @@ impl Replica {
             is_leader: self.is_leader(),
             is_unsynced: !self.is_idle(),
             is_sending: !self.outgoing.is_empty() || !self.sending.is_empty(),
-            is_frozen: self.shard.frozen.is_some(),
+            is_sealed: self.shard.sealed.is_some(),
             epoch: self.shard.epoch,
         };
         (now, std::mem::replace(&mut self.standing, now))

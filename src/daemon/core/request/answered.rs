@@ -1,4 +1,4 @@
-//! How much one turn answers. Callers wait together for one majority, one change, one thaw, and their answers may be as large as
+//! How much one turn answers. Callers wait together for one majority, one change, one unseal, and their answers may be as large as
 //! documents are: all at once they would take any amount of memory. Whoever has to wait for the next turn is noted here.
 use std::collections::BTreeSet;
 

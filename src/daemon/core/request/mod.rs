@@ -149,7 +149,7 @@ impl Requests {
             }
             Waiter::Own => {}
             Waiter::Conductor { .. }
-            | Waiter::Thaw { .. }
+            | Waiter::Unseal { .. }
             | Waiter::Dispatch { .. }
             | Waiter::Batch { .. }
             | Waiter::Audit { .. } => self.inside.push_back((waiting.waiter, response)),

@@ -8,7 +8,7 @@ use crate::messages::Messages;
 use crate::node::{NodeConfig, PlantedBug};
 use crate::replica::{self, Replica};
 use crate::schemas::judge_to_read;
-use crate::shards::freeze;
+use crate::shards::seal;
 use crate::sketch::Sketch;
 use crate::state::{State, StateError};
 use crate::time::Clock;
@@ -33,7 +33,7 @@ pub(crate) fn refusal(replica: &Replica) -> Option<WireError> {
     if replica.is_quarantined() {
         return Some(replica::not_leader());
     }
-    replica.shard.frozen.is_some().then(|| freeze::refusal(&replica.shard))
+    replica.shard.sealed.is_some().then(|| seal::refusal(&replica.shard))
 }
 
 impl Reader<'_> {

@@ -1,4 +1,4 @@
-//! Requests that wait until a shard is merged or thawed, or until all nodes have heard of a freeze. They are asked again when
+//! Requests that wait until a shard is merged or unsealed, or until all nodes have heard of a seal. They are asked again when
 //! something has changed, and with every tick.
 use std::collections::{BTreeSet, VecDeque};
 

@@ -65,7 +65,7 @@ impl Shards {
             ("awake", &watch.awake, !replica.is_asleep()),
             ("leading", &watch.led, replica.is_leader()),
             ("unsynced", &watch.unsynced, !replica.is_idle()),
-            ("frozen", &watch.frozen, replica.shard.frozen.is_some()),
+            ("frozen", &watch.sealed, replica.shard.sealed.is_some()),
         ] {
             let noted = noted.contains(&shard);
             broken!(noted != is, "{shard} is noted as {what}: {noted}, and it is: {is}");
@@ -124,7 +124,7 @@ impl Shards {
             );
         }
         let watch = &self.watch;
-        let noted = [&watch.awake, &watch.led, &watch.unsynced, &watch.sending, &watch.frozen];
+        let noted = [&watch.awake, &watch.led, &watch.unsynced, &watch.sending, &watch.sealed];
         let mut noted = noted.into_iter().flatten();
         let gone = noted.find(|&shard| !self.replicas.contains_key(shard));
         broken!(gone.is_some(), "{gone:?} is noted, and is not here");

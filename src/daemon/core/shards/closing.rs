@@ -24,7 +24,7 @@ pub(crate) fn refusal(
         let text = format!("whether {} is empty can't be seen in damaged rows", replica.shard.id);
         return Ok(Some(WireError::new(Code::UnsafeOp, text)));
     }
-    if replica.shard.frozen.is_some() || planted == PlantedBug::ClosesUnseen {
+    if replica.shard.sealed.is_some() || planted == PlantedBug::ClosesUnseen {
         return Ok(None);
     }
     what_is_left(&replica.shard, state)

@@ -3,8 +3,8 @@
 //! The hold is an entry of the shard's own log, and is over by the shard's own clock: no write behind it takes effect on any
 //! copy before that, and no wall clock that jumps makes it longer. Messages for its entities, and its timers, wait as well; what
 //! its entities have sent goes on. Copies may be moved, made again and split meanwhile; only a merge has to wait.
-use super::freeze;
 use super::refusals::busy;
+use super::seal;
 use crate::event::Event;
 use crate::replica::Replica;
 use crate::time::Time;
@@ -56,11 +56,11 @@ pub(crate) fn check_proposal(shard: &ShardDescriptor, for_ms: u64, map: &ShardMa
             .map_err(|why| WireError::new(Code::BadRequest, format!("for: {why}")))?;
     }
     let mut right = map.shards().filter(|right| {
-        let into = right.frozen.map(|frozen| frozen.into);
+        let into = right.sealed.map(|sealed| sealed.into);
         into == Some(shard.id)
     });
     match right.next() {
-        Some(right) => Err(freeze::refusal(right)),
+        Some(right) => Err(seal::refusal(right)),
         None => Ok(()),
     }
 }

@@ -1,18 +1,18 @@
 //! Merging two neighbours: the right one stands still, all its copies apply that, the left one takes over.
 //!
 //! ```text
-//! right's log   ... write, write, FREEZE | writes and reads are refused from here on
-//! left's log    ... write, write, MERGE(left at the planned epoch, right as frozen) | serves both ranges
+//! right's log   ... write, write, SEAL | writes and reads are refused from here on
+//! left's log    ... write, write, MERGE(left at the planned epoch, right as sealed) | serves both ranges
 //! ```
-//! The merge entry is proposed only when every copy of the right shard has said that it applied the freeze. So each copy
+//! The merge entry is proposed only when every copy of the right shard has said that it applied the seal. So each copy
 //! of the left one finds the right one's rows on its own disk, complete; where a restart has brought them back behind
-//! the freeze, the merge entry proves the freeze committed, and the right copy's log has it.
+//! the seal, the merge entry proves the seal committed, and the right copy's log has it.
 //!
 //! A merge that does not come about is given up by making it impossible (the left shard's epoch moves on) and showing
-//! that to the right one, which serves again. Whoever asked for the merge does that, or the right shard's leader (`thaw`).
+//! that to the right one, which serves again. Whoever asked for the merge does that, or the right shard's leader (`unseal`).
 use super::Shards;
-use super::freeze::is_frozen_for;
 use super::refusals::{bad_merge, busy, stale_epoch};
+use super::seal::is_sealed_for;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::planted::PlantedBug;
@@ -50,7 +50,7 @@ pub(crate) fn check_proposal(
             let is_whole = |here: &Replica| !here.is_installing() && !here.is_written_off();
             return here.is_some_and(|here| here.shard == *right && is_whole(here));
         }
-        peers.has_frozen(*node, right.id, right.epoch)
+        peers.has_sealed(*node, right.id, right.epoch)
     };
     let missing: Vec<String> = nodes
         .filter(|node| !has_applied(node))
@@ -79,7 +79,7 @@ pub(crate) fn check(left: &ShardDescriptor, left_epoch: Epoch, right: &ShardDesc
     if let Some(error) = busy(left) {
         return Err(error);
     }
-    if !is_frozen_for(right, left.id, left_epoch) {
+    if !is_sealed_for(right, left.id, left_epoch) {
         return Err(bad_merge(format!("{} is not frozen for this merge", right.id)));
     }
     check_neighbours(left, right)
@@ -125,19 +125,17 @@ pub(crate) fn widen(left: &mut Replica, right: &ShardDescriptor) {
 }
 
 impl Shards {
-    /// Whether the right shard's copy here is behind its freeze and may apply up to there: the merge proves the freeze committed.
-    pub(crate) fn prove_freeze(&mut self, right: &ShardDescriptor) -> bool {
-        let (Some(here), Some(freeze)) = (self.replicas.get_mut(&right.id), right.frozen) else {
+    /// Whether the right shard's copy here is behind its seal and may apply up to there: the merge proves the seal committed.
+    pub(crate) fn prove_seal(&mut self, right: &ShardDescriptor) -> bool {
+        let (Some(here), Some(seal)) = (self.replicas.get_mut(&right.id), right.sealed) else {
             return false;
         };
         // Another entry at that place would not be what the merge proves committed.
-        here.shard.epoch < right.epoch
-            && here.has_entry(freeze.index, freeze.term)
-            && here.prove_committed(freeze.index)
+        here.shard.epoch < right.epoch && here.has_entry(seal.index, seal.term) && here.prove_committed(seal.index)
     }
 
     /// Takes the right shard's copy out, if it stands still as it should.
-    pub(crate) fn take_frozen(&mut self, right: &ShardDescriptor) -> Option<Box<Replica>> {
+    pub(crate) fn take_sealed(&mut self, right: &ShardDescriptor) -> Option<Box<Replica>> {
         let here = self.replicas.get(&right.id)?;
         let is_there = here.shard == *right && !here.is_installing();
         is_there.then(|| self.replicas.remove(&right.id)).flatten()
@@ -191,10 +189,10 @@ impl Shards {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shards::thaw;
+    use crate::shards::unseal;
     use isx_protocol::id::ReplicaId;
     use isx_protocol::key::{KeyRange, Position};
-    use isx_protocol::shard_map::{Frozen, ReplicaDescriptor, ReplicaRole};
+    use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, Sealed};
 
     fn shard(id: u64, epoch: u64, start: &str, end: &str) -> ShardDescriptor {
         ShardDescriptor {
@@ -209,7 +207,7 @@ mod tests {
                 id: ReplicaId(1),
                 role: ReplicaRole::Voter,
             }],
-            frozen: None,
+            sealed: None,
             held: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),
@@ -220,13 +218,13 @@ mod tests {
     #[test]
     fn a_thaw_needs_proof_that_the_merge_can_never_happen() {
         let mut right = shard(2, 3, "m", "z");
-        right.frozen = Some(Frozen {
+        right.sealed = Some(Sealed {
             into: ShardId(1),
             left_epoch: Epoch(5),
             index: 9,
             term: 2,
         });
-        let is_proof = |proof: &ShardDescriptor| thaw::check(&right, proof).is_ok();
+        let is_proof = |proof: &ShardDescriptor| unseal::check(&right, proof).is_ok();
         assert!(!is_proof(&shard(1, 5, "a", "m")), "the merge may still happen");
         assert!(is_proof(&shard(1, 6, "a", "m")));
         assert!(!is_proof(&shard(1, 6, "a", "z")), "it happened");
@@ -250,7 +248,7 @@ mod tests {
         let left = shard(1, 5, "a", "m");
         let mut right = shard(2, 3, "m", "z");
         assert!(check(&left, Epoch(5), &right).is_err(), "not frozen");
-        right.frozen = Some(Frozen {
+        right.sealed = Some(Sealed {
             into: ShardId(1),
             left_epoch: Epoch(5),
             index: 9,

@@ -8,7 +8,7 @@
 //! * [`removal`]: which are destroyed, and with what proof.
 //! * [`snapshots`]: how many leave at a time, and what one that has arrived takes the place of.
 //! * [`split`]: one shard becomes two.
-//! * [`freeze`], [`merge`], [`thaw`]: a shard stands still, and its left neighbour takes it over, or it serves again.
+//! * [`seal`], [`merge`], [`unseal`]: a shard stands still, and its left neighbour takes it over, or it serves again.
 //! * [`closing`]: a shard stands still because its service is dropped.
 //! * [`hold`]: an operator has writes refused for a while.
 //! * [`membership`]: which nodes have replicas.
@@ -16,7 +16,6 @@
 mod births;
 mod check;
 pub(crate) mod closing;
-pub(crate) mod freeze;
 pub(crate) mod hibernation;
 pub(crate) mod hold;
 pub(crate) mod membership;
@@ -25,10 +24,11 @@ mod progress;
 mod refusals;
 pub(crate) mod removal;
 mod replicas;
+pub(crate) mod seal;
 pub(crate) mod snapshots;
 pub(crate) mod split;
 mod start;
-pub(crate) mod thaw;
+pub(crate) mod unseal;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -87,8 +87,8 @@ pub(crate) struct Shards {
     pub(crate) unsaved_births: BTreeSet<ShardId>,
     /// Shards of new services, on their way to life here.
     births: Births,
-    /// Freezes that copies here have applied, and what was done to end them.
-    pub(crate) freezes: thaw::Freezes,
+    /// Seals that copies here have applied, and what was done to end them.
+    pub(crate) seals: unseal::Seals,
     /// A planted bug: shards that have left out a write.
     pub(crate) skipped: BTreeSet<ShardId>,
     /// A planted bug: parents that go on serving.
@@ -107,9 +107,9 @@ impl Shards {
     }
 
     /// Whether the replica here stands still for a merge.
-    pub(crate) fn is_frozen(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_sealed(&self, shard: ShardId) -> bool {
         let replica = self.replicas.get(&shard);
-        replica.is_some_and(|replica| replica.shard.frozen.is_some())
+        replica.is_some_and(|replica| replica.shard.sealed.is_some())
     }
 
     /// Proposes a command at the replica here, where there is one.

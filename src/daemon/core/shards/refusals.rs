@@ -1,5 +1,5 @@
 //! Refusals of requests that would change a shard's shape.
-use super::freeze;
+use super::seal;
 use crate::replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, ShardId};
@@ -8,8 +8,8 @@ use isx_protocol::shard_map::ShardDescriptor;
 
 /// Why a shard can't be reshaped right now.
 pub(crate) fn busy(shard: &ShardDescriptor) -> Option<WireError> {
-    if shard.frozen.is_some() {
-        Some(freeze::refusal(shard))
+    if shard.sealed.is_some() {
+        Some(seal::refusal(shard))
     } else if shard.is_joint() {
         Some(replica::change_pending(shard.id))
     } else {

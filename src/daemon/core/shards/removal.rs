@@ -85,11 +85,11 @@ impl Shards {
             .filter(|other| other.is_initialized())
             .map(|other| &other.shard)
             .any(|left| {
-                // The copy itself may have forgotten its freeze in a restart.
+                // The copy itself may have forgotten its seal in a restart.
                 let is_past = left.absorbed.contains(&shard.id)
                     || shard
-                        .frozen
-                        .is_some_and(|frozen| frozen.into == left.id && left.epoch > frozen.left_epoch);
+                        .sealed
+                        .is_some_and(|sealed| sealed.into == left.id && left.epoch > sealed.left_epoch);
                 left.range.end == shard.range.start && !is_past && !leaps(left)
             })
     }

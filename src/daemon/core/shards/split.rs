@@ -69,7 +69,7 @@ pub(crate) fn cut(
         range: right,
         epoch,
         replicas: parent.shard.replicas.clone(),
-        frozen: None,
+        sealed: None,
         held: parent.shard.held,
         newest_replica: parent.shard.newest_replica,
         absorbed: Vec::new(),

@@ -28,7 +28,7 @@ pub(crate) struct Watch {
     /// Snapshots are asked for or under way.
     pub(crate) sending: BTreeSet<ShardId>,
     /// Stand still for a merge.
-    pub(crate) frozen: BTreeSet<ShardId>,
+    pub(crate) sealed: BTreeSet<ShardId>,
     /// Led here, and perhaps at an epoch that the directory has not heard of.
     untold: BTreeSet<ShardId>,
     /// Grows when a copy comes, goes, or its shard changes.
@@ -53,7 +53,7 @@ impl Watch {
         set(|w| &mut w.led, before.is_leader, now.is_leader);
         set(|w| &mut w.unsynced, before.is_unsynced, now.is_unsynced);
         set(|w| &mut w.sending, before.is_sending, now.is_sending);
-        set(|w| &mut w.frozen, before.is_frozen, now.is_frozen);
+        set(|w| &mut w.sealed, before.is_sealed, now.is_sealed);
     }
 
     /// A copy is gone.
@@ -64,7 +64,7 @@ impl Watch {
             &mut self.led,
             &mut self.unsynced,
             &mut self.sending,
-            &mut self.frozen,
+            &mut self.sealed,
             &mut self.untold,
         ] {
             set.remove(&shard);

@@ -9,7 +9,7 @@ use isx_protocol::codec;
 use isx_protocol::id::{Epoch, ReplicaId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::message::{Message, RaftMessage, SnapshotManifest};
-use isx_protocol::shard_map::{Frozen, ReplicaDescriptor, ReplicaRole, ShardDescriptor};
+use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
 
 /// A shard of three voters, named as their nodes.
 fn shard(id: u64, epoch: u64, start: &str, end: &str) -> ShardDescriptor {
@@ -30,7 +30,7 @@ fn shard(id: u64, epoch: u64, start: &str, end: &str) -> ShardDescriptor {
         },
         epoch: Epoch(epoch),
         replicas: (1..=3).map(voter).collect(),
-        frozen: None,
+        sealed: None,
         held: None,
         newest_replica: ReplicaId(3),
         absorbed: Vec::new(),
@@ -167,7 +167,7 @@ fn ended(install: &Install) -> Vec<u64> {
 const TERM: u64 = 5;
 const DIRECTORY: u64 = 0;
 
-/// It stood still when the merge was agreed on, and a restart took it back behind its freeze. Nobody is left to tell it.
+/// It stood still when the merge was agreed on, and a restart took it back behind its seal. Nobody is left to tell it.
 #[test]
 fn the_absorbers_snapshot_takes_the_place_of_a_copy_that_has_forgotten_its_freeze() {
     let mut node = Returned::new(&[shard(1, 2, "", "m"), shard(1000, 2, "m", "")]);
@@ -211,7 +211,7 @@ fn a_later_shards_snapshot_takes_the_place_of_what_the_absorber_here_is_past() {
 #[test]
 fn a_snapshot_that_only_proves_the_log_committed_leaves_the_merge_its_right_half() {
     let mut right = shard(1000, 2, "m", "");
-    right.frozen = Some(Frozen {
+    right.sealed = Some(Sealed {
         into: ShardId(1),
         left_epoch: Epoch(2),
         index: 1,
@@ -290,7 +290,7 @@ fn a_childs_snapshot_waits_until_its_birth_is_on_disk() {
 #[test]
 fn a_copy_without_the_right_half_applies_nothing_behind_the_merge() {
     let mut right = shard(1000, 2, "m", "");
-    right.frozen = Some(Frozen {
+    right.sealed = Some(Sealed {
         into: ShardId(1),
         left_epoch: Epoch(2),
         index: 1,

@@ -39,14 +39,14 @@ impl Cluster {
     /// Merges the shards of these keys.
     pub(super) fn merge(&mut self, left: &str, right: &str, id: u128) {
         let (left, right) = (self.holder(left), self.holder(right));
-        let freeze = Request::FreezeShard {
+        let seal = Request::FreezeShard {
             shard: right.id,
             epoch: right.epoch,
             into: left.id,
             left_epoch: left.epoch,
             id: RequestId(id),
         };
-        let right = match self.ask(1, freeze) {
+        let right = match self.ask(1, seal) {
             Response::Shard(right) => right,
             other => panic!("{other:?}"),
         };

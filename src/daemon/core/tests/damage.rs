@@ -52,14 +52,14 @@ impl Cluster {
     fn merge_at(&mut self, key: &str, into: ShardId) {
         let right = self.shard_of(key);
         let left_epoch = self.nodes[&NodeId(1)].0.map().shard(into).expect("known").epoch;
-        let freeze = Request::FreezeShard {
+        let seal = Request::FreezeShard {
             shard: right.id,
             epoch: right.epoch,
             into,
             left_epoch,
             id: RequestId(77),
         };
-        let Response::Shard(right) = self.ask(1, freeze) else {
+        let Response::Shard(right) = self.ask(1, seal) else {
             panic!()
         };
         let merge = Request::MergeShards {
@@ -282,5 +282,5 @@ fn a_damaged_copy_does_not_close_its_shard() {
     cluster.restart_n3("g", |_| ());
     let copy = cluster.copy(N3, shard.id).expect("here");
     assert!(copy.is_written_off());
-    assert_eq!(copy.shard.frozen, None);
+    assert_eq!(copy.shard.sealed, None);
 }

@@ -349,7 +349,7 @@ fn a_shard_with_something_left_in_it_is_not_closed_and_the_others_open_again() {
     assert!(kept.kept_because.contains("click/k is there"), "{kept:?}");
     assert_eq!(kept.dropping, None);
     cluster.run(200);
-    assert!(cluster.shards_of(1, "click").iter().all(|shard| shard.frozen.is_none()));
+    assert!(cluster.shards_of(1, "click").iter().all(|shard| shard.sealed.is_none()));
     for (id, key) in [(3, "a"), (4, "k"), (5, "z")] {
         assert!(matches!(cluster.change(id, key, put()), Response::Written(_)), "{key}");
     }

@@ -454,7 +454,7 @@ fn a_host_that_is_not_let_in_is_nobody() {
         led: 1,
         news: Vec::new(),
         load: None,
-        frozen: Vec::new(),
+        sealed: Vec::new(),
         writes: Default::default(),
         copy_rate: 0,
         copies: None,
@@ -688,7 +688,7 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
         .expect("begun");
     cluster.run(200);
     assert_eq!(cluster.op(&merge).op.state, OpState::Running, "it waits");
-    assert_eq!(cluster.map_of(1).shard(right).expect("there").frozen, None);
+    assert_eq!(cluster.map_of(1).shard(right).expect("there").sealed, None);
 
     // One half is thawed by hand, the other one by time; then they are merged.
     assert!(matches!(hold(&mut cluster, 0, 7), Response::Shard(shard) if shard.held.is_none()));
@@ -740,14 +740,14 @@ fn a_shard_that_is_being_merged_is_not_frozen_for_an_operator() {
     };
     cluster.run(40);
     // No conductor is there to end what stands still.
-    let freeze = Request::FreezeShard {
+    let seal = Request::FreezeShard {
         shard: right.id,
         epoch: right.epoch,
         into: left.id,
         left_epoch: left.epoch,
         id: RequestId(3),
     };
-    assert!(matches!(cluster.ask(1, freeze), Response::Shard(_)));
+    assert!(matches!(cluster.ask(1, seal), Response::Shard(_)));
     cluster.run(40);
     for shard in [right.id, left.id] {
         let for_ms = 1_000;

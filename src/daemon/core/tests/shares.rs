@@ -80,8 +80,8 @@ impl Cluster {
                     id: RequestId(3),
                 };
                 cluster.hear_of_drop("campaign", 9);
-                let frozen = cluster.ask(1, close);
-                assert!(matches!(frozen, Response::Shard(_)), "{frozen:?}");
+                let sealed = cluster.ask(1, close);
+                assert!(matches!(sealed, Response::Shard(_)), "{sealed:?}");
                 (cluster, get())
             }
         };

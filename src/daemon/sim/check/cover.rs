@@ -72,7 +72,7 @@ impl Cover {
         let is_of = |shard: &&ShardDescriptor| shard.range.service() == service && shard.id.0 < below;
         let ended: Vec<ShardDescriptor> = self.newest.values().filter(is_of).cloned().collect();
         for shard in ended {
-            if shard.frozen.is_none_or(|frozen| frozen.into != DIRECTORY_SHARD) {
+            if shard.sealed.is_none_or(|sealed| sealed.into != DIRECTORY_SHARD) {
                 let text = format!(
                     "{node} says that {service} was dropped, and {} is not closed: {shard:?}",
                     shard.id

@@ -6,7 +6,7 @@ use super::{Cover, replicas};
 use crate::machine::Machine;
 use isx_protocol::id::{NodeId, ShardId};
 
-/// An operation that is neither done nor undone: a joint configuration, a freeze, a copy that is no member's.
+/// An operation that is neither done nor undone: a joint configuration, a seal, a copy that is no member's.
 pub(crate) fn half_done<'a>(living: impl Iterator<Item = &'a Machine>, cover: &Cover) -> Option<String> {
     let mut found = None;
     for machine in living {
@@ -16,7 +16,7 @@ pub(crate) fn half_done<'a>(living: impl Iterator<Item = &'a Machine>, cover: &C
             let newest = cover.shard(shard.id);
             let what = if shard.is_joint() {
                 "is between two configurations"
-            } else if shard.frozen.is_some() {
+            } else if shard.sealed.is_some() {
                 "is frozen"
             } else if replica.is_stalled() {
                 "can't go on"

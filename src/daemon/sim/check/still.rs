@@ -74,15 +74,15 @@ impl Seen {
 
     fn stands_still(&self, replica: &Replica) -> Result<(), String> {
         let (history, clock_ms) = (replica.history, replica.clock.now_ms());
-        let is_frozen = self.shard.frozen.is_some();
+        let is_sealed = self.shard.sealed.is_some();
         let is_held = self.shard.held.is_some_and(|held| clock_ms < held.until_ms);
-        if (is_frozen || is_held) && history != self.history {
+        if (is_sealed || is_held) && history != self.history {
             let before = self.history;
             return Err(format!(
                 "it stands still, and has gone from place {before} to {history}"
             ));
         }
-        if is_frozen && clock_ms != self.clock_ms {
+        if is_sealed && clock_ms != self.clock_ms {
             let before = self.clock_ms;
             return Err(format!(
                 "it stands still, and its clock has gone from {before} to {clock_ms} ms"

@@ -19,7 +19,7 @@ fn descriptor(id: u64, epoch: u64, start: &str, end: Option<&str>) -> ShardDescr
         },
         epoch: Epoch(epoch),
         replicas: Vec::new(),
-        frozen: None,
+        sealed: None,
         held: None,
         newest_replica: Default::default(),
         absorbed: Vec::new(),

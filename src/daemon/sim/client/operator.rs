@@ -240,7 +240,7 @@ fn choose_merge(rng: &mut fastrand::Rng, shards: &[&ShardDescriptor], id: Reques
         return Some((step, Request::AllocateIds { count: 1, id }));
     }
     let &&(left, right) = &fitting[rng.usize(..fitting.len())];
-    let step = Step::Freeze {
+    let step = Step::Seal {
         left: left.clone(),
         gives_up: rng.u32(..4) == 0,
     };
@@ -254,7 +254,7 @@ fn choose_merge(rng: &mut fastrand::Rng, shards: &[&ShardDescriptor], id: Reques
     Some((step, request))
 }
 
-fn thaw(right: &ShardDescriptor, left: &ShardDescriptor, id: RequestId) -> Request {
+fn unseal(right: &ShardDescriptor, left: &ShardDescriptor, id: RequestId) -> Request {
     Request::ThawShard {
         shard: right.id,
         proof: Box::new(left.clone()),
@@ -296,7 +296,7 @@ impl Step {
             (Step::Promote { demoted: Some(replica) }, Response::Shard(shard)) => {
                 Some((Step::Last, change(shard, vec![ReplicaChange::Remove { replica }])))
             }
-            (Step::Freeze { left, gives_up }, Response::Shard(right)) => {
+            (Step::Seal { left, gives_up }, Response::Shard(right)) => {
                 let right = right.clone();
                 match (gives_up, rng.bool()) {
                     (true, true) => None,
@@ -312,7 +312,7 @@ impl Step {
                     }
                 }
             }
-            (Step::Bump { right }, Response::Shard(left)) => Some((Step::Last, thaw(&right, left, id))),
+            (Step::Bump { right }, Response::Shard(left)) => Some((Step::Last, unseal(&right, left, id))),
             _ => None,
         }
     }
@@ -353,10 +353,10 @@ impl Step {
 }
 
 fn bump(right: &ShardDescriptor, id: RequestId) -> Option<Request> {
-    let frozen = right.frozen?;
+    let sealed = right.sealed?;
     Some(Request::BumpEpoch {
-        shard: frozen.into,
-        epoch: frozen.left_epoch,
+        shard: sealed.into,
+        epoch: sealed.left_epoch,
         id,
     })
 }

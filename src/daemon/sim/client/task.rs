@@ -152,21 +152,21 @@ pub enum Step {
     },
     /// The last step.
     Last,
-    /// Freezes the right shard; then merges it.
-    Freeze {
+    /// Seals the right shard; then merges it.
+    Seal {
         /// The left shard, as it was.
         left: ShardDescriptor,
         /// The merge will be given up.
         gives_up: bool,
     },
-    /// Merges the frozen shard.
+    /// Merges the sealed shard.
     Merge {
-        /// The frozen shard.
+        /// The sealed shard.
         right: Box<ShardDescriptor>,
     },
-    /// Makes the merge impossible; then thaws.
+    /// Makes the merge impossible; then unseals.
     Bump {
-        /// The frozen shard.
+        /// The sealed shard.
         right: Box<ShardDescriptor>,
     },
 }

@@ -101,9 +101,9 @@ impl World {
     fn count(&mut self, event: &CoreEvent) {
         let (what, shard) = match event {
             CoreEvent::Changed { shard } => (0, (shard.id, shard.epoch.0)),
-            CoreEvent::Frozen { shard, .. } => (1, (*shard, self.epoch_of(*shard))),
+            CoreEvent::Sealed { shard, .. } => (1, (*shard, self.epoch_of(*shard))),
             CoreEvent::Merged { left, .. } => (2, (left.id, left.epoch.0)),
-            CoreEvent::Thawed { shard } => (3, (*shard, self.epoch_of(*shard))),
+            CoreEvent::Unsealed { shard } => (3, (*shard, self.epoch_of(*shard))),
             CoreEvent::Destroyed { shard, replica, .. } => (4, (*shard, replica.0)),
             CoreEvent::Quarantined { shard, replica } => {
                 self.counts.quarantined.insert((*shard, *replica));

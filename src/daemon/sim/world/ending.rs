@@ -1,5 +1,5 @@
 //! The end of a run: all faults end, then every property is checked. L1 BACK is checked here: each shard serves again within a bound. It
-//! breaks if a dead leader is not replaced, or if a merge that was abandoned keeps its shard frozen.
+//! breaks if a dead leader is not replaced, or if a merge that was abandoned keeps its shard sealed.
 use super::World;
 use super::options::{Failure, Options, Report};
 use crate::check::{
@@ -68,7 +68,7 @@ impl World {
                 self.tell(client, Mode::Quiet);
             }
         }
-        // Freezes that somebody left behind end by themselves.
+        // Seals that somebody left behind end by themselves.
         if let Some(loss) = self.lost {
             self.tell(janitor, Mode::Settle(self.what_settles(loss)));
         }

@@ -291,7 +291,7 @@ impl World {
                 self.plan.hibernation
             },
             close_sessions_after: self.plan.close_sessions_after,
-            thaw_after: self.plan.thaw_after,
+            unseal_after: self.plan.unseal_after,
             tells_messages: true,
             key: None,
             signs: false,

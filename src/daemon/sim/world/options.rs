@@ -95,7 +95,7 @@ pub struct Report {
     pub chunks: [u64; 2],
     /// Elections won.
     pub elections: u64,
-    /// Changes of replicas, freezes, merges, thaws, destroyed copies.
+    /// Changes of replicas, seals, merges, unseals, destroyed copies.
     pub operations: [usize; 5],
     /// Messages between entities.
     pub messages: u64,
@@ -158,7 +158,7 @@ pub(super) struct Counts {
     /// Chunks that were sent, and that the receiver had.
     pub chunks: [u64; 2],
     pub elections: u64,
-    /// Changes of replicas, freezes, merges, thaws, destroyed copies.
+    /// Changes of replicas, seals, merges, unseals, destroyed copies.
     pub operations: [BTreeSet<(ShardId, u64)>; 5],
     pub quarantined: BTreeSet<(ShardId, ReplicaId)>,
     /// How often one with an empty disk was turned away.

@@ -1,10 +1,10 @@
-//! A freeze ends by the shard's own clock: a shard that stands still for a merge serves again where the merge does not come
+//! A seal ends by the shard's own clock: a shard that stands still for a merge serves again where the merge does not come
 //! about, whether or not the conductor that asked for it is still there.
 //!
 //! ```text
-//! right's leader   5 s after the freeze   BUMP(left, planned epoch) -> left's leader
+//! right's leader   5 s after the seal   BUMP(left, planned epoch) -> left's leader
 //! left's log       ... BUMP               a merge for the planned epoch can take effect no more
-//! right's log      ... FREEZE ... THAW    with the left shard's descriptor behind BUMP as proof
+//! right's log      ... SEAL ... UNSEAL    with the left shard's descriptor behind BUMP as proof
 //! ```
 //! Time alone is no reason to serve again. The left shard may have the merge in its log and no leader: it would take over
 //! keys that the right one has gone on to change. So the left shard is asked first, and while nobody answers for it the right
@@ -17,8 +17,8 @@
 use std::collections::BTreeMap;
 
 use super::Shards;
-use super::freeze::check_ahead;
 use super::refusals::bad_merge;
+use super::seal::check_ahead;
 use crate::conductor::step_id;
 use crate::directory::dropping::closed_for;
 use crate::event::Event;
@@ -31,15 +31,15 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, OpId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::request::{Request, Response};
-use isx_protocol::shard_map::{Frozen, ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
 
 // --- applied ---------------------------------------------------------------------------------------------------
 
-/// What of a thaw every replica judges alike. The proof is the left shard's descriptor, or that of the shard that has
+/// What of an unseal every replica judges alike. The proof is the left shard's descriptor, or that of the shard that has
 /// absorbed it since.
 pub(crate) fn check(shard: &ShardDescriptor, proof: &ShardDescriptor) -> Result<(), WireError> {
-    let Some(frozen) = shard.frozen else { return Ok(()) };
-    let is_past = (proof.id == frozen.into && proof.epoch > frozen.left_epoch) || proof.absorbed.contains(&frozen.into);
+    let Some(sealed) = shard.sealed else { return Ok(()) };
+    let is_past = (proof.id == sealed.into && proof.epoch > sealed.left_epoch) || proof.absorbed.contains(&sealed.into);
     if !is_past {
         let text = format!(
             "{} {} does not prove that the merge can't happen",
@@ -53,7 +53,7 @@ pub(crate) fn check(shard: &ShardDescriptor, proof: &ShardDescriptor) -> Result<
     Ok(())
 }
 
-/// Applies `Command::Thaw`. False where the shard does not stand still.
+/// Applies `Command::Unseal`. False where the shard does not stand still.
 pub(crate) fn apply(
     replica: &mut Replica,
     proof: &ShardDescriptor,
@@ -61,22 +61,22 @@ pub(crate) fn apply(
     turn: &mut Turn,
 ) -> Result<bool, WireError> {
     check(&replica.shard, proof)?;
-    if replica.shard.frozen.take().is_none() {
+    if replica.shard.sealed.take().is_none() {
         return Ok(false);
     }
     replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
     map.learn_shard(&replica.shard);
     let shard = replica.shard.id;
-    turn.tell(Event::Thawed { shard });
+    turn.tell(Event::Unsealed { shard });
     Ok(true)
 }
 
 /// Applies `Command::BumpEpoch`: the shard leaves an epoch behind for which a merge was planned. False where it has done so
 /// already, or can't.
 pub(crate) fn leave_behind(replica: &mut Replica, epoch: Epoch, map: &mut ShardMap) -> bool {
-    // A freeze may have been planned for an epoch that never was: that is left behind as well.
+    // A seal may have been planned for an epoch that never was: that is left behind as well.
     let is_ahead = replica.shard.epoch <= epoch && check_ahead(&replica.shard, epoch).is_ok();
-    if !is_ahead || replica.shard.frozen.is_some() {
+    if !is_ahead || replica.shard.sealed.is_some() {
         return false;
     }
     replica.enter_epoch(Epoch(epoch.0 + 1));
@@ -86,25 +86,25 @@ pub(crate) fn leave_behind(replica: &mut Replica, epoch: Epoch, map: &mut ShardM
 
 // --- by itself -------------------------------------------------------------------------------------------------
 
-/// Freezes that copies on this node have applied, and what was done to end them.
+/// Seals that copies on this node have applied, and what was done to end them.
 #[derive(Debug, Default)]
-pub(crate) struct Freezes {
-    by_shard: BTreeMap<ShardId, Freeze>,
+pub(crate) struct Seals {
+    by_shard: BTreeMap<ShardId, Seal>,
     /// Each question has a number, so that a late answer is not taken for that to another one.
     last_token: u64,
 }
 
-/// What comes of tending a freeze: answers to operators, and what is to be asked for next.
+/// What comes of tending a seal: answers to operators, and what is to be asked for next.
 #[derive(Debug, Default)]
 pub(crate) struct Tended {
     pub(crate) answers: Vec<(Waiting, Response)>,
     pub(crate) next: Option<(Waiting, Request)>,
 }
 
-/// What this node knows of a freeze that one of its copies has applied.
+/// What this node knows of a seal that one of its copies has applied.
 #[derive(Debug)]
-struct Freeze {
-    frozen: Frozen,
+struct Seal {
+    sealed: Sealed,
     /// Since when this node has seen it.
     since: Time,
     /// Attempts to end it that failed, and what came of the last one.
@@ -125,7 +125,7 @@ struct Asked {
     until: Time,
 }
 
-/// What is asked for on the way out of a freeze.
+/// What is asked for on the way out of a seal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// The left shard leaves the planned epoch behind, or tells how far it has come.
@@ -133,13 +133,13 @@ enum Step {
     /// The directory gives out an id: ids above it were never given out.
     Id,
     /// The shard itself serves again.
-    Thaw,
+    Unseal,
 }
 
-impl Freeze {
-    fn new(frozen: Frozen, now: Time) -> Self {
+impl Seal {
+    fn new(sealed: Sealed, now: Time) -> Self {
         Self {
-            frozen,
+            sealed,
             since: now,
             failed: 0,
             trouble: None,
@@ -150,7 +150,7 @@ impl Freeze {
         }
     }
 
-    /// Another node leads, and sees to it. Since when the freeze lasts is kept: the next leader may be this node.
+    /// Another node leads, and sees to it. Since when the seal lasts is kept: the next leader may be this node.
     fn leave_to_others(&mut self, now: Time) -> Vec<Waiting> {
         (self.asked, self.answer, self.trouble) = (None, None, None);
         (self.failed, self.next) = (0, now);
@@ -173,17 +173,17 @@ impl Freeze {
         waiters.map(|waiting| (waiting, response.clone())).collect()
     }
 
-    /// The answer to operators who waited for the end of the freeze, while it lasts.
+    /// The answer to operators who waited for the end of the seal, while it lasts.
     fn stands_still(&self, shard: ShardId, error: &WireError) -> Response {
         let text = format!(
             "{shard} still stands still: {} could not be made to give the merge up ({}); it is asked again by itself",
-            self.frozen.into, error.text
+            self.sealed.into, error.text
         );
         Response::Error(WireError::new(error.code, text))
     }
 }
 
-impl Freezes {
+impl Seals {
     /// Shards that stand still.
     pub(crate) fn shards(&self) -> Vec<ShardId> {
         self.by_shard.keys().copied().collect()
@@ -191,14 +191,14 @@ impl Freezes {
 
     /// An answer to what was asked for last.
     pub(crate) fn answered(&mut self, shard: ShardId, token: u64, response: Response) {
-        if let Some(freeze) = self.by_shard.get_mut(&shard)
-            && freeze.asked.as_ref().is_some_and(|asked| asked.token == token)
+        if let Some(seal) = self.by_shard.get_mut(&shard)
+            && seal.asked.as_ref().is_some_and(|asked| asked.token == token)
         {
-            freeze.answer = Some(response);
+            seal.answer = Some(response);
         }
     }
 
-    /// Goes on with ending a freeze that has lasted too long, or that an operator wants to end, where this node leads the shard.
+    /// Goes on with ending a seal that has lasted too long, or that an operator wants to end, where this node leads the shard.
     fn tend(
         &mut self,
         right: &ShardDescriptor,
@@ -207,49 +207,49 @@ impl Freezes {
         config: &NodeConfig,
         now: Time,
     ) -> Tended {
-        let Some(freeze) = self.by_shard.get_mut(&right.id) else {
+        let Some(seal) = self.by_shard.get_mut(&right.id) else {
             return Tended::default();
         };
         if !leads {
-            let sent_away = freeze.leave_to_others(now).into_iter();
+            let sent_away = seal.leave_to_others(now).into_iter();
             let answers = sent_away.map(|waiting| (waiting, Response::Error(replica::not_leader())));
             return Tended {
                 answers: answers.collect(),
                 next: None,
             };
         }
-        let (late, waiters): (Vec<Waiting>, _) = std::mem::take(&mut freeze.waiters)
+        let (late, waiters): (Vec<Waiting>, _) = std::mem::take(&mut seal.waiters)
             .into_iter()
             .partition(|waiting| waiting.deadline <= now + ANSWERED_BEFORE);
-        freeze.waiters = waiters;
+        seal.waiters = waiters;
         let due = closed_for(right).is_none()
-            && now >= freeze.next
-            && (!freeze.waiters.is_empty() || now.since(freeze.since) >= config.thaw_after);
-        let next = match (&freeze.asked, freeze.answer.take()) {
+            && now >= seal.next
+            && (!seal.waiters.is_empty() || now.since(seal.since) >= config.unseal_after);
+        let next = match (&seal.asked, seal.answer.take()) {
             (Some(asked), Some(answer)) => {
                 let step = asked.step;
-                freeze.asked = None;
+                seal.asked = None;
                 after_step(right, step, answer, map)
             }
             (Some(asked), None) if asked.until <= now => {
-                freeze.asked = None;
+                seal.asked = None;
                 Err(unanswered(right))
             }
             (None, _) if due => first_step(right, map, config).map(Some),
             _ => Ok(None),
         };
         let so_far = |waiting| {
-            let trouble = freeze.trouble.clone().unwrap_or_else(|| unanswered(right));
-            (waiting, freeze.stands_still(right.id, &trouble))
+            let trouble = seal.trouble.clone().unwrap_or_else(|| unanswered(right));
+            (waiting, seal.stands_still(right.id, &trouble))
         };
         let mut answers: Vec<(Waiting, Response)> = late.into_iter().map(so_far).collect();
         let next = match next {
             Ok(Some((step, request))) => {
                 self.last_token += 1;
                 let (shard, token, until) = (right.id, self.last_token, now + ASK_TIMEOUT);
-                freeze.asked = Some(Asked { token, step, until });
+                seal.asked = Some(Asked { token, step, until });
                 let waiting = Waiting {
-                    waiter: Waiter::Thaw { shard, token },
+                    waiter: Waiter::Unseal { shard, token },
                     deadline: until,
                     id: request.id().unwrap_or_default(),
                 };
@@ -257,7 +257,7 @@ impl Freezes {
             }
             Ok(None) => None,
             Err(error) => {
-                answers.extend(freeze.attempt_failed(right.id, &error, now));
+                answers.extend(seal.attempt_failed(right.id, &error, now));
                 None
             }
         };
@@ -266,49 +266,49 @@ impl Freezes {
 }
 
 impl Shards {
-    /// Notes which shards stand still here. Returns the answers to operators who waited for the end of a freeze that is over.
-    pub(crate) fn note_freezes(&mut self, map: &ShardMap, now: Time) -> Vec<(Waiting, Response)> {
-        let frozen = self.watch.frozen.iter();
-        let seen: BTreeMap<ShardId, Frozen> = frozen
-            .filter_map(|shard| Some((*shard, self.replicas.get(shard)?.shard.frozen?)))
+    /// Notes which shards stand still here. Returns the answers to operators who waited for the end of a seal that is over.
+    pub(crate) fn note_seals(&mut self, map: &ShardMap, now: Time) -> Vec<(Waiting, Response)> {
+        let sealed = self.watch.sealed.iter();
+        let seen: BTreeMap<ShardId, Sealed> = sealed
+            .filter_map(|shard| Some((*shard, self.replicas.get(shard)?.shard.sealed?)))
             .collect();
         let mut answers = Vec::new();
-        for (shard, freeze) in std::mem::take(&mut self.freezes.by_shard) {
-            if seen.get(&shard) == Some(&freeze.frozen) {
-                self.freezes.by_shard.insert(shard, freeze);
+        for (shard, seal) in std::mem::take(&mut self.seals.by_shard) {
+            if seen.get(&shard) == Some(&seal.sealed) {
+                self.seals.by_shard.insert(shard, seal);
                 continue;
             }
             let here = self.replicas.get(&shard).map(|replica| &replica.shard);
             let response = match here.or_else(|| map.shard(shard)) {
-                Some(now_is) if now_is.frozen.is_none() => Response::Shard(Box::new(now_is.clone())),
+                Some(now_is) if now_is.sealed.is_none() => Response::Shard(Box::new(now_is.clone())),
                 _ => {
-                    let text = format!("{shard} is no more: {} has taken it over", freeze.frozen.into);
+                    let text = format!("{shard} is no more: {} has taken it over", seal.sealed.into);
                     Response::Error(WireError::new(Code::NoSuchShard, text))
                 }
             };
-            let waiters = freeze.waiters.into_iter();
+            let waiters = seal.waiters.into_iter();
             answers.extend(waiters.map(|waiting| (waiting, response.clone())));
         }
-        for (shard, frozen) in seen {
-            let noted = self.freezes.by_shard.entry(shard);
-            noted.or_insert_with(|| Freeze::new(frozen, now));
+        for (shard, sealed) in seen {
+            let noted = self.seals.by_shard.entry(shard);
+            noted.or_insert_with(|| Seal::new(sealed, now));
         }
         answers
     }
 
-    /// Goes on with ending the freeze of a shard, where that is due.
-    pub(crate) fn tend_freeze(&mut self, shard: ShardId, map: &mut ShardMap, config: &NodeConfig, now: Time) -> Tended {
+    /// Goes on with ending the seal of a shard, where that is due.
+    pub(crate) fn tend_seal(&mut self, shard: ShardId, map: &mut ShardMap, config: &NodeConfig, now: Time) -> Tended {
         let Some(right) = self.replicas.get(&shard) else {
             return Tended::default();
         };
-        self.freezes.tend(&right.shard, right.is_leader(), map, config, now)
+        self.seals.tend(&right.shard, right.is_leader(), map, config, now)
     }
 
     /// An operator wants a shard that stands still for a merge to serve again, and is answered when it does. `Err` is the
     /// refusal.
     pub(crate) fn thaw_asked(&mut self, shard: ShardId, waiting: Waiting, now: Time) -> Result<(), WireError> {
         let right = self.replicas.get(&shard).map(|replica| &replica.shard);
-        let Some((right, frozen)) = right.and_then(|right| Some((right, right.frozen?))) else {
+        let Some((right, sealed)) = right.and_then(|right| Some((right, right.sealed?))) else {
             return Err(replica::not_leader());
         };
         if closed_for(right).is_some() {
@@ -317,32 +317,32 @@ impl Shards {
             );
             return Err(WireError::new(Code::UnsafeOp, text));
         }
-        let noted = self.freezes.by_shard.entry(shard);
-        let freeze = noted.or_insert_with(|| Freeze::new(frozen, now));
-        if freeze.waiters.len() >= WAITERS_MAX {
+        let noted = self.seals.by_shard.entry(shard);
+        let seal = noted.or_insert_with(|| Seal::new(sealed, now));
+        if seal.waiters.len() >= WAITERS_MAX {
             let text = format!("{WAITERS_MAX} wait for the end of this already; nothing was changed");
             return Err(WireError::new(Code::Busy, text));
         }
-        freeze.waiters.push(waiting);
-        freeze.next = now;
+        seal.waiters.push(waiting);
+        seal.next = now;
         Ok(())
     }
 
     /// Shards led here that have stood still for long, for people.
-    pub(crate) fn freeze_findings(&self, now: Time) -> impl Iterator<Item = String> {
-        self.freezes.by_shard.iter().filter_map(move |(shard, freeze)| {
+    pub(crate) fn seal_findings(&self, now: Time) -> impl Iterator<Item = String> {
+        self.seals.by_shard.iter().filter_map(move |(shard, seal)| {
             let replica = self.replicas.get(shard).filter(|replica| replica.is_leader())?;
-            let lasts = now.since(freeze.since);
-            if lasts <= TOLD_AFTER || replica.shard.frozen != Some(freeze.frozen) {
+            let lasts = now.since(seal.since);
+            if lasts <= TOLD_AFTER || replica.shard.sealed != Some(seal.sealed) {
                 return None;
             }
             let lasts = lasts.as_millis() / 1_000;
-            let (what, why) = match (closed_for(&replica.shard), &freeze.trouble) {
+            let (what, why) = match (closed_for(&replica.shard), &seal.trouble) {
                 (Some(_), _) => ("because its service is dropped".to_owned(), String::new()),
                 (None, trouble) => {
                     let why = trouble.as_ref().map(|trouble| format!(": {}", trouble.text));
                     (
-                        format!("for a merge into {}", freeze.frozen.into),
+                        format!("for a merge into {}", seal.sealed.into),
                         why.unwrap_or_default(),
                     )
                 }
@@ -356,14 +356,14 @@ impl Shards {
 
 /// How to begin.
 fn first_step(right: &ShardDescriptor, map: &ShardMap, config: &NodeConfig) -> Result<(Step, Request), WireError> {
-    let Some(frozen) = right.frozen else {
+    let Some(sealed) = right.sealed else {
         return Err(unanswered(right));
     };
     let id = step_id(OpId(0), right.id, right.epoch);
-    if config.planted == PlantedBug::ThawsUnproven {
-        return Ok(thaw(right, never_was(right, frozen)));
+    if config.planted == PlantedBug::UnsealsUnproven {
+        return Ok(unseal(right, never_was(right, sealed)));
     }
-    let mut left = frozen.into;
+    let mut left = sealed.into;
     while let Some(absorber) = map.absorber(left) {
         left = absorber;
     }
@@ -372,10 +372,10 @@ fn first_step(right: &ShardDescriptor, map: &ShardMap, config: &NodeConfig) -> R
         return Err(unanswered(right));
     }
     match map.shard(left) {
-        Some(known) if check(right, known).is_ok() => Ok(thaw(right, known.clone())),
+        Some(known) if check(right, known).is_ok() => Ok(unseal(right, known.clone())),
         Some(_) => {
-            let epoch = match left == frozen.into {
-                true => frozen.left_epoch,
+            let epoch = match left == sealed.into {
+                true => sealed.left_epoch,
                 // An absorber need not move: what it has absorbed never comes back. It is only asked how it is.
                 false => Epoch(0),
             };
@@ -393,44 +393,46 @@ fn after_step(
     answer: Response,
     map: &mut ShardMap,
 ) -> Result<Option<(Step, Request)>, WireError> {
-    let Some(frozen) = right.frozen else { return Ok(None) };
+    let Some(sealed) = right.sealed else { return Ok(None) };
     match (step, answer) {
         (Step::LeaveBehind, Response::Shard(left)) => {
             map.learn_shard(&left);
             check(right, &left)?;
-            Ok(Some(thaw(right, *left)))
+            Ok(Some(unseal(right, *left)))
         }
-        (Step::Id, Response::Ids { first }) if frozen.into.0 > first => Ok(Some(thaw(right, never_was(right, frozen)))),
+        (Step::Id, Response::Ids { first }) if sealed.into.0 > first => {
+            Ok(Some(unseal(right, never_was(right, sealed))))
+        }
         (Step::Id, Response::Ids { .. }) => {
-            let text = format!("{} is not known here, and there may be such a shard", frozen.into);
+            let text = format!("{} is not known here, and there may be such a shard", sealed.into);
             Err(WireError::new(Code::NoSuchShard, text))
         }
-        (Step::Thaw, Response::Shard(_)) => Ok(None),
+        (Step::Unseal, Response::Shard(_)) => Ok(None),
         (_, Response::Error(error)) => Err(error),
         _ => Err(unanswered(right)),
     }
 }
 
-fn thaw(right: &ShardDescriptor, proof: ShardDescriptor) -> (Step, Request) {
+fn unseal(right: &ShardDescriptor, proof: ShardDescriptor) -> (Step, Request) {
     let request = Request::ThawShard {
         shard: right.id,
         proof: Box::new(proof),
         id: step_id(OpId(0), right.id, right.epoch),
     };
-    (Step::Thaw, request)
+    (Step::Unseal, request)
 }
 
 /// What stands for a left shard that never was: it holds nothing, and is past the planned epoch.
-fn never_was(right: &ShardDescriptor, frozen: Frozen) -> ShardDescriptor {
+fn never_was(right: &ShardDescriptor, sealed: Sealed) -> ShardDescriptor {
     ShardDescriptor {
-        id: frozen.into,
+        id: sealed.into,
         range: KeyRange {
             start: right.range.start.clone(),
             end: right.range.start.clone(),
         },
-        epoch: Epoch(frozen.left_epoch.0.saturating_add(1)),
+        epoch: Epoch(sealed.left_epoch.0.saturating_add(1)),
         replicas: Vec::new(),
-        frozen: None,
+        sealed: None,
         held: None,
         absorbed: Vec::new(),
         newest_replica: Default::default(),
@@ -439,8 +441,8 @@ fn never_was(right: &ShardDescriptor, frozen: Frozen) -> ShardDescriptor {
 }
 
 fn unanswered(right: &ShardDescriptor) -> WireError {
-    let text = match right.frozen {
-        Some(frozen) => format!("nobody answered for {} in time", frozen.into),
+    let text = match right.sealed {
+        Some(sealed) => format!("nobody answered for {} in time", sealed.into),
         None => format!("{} does not stand still", right.id),
     };
     WireError::new(Code::NoLeader, text)

@@ -1,7 +1,7 @@
 //! A shard stands still: its left neighbour is to take it over (`merge`), or its service is being dropped (`closing`).
 //!
-//! Behind the freeze in its log nothing changes, and nothing is served, until the shard is no more or an entry of the same log
-//! ends the freeze (`thaw`).
+//! Behind the seal in its log nothing changes, and nothing is served, until the shard is no more or an entry of the same log
+//! ends the seal (`unseal`).
 use super::refusals::{bad_merge, busy, stale_epoch};
 use super::{Shards, merge};
 use crate::directory::dropping::{closed_for, epoch_of, is_of_a_drop};
@@ -11,7 +11,7 @@ use crate::replica::{Committed, Replica};
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
-use isx_protocol::shard_map::{Frozen, ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
 
 /// The error of a request to a shard that stands still.
 pub(crate) fn refusal(shard: &ShardDescriptor) -> WireError {
@@ -22,8 +22,8 @@ pub(crate) fn refusal(shard: &ShardDescriptor) -> WireError {
         return error;
     }
     let into = shard
-        .frozen
-        .map_or_else(String::new, |frozen| format!(" into {}", frozen.into));
+        .sealed
+        .map_or_else(String::new, |sealed| format!(" into {}", sealed.into));
     let text = format!("{} is being merged{into}; nothing was changed", shard.id);
     let mut error = WireError::new(Code::ShardFrozen, text);
     error.retry_after_ms = 20;
@@ -31,14 +31,14 @@ pub(crate) fn refusal(shard: &ShardDescriptor) -> WireError {
 }
 
 /// Whether the shard stands still for this very merge.
-pub(crate) fn is_frozen_for(shard: &ShardDescriptor, into: ShardId, left_epoch: Epoch) -> bool {
-    let is_it = |frozen: Frozen| frozen.into == into && frozen.left_epoch == left_epoch;
-    shard.frozen.is_some_and(is_it)
+pub(crate) fn is_sealed_for(shard: &ShardDescriptor, into: ShardId, left_epoch: Epoch) -> bool {
+    let is_it = |sealed: Sealed| sealed.into == into && sealed.left_epoch == left_epoch;
+    shard.sealed.is_some_and(is_it)
 }
 
 // --- asked -----------------------------------------------------------------------------------------------------
 
-/// Refuses a freeze that can't lead to a merge, as far as the node `me` knows.
+/// Refuses a seal that can't lead to a merge, as far as the node `me` knows.
 pub(crate) fn check_proposal(
     shard: &ShardDescriptor,
     epoch: Epoch,
@@ -88,7 +88,7 @@ pub(crate) fn check_ahead(shard: &ShardDescriptor, epoch: Epoch) -> Result<(), W
 
 // --- applied ---------------------------------------------------------------------------------------------------
 
-/// What of a freeze every replica judges alike.
+/// What of a seal every replica judges alike.
 fn check(shard: &ShardDescriptor, epoch: Epoch, into: ShardId, left_epoch: Epoch) -> Result<(), WireError> {
     // What could never be merged would stand still until somebody takes that back.
     if shard.id == DIRECTORY_SHARD || into == shard.id {
@@ -109,7 +109,7 @@ fn check(shard: &ShardDescriptor, epoch: Epoch, into: ShardId, left_epoch: Epoch
     Ok(())
 }
 
-/// Applies `Command::Freeze`. False where the shard stands still for this merge already.
+/// Applies `Command::Seal`. False where the shard stands still for this merge already.
 pub(crate) fn apply(
     replica: &mut Replica,
     entry: &Committed,
@@ -119,11 +119,11 @@ pub(crate) fn apply(
     map: &mut ShardMap,
     turn: &mut Turn,
 ) -> Result<bool, WireError> {
-    if is_frozen_for(&replica.shard, into, left_epoch) {
+    if is_sealed_for(&replica.shard, into, left_epoch) {
         return Ok(false);
     }
     check(&replica.shard, epoch, into, left_epoch)?;
-    replica.shard.frozen = Some(Frozen {
+    replica.shard.sealed = Some(Sealed {
         into,
         left_epoch,
         index: entry.index,
@@ -132,38 +132,38 @@ pub(crate) fn apply(
     replica.enter_epoch(Epoch(epoch.0 + 1));
     map.learn_shard(&replica.shard);
     let shard = replica.shard.id;
-    turn.tell(Event::Frozen { shard, into });
+    turn.tell(Event::Sealed { shard, into });
     Ok(true)
 }
 
 impl Shards {
-    /// Shards whose freeze the copies on this node have applied, for all to hear.
-    pub(crate) fn frozen_here(&self) -> Vec<(ShardId, Epoch)> {
+    /// Shards whose seal the copies on this node have applied, for all to hear.
+    pub(crate) fn sealed_here(&self) -> Vec<(ShardId, Epoch)> {
         self.watch
-            .frozen
+            .sealed
             .iter()
             .filter_map(|shard| self.replicas.get(shard))
-            .filter(|replica| replica.shard.frozen.is_some() && !replica.is_installing())
+            .filter(|replica| replica.shard.sealed.is_some() && !replica.is_installing())
             // Damaged rows are better replaced before they become a part of more.
             .filter(|replica| !replica.is_written_off())
             .map(|replica| (replica.shard.id, replica.shard.epoch))
             .collect()
     }
 
-    /// Whether a frozen shard's snapshot brings nothing that this node's copy does not have in its log: such a copy may
+    /// Whether a sealed shard's snapshot brings nothing that this node's copy does not have in its log: such a copy may
     /// have promised that it will be there for the merge, and must not be busy with a snapshot then.
-    pub(crate) fn has_freeze_already(&mut self, shard: &ShardDescriptor) -> bool {
-        let Some(freeze) = shard.frozen else { return false };
+    pub(crate) fn has_seal_already(&mut self, shard: &ShardDescriptor) -> bool {
+        let Some(seal) = shard.sealed else { return false };
         let Some(here) = self.replicas.get_mut(&shard.id) else {
             return false;
         };
-        if here.shard.frozen == shard.frozen {
+        if here.shard.sealed == shard.sealed {
             return true;
         }
         let has_it = here.is_initialized()
-            && here.reached() < freeze.index
-            && here.has_entry(freeze.index, freeze.term)
-            && here.prove_committed(freeze.index);
+            && here.reached() < seal.index
+            && here.has_entry(seal.index, seal.term)
+            && here.prove_committed(seal.index);
         if has_it {
             self.touch(shard.id);
         }

@@ -7,7 +7,7 @@ use crate::limits::EPOCHS_AHEAD_MAX;
 use crate::replica::{Waiter, Waiting};
 use isx_protocol::error::Class;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
-use isx_protocol::shard_map::{Frozen, ReplicaDescriptor, ShardDescriptor};
+use isx_protocol::shard_map::{ReplicaDescriptor, Sealed, ShardDescriptor};
 
 /// Nobody's hand but the shards' own: no conductor, two shards on the same three nodes.
 fn two_shards() -> (Cluster, ShardDescriptor, ShardDescriptor) {
@@ -20,7 +20,7 @@ fn two_shards() -> (Cluster, ShardDescriptor, ShardDescriptor) {
 }
 
 impl Cluster {
-    fn freeze(&mut self, right: &ShardDescriptor, into: ShardId, left_epoch: Epoch) -> Response {
+    fn seal(&mut self, right: &ShardDescriptor, into: ShardId, left_epoch: Epoch) -> Response {
         let id = RequestId(77);
         self.ask(
             1,
@@ -34,13 +34,13 @@ impl Cluster {
         )
     }
 
-    /// As if such a freeze had been taken before it was refused.
-    fn freeze_by_hand(&mut self, right: ShardId, into: ShardId, left_epoch: Epoch) {
+    /// As if such a seal had been taken before it was refused.
+    fn seal_by_hand(&mut self, right: ShardId, into: ShardId, left_epoch: Epoch) {
         for (node, _) in self.nodes.values_mut() {
             let Some(copy) = node.shards.replicas.get_mut(&right) else {
                 continue;
             };
-            copy.shard.frozen = Some(Frozen {
+            copy.shard.sealed = Some(Sealed {
                 into,
                 left_epoch,
                 index: copy.applied(),
@@ -58,11 +58,11 @@ impl Cluster {
         self.ask(2, Request::HoldShard { shard, for_ms: 0, id })
     }
 
-    fn is_frozen(&self, shard: ShardId) -> bool {
+    fn is_sealed(&self, shard: ShardId) -> bool {
         let copies = self.nodes.values().map(|(node, _)| &node.shards.replicas[&shard]);
-        let frozen = copies.filter(|copy| copy.shard.frozen.is_some()).count();
-        assert!(frozen == 0 || frozen == self.nodes.len(), "{frozen} copies are frozen");
-        frozen > 0
+        let sealed = copies.filter(|copy| copy.shard.sealed.is_some()).count();
+        assert!(sealed == 0 || sealed == self.nodes.len(), "{sealed} copies are frozen");
+        sealed > 0
     }
 
     fn findings(&mut self) -> Vec<String> {
@@ -90,13 +90,13 @@ fn is_refused(response: &Response, code: Code) -> bool {
 #[test]
 fn a_forsaken_freeze_ends_by_the_shards_own_clock() {
     let (mut cluster, left, right) = two_shards();
-    let frozen = cluster.freeze(&right, left.id, left.epoch);
-    assert!(matches!(frozen, Response::Shard(_)), "{frozen:?}");
+    let sealed = cluster.seal(&right, left.id, left.epoch);
+    assert!(matches!(sealed, Response::Shard(_)), "{sealed:?}");
     cluster.run(secs(4));
-    assert!(cluster.is_frozen(right.id), "too early");
+    assert!(cluster.is_sealed(right.id), "too early");
     assert_eq!(cluster.findings(), Vec::<String>::new(), "a moment is nothing to tell");
     cluster.run(secs(2));
-    assert!(!cluster.is_frozen(right.id));
+    assert!(!cluster.is_sealed(right.id));
     let now = cluster.holder("a");
     assert!(now.epoch > left.epoch, "the merge could still happen: {now:?}");
     assert!(matches!(cluster.put(2, 2, "p"), Response::Written(_)));
@@ -106,10 +106,10 @@ fn a_forsaken_freeze_ends_by_the_shards_own_clock() {
 #[test]
 fn an_operator_need_not_wait_for_the_clock() {
     let (mut cluster, left, right) = two_shards();
-    cluster.freeze(&right, left.id, left.epoch);
+    cluster.seal(&right, left.id, left.epoch);
     let before = cluster.now;
     match cluster.thaw(right.id) {
-        Response::Shard(now) => assert!(now.frozen.is_none() && now.id == right.id, "{now:?}"),
+        Response::Shard(now) => assert!(now.sealed.is_none() && now.id == right.id, "{now:?}"),
         other => panic!("{other:?}"),
     }
     let took = cluster.now.since(before);
@@ -125,35 +125,35 @@ fn a_left_shard_that_was_taken_over_meanwhile_proves_it_as_well() {
     let (mut cluster, ..) = two_shards();
     cluster.split("f", 20);
     let (first, left, right) = (cluster.holder("a"), cluster.holder("g"), cluster.holder("p"));
-    cluster.freeze_by_hand(right.id, left.id, Epoch(left.epoch.0 + 40));
+    cluster.seal_by_hand(right.id, left.id, Epoch(left.epoch.0 + 40));
     cluster.merge("a", "g", 30);
     assert_eq!(cluster.holder("g").id, first.id);
     cluster.run(secs(6));
-    assert!(!cluster.is_frozen(right.id));
+    assert!(!cluster.is_sealed(right.id));
 }
 
 #[test]
 fn a_freeze_for_an_epoch_that_never_was_ends() {
     let (mut cluster, left, right) = two_shards();
     let ahead = Epoch(left.epoch.0 + 1_000);
-    let frozen = cluster.freeze(&right, left.id, ahead);
-    assert!(matches!(frozen, Response::Shard(_)), "{frozen:?}");
+    let sealed = cluster.seal(&right, left.id, ahead);
+    assert!(matches!(sealed, Response::Shard(_)), "{sealed:?}");
     cluster.run(secs(6));
-    assert!(!cluster.is_frozen(right.id));
+    assert!(!cluster.is_sealed(right.id));
     assert_eq!(cluster.holder("a").epoch, Epoch(ahead.0 + 1));
 }
 
 #[test]
 fn a_freeze_into_a_shard_that_never_was_ends() {
     let (mut cluster, left, right) = two_shards();
-    cluster.freeze_by_hand(right.id, ShardId(1 << 40), left.epoch);
+    cluster.seal_by_hand(right.id, ShardId(1 << 40), left.epoch);
     cluster.run(secs(6));
-    assert!(!cluster.is_frozen(right.id));
+    assert!(!cluster.is_sealed(right.id));
     assert!(matches!(cluster.put(2, 2, "p"), Response::Written(_)));
     // The directory's own clock goes on as well.
-    cluster.freeze_by_hand(DIRECTORY_SHARD, ShardId(1 << 40), Epoch(7));
+    cluster.seal_by_hand(DIRECTORY_SHARD, ShardId(1 << 40), Epoch(7));
     cluster.run(secs(6));
-    assert!(!cluster.is_frozen(DIRECTORY_SHARD));
+    assert!(!cluster.is_sealed(DIRECTORY_SHARD));
 }
 
 /// Nobody knows what became of the left shard: it might still have the merge in its log.
@@ -162,9 +162,9 @@ fn a_freeze_that_cant_be_ended_is_told_with_its_reason() {
     let (mut cluster, left, right) = two_shards();
     let lost = ShardId(right.id.0 - 1);
     assert_ne!(lost, left.id);
-    cluster.freeze_by_hand(right.id, lost, Epoch(3));
+    cluster.seal_by_hand(right.id, lost, Epoch(3));
     cluster.run(secs(7));
-    assert!(cluster.is_frozen(right.id), "without a proof");
+    assert!(cluster.is_sealed(right.id), "without a proof");
     let found = cluster.findings();
     assert_eq!(found.len(), 1, "only its leader tells of it: {found:?}");
     let named = format!("{} has stood still for ", right.id);
@@ -180,7 +180,7 @@ fn a_freeze_that_cant_be_ended_is_told_with_its_reason() {
         other => panic!("{other:?}"),
     }
     cluster.run(secs(20));
-    assert!(cluster.is_frozen(right.id), "without a proof");
+    assert!(cluster.is_sealed(right.id), "without a proof");
 }
 
 /// Where an attempt lasts longer than the operator waits: what is known is told in time, not that nothing was heard.
@@ -195,7 +195,7 @@ fn whoever_waits_for_the_end_of_a_freeze_hears_how_far_it_is() {
     for copy in &left.replicas[1..] {
         cluster.nodes.remove(&copy.node);
     }
-    cluster.freeze_by_hand(right.id, left.id, left.epoch);
+    cluster.seal_by_hand(right.id, left.id, left.epoch);
     for timeout_ms in [300, 1_000, 1_700, 5_000] {
         let asked = Input::Asked {
             session: SessionId(1),
@@ -229,7 +229,7 @@ fn whoever_waits_for_the_end_of_a_freeze_hears_how_far_it_is() {
     }
 }
 
-/// Freezes that could never end in a merge, as the one who takes them.
+/// Seals that could never end in a merge, as the one who takes them.
 fn senseless(left: &ShardDescriptor, right: &ShardDescriptor) -> Vec<(ShardDescriptor, ShardId, Epoch)> {
     let drop = Epoch((1 << 48) + 5);
     let mut directory = right.clone();
@@ -254,7 +254,7 @@ fn what_can_end_in_no_merge_is_not_frozen() {
         if shard.id == DIRECTORY_SHARD {
             shard = cluster.map_of(1).shard(DIRECTORY_SHARD).expect("known").clone();
         }
-        let answer = cluster.freeze(&shard, into, left_epoch);
+        let answer = cluster.seal(&shard, into, left_epoch);
         assert!(
             is_refused(&answer, Code::BadMerge),
             "{} into {into} {left_epoch}: {answer:?}",
@@ -278,7 +278,7 @@ fn no_copy_applies_a_senseless_freeze() {
     let all = senseless(&left, &right);
     for (shard, into, left_epoch) in all {
         let now = cluster.map_of(1).shard(shard.id).expect("known").clone();
-        let command = Command::Freeze {
+        let command = Command::Seal {
             epoch: now.epoch,
             into,
             left_epoch,
@@ -300,7 +300,7 @@ fn no_copy_applies_a_senseless_freeze() {
         replica.propose(command, waiting);
         leader.touch(shard.id);
         cluster.run(20);
-        assert!(!cluster.is_frozen(shard.id), "{} into {into} {left_epoch}", shard.id);
+        assert!(!cluster.is_sealed(shard.id), "{} into {into} {left_epoch}", shard.id);
         let after = cluster.map_of(1).shard(shard.id).expect("known").epoch;
         assert_eq!(after, now.epoch);
     }
@@ -311,11 +311,11 @@ fn no_copy_applies_a_senseless_freeze() {
 fn no_shard_is_closed_for_a_drop_that_never_was() {
     let (mut cluster, _, right) = two_shards();
     for drop in [0, 9, 2_000, 1 << 40] {
-        let refused = cluster.freeze(&right, DIRECTORY_SHARD, epoch_of(drop));
+        let refused = cluster.seal(&right, DIRECTORY_SHARD, epoch_of(drop));
         assert!(
             matches!(&refused, Response::Error(error) if error.class() == Class::Retry),
             "drop {drop}: {refused:?}"
         );
-        assert!(!cluster.is_frozen(right.id), "drop {drop}");
+        assert!(!cluster.is_sealed(right.id), "drop {drop}");
     }
 }
