@@ -39,7 +39,7 @@ pub fn meta(shard: u64, applied: u64) -> ReplicaMeta {
             role: ReplicaRole::Voter,
         }],
         sealed: None,
-        held: None,
+        frozen: None,
         newest_replica: ReplicaId(1),
         absorbed: Vec::new(),
         quarantined: Vec::new(),

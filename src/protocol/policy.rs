@@ -232,7 +232,7 @@ mod tests {
             epoch: Epoch(1),
             replicas: Vec::new(),
             sealed: None,
-            held: None,
+            frozen: None,
             absorbed: Vec::new(),
             newest_replica: Default::default(),
             quarantined: Default::default(),

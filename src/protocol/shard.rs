@@ -39,7 +39,7 @@ pub struct Sealed {
 
 /// A shard that an operator has frozen: it takes no writes for a while.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct Frozen {
     /// Until then, on the shard's own clock. Unit: ms.
     pub until_ms: u64,
     /// About when that is, for people. Unit: ms since 1970.
@@ -71,7 +71,7 @@ pub struct ShardDescriptor {
     /// Set while it waits to be absorbed by its left neighbour.
     pub sealed: Option<Sealed>,
     /// Set while an operator keeps writes away, and for a while after.
-    pub held: Option<Held>,
+    pub frozen: Option<Frozen>,
     /// Shards that this one has absorbed, and those that they had: the latest [`ABSORBED_KEPT`]. They are no more.
     pub absorbed: Vec<ShardId>,
     /// The newest replica that was ever added: a later one has a higher id. A replica that was removed must never be
@@ -87,8 +87,8 @@ pub const ABSORBED_KEPT: usize = 128;
 
 impl ShardDescriptor {
     /// Whether an operator keeps writes away, by the label that people read.
-    pub fn is_held(&self, wall_ms: u64) -> bool {
-        self.held.is_some_and(|held| held.ends_ms > wall_ms)
+    pub fn is_frozen(&self, wall_ms: u64) -> bool {
+        self.frozen.is_some_and(|frozen| frozen.ends_ms > wall_ms)
     }
 
     /// Whether the shard is between two configurations.

@@ -10,7 +10,7 @@ use super::op::{Intent, Overlay};
 use super::policy::Policy;
 use super::schema::bundle::SchemaText;
 
-pub use super::shard::{ABSORBED_KEPT, Held, ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
+pub use super::shard::{ABSORBED_KEPT, Frozen, ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
 
 /// Where a node stands in the life of a member; how well it is, is another question (`Health`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -587,7 +587,7 @@ mod tests {
             epoch: Epoch(epoch),
             replicas: Vec::new(),
             sealed: None,
-            held: None,
+            frozen: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),
             quarantined: Vec::new(),

@@ -115,7 +115,7 @@ fn shard(id: ShardId, start: Position, end: Position) -> ShardDescriptor {
         range: KeyRange { start, end },
         replicas: (1..=3).map(replica).collect(),
         sealed: None,
-        held: None,
+        frozen: None,
         absorbed: Vec::new(),
         quarantined: Vec::new(),
         ..counted()

@@ -82,7 +82,7 @@ pub enum Command {
         id: RequestId,
     },
     /// Take no writes for a while, for an operator.
-    Hold {
+    Freeze {
         /// On the shard's clock; 0 ends it. Unit: ms.
         for_ms: u64,
         /// The operator's request.
@@ -148,7 +148,7 @@ impl Command {
             | Command::Seal { .. }
             | Command::Merge { .. }
             | Command::Unseal { .. }
-            | Command::Hold { .. }
+            | Command::Freeze { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Schema(_)
@@ -196,7 +196,7 @@ impl Command {
             | Command::Seal { .. }
             | Command::Merge { .. }
             | Command::Unseal { .. }
-            | Command::Hold { .. }
+            | Command::Freeze { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Schema(_) => true,
@@ -215,7 +215,9 @@ impl Command {
             Command::Write(write) => write.change.size() + write.key.len() + write.service.len() + 40,
             Command::Split { .. } => 600,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
-            Command::Seal { .. } | Command::Hold { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => 100,
+            Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {
+                100
+            }
             Command::Verify { from, .. } => from.len() + 40,
             Command::Merge { .. } | Command::Unseal { .. } => 2_000,
             Command::Schema(schema) => schema.size(),

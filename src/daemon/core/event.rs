@@ -44,7 +44,7 @@ pub enum Event {
         into: ShardId,
     },
     /// An operator has frozen a shard, or ends that.
-    Held {
+    Frozen {
         /// The shard.
         shard: ShardId,
         /// For so long; 0: it takes writes again. Unit: ms.
@@ -276,8 +276,8 @@ impl fmt::Display for Event {
                 }
                 write!(f, ": {entry}")
             }
-            Event::Held { shard, for_ms: 0 } => write!(f, "{shard} takes writes again"),
-            Event::Held { shard, for_ms } => {
+            Event::Frozen { shard, for_ms: 0 } => write!(f, "{shard} takes writes again"),
+            Event::Frozen { shard, for_ms } => {
                 write!(f, "{shard} takes no writes for {for_ms} ms: an operator has frozen it")
             }
             Event::BackAndForth { shard, from, to } => {

@@ -214,7 +214,7 @@ pub(super) fn tell(event: &Event) {
         }
         Event::Changed { shard } => tracing::info!(event = "replicas", shard = %shard.id, "{event}"),
         Event::Sealed { shard, into } => tracing::info!(event = "frozen", %shard, %into, "{event}"),
-        Event::Held { shard, for_ms } => tracing::info!(event = "held", %shard, for_ms, "{event}"),
+        Event::Frozen { shard, for_ms } => tracing::info!(event = "held", %shard, for_ms, "{event}"),
         Event::BackAndForth { shard, from, to } => {
             tracing::warn!(event = "back_and_forth", %shard, %from, %to, "{event}")
         }

@@ -48,7 +48,7 @@ pub(super) fn meta(shard: ShardId, applied: u64) -> ReplicaMeta {
             epoch: Epoch(1),
             replicas: Vec::new(),
             sealed: None,
-            held: None,
+            frozen: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),
             quarantined: Vec::new(),

@@ -31,7 +31,7 @@ fn history(steps: &[Step]) -> (Vec<ShardDescriptor>, Vec<ShardDescriptor>) {
         epoch: Epoch(1),
         replicas: Vec::new(),
         sealed: None,
-        held: None,
+        frozen: None,
         newest_replica: Default::default(),
         absorbed: Vec::new(),
         quarantined: Vec::new(),

@@ -15,7 +15,7 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
     leaderless(&in_state("electing"), found);
     few_copies(cluster, &shards, found);
     for shard in cluster.shards.values() {
-        held(cluster, shard, found);
+        frozen(cluster, shard, found);
     }
     for index in &cluster.policy.unbuilt {
         if cluster
@@ -110,15 +110,15 @@ fn few_copies(cluster: &Cluster, shards: &[ShardHealth<'_>], found: &mut Found) 
 /// Copies with which one node may be lost.
 const COPIES_USUAL: usize = 3;
 
-fn held(cluster: &Cluster, shard: &ShardDescriptor, found: &mut Found) {
-    let Some(held) = shard.held.filter(|held| held.ends_ms > cluster.as_of_ms) else {
+fn frozen(cluster: &Cluster, shard: &ShardDescriptor, found: &mut Found) {
+    let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) else {
         return;
     };
-    let left = span(held.ends_ms - cluster.as_of_ms);
+    let left = span(frozen.ends_ms - cluster.as_of_ms);
     let what = format!(
         "{}: an operator froze it: writes are refused until {}, for {left}",
         shard.id,
-        timestamp(held.ends_ms)
+        timestamp(frozen.ends_ms)
     );
     found.add(
         "SHARD_FROZEN",

@@ -15,16 +15,16 @@ use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::units::millis;
 
 /// Freezes the shard.
-pub(crate) async fn hold(env: &Environment, shard: ShardId, span: Duration) -> Ended {
+pub(crate) async fn freeze(env: &Environment, shard: ShardId, span: Duration) -> Ended {
     let for_ms = millis(span);
-    let held = ask(env, shard, for_ms).await?.held;
+    let frozen = ask(env, shard, for_ms).await?.frozen;
     if env.global.dry_run && !env.wants_document() {
         return env.print(&format!(
             "{shard} would take no writes for {}; reads go on\n",
             span_text(for_ms)
         ));
     }
-    let ends = held.map(|held| timestamp(held.ends_ms));
+    let ends = frozen.map(|frozen| timestamp(frozen.ends_ms));
     if env.wants_document() {
         return env.print_json(
             &json!({"schema": "isx.shard.freeze/1", "shard": shard.to_string(), "frozenUntil": ends,
@@ -43,7 +43,7 @@ pub(crate) async fn thaw(env: &Environment, shard: ShardId, dry_run: bool) -> En
     let before = find_shard(&cluster, shard)?.clone();
     let into = before.sealed.map(|sealed| sealed.into);
     let now = ask(env, shard, 0).await?;
-    if !dry_run && (now.sealed.is_some() || now.held.is_some()) {
+    if !dry_run && (now.sealed.is_some() || now.frozen.is_some()) {
         let text = format!("{shard} was frozen again meanwhile");
         return Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl shard show {}", shard)));
     }
@@ -56,11 +56,11 @@ pub(crate) async fn thaw(env: &Environment, shard: ShardId, dry_run: bool) -> En
                     "mergeGivenUp": merge, "dryRun": dry_run}),
         );
     }
-    env.print(&told(&before, before.is_held(cluster.as_of_ms), dry_run))
+    env.print(&told(&before, before.is_frozen(cluster.as_of_ms), dry_run))
 }
 
 /// What a thaw did to the shard, or would do.
-fn told(before: &ShardDescriptor, is_held: bool, dry_run: bool) -> String {
+fn told(before: &ShardDescriptor, is_frozen: bool, dry_run: bool) -> String {
     let shard = before.id;
     match (before.sealed.map(|sealed| sealed.into), dry_run) {
         (Some(DIRECTORY_SHARD), true) => {
@@ -70,7 +70,7 @@ fn told(before: &ShardDescriptor, is_held: bool, dry_run: bool) -> String {
             "{shard} stands still for a merge into {into}: {into} would be asked to give the merge up, then {shard} would serve again\n"
         ),
         (Some(into), false) => format!("{shard} serves again; its merge into {into} was given up\n"),
-        (None, true) if is_held => format!("{shard} takes no writes, as an operator wants it: that would end\n"),
+        (None, true) if is_frozen => format!("{shard} takes no writes, as an operator wants it: that would end\n"),
         (None, _) => format!("{shard} takes writes\n"),
     }
 }

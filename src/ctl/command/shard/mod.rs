@@ -163,7 +163,7 @@ pub(crate) async fn run(env: &Environment, command: ShardCommand) -> Ended {
         }
         ShardCommand::Split(args) => split::split(env, args).await,
         ShardCommand::Verb(verb) => place::run(env, verb).await,
-        ShardCommand::Freeze { shard, span } => freeze::hold(env, shard, span).await,
+        ShardCommand::Freeze { shard, span } => freeze::freeze(env, shard, span).await,
         ShardCommand::Thaw { shard, dry_run } => freeze::thaw(env, shard, dry_run).await,
         ShardCommand::SkipEntry { shard, index, term } => skip_entry(env, SkippedEntry { shard, index, term }).await,
         ShardCommand::Verify { shard } => verify::verify(env, shard).await,

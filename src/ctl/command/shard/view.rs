@@ -40,8 +40,8 @@ fn marks_of(cluster: &Cluster, shard: &ShardDescriptor) -> Vec<String> {
             into => format!("frozen for {into}"),
         });
     }
-    if let Some(held) = shard.held.filter(|held| held.ends_ms > cluster.as_of_ms) {
-        let left = span(held.ends_ms.saturating_sub(cluster.as_of_ms));
+    if let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) {
+        let left = span(frozen.ends_ms.saturating_sub(cluster.as_of_ms));
         marks.push(format!("frozen by an operator for {left}"));
     }
     let Some(laid_down) = cluster.policy.marks.get(&shard.id) else {

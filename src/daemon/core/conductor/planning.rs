@@ -155,8 +155,8 @@ impl Conductor {
                             || r.settled_nodes().is_none()
                             || self.has_lost_copy(see, l)
                             || self.has_lost_copy(see, r)
-                            || l.is_held(see.clock.wall_ms)
-                            || r.is_held(see.clock.wall_ms) => {}
+                            || l.is_frozen(see.clock.wall_ms)
+                            || r.is_frozen(see.clock.wall_ms) => {}
                     (Some(l), Some(r)) => match align(l, r) {
                         Ok(Some((add, remove))) => begins.push(swap(right, Some(add), Some(remove))),
                         Ok(None) => begins.push(Task {

@@ -280,7 +280,7 @@ impl Conductor {
             None if is_off => Next::End,
             // What is lost is made again first: a merge is never urgent.
             None if self.has_lost_copy(see, left) || self.has_lost_copy(see, right) => Next::End,
-            None if left.is_held(see.clock.wall_ms) || right.is_held(see.clock.wall_ms) => Next::End,
+            None if left.is_frozen(see.clock.wall_ms) || right.is_frozen(see.clock.wall_ms) => Next::End,
             None if left.range.end != right.range.start || left.settled_nodes() != right.settled_nodes() => Next::End,
             None => {
                 // A seal stops the shard: not before everybody who has to confirm it is there and has all entries.

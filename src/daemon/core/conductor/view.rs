@@ -156,7 +156,7 @@ impl Conductor {
                 rule,
                 is_pinned: marks.pin.is_some(),
                 is_busy: self.is_busy(see, &right_of_merges, shard),
-                is_sticky: marks.sticky_until_ms > 0 || shard.is_held(see.clock.wall_ms),
+                is_sticky: marks.sticky_until_ms > 0 || shard.is_frozen(see.clock.wall_ms),
             });
         }
     }

@@ -171,7 +171,7 @@ impl Directory {
                 newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
                 replicas,
                 sealed: None,
-                held: None,
+                frozen: None,
                 absorbed: Vec::new(),
                 quarantined: Vec::new(),
             });

@@ -320,7 +320,7 @@ fn facts(news: &News<'_>, wall_ms: u64) -> Vec<(ShardEventKind, String)> {
         (true, false) => Some(format!("{id} got a copy on {}", list(came))),
     };
     facts.extend(moved.map(|text| (ShardEventKind::Move, text)));
-    let stands = |shard: &ShardDescriptor| (shard.sealed.map(|sealed| sealed.into), shard.is_held(wall_ms));
+    let stands = |shard: &ShardDescriptor| (shard.sealed.map(|sealed| sealed.into), shard.is_frozen(wall_ms));
     if stands(before) != stands(now) {
         let text = match stands(now) {
             (Some(DIRECTORY_SHARD), _) => format!("{id} is closed: its service is dropped"),
@@ -374,7 +374,7 @@ mod tests {
             epoch: Epoch(1),
             replicas: replicas.iter().map(replica).collect(),
             sealed: None,
-            held: None,
+            frozen: None,
             absorbed: Vec::new(),
             newest_replica: ReplicaId(9),
             quarantined: Default::default(),

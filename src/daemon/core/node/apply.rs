@@ -11,7 +11,7 @@ use crate::messages::planted;
 use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiting};
 use crate::request::serve::known_or;
-use crate::shards::{closing, hold, membership, merge, seal, split, unseal};
+use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
 use crate::slips::{Slip, slips};
 use crate::state::{LogBatch, LogSeq, State, StateError};
 use crate::turn::turn;
@@ -180,7 +180,7 @@ impl Node {
             Command::Write(write) => return self.apply_write(replica, entry, write, wall_ms, state, effects),
             Command::Split { .. }
             | Command::Seal { .. }
-            | Command::Hold { .. }
+            | Command::Freeze { .. }
             | Command::Unseal { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
@@ -199,7 +199,7 @@ impl Node {
                 return Ok((Response::Error(seal::refusal(&replica.shard)), None));
             }
             Command::Deliver(_) | Command::Due(_)
-                if let Some(error) = hold::refusal(&replica.shard, replica.clock.now_ms()) =>
+                if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) =>
             {
                 return Ok((Response::Error(error), None));
             }
@@ -229,7 +229,7 @@ impl Node {
         if let Some(strange) = self.router().strange(replica, &position, true) {
             return Ok(strange);
         }
-        if let Some(error) = hold::refusal(&replica.shard, replica.clock.now_ms()) {
+        if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) {
             let known = known_or(error, write, replica, self.clock, self.config.planted.bug(), state)?;
             return Ok((known, None));
         }
@@ -309,7 +309,7 @@ impl Node {
                 left_epoch,
                 ..
             } => {
-                if let Some(error) = hold::refusal(&replica.shard, replica.clock.now_ms()) {
+                if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) {
                     return Ok(Response::Error(error));
                 }
                 if *into == DIRECTORY_SHARD
@@ -326,10 +326,10 @@ impl Node {
                 }
                 shape_now(replica, sealed)
             }
-            Command::Hold { for_ms, .. } => {
+            Command::Freeze { for_ms, .. } => {
                 let (map, turn) = (&mut self.map, &mut turn!(self, effects));
-                let held = hold::apply(replica, *for_ms, wall_ms, map, turn);
-                self.reshaped(replica, held)
+                let frozen = freeze::apply(replica, *for_ms, wall_ms, map, turn);
+                self.reshaped(replica, frozen)
             }
             Command::Unseal { proof, .. } => {
                 let unsealed = unseal::apply(replica, proof, &mut self.map, &mut turn!(self, effects));
@@ -451,7 +451,7 @@ impl Node {
         if let Err(error) = merge::check(&left.shard, left_epoch, right) {
             return Ok(Response::Error(error));
         }
-        if let Some(error) = hold::refusal(&left.shard, left.clock.now_ms()) {
+        if let Some(error) = freeze::refusal(&left.shard, left.clock.now_ms()) {
             return Ok(Response::Error(error));
         }
         let Some(taken) = self.bring_to_seal(right, seq, batch, state, effects)? else {

@@ -11,7 +11,7 @@ use crate::integrity::{blocked, quarantine};
 use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
 use crate::request::route::{Route, Router};
 use crate::request::{Asked, admit, intake, serve, status};
-use crate::shards::{hold, membership, merge, seal, split, unseal};
+use crate::shards::{freeze, membership, merge, seal, split, unseal};
 use crate::state::{State, StateError};
 use crate::time::Time;
 use crate::turn::turn;
@@ -249,8 +249,8 @@ impl Node {
                 (checked, Command::Split { epoch, at, child, id })
             }
             Request::HoldShard { for_ms, id, .. } => (
-                hold::check_proposal(shard, for_ms, &self.map),
-                Command::Hold { for_ms, id },
+                freeze::check_proposal(shard, for_ms, &self.map),
+                Command::Freeze { for_ms, id },
             ),
             Request::FreezeShard { into, left_epoch, .. } if seal::is_sealed_for(shard, into, left_epoch) => {
                 return Err(is_done());

@@ -16,8 +16,8 @@ use crate::limits::PENDING_REQUESTS_MAX;
 use crate::messages::deliver::{self, Applying};
 use crate::messages::{BATCH_TIMEOUT, planted, timers};
 use crate::replica::{self, Committed, Incoming, Replica, Waiter, Waiting};
+use crate::shards::freeze;
 use crate::shards::hibernation::is_deaf;
-use crate::shards::hold;
 use crate::shards::snapshots::manifest_of;
 use crate::state::{StagedCopy, State, StateError};
 use crate::time::Time;
@@ -535,7 +535,7 @@ impl Node {
             id: RequestId(0),
         };
         let takes = |replica: &&Replica| {
-            let stands = replica.shard.sealed.is_some() || hold::refusal_now(replica, now).is_some();
+            let stands = replica.shard.sealed.is_some() || freeze::refusal_now(replica, now).is_some();
             let leads = replica.is_leader() && !stands && !self.disks.is_refusing() && replica.blocked().is_none();
             leads && replica.waiting() < PENDING_REQUESTS_MAX
         };

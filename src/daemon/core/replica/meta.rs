@@ -79,7 +79,7 @@ pub fn empty_meta(id: ShardId) -> ReplicaMeta {
             epoch: Epoch(0),
             replicas: Vec::new(),
             sealed: None,
-            held: None,
+            frozen: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),
             quarantined: Vec::new(),

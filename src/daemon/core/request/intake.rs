@@ -6,7 +6,7 @@ use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::shards::hold;
+use crate::shards::freeze;
 use crate::state::State;
 use crate::time::Time;
 use isx_protocol::error::{Code, WireError};
@@ -37,7 +37,7 @@ pub(crate) fn takes_no(
     now: Time,
 ) -> Option<WireError> {
     let shard = replica.shard.id;
-    if let Some(error) = hold::refusal_now(replica, now) {
+    if let Some(error) = freeze::refusal_now(replica, now) {
         return Some(error);
     }
     let (outstanding, kept) = messages.outstanding(shard);

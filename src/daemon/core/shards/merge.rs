@@ -112,7 +112,7 @@ pub(crate) fn widen(left: &mut Replica, right: &ShardDescriptor) {
         right.range
     );
     left.shard.range.end = right.range.end.clone();
-    left.shard.held = None;
+    left.shard.frozen = None;
     let right_epoch = if slips(Slip::MergeForgetsEpoch) {
         Epoch(0)
     } else {
@@ -208,7 +208,7 @@ mod tests {
                 role: ReplicaRole::Voter,
             }],
             sealed: None,
-            held: None,
+            frozen: None,
             newest_replica: Default::default(),
             absorbed: Vec::new(),
             quarantined: Vec::new(),

@@ -10,14 +10,14 @@
 //! * [`split`]: one shard becomes two.
 //! * [`seal`], [`merge`], [`unseal`]: a shard stands still, and its left neighbour takes it over, or it serves again.
 //! * [`closing`]: a shard stands still because its service is dropped.
-//! * [`hold`]: an operator has writes refused for a while.
+//! * [`freeze`]: an operator has writes refused for a while.
 //! * [`membership`]: which nodes have replicas.
 //! * [`check`]: whether all these lists agree.
 mod births;
 mod check;
 pub(crate) mod closing;
+pub(crate) mod freeze;
 pub(crate) mod hibernation;
-pub(crate) mod hold;
 pub(crate) mod membership;
 pub(crate) mod merge;
 mod progress;

@@ -70,7 +70,7 @@ pub(crate) fn cut(
         epoch,
         replicas: parent.shard.replicas.clone(),
         sealed: None,
-        held: parent.shard.held,
+        frozen: parent.shard.frozen,
         newest_replica: parent.shard.newest_replica,
         absorbed: Vec::new(),
         // It begins with their rows.

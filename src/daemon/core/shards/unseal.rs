@@ -433,7 +433,7 @@ fn never_was(right: &ShardDescriptor, sealed: Sealed) -> ShardDescriptor {
         epoch: Epoch(sealed.left_epoch.0.saturating_add(1)),
         replicas: Vec::new(),
         sealed: None,
-        held: None,
+        frozen: None,
         absorbed: Vec::new(),
         newest_replica: Default::default(),
         quarantined: Vec::new(),

@@ -31,7 +31,7 @@ fn shard(id: u64, epoch: u64, start: &str, end: &str) -> ShardDescriptor {
         epoch: Epoch(epoch),
         replicas: (1..=3).map(voter).collect(),
         sealed: None,
-        held: None,
+        frozen: None,
         newest_replica: ReplicaId(3),
         absorbed: Vec::new(),
         quarantined: Vec::new(),

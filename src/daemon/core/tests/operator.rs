@@ -650,7 +650,7 @@ fn who_knows_nothing_yet_is_told_by_anybody() {
 fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
     let mut cluster = Cluster::settled(3);
     let shard = cluster.campaign();
-    let hold = |cluster: &mut Cluster, for_ms: u64, id: u128| {
+    let freeze = |cluster: &mut Cluster, for_ms: u64, id: u128| {
         let id = RequestId(id);
         cluster.ask(2, Request::HoldShard { shard, for_ms, id })
     };
@@ -662,11 +662,11 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
         _ => None,
     };
     assert_eq!(code(cluster.put(1, 1, "k1")), None);
-    let held = match hold(&mut cluster, 20_000, 2) {
-        Response::Shard(shard) => shard.held.expect("frozen"),
+    let frozen = match freeze(&mut cluster, 20_000, 2) {
+        Response::Shard(shard) => shard.frozen.expect("frozen"),
         other => panic!("{other:?}"),
     };
-    assert!(held.ends_ms > cluster.clock().wall_ms, "{held:?}");
+    assert!(frozen.ends_ms > cluster.clock().wall_ms, "{frozen:?}");
     assert_eq!(code(cluster.put(3, 3, "k3")), Some(Code::ShardHeld));
     assert_eq!(cluster.list(1), ["k1"], "reads go on, and the write did nothing");
 
@@ -691,10 +691,10 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
     assert_eq!(cluster.map_of(1).shard(right).expect("there").sealed, None);
 
     // One half is thawed by hand, the other one by time; then they are merged.
-    assert!(matches!(hold(&mut cluster, 0, 7), Response::Shard(shard) if shard.held.is_none()));
+    assert!(matches!(freeze(&mut cluster, 0, 7), Response::Shard(shard) if shard.frozen.is_none()));
     assert_eq!(code(cluster.put(1, 8, "k8")), None);
     assert_eq!(code(cluster.put(1, 9, "z")), Some(Code::ShardHeld), "that one still is");
-    while cluster.clock().wall_ms <= held.ends_ms + 5_000 {
+    while cluster.clock().wall_ms <= frozen.ends_ms + 5_000 {
         cluster.run(40);
         // Whoever asks moves the shard's clock.
         let _ = cluster.put(1, 10, "z");
@@ -709,7 +709,7 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
         id: RequestId(11),
     };
     assert_eq!(code(cluster.ask(1, directory)), Some(Code::BadRequest));
-    assert_eq!(code(hold(&mut cluster, u64::MAX, 12)), Some(Code::BadRequest));
+    assert_eq!(code(freeze(&mut cluster, u64::MAX, 12)), Some(Code::BadRequest));
 }
 
 #[test]

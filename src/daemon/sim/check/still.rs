@@ -75,8 +75,8 @@ impl Seen {
     fn stands_still(&self, replica: &Replica) -> Result<(), String> {
         let (history, clock_ms) = (replica.history, replica.clock.now_ms());
         let is_sealed = self.shard.sealed.is_some();
-        let is_held = self.shard.held.is_some_and(|held| clock_ms < held.until_ms);
-        if (is_sealed || is_held) && history != self.history {
+        let is_frozen = self.shard.frozen.is_some_and(|frozen| clock_ms < frozen.until_ms);
+        if (is_sealed || is_frozen) && history != self.history {
             let before = self.history;
             return Err(format!(
                 "it stands still, and has gone from place {before} to {history}"
@@ -107,7 +107,7 @@ fn inherits(replica: &Replica, before: &BTreeMap<ShardId, Seen>, now: &BTreeMap<
         });
         let Some((was, left)) = parent else { return Ok(()) };
         let of = left.shard.id;
-        if shard.held != left.shard.held || shard.quarantined != left.shard.quarantined {
+        if shard.frozen != left.shard.frozen || shard.quarantined != left.shard.quarantined {
             return Err(format!(
                 "it was split off {of}, which is {:?}, and is {shard:?}",
                 left.shard

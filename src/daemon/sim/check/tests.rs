@@ -20,7 +20,7 @@ fn descriptor(id: u64, epoch: u64, start: &str, end: Option<&str>) -> ShardDescr
         epoch: Epoch(epoch),
         replicas: Vec::new(),
         sealed: None,
-        held: None,
+        frozen: None,
         newest_replica: Default::default(),
         absorbed: Vec::new(),
         quarantined: Vec::new(),

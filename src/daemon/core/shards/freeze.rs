@@ -1,6 +1,6 @@
 //! A shard that an operator has frozen: for a while it takes no writes, and goes on serving reads.
 //!
-//! The hold is an entry of the shard's own log, and is over by the shard's own clock: no write behind it takes effect on any
+//! The freeze is an entry of the shard's own log, and is over by the shard's own clock: no write behind it takes effect on any
 //! copy before that, and no wall clock that jumps makes it longer. Messages for its entities, and its timers, wait as well; what
 //! its entities have sent goes on. Copies may be moved, made again and split meanwhile; only a merge has to wait.
 use super::refusals::busy;
@@ -11,12 +11,12 @@ use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
-use isx_protocol::shard_map::{Held, ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::{Frozen, ShardDescriptor, ShardMap};
 use isx_protocol::units::FREEZE;
 
-/// The refusal of a write, where the shard is held at this moment of its clock.
+/// The refusal of a write, where the shard is frozen at this moment of its clock.
 pub(crate) fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<WireError> {
-    let left_ms = shard.held?.until_ms.saturating_sub(shard_time_ms);
+    let left_ms = shard.frozen?.until_ms.saturating_sub(shard_time_ms);
     if left_ms == 0 {
         return None;
     }
@@ -32,7 +32,7 @@ pub(crate) fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<Wir
 
 /// The same for a leader, which need not trouble the log.
 pub(crate) fn refusal_now(replica: &Replica, now: Time) -> Option<WireError> {
-    replica.shard.held?;
+    replica.shard.frozen?;
     let (clock, unbooked) = replica.clock_now(now);
     // Before the first entry of a term the shard's clock stands still: the log decides, and moves it.
     if unbooked.0 == 0 {
@@ -41,7 +41,7 @@ pub(crate) fn refusal_now(replica: &Replica, now: Time) -> Option<WireError> {
     refusal(&replica.shard, clock)
 }
 
-/// Whether the leader may propose a hold, or its end (0).
+/// Whether the leader may propose a freeze, or its end (0).
 pub(crate) fn check_proposal(shard: &ShardDescriptor, for_ms: u64, map: &ShardMap) -> Result<(), WireError> {
     if let Some(error) = busy(shard) {
         return Err(error);
@@ -65,7 +65,7 @@ pub(crate) fn check_proposal(shard: &ShardDescriptor, for_ms: u64, map: &ShardMa
     }
 }
 
-/// Applies `Command::Hold`. False where the shard is held like that already.
+/// Applies `Command::Freeze`. False where the shard is frozen like that already.
 pub(crate) fn apply(
     replica: &mut Replica,
     for_ms: u64,
@@ -76,17 +76,17 @@ pub(crate) fn apply(
     if let Some(error) = busy(&replica.shard) {
         return Err(error);
     }
-    let held = (for_ms > 0).then(|| Held {
+    let frozen = (for_ms > 0).then(|| Frozen {
         until_ms: replica.clock.now_ms().saturating_add(for_ms),
         ends_ms: wall_ms.saturating_add(for_ms),
     });
-    if replica.shard.held == held {
+    if replica.shard.frozen == frozen {
         return Ok(false);
     }
-    replica.shard.held = held;
+    replica.shard.frozen = frozen;
     replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
     map.learn_shard(&replica.shard);
     let shard = replica.shard.id;
-    turn.tell(Event::Held { shard, for_ms });
+    turn.tell(Event::Frozen { shard, for_ms });
     Ok(true)
 }
