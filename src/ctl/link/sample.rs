@@ -114,8 +114,8 @@ fn shard(id: ShardId, start: Position, end: Position) -> ShardDescriptor {
         epoch: Epoch(4),
         range: KeyRange { start, end },
         replicas: (1..=3).map(replica).collect(),
+        sealed: None,
         frozen: None,
-        held: None,
         absorbed: Vec::new(),
         quarantined: Vec::new(),
         ..counted()

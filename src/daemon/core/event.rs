@@ -37,14 +37,14 @@ pub enum Event {
         shard: ShardDescriptor,
     },
     /// A shard stands still until its left neighbour takes it over.
-    Frozen {
+    Sealed {
         /// The shard.
         shard: ShardId,
         /// The left neighbour.
         into: ShardId,
     },
     /// An operator has frozen a shard, or ends that.
-    Held {
+    Frozen {
         /// The shard.
         shard: ShardId,
         /// For so long; 0: it takes writes again. Unit: ms.
@@ -62,7 +62,7 @@ pub enum Event {
         to: NodeId,
     },
     /// A shard serves again: the merge was given up.
-    Thawed {
+    Unsealed {
         /// The shard.
         shard: ShardId,
     },
@@ -267,7 +267,7 @@ impl fmt::Display for Event {
                 }
                 Ok(())
             }
-            Event::Frozen { shard, into } => write!(f, "{shard} stands still for {into}"),
+            Event::Sealed { shard, into } => write!(f, "{shard} stands still for {into}"),
             Event::Audited(entry) => {
                 let who = if entry.who.is_empty() { "a stranger" } else { &entry.who };
                 write!(f, "audit: {} by {who}", entry.call)?;
@@ -276,8 +276,8 @@ impl fmt::Display for Event {
                 }
                 write!(f, ": {entry}")
             }
-            Event::Held { shard, for_ms: 0 } => write!(f, "{shard} takes writes again"),
-            Event::Held { shard, for_ms } => {
+            Event::Frozen { shard, for_ms: 0 } => write!(f, "{shard} takes writes again"),
+            Event::Frozen { shard, for_ms } => {
                 write!(f, "{shard} takes no writes for {for_ms} ms: an operator has frozen it")
             }
             Event::BackAndForth { shard, from, to } => {
@@ -286,7 +286,7 @@ impl fmt::Display for Event {
                     "BACK_AND_FORTH a copy of {shard} went from {from} to {to} and back: it rests"
                 )
             }
-            Event::Thawed { shard } => write!(f, "{shard} serves again"),
+            Event::Unsealed { shard } => write!(f, "{shard} serves again"),
             Event::Merged { left, right } => write!(f, "{} took over {right}: {} {}", left.id, left.epoch, left.range),
             Event::Destroyed { shard, replica, why } => write!(f, "{shard} {replica} destroyed: {why}"),
             Event::Stalled { shard } => write!(f, "{shard} can't go on: the shard that it takes over is not here"),

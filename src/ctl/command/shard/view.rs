@@ -34,14 +34,14 @@ pub(crate) fn bounds(range: &KeyRange) -> (String, String) {
 /// What operators laid down for a shard, and what it is going through.
 fn marks_of(cluster: &Cluster, shard: &ShardDescriptor) -> Vec<String> {
     let mut marks = Vec::new();
-    if let Some(frozen) = shard.frozen {
-        marks.push(match frozen.into {
+    if let Some(sealed) = shard.sealed {
+        marks.push(match sealed.into {
             DIRECTORY_SHARD => "closed to be dropped".to_owned(),
             into => format!("frozen for {into}"),
         });
     }
-    if let Some(held) = shard.held.filter(|held| held.ends_ms > cluster.as_of_ms) {
-        let left = span(held.ends_ms.saturating_sub(cluster.as_of_ms));
+    if let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) {
+        let left = span(frozen.ends_ms.saturating_sub(cluster.as_of_ms));
         marks.push(format!("frozen by an operator for {left}"));
     }
     let Some(laid_down) = cluster.policy.marks.get(&shard.id) else {

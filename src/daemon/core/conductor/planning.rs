@@ -46,7 +46,7 @@ impl Conductor {
         if asked_to_spread.is_some() || ledger.settings.auto_rebalance {
             (goals.replicas, goals.bytes, goals.leaders, goals.load) = (true, true, true, true);
         }
-        // A merge stands still until all copies have applied the freeze: for as long as the slowest disk takes.
+        // A merge stands still until all copies have applied the seal: for as long as the slowest disk takes.
         let are_well = view.nodes.iter().all(|node| !node.disk.is_slow);
         (goals.split, goals.merge) = (ledger.settings.auto_split, ledger.settings.auto_split && are_well);
         let mut running = see.running_steps();
@@ -155,8 +155,8 @@ impl Conductor {
                             || r.settled_nodes().is_none()
                             || self.has_lost_copy(see, l)
                             || self.has_lost_copy(see, r)
-                            || l.is_held(see.clock.wall_ms)
-                            || r.is_held(see.clock.wall_ms) => {}
+                            || l.is_frozen(see.clock.wall_ms)
+                            || r.is_frozen(see.clock.wall_ms) => {}
                     (Some(l), Some(r)) => match align(l, r) {
                         Ok(Some((add, remove))) => begins.push(swap(right, Some(add), Some(remove))),
                         Ok(None) => begins.push(Task {

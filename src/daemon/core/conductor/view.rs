@@ -156,7 +156,7 @@ impl Conductor {
                 rule,
                 is_pinned: marks.pin.is_some(),
                 is_busy: self.is_busy(see, &right_of_merges, shard),
-                is_sticky: marks.sticky_until_ms > 0 || shard.is_held(see.clock.wall_ms),
+                is_sticky: marks.sticky_until_ms > 0 || shard.is_frozen(see.clock.wall_ms),
             });
         }
     }
@@ -166,7 +166,7 @@ impl Conductor {
         see.directory.ledger.tasks.contains_key(&shard.id)
             || right_of_merges.contains(&shard.id)
             || shard.is_joint()
-            || shard.frozen.is_some()
+            || shard.sealed.is_some()
             || self.splitting.contains_key(&shard.id)
     }
 }

@@ -170,8 +170,8 @@ impl Directory {
                 epoch: self.map.first_epoch(&new.name),
                 newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
                 replicas,
+                sealed: None,
                 frozen: None,
-                held: None,
                 absorbed: Vec::new(),
                 quarantined: Vec::new(),
             });

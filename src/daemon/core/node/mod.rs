@@ -166,7 +166,7 @@ impl Node {
             Input::Ticked => {
                 self.ticked(effects);
                 self.conduct(state, effects);
-                self.tend_freezes(state, effects);
+                self.tend_seals(state, effects);
             }
             Input::Greeted { hello } => {
                 let turn = &mut turn!(self, effects);
@@ -306,7 +306,7 @@ impl Node {
         self.shards.start_snapshots(&self.registry, &mut turn!(self, effects));
         let turn = &mut turn!(self, effects);
         self.shards
-            .put_to_bed(&self.messages, &self.peers, &self.registry, turn);
+            .put_to_sleep(&self.messages, &self.peers, &self.registry, turn);
         self.maybe_checkpoint(state, effects);
         self.life.end(&self.shards, &self.peers, &mut turn!(self, effects));
         // A check looks at all that the node knows: behind one log write in eight, which is a fifth of the time of a simulation less.
@@ -566,7 +566,7 @@ impl Node {
     fn answered_inside(&mut self, waiter: Waiter, response: Response) {
         match waiter {
             Waiter::Conductor { token } => self.conductor.answered(token, response),
-            Waiter::Thaw { shard, token } => self.shards.freezes.answered(shard, token, response),
+            Waiter::Unseal { shard, token } => self.shards.seals.answered(shard, token, response),
             Waiter::Dispatch { shard, term } => {
                 self.messages.leadership_confirmed(shard, term, false, self.clock.now);
             }
@@ -655,8 +655,8 @@ impl Node {
         self.checkpoint.leave_out(shard);
         self.watchers
             .dismiss(&replica, &self.map, &mut self.requests, &mut turn!(self, effects));
-        // Behind a freeze no entry takes effect.
-        let is_absorbed = replica.shard.frozen.is_some() && (why == merge::ABSORBED || why == closing::DROPPED);
+        // Behind a seal no entry takes effect.
+        let is_absorbed = replica.shard.sealed.is_some() && (why == merge::ABSORBED || why == closing::DROPPED);
         let hint = RouteHint::find(&self.map, &replica.shard.range.start);
         let (harmless, unknown) = replica.take_waiting();
         for waiting in harmless {
@@ -725,7 +725,7 @@ impl Node {
         for peer in self.peers.tend(self.life.started(), &self.map, turn) {
             self.shards.wake_followers_of(peer, &self.peers, turn);
         }
-        self.shards.tend_beds(&self.peers, self.life.may_vote(now), turn);
+        self.shards.tend_sleep_queue(&self.peers, self.life.may_vote(now), turn);
         if self.clockwork.begins_report(now) {
             self.tend_with_report(effects);
         }

@@ -69,8 +69,8 @@ pub(crate) fn cut(
         range: right,
         epoch,
         replicas: parent.shard.replicas.clone(),
-        frozen: None,
-        held: parent.shard.held,
+        sealed: None,
+        frozen: parent.shard.frozen,
         newest_replica: parent.shard.newest_replica,
         absorbed: Vec::new(),
         // It begins with their rows.
