@@ -2,6 +2,8 @@
 //!
 //! [`node::Node::step`] takes in what happened, [`node::Node::settle`] gives out what is to be done. No clock, thread,
 //! file, socket or unseeded chance in here; rows are read through [`state::State`].
+//!
+//! `docs/glossary.md` defines the terms that this crate uses.
 mod broken;
 mod budget;
 pub mod changes;
