@@ -1,9 +1,9 @@
 //! How well this node's disk is, and who leads instead where it is not.
 //!
-//! A disk that takes seconds for a sync fails nobody's check: the node answers, and its shards stand still, since a leader applies
+//! A disk that takes seconds for a sync fails no liveness check: the node answers, and its shards stand still, since a leader applies
 //! what is on its own disk only. And a leader without room refuses writes while others have room. So a node measures its own
 //! syncs, from the moment a write is given out until it is reported, and hands its leaderships to voters on nodes that say that
-//! their disks are well. Where nobody's is, nobody hands over: it would help nobody.
+//! their disks are well. If no disk is healthy, leaders stay: a transfer would not help.
 //!
 //! * Slow is a disk with a write that has waited for `SYNC_SLOW`, finished or not. It is well again after a time without a sync
 //!   of over `SYNC_WELL`, and with some that were faster; that time doubles each time it becomes slow again soon after.
@@ -204,7 +204,7 @@ impl Disks {
     }
 
     /// Whether it is too early to say which disks are slow: one became slow a moment ago, and others that became slow with it have
-    /// not all said so. Leaderships that are moved now may be moved to them, and then nobody leads for several of their syncs.
+    /// not all said so. Leaderships that are moved now may be moved to them, and then the shards have no leader for several of their syncs.
     pub(crate) fn are_unsettled(&self, now: Time) -> bool {
         let lasts = self.unsettled_since.map_or(Span(0), |since| now.since(since));
         lasts < UNSETTLED_MAX && self.became_slow_just_now(now)
@@ -251,7 +251,7 @@ impl Disks {
         said.is_some_and(|told| told.at > since + PROVEN_AFTER && Span::micros(told.health.sync_us) <= SYNC_WELL)
     }
 
-    /// Whether a write has to be made for no other reason than to measure the disk: it was slow, and nobody writes.
+    /// Whether a write has to be made for no other reason than to measure the disk: it was slow, and there are no other writes.
     pub(crate) fn wants_probe(&self, now: Time) -> bool {
         self.slow_since.is_some() && self.unsynced.is_empty() && now.since(self.last_sync) >= PROBE_EVERY
     }
@@ -395,7 +395,7 @@ const REST_MIN: Span = Span::secs(10);
 /// ... and at most.
 const REST_MAX: Span = Span::secs(600);
 const RELAPSE_WITHIN: Span = Span::secs(900);
-/// A slow disk is written to at least this often, or nobody would know when it is well again.
+/// A slow disk is written to at least this often, or its recovery would go unnoticed.
 const PROBE_EVERY: Span = Span::secs(1);
 /// Disks that became slow together have both said so by then: each with a write that has waited for as long.
 const PROVEN_AFTER: Span = SYNC_SLOW;

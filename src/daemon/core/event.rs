@@ -50,7 +50,7 @@ pub enum Event {
         /// For so long; 0: it takes writes again. Unit: ms.
         for_ms: u64,
     },
-    /// Somebody did, or tried, something that belongs in the audit trail.
+    /// A principal did, or tried, something that belongs in the audit trail.
     Audited(Box<AuditEntry>),
     /// A shard's copy went from one node to another and back.
     BackAndForth {

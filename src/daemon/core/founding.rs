@@ -1,4 +1,4 @@
-//! The first shards of a new cluster: the same on every founder, so that nobody has to be told.
+//! The first shards of a new cluster: the same on every founder, so that no node has to be told.
 use super::directory;
 use super::node::NodeConfig;
 use super::replica;

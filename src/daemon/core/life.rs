@@ -15,7 +15,7 @@ const _: () = assert!(TICK.0 * SILENT_TICKS > LEASE.0);
 #[derive(Debug)]
 pub(crate) struct Life {
     started: Time,
-    /// Whether this is the first start of the store: nothing was promised to anybody yet.
+    /// Whether this is the first start of the store: nothing was promised to any node yet.
     is_first: bool,
     /// No vote is given before.
     vote_from: Time,

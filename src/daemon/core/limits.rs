@@ -139,9 +139,9 @@ const _: () = assert!(ELECTION_TICKS <= ELECTION_TICKS_MIN && ELECTION_TICKS_MIN
 const _: () = assert!(2 * HEARTBEAT_TICKS < ELECTION_TICKS);
 // One report may be lost.
 const _: () = assert!(HEARS_WITHIN.0 > 2 * REPORT_EVERY.0);
-// Whoever is called silent has no lease any more: sleepers that follow it call an election at once.
+// A node that is called silent has no lease any more: sleepers that follow it call an election at once.
 const _: () = assert!(PEER_SILENT_AFTER.0 > LEASE.0 && PEER_SILENT_AFTER.0 > 2 * REPORT_EVERY.0);
-// Whoever counts as caught up finds the rest in the log's tail, and needs no other snapshot.
+// A replica that counts as caught up finds the rest in the log's tail, and needs no other snapshot.
 const _: () = assert!(CAUGHT_UP_WITHIN < LOG_TAIL_ENTRIES_MAX as u64);
 const _: () = assert!(ENTRY_BYTES_MAX < LOG_TAIL_BYTES_MAX && LOG_TAIL_BYTES_MAX < FOLLOWED_LOG_BYTES_MAX);
 // A checkpoint is due, also on the node that waits longest for it, before leaders refuse writes for want of one.

@@ -53,7 +53,7 @@ pub enum PlantedBug {
     SplitForgetsChanges,
     /// A peer whose store is another one than it registered with is let in.
     AdmitsTheWiped,
-    /// Copies on nodes that are not heard from count as good: for whoever heals, and for who lets voters go.
+    /// Copies on nodes that are not heard from count as good: both for healing and for removing voters.
     CountsTheLost,
     /// Batches of messages are numbered from one on in each life of a node.
     NamesBatchesAgain,
@@ -63,7 +63,7 @@ pub enum PlantedBug {
     MergeForgetsClock,
     /// A leader refuses writes for its own reasons before it looks whether it has done them already.
     RefusesBeforeMemory,
-    /// Whoever waits for an entry that a snapshot stands for is told that nothing was done.
+    /// A caller that waits for an entry that a snapshot stands for is told that nothing was done.
     SnapshotsForgetWaiters,
     /// A request that was handed on and not answered is told as not done.
     ForgetsForwards,
@@ -73,7 +73,7 @@ pub enum PlantedBug {
     KeepsItsPace,
     /// A leader whose disk is slow or full goes on leading.
     KeepsLeading,
-    /// A leader whose disk is slow or full hands over to whoever is there.
+    /// A leader whose disk is slow or full hands over to any voter, healthy or not.
     HandsToTheSick,
     /// A leader that has asked another copy to take over goes on answering reads under its lease.
     TransfersUnderLease,

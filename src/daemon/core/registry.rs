@@ -90,7 +90,7 @@ impl Registry {
     /// Whether a node is believed what the directory says: it holds a copy of it, as far as this node knows.
     ///
     /// The directory may have moved on while this node was away. That takes a majority of its holders, so one of those that
-    /// are still there knows the next ones ([`Registry::next_voucher`]) unless a majority is gone. Only then anybody is
+    /// are still there knows the next ones ([`Registry::next_voucher`]) unless a majority is gone. Only then any node is
     /// believed.
     pub(crate) fn believes(&self, from: NodeId, shards: &Shards, peers: &Peers, life: &Life, turn: &Turn) -> bool {
         let Some(shard) = self.directory_shard(shards) else {
@@ -107,7 +107,7 @@ impl Registry {
     }
 
     /// The holder of the directory that is to tell all that it knows: others have said for a while that the directory has
-    /// moved on, and nobody who is believed has.
+    /// moved on, and no node that is believed has.
     pub(crate) fn next_voucher(&mut self, map: &ShardMap, shards: &Shards, peers: &Peers, now: Time) -> Option<NodeId> {
         let said = map.shard(DIRECTORY_SHARD).map(|shard| shard.epoch);
         let known = self.directory_shard(shards);

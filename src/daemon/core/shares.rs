@@ -3,10 +3,10 @@
 //! A node holds things for callers: requests that wait, answers that are not read, questions that wait for changes. Each of
 //! these has a bound for the node, and no caller may use all of it. The rule is the same for everything in the table: **a
 //! principal may hold as much as is still free.** One greedy principal gets half of the bound and stops there, a second one
-//! a third, and whoever comes next finds as much free as the greediest holds. No number per principal has to be chosen, and
+//! a third, and the next one finds as much free as the greediest holds. No number per principal has to be chosen, and
 //! a principal that is alone is not held to a small one.
 //!
-//! Whoever is over its share is told [`Code::Busy`] with a time to wait, and nothing is kept of what it asked.
+//! A principal that is over its share is told [`Code::Busy`] with a time to wait, and nothing is kept of what it asked.
 use std::collections::BTreeMap;
 
 use super::broken::broken;
@@ -52,7 +52,7 @@ held! {
     Forwards = PENDING_REQUESTS_MAX, "requests handed on to other nodes";
     /// Requests that wait until a shard is merged or unsealed. Unit: requests.
     Waits = 16_384, "requests to shards that stand still";
-    /// Comparisons of a shard's replicas that somebody waits for. Unit: requests.
+    /// Comparisons of a shard's replicas that a caller waits for. Unit: requests.
     Comparisons = 256, "comparisons of replicas that are waited for";
 }
 
@@ -145,7 +145,7 @@ impl Shares {
         Ok(())
     }
 
-    /// Whether nobody holds anything.
+    /// Whether no principal holds anything.
     pub fn is_empty(&self) -> bool {
         self.by_principal.is_empty()
     }
@@ -158,7 +158,7 @@ pub fn share_left(what: Held, own: usize, total: usize) -> usize {
     if own == 0 { free } else { free.saturating_sub(own) }
 }
 
-/// What somebody hears whose share is full.
+/// The error for a principal whose share is full.
 pub fn over(who: &str, what: Held, own: usize) -> WireError {
     let name = who
         .split_once('/')

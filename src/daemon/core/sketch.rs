@@ -94,7 +94,7 @@ impl State for Sketch<'_> {
         self.undo.take_back(&mut self.put);
     }
 
-    /// Nobody compares rows that are not there.
+    /// Rows that do not exist are never compared.
     fn keep(&mut self, _: Slice) {}
 }
 

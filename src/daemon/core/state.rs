@@ -48,7 +48,7 @@ pub trait State {
     fn keep(&mut self, slice: Slice);
 }
 
-/// What was put into rows since [`State::begin`], for whoever keeps them in a map: `V` is what the map had.
+/// What was put into rows since [`State::begin`], for a state that keeps them in a map: `V` is what the map had.
 #[derive(Debug)]
 pub struct Undo<V> {
     is_begun: bool,

@@ -1,7 +1,7 @@
 //! The latest changes of one shard, in memory, for those who follow them.
 //!
 //! Filled as entries are applied, so every replica of the shard has the same, but for how far back it reaches: a restart
-//! or a snapshot begins anew. Whoever asks for changes from further back gets the rows instead (`news.rs`):
+//! or a snapshot begins anew. A watcher that asks for changes from further back gets the rows instead (`news.rs`):
 //! each head row knows the place of its last change.
 use std::collections::VecDeque;
 
@@ -65,7 +65,7 @@ impl Changes {
 
     /// Notes a change, and forgets the oldest beyond the bounds.
     pub fn push(&mut self, noted: Noted, bytes_max: usize) {
-        // Whoever has read up to the later place would never hear of this one.
+        // A watcher that has read up to the later place would never hear of this one.
         let last = self.items.back().map(|last| last.at);
         assert!(
             last <= Some(noted.at),
@@ -172,7 +172,7 @@ impl Changes {
         known.map_or(self.floor, |&(_, floor)| floor)
     }
 
-    /// A planted bug: the changes are lost, and nobody is told.
+    /// A planted bug: the changes are lost, and no watcher is told.
     pub fn lose(&mut self) {
         self.items.clear();
         self.bytes = 0;

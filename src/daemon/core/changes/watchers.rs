@@ -1,7 +1,7 @@
 //! Those who follow the changes of entities: answered from the shard's latest changes, or kept waiting until there are some.
 //!
-//! An answer is right whoever gives it: what is applied is committed, and says up to which place of the shard's history it
-//! goes. That its leader is the leader is only asked (like for a read) so that nobody waits at one that is not.
+//! An answer is right whichever replica gives it: what is applied is committed, and says up to which place of the shard's history it
+//! goes. That its leader is the leader is only asked (like for a read) so that no watcher waits at one that is not.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::news::{Documents, covered, news};
@@ -181,7 +181,7 @@ impl Watchers {
             Err(error) => return unread(replica, read.waiting, error, requests),
         }
         let now = turn.now();
-        // Whoever waits must be told before it gives up.
+        // The watcher must get an answer before its deadline.
         let until = (now + Span::millis(wait_ms.into())).min(read.waiting.deadline - Span::millis(20));
         let watcher = Watcher {
             read,

@@ -17,7 +17,7 @@ impl Conductor {
         out.request(Waiter::Conductor { token }, request);
     }
 
-    /// Whether something is asked of a shard that changes it: a look stands in nobody's way.
+    /// Whether something is asked of a shard that changes it: a look blocks nothing.
     pub(super) fn is_asked(&self, shard: ShardId) -> bool {
         let changes = |asked: &Asked| asked.shard == shard && asked.kind != AskedKind::Look;
         self.asked.values().any(changes)

@@ -21,12 +21,12 @@ pub(crate) enum Ask {
     Propose(DirectoryCommand),
     /// The same, unless something was proposed about this topic a moment ago.
     ProposeOnce { topic: u64, command: DirectoryCommand },
-    /// The same, for somebody who waits for its outcome.
+    /// The same, for a caller who waits for its outcome.
     ProposeFor {
         waiting: Waiting,
         command: DirectoryCommand,
     },
-    /// Answer somebody.
+    /// Answer a waiting caller.
     Answer { waiting: Waiting, response: Response },
     /// Tell people and metrics.
     Tell(Event),

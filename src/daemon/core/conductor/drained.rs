@@ -76,7 +76,7 @@ impl Conductor {
         }
     }
 
-    /// Shards that somebody else leads than the node they are pinned to, which could.
+    /// Shards that are not led by the node they are pinned to, although that node could lead them.
     fn pinned_elsewhere(&self, see: &Seen<'_>, drained: &BTreeSet<NodeId>, within: Span) -> Vec<(ShardId, NodeId)> {
         let now = see.now();
         let mut transfers = Vec::new();

@@ -13,7 +13,7 @@ use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
-/// Somebody wants a service to go: the one of this number, or nothing is done.
+/// A request to drop a service. It applies only to the service with this number.
 pub(crate) struct WantedDrop {
     pub(crate) waiting: Waiting,
     pub(crate) name: String,
@@ -22,7 +22,7 @@ pub(crate) struct WantedDrop {
     pub(crate) dry_run: bool,
 }
 
-/// Somebody who waits to hear what is in the way.
+/// A caller who waits to hear what is in the way.
 #[derive(Debug)]
 pub(super) struct DropCheck {
     waiting: Waiting,
@@ -39,7 +39,7 @@ pub(super) struct DropCheck {
 }
 
 impl Conductor {
-    /// Somebody wants a service to go, or to know whether it could. The answer, unless that has to be looked at first.
+    /// Handles a request to drop a service, or its dry run. Returns the answer, unless a check must run first.
     pub(crate) fn ask_drop(
         &mut self,
         now: Time,
@@ -254,7 +254,7 @@ impl Conductor {
                     }
                     (None, Some(next)) => {
                         check.wanted.insert(shard, next);
-                        // It gets on: many deleted entities take many answers.
+                        // The check makes progress: many deleted entities take many answers.
                         check.since = now;
                     }
                     (None, None) => {}
@@ -275,9 +275,9 @@ pub(super) fn is_of(shard: &ShardDescriptor, service: &str) -> bool {
 
 /// A shard that can say nothing for so long is in the way itself.
 const LOOK_FOR: Span = Span::secs(3);
-/// More would be somebody who asks over and over.
+/// Only a caller that repeats its request would need more.
 const DROP_CHECKS_MAX: usize = 16;
-/// Shards close within milliseconds where all is well; what is closed serves nobody.
+/// Shards close within milliseconds where all is well; what is closed serves no requests.
 const DROP_FOR: Span = Span::secs(10);
 const NOT_ALL_KNOWN: &str = "not all of its shards were known to be closed in time";
 const FINISH_TOPIC: u64 = 2 << 40;

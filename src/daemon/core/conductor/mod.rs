@@ -203,7 +203,7 @@ impl Conductor {
         self.led.insert(from, (report.led, report.map_version));
     }
 
-    /// Somebody's disk became well, or is not any more.
+    /// A node's disk became healthy or unhealthy.
     pub(crate) fn disks_changed(&mut self) {
         self.load_changes += 1;
     }
@@ -300,7 +300,7 @@ impl Conductor {
         std::mem::take(&mut self.stands_still)
     }
 
-    /// Goes on with merges whose right shard stands still now: nobody serves its keys until the next step is done, and a
+    /// Goes on with merges whose right shard stands still now: no node serves its keys until the next step is done, and a
     /// round is up to `ROUND_EVERY` away.
     pub(crate) fn hurry_merges(&mut self, see: &Seen<'_>, out: &mut Asks) {
         let ledger = &see.directory.ledger;
@@ -347,7 +347,7 @@ fn align(left: &ShardDescriptor, right: &ShardDescriptor) -> Result<Option<(Node
     Ok(add.zip(remove))
 }
 
-/// The same step for the same epoch has the same id, whoever asks.
+/// The same step for the same epoch has the same id, whichever conductor asks.
 pub(crate) fn step_id(op: OpId, shard: ShardId, epoch: Epoch) -> RequestId {
     RequestId(u128::from(op.0) << 96 | u128::from(shard.0 & 0xffff_ffff) << 64 | u128::from(epoch.0) | 1 << 127)
 }
@@ -409,7 +409,7 @@ const OWN_LOOKED_AT_WHOLE: u64 = 10;
 /// A leadership that is shorter may not be remembered.
 const LEADERS_EVERY: Span = Span::secs(1);
 const LEADERS_AT_ONCE: usize = 256;
-/// A new leader first hears from everybody.
+/// A new leader first hears from every node.
 const SETTLE_FIRST: Span = Span::millis(2_500);
 /// ... and plans once.
 const SETTLED_AFTER: Span = Span::millis(3_000);
@@ -422,7 +422,7 @@ const RETRY_AFTER: Span = Span::millis(100);
 const DOWN_AFTER: Span = Span::secs(5);
 // Others lead in a node's place before its copies are replaced.
 const _: () = assert!(DOWN_AFTER.0 > crate::limits::PEER_SILENT_AFTER.0);
-/// A learner without a task is somebody's half done work for this long.
+/// For this long, a learner without a task counts as part of an unfinished change.
 const STRAY_FOR: Span = Span::secs(5);
 const SPLIT_AGAIN_AFTER: Span = Span::secs(60);
 const HAND_OVER_EVERY: Span = Span::secs(1);

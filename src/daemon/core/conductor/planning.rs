@@ -225,7 +225,7 @@ impl Conductor {
         let lost = remove
             .and_then(|from| view.node(from))
             .filter(|node| node.is_lost(&view.settings));
-        // Copies more or fewer because somebody said how many.
+        // Replicas that are added or removed because an operator set their number.
         let for_copies = match step.kind {
             StepKind::SwapReplica { .. } => None,
             _ => running(&|goal: &Goal| matches!(goal, Goal::SetReplicas { of, .. } if see.is_within(step.shard, of))),
@@ -247,7 +247,7 @@ impl Conductor {
             return true;
         };
         let is_rebalance = op.goal == Goal::Rebalance;
-        // Whoever pauses a rebalancing does not mean lost copies.
+        // Pausing a rebalance does not pause the healing of lost replicas.
         let (op, is_running) = (
             op.id,
             op.state == OpState::Running || is_rebalance && step.why == Why::Heal,
@@ -309,7 +309,7 @@ impl Conductor {
 }
 
 impl Seen<'_> {
-    /// Whether a shard that is at nothing has copies at both ends of a move, the new one a voter: somebody else put the other one there.
+    /// Whether a shard without a task has copies at both ends of a move, the new one a voter: another change put the other one there.
     fn is_made_idle(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
         let votes_on = |shard: &ShardDescriptor, node: NodeId| {
             let copy = shard.replica_on(node);

@@ -55,7 +55,7 @@ impl Meter {
 }
 
 impl Conductor {
-    /// Notes how far operations are, whoever looks or not: looking must change nothing.
+    /// Records the progress of operations even if no client asks: a query must change nothing.
     pub(super) fn measure(&mut self, see: &Seen<'_>) {
         let now = see.now();
         if now.since(self.last_measured) < MEASURE_EVERY {

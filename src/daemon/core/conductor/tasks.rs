@@ -44,7 +44,7 @@ impl Conductor {
         }
     }
 
-    /// A sealed shard serves nobody: a merge that does not come about at once is given up.
+    /// A sealed shard serves no requests: a merge that does not come about at once is given up.
     fn watch_sealed(&mut self, see: &Seen<'_>, task: &Task, right: ShardId, is_off: bool, out: &mut Asks) {
         if see.map.shard(right).is_none_or(|right| right.sealed.is_none()) {
             return;
@@ -165,7 +165,7 @@ impl Conductor {
             }))
         };
         let by_id = add.and_then(|(_, replica)| shard.replica(replica));
-        // A learner that somebody left there does as well.
+        // A learner that an earlier change left there does as well.
         let left_there = add.and_then(|(node, _)| shard.replica_on(node));
         let added = by_id.or_else(|| left_there.filter(|there| there.role == ReplicaRole::Learner));
         let removed = remove.and_then(|node| shard.replica_on(node));
@@ -185,7 +185,7 @@ impl Conductor {
         }
         match (add, added) {
             (Some((node, replica)), None) => {
-                // There already; or it was there and somebody removed it, and its id must not come back.
+                // There already; or it was there and was removed, and its id must not come back.
                 if shard.replica_on(node).is_some() || replica <= shard.newest_replica {
                     return Next::End;
                 }
@@ -193,7 +193,7 @@ impl Conductor {
             }
             (Some(_), Some(added)) if added.role == ReplicaRole::Learner => {
                 let mut changes = vec![ReplicaChange::Promote { replica: added.id }];
-                // Somebody must be there to lead while the votes change hands: where nobody else is, the new copy votes
+                // A voter must be there to lead while the votes change hands: where there is no other, the new copy votes
                 // first, and takes over when the old one goes.
                 let removed = removed.filter(|removed| removed.role == ReplicaRole::Voter);
                 if let Some(removed) = removed.filter(|removed| see.has_other_voter(shard, removed.id)) {
@@ -216,7 +216,7 @@ impl Conductor {
         }
     }
 
-    /// A copy that is back where it lately left: somebody, or two rules, pull in two directions.
+    /// A copy that is back where it lately left: an operator's orders or two rules conflict.
     fn tell_way_back(&self, see: &Seen<'_>, moved: &RecentMove, out: &mut Asks) {
         let cooldown_ms = see.directory.ledger.settings.cooldown_ms;
         let within_ms = cooldown_ms.saturating_mul(BACK_WITHIN_COOLDOWNS);
@@ -283,7 +283,7 @@ impl Conductor {
             None if left.is_frozen(see.clock.wall_ms) || right.is_frozen(see.clock.wall_ms) => Next::End,
             None if left.range.end != right.range.start || left.settled_nodes() != right.settled_nodes() => Next::End,
             None => {
-                // A seal stops the shard: not before everybody who has to confirm it is there and has all entries.
+                // A seal stops the shard: not before every replica that has to confirm it is there and has all entries.
                 let absent = right.replicas.iter().find(|replica| !see.is_up(replica.node));
                 let load = self.loads.get(&right.id);
                 let is_behind = load.is_some_and(|(_, load)| !load.behind.is_empty());

@@ -1,7 +1,7 @@
 //! A new service: its shards begin as one entry of the directory.
 //!
 //! The entry fixes ids, ranges, copies and the first epoch. Each node that is named makes its copy when it hears of the shard at
-//! that epoch and has none and never had one: all begin alike, as founders do, so nobody has to be told by anybody else. A node
+//! that epoch and has none and never had one: all begin alike, as founders do, so the nodes need not coordinate. A node
 //! that hears late finds a shard that has lived without it, as after any absence.
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -21,7 +21,7 @@ impl Directory {
         self.check_members()?;
         let version = self.map.version;
         let ahead = self.learnt.iter().find(|&(_, &learnt)| learnt > version);
-        // Whoever has heard of all up to this version would never be told of it.
+        // A node that has heard of all up to this version would never be told of it.
         broken!(
             ahead.is_some(),
             "{ahead:?} was learnt, and the directory is at version {version}"
@@ -66,7 +66,7 @@ impl Directory {
         Ok(())
     }
 
-    /// A name means one member, and a token that is used up lets nobody in.
+    /// A name means one member, and a token that is used up lets no host in.
     fn check_members(&self) -> Result<(), String> {
         let mut names = BTreeMap::new();
         let members = self.map.nodes.values();
@@ -84,11 +84,11 @@ impl Directory {
         Ok(())
     }
 
-    /// Whoever reads the rows, after a restart or from a snapshot, knows what this replica knows.
+    /// Checks that loading the rows, after a restart or from a snapshot, gives this replica's state.
     fn check_rows(&self, state: &dyn State) -> Result<(), String> {
         let rows = match Self::load(state) {
             Ok(rows) => rows,
-            // A damaged row is found by whoever needs it.
+            // A damaged row is found by the read that needs it.
             Err(StateError::Checksum { .. }) => return Ok(()),
             Err(error) => return Err(error.to_string()),
         };

@@ -60,7 +60,7 @@ pub enum DirectoryCommand {
         name: String,
         /// Its number: another service of this name is not meant.
         number: u64,
-        /// The catalogue's revision at which nobody named it.
+        /// The catalogue's revision at which no schema named it.
         revision: u64,
     },
     /// All shards are closed: the service goes.
@@ -120,7 +120,7 @@ impl DirectoryCommand {
         matches!(self, Found { .. } | AllocateIds { .. } | LearnShards(_))
     }
 
-    /// Whether somebody outside has worded it. What the directory's leader words itself it also bounds.
+    /// Whether the command's text comes from outside. The directory's leader bounds the text that it writes itself.
     pub(super) fn asked_outside(&self) -> bool {
         match self {
             DirectoryCommand::Register(_)

@@ -6,10 +6,10 @@
 //! ```
 //! A shard is closed by an entry of its own log, which does nothing where there is anything left in it; behind it nothing
 //! changes. The directory lets go of the service only when all its keys lie in shards that are closed for this drop, so
-//! nothing can be lost that was written meanwhile, whoever leads what. A closed shard is opened again only with a proof that
+//! nothing can be lost that was written meanwhile, whichever nodes lead. A closed shard is opened again only with a proof that
 //! the drop was given up, and a drop that was given up is never finished.
 //!
-//! What was dropped is remembered by its name: shards with lower ids are no more. Whoever has a copy of one destroys it when
+//! What was dropped is remembered by its name: shards with lower ids are no more. A node that has a copy of one destroys it when
 //! it hears that, however late.
 use super::Directory;
 use super::catalog::version_row;

@@ -117,7 +117,7 @@ impl Ledger {
         }
     }
 
-    /// The operation with the same goal that is under way: whoever asks again attaches to it.
+    /// The operation with the same goal that is under way: a repeated request attaches to it.
     pub fn same(&self, goal: &Goal, request: RequestId) -> Option<&Op> {
         let by_request = self.ops.values().find(|op| op.request == request && request.0 != 0);
         by_request.or_else(|| self.open().find(|op| op.goal == *goal))

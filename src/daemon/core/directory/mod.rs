@@ -181,7 +181,7 @@ impl Directory {
         })
     }
 
-    /// What somebody lacks who has heard of everything up to `version`: all of the map where that is too long ago. Nodes
+    /// What a caller lacks if it has everything up to `version`: all of the map where that is too long ago. Nodes
     /// and services are few and always in it. Schemas are in it that are newer than `revision`.
     pub fn view_since(&self, version: u64, revision: u64) -> MapView {
         let schemas = self.map.schemas_since(revision);
@@ -255,7 +255,7 @@ impl Directory {
         }
     }
 
-    /// What a change would be answered now: it is applied to a copy that nobody keeps.
+    /// What a change would be answered now: it is applied to a copy that is then discarded.
     pub(crate) fn try_out(command: &DirectoryCommand, wall_ms: u64, state: &dyn State) -> Result<Response, StateError> {
         let mut sketch = Sketch::over(state);
         Ok(Self::load(state)?.apply(command, wall_ms, &mut sketch))
@@ -270,7 +270,7 @@ impl Directory {
         if self.map.nodes.is_empty() && !command.may_precede_founding() {
             return Response::Error(WireError::new(Code::NotServing, NOT_FOUNDED));
         }
-        // Whoever let it in may have had a mistake; what is written down stays.
+        // The node that admitted the command may have a bug, and a stored command is permanent.
         if let Some(error) = command.asked_outside().then(|| text::check(command).err()).flatten() {
             return Response::Error(error);
         }

@@ -215,7 +215,7 @@ pub(super) fn name_taken(other: &NodeInfo, asks: &NodeInfo) -> WireError {
             other.address
         )
     } else {
-        // A host that began anew with an empty directory looks like this, and so does somebody who wants to be it.
+        // A host that began anew with an empty directory looks like this, and so does an impostor.
         format!(
             "{name} has not started yet and has another key. If this host lost that key: `isxctl node forget {name}`, \
              then join again under another name. If not, somebody else asked first: find out who"

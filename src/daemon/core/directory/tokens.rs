@@ -44,7 +44,7 @@ impl Directory {
         if let Err(why) = new.check() {
             return bad(why);
         }
-        // Nobody could use it.
+        // No host could use it.
         if let Some(Err(error)) = new.allowed.name.as_ref().map(|name| self.new_id(name)) {
             return Response::Error(error);
         }

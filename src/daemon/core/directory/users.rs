@@ -1,4 +1,4 @@
-//! Users in the directory: made and removed by admins, asked for by whoever signs a certificate.
+//! Users in the directory: made and removed by admins, read by the node that signs a certificate.
 use super::Directory;
 use super::rows::put;
 use crate::state::State;
@@ -29,7 +29,7 @@ impl Directory {
             // The same order a second time.
             Some(known) if known.role == role && known.removed_ms.is_none() => return told(known.clone()),
             Some(known) if known.removed_ms.is_some() => {
-                // Somebody may still hold a certificate of that name.
+                // A client may still hold a certificate of that name.
                 return refused(
                     Code::Exists,
                     format!("user {name} was removed, and its name is not given again"),

@@ -57,7 +57,7 @@ impl Subject {
         delta: &mut Delta,
     ) -> Result<Vec<Sent>, StateError> {
         if let Some(document) = decided.document {
-            // Whoever follows the entity's changes would not hear of this one.
+            // A watcher that follows the entity's changes would not hear of this one.
             assert!(
                 context.change_at >= self.head.changed_at,
                 "{} changes at place {} of {}, and did so before at {}",

@@ -172,7 +172,7 @@ fn entries_that_nobody_looked_after_are_taken_back() {
     }
     world.settle();
     assert_eq!(is_exact(&world), Ok(2));
-    // Without an index no entry is anybody's own.
+    // Without an index no entry belongs to an entity.
     change_schema(&mut world, 4, false);
     let stale = world.write("campaign", "c-1", reindex("channel", true, &[]));
     assert_eq!(stale.expect_err("no index any more").0, Code::SchemaBehind);

@@ -11,14 +11,14 @@ use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, message_rest, partner_rest, row_key, work_key};
 
-/// A message as it lies in its sender's rows and travels: nobody between the two ends reads it.
+/// A message as it lies in its sender's rows and travels: no node between the two ends reads it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Letter {
     /// How many messages caused one another up to this one; 1 for one that a write caused.
     pub depth: u8,
     /// When it was recorded, by the leader's wall clock. Unit: ms since 1970.
     pub wall_ms: u64,
-    /// Whoever refuses it sends `body` back, and it is parked.
+    /// A receiver that refuses it sends `body` back, and it is parked.
     pub returns: bool,
     /// What it asks for.
     pub body: Body,
@@ -97,7 +97,7 @@ pub struct Tally {
     pub bodies: u64,
 }
 
-/// A message that was refused, kept by its sender until somebody decides what becomes of it.
+/// A message that was refused, kept by its sender until an operator decides what becomes of it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parked {
     /// Which refusal.
@@ -180,7 +180,7 @@ pub struct PairNews {
     pub partner: Option<Partner>,
     /// The message that was recorded with it.
     pub letter: Option<Filed>,
-    /// Somebody wants it to be tried at once.
+    /// An immediate retry was requested.
     pub again: bool,
 }
 

@@ -200,7 +200,7 @@ pub(super) fn send(
             state,
         );
         state.put(row, Some(codec::encode(&partner)));
-        // Entries of indexes are nobody's concern who writes.
+        // Index entries do not concern the client that writes.
         if index::parts(to.parts().0).is_none() {
             sent.push(Sent {
                 to: to.clone(),

@@ -1,4 +1,4 @@
-//! What a sender's rows say of one receiver, for whoever wants to know what became of a message.
+//! What a sender's rows say of one receiver, for a caller that asks what became of a message.
 use super::message::*;
 use crate::state::{State, StateError};
 use isx_protocol::activity::{PAIR_VIEW_MAX, PairView};

@@ -1,4 +1,4 @@
-//! What an entity remembers of the versions before its current one: a few lines each, for whoever asks how it came to be so.
+//! What an entity remembers of the versions before its current one: a few lines each, for history queries.
 //!
 //! It lies in the head row as one piece of bytes that a write copies and adds to, without taking it apart: an entity that was
 //! written once has none. A row of its own for each version would cost another row in every checkpoint.

@@ -1,6 +1,6 @@
 //! What is to happen to an entity at a time of its shard's clock for it.
 //!
-//! A timer is a row of the work space: the entity, what for, and when. Whoever sets it again or takes it away changes that
+//! A timer is a row of the work space: the entity, what for, and when. Resetting or removing it changes that
 //! row, in the same entry as all else; a [`Timer`] that was proposed for the row as it was then finds another and does
 //! nothing. The shard's clock never runs ahead of real time, so nothing happens too early, whatever wall clocks do.
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! Entries that a copy can't apply: the copy stops there, the node's other shards go on.
 //!
 //! An entry whose commands panic, or whose rows or commands this build can't read, leaves no trace: what it put is taken back,
-//! nobody is answered. The copy keeps its place in the shard's log and votes, and serves nothing. If it is the only one, another
+//! no caller is answered. The copy keeps its place in the shard's log and votes, and serves nothing. If it is the only one, another
 //! copy takes over. Where all copies stop at the same entry an operator may have it skipped ([`SkippedEntry`]): the directory
 //! takes the order only when every copy has reported that it stands there, and tells it to all with the map. A copy that has
 //! applied the entry all the same, or was skipped past another way, differs from the others, says so, and is replaced.

@@ -117,7 +117,7 @@ impl Integrity {
                 self.compare(shard, shards, requests, turn);
             } else if pass.may_ask(now) && (!is_awaited || asked_for <= PASSES_ASKED_AT_ONCE) {
                 replica.propose(pass.ask(turn.config.node, now), own(now));
-                // Nobody's request.
+                // This is not a client's request.
                 replica.uncount_request();
                 shards.touched.insert(shard);
             }
@@ -268,11 +268,11 @@ fn not_finished(shard: ShardId) -> WireError {
     WireError::new(Code::Busy, text)
 }
 
-/// Passes that nobody waits for, at a time. Unit: shards.
+/// Passes that no caller waits for, at a time. Unit: shards.
 const PASSES_AT_ONCE: usize = 1;
-/// Passes that somebody waits for, at a time; further ones wait for their turn. Unit: shards.
+/// Passes that a caller waits for, at a time; further ones wait for their turn. Unit: shards.
 const PASSES_ASKED_AT_ONCE: usize = 4;
-/// Between two passes of a shard that somebody asked for: whoever asks again and again gets one a second and not more.
+/// The pause between two requested passes of a shard: repeated requests get at most one pass a second.
 const PAUSE_BETWEEN_ASKED: Span = Span::secs(1);
 /// Slices whose sums are outstanding on this node. Unit: slices.
 const SUMMING_MAX: usize = 64;

@@ -1,7 +1,7 @@
 //! One comparison of a shard's replicas, from its first row to its last: see [`super::slice`].
 //!
 //! A pass goes through all rows of a shard. Where a slice differs, the next slices narrow the place down to a row, each at
-//! an entry of its own. What most voters have is right. Where no majority agrees nobody can say who is right.
+//! an entry of its own. What most voters have is right. Where no majority agrees the correct replica is unknown.
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -30,7 +30,7 @@ pub(super) struct Pass {
     totals: BTreeMap<ReplicaId, Total>,
     narrowing: Option<Narrowing>,
     difference: Option<Difference>,
-    /// Somebody asked for it, and may have gone since.
+    /// A caller asked for it, and may have gone since.
     is_asked_for: bool,
     waiters: Vec<Waiting>,
     /// They asked when the pass had begun: the next one is for them.
@@ -114,13 +114,13 @@ impl Pass {
             return self.waiters_of_next.push(waiting);
         }
         if has_begun {
-            // Nobody has asked for the one under way: it may have missed what was there by now, so it begins again, in a hurry.
+            // No caller has asked for the one under way: it may have missed what was there by now, so it begins again, in a hurry.
             *self = Self::new(term, now);
         }
         self.wait(waiting);
     }
 
-    /// Whether somebody waits for it, or for the next one, which can't begin before.
+    /// Whether a caller waits for it, or for the next one, which can't begin before.
     pub(super) fn is_awaited(&self) -> bool {
         !self.waiters.is_empty() || !self.waiters_of_next.is_empty()
     }
@@ -232,7 +232,7 @@ impl Pass {
                 self.from = next;
                 Outcome::GoesOn
             }
-            // Without `right` there was nobody to compare with: it is tried again later.
+            // Without `right` there was no replica to compare with: it is tried again later.
             _ => Outcome::Whole,
         }
     }
@@ -331,7 +331,7 @@ impl Total {
 }
 
 struct SliceVerdict {
-    /// What most voters have; where nobody differs, what all have that answered.
+    /// What most voters have; where no replica differs, what all have that answered.
     right: Option<SliceSum>,
     wrong: BTreeSet<ReplicaId>,
     is_undecided: bool,
@@ -390,6 +390,6 @@ fn printable(row: &Bytes) -> String {
     format!("`{}`", row.escape_ascii())
 }
 
-/// Narrowing ends behind so many slices even if the row was not found: somebody may be writing it.
+/// Narrowing ends behind so many slices even if the row was not found: a client may be writing it.
 const NARROWING_STEPS_MAX: u32 = 20;
 const _: () = assert!(1 << NARROWING_STEPS_MAX > SLICE_ROWS);

@@ -8,7 +8,7 @@
 //!
 //! Of a quarantined copy only the rows are in doubt. Its log has checksums of its own and was checked when it was read,
 //! so it goes on to vote and to acknowledge: to forget what it acknowledged would be worse. It stands for election only
-//! where nobody else does, and then hands over at once.
+//! where no other replica does, and then hands over at once.
 use std::collections::BTreeSet;
 
 use super::{Integrity, blocked};
@@ -111,7 +111,7 @@ impl Integrity {
         });
     }
 
-    /// Shards led here whose replicas differ while nobody can say which is right, for people.
+    /// Shards led here whose replicas differ while the correct one is unknown, for people.
     pub(crate) fn differences(&self) -> impl Iterator<Item = String> {
         self.undecided().map(|shard| {
             format!(

@@ -3,7 +3,7 @@
 //! An entry of the shard's log ([`crate::command::Command::Verify`]) names a place in the shard's rows. Applying it, every
 //! copy keeps a slice of its rows from there on exactly as they are at that index; its driver reads the slice on another
 //! thread, checks each row's checksum on the way, and the sum goes to the leader, which compares. Nothing is counted per
-//! write, every kind of row is covered, and reading everything now and then finds damage that nobody has asked for yet.
+//! write, every kind of row is covered, and reading everything now and then finds damage that no request has hit yet.
 use bytes::Bytes;
 
 use crate::time::Span;
@@ -84,7 +84,7 @@ impl Summing {
     }
 }
 
-/// Folds some bytes, and how many there are, into a hash. The same on every machine; not meant to withstand anybody who
+/// Folds some bytes, and how many there are, into a hash. The same on every machine; not meant to withstand an attacker who
 /// searches for collisions.
 pub fn mix(hash: u64, bytes: &[u8]) -> u64 {
     let fold = |a: u64, b: u64| {
@@ -104,7 +104,7 @@ pub fn mix(hash: u64, bytes: &[u8]) -> u64 {
 pub const SLICE_ROWS: u32 = 4_096;
 /// A slice is closed when it is over this. Unit: bytes.
 pub const SLICE_BYTES: u64 = 1 << 20;
-/// Between two slices of a shard that nobody waits for: at most 4 MiB a second are read for it.
+/// Between two slices of a shard that no caller waits for: at most 4 MiB a second are read for it.
 pub const SLICE_EVERY: Span = Span::millis(250);
 /// Copies that have not answered after this long are left out of the comparison.
 pub const SLICE_TIMEOUT: Span = Span::secs(5);

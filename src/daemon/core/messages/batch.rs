@@ -174,7 +174,7 @@ impl Batches {
         late.map(|(&id, _)| id).collect()
     }
 
-    /// Checks that everybody who waits for a batch waits for one that is under way.
+    /// Checks that every pair that waits for a batch waits for one that is under way.
     ///
     /// # Errors
     /// The invariant that does not hold.

@@ -137,7 +137,7 @@ pub(crate) fn acknowledge(
     let mut delta = Delta::default();
     for known in all.iter().filter(|known| range.contains(&known.from)) {
         if state.made() > MADE_BYTES_MAX {
-            // Whoever leads acknowledges the rest again before long.
+            // The leader acknowledges the rest again before long.
             break;
         }
         outbox::acknowledge(known, state, &mut delta)?;

@@ -186,7 +186,7 @@ impl Messages {
         self.senders.remove(&shard);
     }
 
-    /// The shard's rows can't be read here. The copy is replaced; whoever leads then has a list of its own.
+    /// The shard's rows can't be read here. The copy is replaced; the next leader has a list of its own.
     pub(crate) fn give_up(&mut self, shard: ShardId) {
         self.active.remove(&shard);
         self.senders.remove(&shard);
@@ -401,7 +401,7 @@ impl Messages {
     }
 }
 
-/// Nobody waits for the outcome.
+/// No caller waits for the outcome.
 fn own_waiting(now: Time) -> Waiting {
     Waiting {
         waiter: Waiter::Own,

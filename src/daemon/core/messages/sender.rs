@@ -147,7 +147,7 @@ impl Sender {
         self.unread.retain(|(start, end)| start < end);
     }
 
-    /// Checks that the sums match, and that somebody sees to each pair. Of many pairs only some, or a debug build would do nothing
+    /// Checks that the sums match, and that no pair is left unattended. Of many pairs only some, or a debug build would do nothing
     /// else.
     ///
     /// # Errors

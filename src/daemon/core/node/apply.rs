@@ -101,7 +101,7 @@ impl Node {
         Ok(())
     }
 
-    /// Does what an entry's commands say. Nobody is answered before all of it is done.
+    /// Does what an entry's commands say. No caller is answered before all of it is done.
     #[expect(clippy::too_many_arguments, reason = "what applying hands through")]
     fn apply_payload(
         &mut self,
@@ -320,7 +320,7 @@ impl Node {
                 let (map, turn) = (&mut self.map, &mut turn!(self, effects));
                 let sealed = seal::apply(replica, entry, *epoch, *into, *left_epoch, map, turn);
                 if sealed == Ok(true) {
-                    // Each moment that the others do not know is a moment in which nobody serves these keys.
+                    // Each moment that the others do not know is a moment in which no node serves these keys.
                     self.clockwork.report_at_once();
                     self.requests.wake_waiting();
                 }
@@ -457,7 +457,7 @@ impl Node {
         let Some(taken) = self.bring_to_seal(right, seq, batch, state, effects)? else {
             left.stall();
             effects.push(Effect::Event(Event::Stalled { shard: left.shard.id }));
-            // Whoever leads replaces the copy, where there are others.
+            // The leader replaces the copy, where there are others.
             let why = "the shard that it takes over is not here".to_owned();
             self.integrity.damaged(left, why, &mut turn!(self, effects));
             return Ok(Response::Error(WireError::new(
@@ -556,7 +556,7 @@ impl Node {
         Ok(())
     }
 
-    /// A planted bug: the entry's writes take effect once more, as if nobody remembered their request ids.
+    /// A planted bug: the entry's writes take effect once more, as if their request ids were forgotten.
     pub(super) fn apply_again(
         &mut self,
         replica: &Replica,

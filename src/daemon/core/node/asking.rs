@@ -677,7 +677,7 @@ impl Node {
         }
     }
 
-    /// What comes of it; nothing yet where somebody has to be asked first.
+    /// Returns the outcome, or nothing if it depends on the answer to another request.
     fn judge_operator(&mut self, waiting: Waiting, by: &str, request: Request) -> Result<Option<Verdict>, WireError> {
         let (map, shards, peers) = (&self.map, &self.shards, &self.peers);
         // What is planned before the founders and first shards are written down is outdated a moment later.

@@ -1,4 +1,4 @@
-//! What time brings: ticks, reports, requests that nobody answered, checkpoints.
+//! What time brings: ticks, reports, unanswered requests, checkpoints.
 use super::PlantedBug;
 use crate::disk::Disks;
 use crate::limits::{ELECTION_TICKS_MIN, HEARTBEAT_TICKS, REPORT_EVERY, TICK};
@@ -54,7 +54,7 @@ impl Clockwork {
     pub(super) fn take_ticks(&mut self, now: Time) -> u64 {
         let elapsed = now.since(self.last_tick).0 / TICK.0;
         // After a stall Raft's clock may run behind real time, never ahead: leases depend on that. A few ticks at most,
-        // so that what waits in the sockets is heard before anybody calls an election.
+        // so that what waits in the sockets is heard before any node calls an election.
         self.last_tick = if elapsed > TICKS_AT_ONCE {
             now
         } else {

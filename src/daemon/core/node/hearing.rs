@@ -76,7 +76,7 @@ impl Node {
             let load = (directory == Some(node)).then(load);
             let mut report = Report { load, ..report.clone() };
             if voucher == Some(node) {
-                // Whoever knows nothing is told everything.
+                // A node that knows nothing is told everything.
                 report.map_version = 0;
             }
             let mut turn = turn!(self, effects);
@@ -432,7 +432,7 @@ impl Node {
     }
 
     /// `Message::Map`. Copies are destroyed and nodes are turned away for what the directory says, so only who holds it can
-    /// say that. Of anybody else's map it is taken where shards are: that is checked where it leads.
+    /// say that. Of any other node's map it is taken where shards are: that is checked where it leads.
     fn map_heard(&mut self, from: NodeId, view: &MapView, effects: &mut Effects) {
         let (shards, peers, turn) = (&self.shards, &self.peers, &turn!(self, effects));
         if view.version == 0 || !self.registry.believes(from, shards, peers, &self.life, turn) {
@@ -486,7 +486,7 @@ impl Node {
         let mut has_proposed = false;
         for shard in self.messages.take_active() {
             if !self.shards.replicas.get(&shard).is_some_and(Replica::is_leader) {
-                // It was absorbed, or removed, or leads no more: whoever leads has a list of its own.
+                // It was absorbed, or removed, or leads no more: the current leader has a list of its own.
                 self.messages.forget(shard);
                 continue;
             }
@@ -649,7 +649,7 @@ impl Node {
         self.rows_in_doubt(replica, effects);
     }
 
-    /// Nothing is applied to the rows any more; whoever waits for that is told.
+    /// Nothing is applied to the rows any more; waiting callers are notified.
     pub(super) fn rows_in_doubt(&mut self, replica: &mut Replica, effects: &mut Effects) {
         if self.integrity.write_off(replica) {
             self.checkpoint.hurry();
@@ -657,7 +657,7 @@ impl Node {
         }
     }
 
-    /// Nobody who waits at this copy gets what was asked for. `taken`: those of an entry that was being applied.
+    /// No caller that waits at this copy gets what was asked for. `taken`: those of an entry that was being applied.
     fn send_away(&mut self, replica: &mut Replica, taken: Vec<Waiting>, refusal: &WireError, effects: &mut Effects) {
         let (harmless, unknown) = replica.take_waiting();
         for waiting in harmless {
@@ -736,7 +736,7 @@ impl Node {
         state: &dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
-        // These have been told of what was taken back. Whoever leads when it goes on reads the rows anew.
+        // These have been told of what was taken back. The replica that leads when the shard resumes reads the rows anew.
         self.messages.forget(replica.shard.id);
         if replica.shard.id == DIRECTORY_SHARD {
             self.directory = Some(Directory::load(state)?);
@@ -785,5 +785,5 @@ impl Node {
 
 /// Shards that one report names in turn.
 const LED_PER_REPORT: usize = 256;
-/// Whoever starts hears of the members with the first answers to its reports. Unit: ms.
+/// A node that starts hears of the members with the first answers to its reports. Unit: ms.
 const TOO_EARLY_RETRY_MS: u32 = 100;

@@ -66,7 +66,7 @@ impl Shards {
         // A split's child has the same replica ids as its parent.
         let may_be_born = self.replicas.values().any(|replica| replica.id == raft.to);
         let has_waited = now.since(since) > STASH_FOR;
-        // Whoever asks for a vote may be the last one that has the shard's rows: a split's child whose third copy was lost
+        // A replica that asks for a vote may be the last one that has the shard's rows: a split's child whose third copy was lost
         // before this one came about. A copy that has promised nothing may vote.
         let is_due = (has_waited || !may_be_born) && from_leader || has_waited && asks_for_vote(raft);
         match is_due {

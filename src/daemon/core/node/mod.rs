@@ -1,7 +1,7 @@
 //! One node: its replicas, its router, its share of the directory.
 //!
 //! `step` takes in what happened and only notes it: a command is queued, a Raft message is stepped. `settle` then does for
-//! all replicas that have work what is dear and better done once: entries, log write, applying, messages, answers.
+//! all replicas that have work the expensive steps, once per round: entries, log write, applying, messages, answers.
 //!
 //! Long: the order in which the parts have their turns is read here from top to bottom.
 use super::changes::Watchers;
@@ -122,7 +122,7 @@ impl Node {
         } else {
             node.shards.recover(recovered, &mut turn!(node, effects))?;
         }
-        // What everybody knew at the beginning. Whatever is known better has a higher epoch and stays.
+        // What every node knew at the beginning. Whatever is known better has a higher epoch and stays.
         if node.config.is_founder() {
             let (_, shards) = node.config.founding();
             for shard in &shards {
@@ -363,7 +363,7 @@ impl Node {
         for (shard, waiting, error) in std::mem::take(&mut self.requests.unread) {
             self.unreadable(shard, waiting, &error, effects);
         }
-        // What an absorbed copy still had to say is of no use to anybody.
+        // What an absorbed copy still had to say is no longer needed.
         batch
             .shards
             .retain(|write| self.shards.replicas.contains_key(&write.shard));
@@ -533,7 +533,7 @@ impl Node {
         }
     }
 
-    /// Whoever waits for an entry that was replaced by a snapshot is told that nobody knows.
+    /// Answers "outcome unknown" to callers that wait for an entry that a snapshot replaced.
     fn answer_out_of_sight(&mut self, replica: &mut Replica, effects: &mut Effects) {
         for waiting in replica.take_out_of_sight() {
             let response = match self.config.planted.bug() {
@@ -546,7 +546,7 @@ impl Node {
 
     // --- answering ---------------------------------------------------------------------------------------------
 
-    /// Answers whoever waits, parts of this node as well.
+    /// Answers the waiter, which may be a part of this node.
     pub(super) fn reply(
         &mut self,
         waiting: Waiting,
@@ -616,7 +616,7 @@ impl Node {
         self.shards.note_births(shards, &self.map, self.config.node);
     }
 
-    /// A request finds nobody who leads its shard: a copy that sleeps here does something about it.
+    /// A request finds no leader for its shard: a copy that sleeps here does something about it.
     pub(super) fn rouse_for(&mut self, request: &Request) {
         let shard = self.router().replica_for(request);
         if let Some(shard) = shard.filter(|_| self.life.may_vote(self.clock.now)) {
@@ -684,7 +684,7 @@ impl Node {
         route::hint_of(&self.map, replica)
     }
 
-    /// The hint with an answer of this replica. Whoever had to have the request handed on learns where the next one belongs: it
+    /// The hint with an answer of this replica. A client whose request was forwarded learns where the next one belongs: it
     /// would ask in the wrong place for ever, at three times the cost.
     pub(super) fn hint_back(
         &self,
@@ -863,5 +863,5 @@ const STASH_FOR: Span = Span::secs(2);
 
 // A copy of a request may arrive as late as that, and must find out what the first one did.
 const _: () = assert!((REQUEST_TIMEOUT_MS_MAX as u64) < REQUEST_DEDUP.as_millis());
-// Whoever waits for changes is answered before its time is up.
+// A watcher that waits for changes is answered before its time is up.
 const _: () = assert!(CHANGES_WAIT_MS_MAX < REQUEST_TIMEOUT_MS_MAX);

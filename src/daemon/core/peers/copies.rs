@@ -22,7 +22,7 @@ pub(crate) struct Copies {
     writes: Latencies,
     /// What others said of their writes, and how fast their copies may leave.
     heard: BTreeMap<NodeId, Heard>,
-    /// The p99 of the node with the slowest writes; 0 where nobody has enough of them to tell. Unit: us.
+    /// The p99 of the node with the slowest writes; 0 where no node has enough of them to tell. Unit: us.
     slowest: u64,
     last_look: Time,
 }

@@ -3,7 +3,7 @@
 //! A peer sends back at once what this node's clock showed. Of the last round trips the middle one counts: one that was held up
 //! by a lost packet or a busy machine says nothing of the distance. Raft's elections and quorum checks are counted in ticks; a
 //! copy whose furthest peer is so far that they would end before an answer can come counts every second, third ... tick only.
-//! Counting fewer ticks is always safe: whoever counts them refuses its vote for longer, never shorter, than leases assume.
+//! Counting fewer ticks is always safe: a replica that counts them refuses its vote for longer, never shorter, than leases assume.
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::limits::{ELECTION_TICKS, PEER_SILENT_AFTER, TICK};

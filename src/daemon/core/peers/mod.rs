@@ -176,5 +176,5 @@ impl Peers {
 /// A member that was not heard by then, after the start, is silent.
 const UNHEARD_AFTER: Span = Span::secs(3);
 const _: () = assert!(UNHEARD_AFTER.0 >= crate::limits::PEER_SILENT_AFTER.0);
-/// Reports with all loads to somebody new at the directory.
+/// Reports with all loads to a new leader of the directory.
 const FULL_LOADS: u32 = 3;

@@ -2,11 +2,11 @@
 //!
 //! Raft rests on nodes that never forget what they have acknowledged. A disk that was wiped, restored from an older image
 //! or cloned has forgotten, and the node on it would vote and acknowledge against its own word. So a node says in its
-//! hello which store it has, the how manieth start of that store this is, which process it is, and how far its log reached
+//! hello which store it has, how many times that store has been started, which process it is, and how far its log reached
 //! when it started; and each of its frames says how far its log is synced by then. Peers remember that for as long as
 //! they run; the store's id is kept by the directory.
 //!
-//! What a peer acknowledged left it behind a sync, in a frame that named that sync or a later one. So whoever heard the
+//! What a peer acknowledged left it behind a sync, in a frame that named that sync or a later one. So a node that heard the
 //! acknowledgement knows a number that the log must reach after any restart: a log that ends before it has lost something
 //! that was counted on.
 //!
@@ -108,7 +108,7 @@ impl Standings {
     ) -> Result<Option<ShardDescriptor>, StateError> {
         let row = match state.get(&kept_row()) {
             Ok(Some(row)) => row,
-            // A damaged row protects nobody any more; its peers' rows do.
+            // A damaged row gives no protection any more; its peers' rows do.
             Ok(None) | Err(StateError::Checksum { .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -256,7 +256,7 @@ mod tests {
         assert_eq!(judge(&hello(1, 1, 0), None, None), Ok(()));
         // The same process over a new connection: its log was shorter when it started.
         assert_eq!(judge(&hello(4, 44, 20), Some(&known), None), Ok(()));
-        // A restart, and one that nobody here has seen.
+        // A restart, and one that this node has not seen.
         assert_eq!(judge(&hello(5, 50, 100), Some(&known), None), Ok(()));
         assert_eq!(judge(&hello(9, 90, 120), Some(&known), None), Ok(()));
     }

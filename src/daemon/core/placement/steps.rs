@@ -387,7 +387,7 @@ pub struct PeakDisk {
     pub total: u64,
 }
 
-/// Something to know, which stands in nobody's way.
+/// Something to know, which blocks nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
     /// A stable word.

@@ -51,7 +51,7 @@ pub fn zone_name(number: u32) -> String {
 }
 
 impl Synthetic {
-    /// Shards on random nodes in as many zones as can be, all well: what chance does, and nobody has evened out.
+    /// Shards on random nodes in as many zones as can be, all well: a random layout before any balancing.
     pub fn build(&self) -> ClusterView {
         let mut chance = fastrand::Rng::with_seed(self.seed);
         let zones = self.zones.clamp(1, self.nodes.max(1));

@@ -288,7 +288,7 @@ fn a_silent_node_is_waited_for_and_one_in_maintenance_is_not_healed() {
     assert_eq!(heals(&view), holds(&view, 2));
     node(&mut view, 2).maintenance = true;
     assert_eq!(heals(&view), 0);
-    // Somebody said that it goes: no reason to wait.
+    // An operator said that it goes: no reason to wait.
     (node(&mut view, 2).maintenance, node(&mut view, 2).down_ms) = (false, 1);
     node(&mut view, 2).membership = Membership::Leaving;
     assert_eq!(heals(&view), holds(&view, 2));
@@ -432,7 +432,7 @@ fn a_drain_for_a_restart_takes_the_leaders_and_leaves_the_copies() {
     node(&mut view, 2).intent = Intent::DrainLeaders;
     settle(&mut view, "drained");
     assert_eq!((leads(&view, 2), holds(&view, 2)), (0, held));
-    // Drained is drained: nothing comes back until somebody says so.
+    // Drained is drained: nothing comes back until an operator says so.
     assert!(super::plan::plan(&view, &Goals::all()).steps.is_empty());
     // A shard whose other copies are behind can't be handed over.
     let mut view = Synthetic::default().build();

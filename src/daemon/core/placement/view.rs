@@ -96,7 +96,7 @@ impl NodeView {
         match (self.membership, self.health) {
             (Membership::Gone, _) => true,
             _ if self.maintenance => false,
-            // Somebody said that it goes: nobody waits for its return.
+            // A node that an operator told to leave gets no time to return.
             (_, Health::Down) => self.is_leaving() || self.down_ms >= settings.heal_after_ms,
             _ => false,
         }

@@ -139,7 +139,7 @@ impl Replica {
         self.goes_on = self.blocked.take().is_some();
     }
 
-    /// Somebody else's log proves that entries up to `index` are committed. False where they are not here.
+    /// Another replica's log proves that entries up to `index` are committed. False where they are not here.
     pub fn prove_committed(&mut self, index: u64) -> bool {
         if self.last_index() < index || self.installing.is_some() {
             return false;

@@ -101,7 +101,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Only a leader answers reads, and nobody waits for who sleeps. A change of role counts once it has been told.
+    /// Only a leader answers reads, and no request waits at a sleeping replica. A change of role counts once it has been told.
     fn check_reads(&self) -> Result<(), String> {
         let (reads, has_round) = (self.reads.len() + self.confirmed.len(), self.round.is_some());
         let has_lease = self.lease_until > Time(0);

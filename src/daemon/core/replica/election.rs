@@ -55,7 +55,7 @@ impl Replica {
         self.pace = pace.max(1);
     }
 
-    /// Whether this copy stands for election only when nobody else has come forward for long.
+    /// Whether this copy stands for election only when no other replica has come forward for long.
     pub fn set_reluctant(&mut self, is_reluctant: bool) {
         self.is_reluctant = is_reluctant;
     }
@@ -72,7 +72,7 @@ impl Replica {
             }
             self.raft.tick();
         } else if counts && self.hold <= self.synced {
-            // A candidate whose vote is not on disk has asked nobody yet: its time begins then.
+            // A candidate whose vote is not on disk has asked no voter yet: its time begins then.
             if self.way_given > 0 {
                 self.way_given -= 1;
                 return;
@@ -82,8 +82,8 @@ impl Replica {
         }
     }
 
-    /// A copy on a slow disk, and a quarantined one, stands for election only when nobody else has come forward for long: its log may hold what no
-    /// other voter that is up has, and then it leads to hand that over. It votes as ever.
+    /// A copy on a slow disk, and a quarantined one, stands for election only when no other replica has come forward for long:
+    /// its log may hold what no other voter that is up has, and then it leads to hand that over. It votes as ever.
     fn hold_back(&mut self) {
         let gives_way = self.is_quarantined() || self.is_reluctant;
         if !gives_way || self.is_leader() || self.raft.raft.election_elapsed < ELECTION_TICKS {
@@ -94,8 +94,8 @@ impl Replica {
         }
     }
 
-    /// This copy has just said that it would vote for somebody: for as long as that one may take to ask for the vote itself it does
-    /// not come forward too. Among far copies it nearly always would, and nobody would win.
+    /// This copy has just said that it would vote for a candidate: for as long as that one may take to ask for the vote itself it does
+    /// not come forward too. Among far copies it nearly always would, and no candidate would win.
     pub(super) fn give_way(&mut self) {
         let answer = self.raft.raft.msgs.last();
         if answer.is_some_and(|answer| answer.msg_type == MessageType::MsgRequestPreVoteResponse && !answer.reject) {
@@ -119,7 +119,7 @@ impl Replica {
     pub(super) fn draw_election_timeout(&mut self) {
         let mix = self.seed ^ self.shard.id.0.rotate_left(40) ^ self.raft.raft.term.rotate_left(20);
         let mut ticks = fastrand::Rng::with_seed(mix).usize(ELECTION_TICKS_MIN..ELECTION_TICKS_MAX);
-        // A new shard's first leader is a matter of turns, or whoever starts first would lead them all.
+        // A new shard's first leader is a matter of turns, or the node that starts first would lead them all.
         if self.raft.raft.term == LOG_BASE.1 && !self.shard.replicas.is_empty() {
             let turn = self.shard.id.0 as usize % self.shard.replicas.len();
             let mine = self.shard.replicas[turn].id == self.id;
@@ -207,7 +207,7 @@ impl Replica {
         Some((self.shard.replica(offer.to)?.node, offer.since)).filter(|_| is_on)
     }
 
-    /// Goes on leading: nobody was told to take over.
+    /// Goes on leading: no replica was told to take over.
     pub fn take_back_offer(&mut self) {
         if self.open_offer().is_some() {
             self.offer = None;

@@ -54,7 +54,7 @@ pub enum Waiter {
         /// The last entry in it.
         number: u64,
     },
-    /// Nobody: the node's own doing.
+    /// No caller: the node's own request.
     Own,
 }
 
@@ -75,7 +75,7 @@ impl Replica {
         self.queue.len() + self.reads.len() + self.confirmed.len() + self.proposed.len()
     }
 
-    /// Everybody who waits here: those for whom nothing was done, and those whose outcome is not known.
+    /// Every caller that waits here: those for whom nothing was done, and those whose outcome is not known.
     pub fn take_waiting(&mut self) -> (Vec<Waiting>, Vec<Waiting>) {
         let mut harmless: Vec<Waiting> = self.queue.drain(..).map(|queued| queued.waiting).collect();
         harmless.extend(self.reads.drain(..).map(|read| read.waiting));
@@ -96,7 +96,7 @@ impl Replica {
         (harmless, unknown)
     }
 
-    /// Those of whose entries nobody here will ever know whether they took effect.
+    /// Takes the callers whose entries have an outcome that this replica will never learn.
     pub fn take_out_of_sight(&mut self) -> Vec<Waiting> {
         std::mem::take(&mut self.out_of_sight)
     }

@@ -1,11 +1,11 @@
 //! When a replica sleeps, and what wakes it.
 //!
-//! A shard that nobody asks anything costs heartbeats, ticks and answers all the same, and a node may hold ten thousand of
+//! A shard without requests costs heartbeats, ticks and answers all the same, and a node may hold ten thousand of
 //! them. So a group in which nothing happens falls asleep: Raft's clock stands still for all of its replicas, and no message
 //! is sent.
 //!
 //! ```text
-//! leader    quiet for a while, everybody has everything: offers sleep ----.        all have accepted: asleep
+//! leader    quiet for a while, all replicas are current: offers sleep ----.        all have accepted: asleep
 //! follower                                                   has everything, too: asleep, says so --'
 //! ```
 //! * An offer leaves behind all other messages of its step, and so does its answer: what arrives later wakes.
@@ -15,7 +15,7 @@
 //! * Replicas on nodes that are known to be silent need not accept. The leader wakes when such a node is heard again.
 //! * A sleeping leader has no lease: its first read asks a majority, like the first read of a new leader.
 //! * Any message of Raft wakes, but for the answer to a heartbeat; so does a command, a read, a change of replicas, a transfer.
-//!   A waking leader begins a new period of its quorum check, and calls everybody.
+//!   A waking leader begins a new period of its quorum check, and calls every follower.
 //! * A node that loses sight of another one wakes the replicas that follow a leader there (`shards::hibernation`). These do not
 //!   count their sleep as time in which they heard of the leader: nothing came from its node for longer than any lease.
 use std::collections::BTreeSet;
@@ -40,7 +40,7 @@ pub struct Rest {
     without: Vec<NodeId>,
     /// It was woken to be led, not to serve: it sleeps again as soon as it can.
     is_hurried: bool,
-    /// Ticks that an election waits longer than usual, so that whoever goes first has time.
+    /// Ticks that an election waits longer than usual, so that the replica that goes first has time.
     pub(super) patience: usize,
 }
 
@@ -88,14 +88,14 @@ impl Replica {
         }
     }
 
-    /// Elections wait longer than usual until a leader is heard: somebody else's turn comes first.
+    /// Elections wait longer than usual until a leader is heard: another replica's turn comes first.
     pub fn be_patient(&mut self) {
         self.rest.patience = ELECTION_TICKS_MAX;
         self.draw_election_timeout();
     }
 
-    /// Sleeps without having agreed with anybody: there is nobody to elect a leader with, or it is not this replica's turn.
-    /// False where that can't be: it leads, or somebody waits here.
+    /// Sleeps without an agreement: there are too few voters to elect a leader with, or it is not this replica's turn.
+    /// Returns false if the replica leads, or if a request waits here.
     pub fn sleep(&mut self) -> bool {
         let may = !self.is_leader() && !self.is_waited_for();
         if may {
@@ -127,7 +127,7 @@ impl Replica {
         if offer.age <= OFFER_TICKS * self.pace {
             return false;
         }
-        // Somebody lacks something, or the answer was lost: heartbeats go out again, and then another offer.
+        // A follower lacks something, or the answer was lost: heartbeats go out again, and then another offer.
         self.rest.offer = None;
         self.rest.quiet_ticks -= self.rest.quiet_ticks.min(OFFER_AGAIN_TICKS);
         true
@@ -143,7 +143,7 @@ impl Replica {
         self.is_leader() && self.rest.offer.is_none() && self.rest.quiet_ticks >= after_ticks
     }
 
-    /// Offers sleep to the others, but for those on silent nodes, where this leader is at rest itself. Where there is nobody
+    /// Offers sleep to the others, but for those on silent nodes, where this leader is at rest itself. Where there is no replica
     /// to agree with, it sleeps.
     pub fn offer_sleep(&mut self, silent: &BTreeSet<NodeId>) -> Vec<(NodeId, SleepOffer)> {
         let raft = &self.raft.raft;
@@ -232,7 +232,7 @@ impl Replica {
         true
     }
 
-    /// `is_complete`: all have everything, so nobody will ask for what the log's tail holds.
+    /// `is_complete`: all have everything, so no replica will ask for what the log's tail holds.
     fn fall_asleep(&mut self, is_complete: bool) {
         self.rest.is_asleep = true;
         self.rest.offer = None;

@@ -88,7 +88,7 @@ impl LogView {
         self.conf_state = conf_state;
     }
 
-    /// Shortens the tail to its bounds, not beyond `keep_from` unless that takes too much memory: then whoever needs it gets
+    /// Shortens the tail to its bounds, not beyond `keep_from` unless that takes too much memory: then a replica that needs it gets
     /// another snapshot, of which it has most rows by then.
     pub fn compact(&mut self, keep_from: u64, entries_max: usize, bytes_max: usize) {
         while self.entries.len() > entries_max || self.entry_bytes > bytes_max {

@@ -9,7 +9,7 @@ use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
 impl Replica {
     /// The log has changed the shard's shape: from here on this is its epoch.
     pub fn enter_epoch(&mut self, epoch: Epoch) {
-        // Whoever compares two descriptors goes by their epochs: one epoch must never have two shapes.
+        // Descriptors are compared by epoch: one epoch must never have two shapes.
         assert!(
             epoch > self.shard.epoch,
             "{}: epoch {epoch} comes after {}",

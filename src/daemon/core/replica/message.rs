@@ -88,7 +88,7 @@ impl Replica {
         }
     }
 
-    /// Replies go to whoever asked, known to this replica's descriptor or not.
+    /// Replies go to the sender, known to this replica's descriptor or not.
     fn node_of(&self, id: ReplicaId) -> Option<NodeId> {
         self.shard
             .replica(id)

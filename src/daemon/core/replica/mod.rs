@@ -124,7 +124,7 @@ pub struct Replica {
     next_context: u64,
     /// Until when reads need no round.
     lease_until: Time,
-    /// A term in which leadership was offered to somebody else has no leases: the offer may be taken up late.
+    /// A term in which leadership was offered to another replica has no leases: the offer may be taken up late.
     leaseless_term: u64,
     /// The latest such offer. It counts while Raft has it, too.
     offer: Option<Offer>,
@@ -176,11 +176,11 @@ pub struct Replica {
     /// committed: or after a crash this copy could get a snapshot from behind the split instead of making the child
     /// again, and what the child has promised would be lost.
     must_keep_commit: bool,
-    /// The log write that says that the latest change of the replicas is committed. Until it is on disk nobody may act on
+    /// The log write that says that the latest change of the replicas is committed. Until it is on disk nothing may act on
     /// the change as on a fact: after a crash this copy might need those again whom the change removed.
     kept_in: LogSeq,
     told: (StateRole, u64, u64),
-    /// Requests served since the last count, whoever asked, and per second before that.
+    /// Requests served since the last count, from any caller, and per second before that.
     served: u64,
     /// See `served`.
     requests_per_s: u64,
@@ -357,7 +357,7 @@ impl Replica {
         self.history = self.history.max(taken.history);
     }
 
-    /// Entities and bytes of one half of the shard, which the other half no longer counts. They are estimated until somebody
+    /// Entities and bytes of one half of the shard, which the other half no longer counts. They are estimated until a later scan
     /// counts: counting here would stop the shard for as long as it takes.
     pub fn halve_totals(&mut self) -> (u64, u64) {
         let half = (self.entities / 2, self.bytes / 2);
@@ -381,7 +381,7 @@ impl Replica {
         self.raft.raft.term
     }
 
-    /// Whom this copy voted for in its term; 0 for nobody.
+    /// Whom this copy voted for in its term; 0 if it has not voted.
     pub fn vote(&self) -> u64 {
         self.raft.raft.vote
     }

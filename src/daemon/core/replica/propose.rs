@@ -168,7 +168,7 @@ impl Replica {
             failed.extend(batch.waiters.into_iter().map(|waiting| (waiting, not_leader())));
             return;
         }
-        // Whoever waits is answered with the outcome of the entry at this index.
+        // A caller that waits is answered with the outcome of the entry at this index.
         assert_eq!(self.last_index(), index, "{}: a proposal is one entry", self.shard.id);
         // Whole milliseconds only: the rest counts with the next entry.
         let counted = last_at.map_or(now, |at| at + Span::millis(elapsed_ms));

@@ -33,7 +33,7 @@ impl Replica {
     /// A read at the leader: answered at once where the lease allows (`Ok` with the lease's end), or queued.
     pub fn read(&mut self, now: Time, lease_allowed: bool, read: Read) -> Option<(Read, Time)> {
         self.serve();
-        // Whoever waits for changes asks again and again, and can wait for a round: no lease is kept up for it.
+        // A watcher that waits for changes asks again and again, and can wait for a round: no lease is kept up for it.
         if !matches!(read.request, Request::Changes { .. }) {
             self.last_read = now;
         }
@@ -47,7 +47,7 @@ impl Replica {
 
     /// What must be applied before a leader answers reads, once a majority has confirmed that it leads.
     ///
-    /// Not all that is committed: a leader answers a write when it has applied it, so what it has not applied nobody was told of,
+    /// Not all that is committed: a leader answers a write when it has applied it, so what it has not applied no client was told of,
     /// and such a write may count as later than the read. It may lie for seconds in front of a slow disk. What counts is what
     /// earlier leaders may have answered, which is in front of the first entry of this term; and what changes who serves the
     /// keys: followers apply a split on their own, and the child may have answered writes.

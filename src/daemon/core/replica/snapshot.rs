@@ -61,7 +61,7 @@ impl Replica {
                 continue;
             }
             if self.written_off {
-                // Nobody must have these rows. Whoever leads next sends them.
+                // These rows must not reach another replica. The next leader sends its own.
                 self.raft.report_snapshot(to.0, raft::SnapshotStatus::Failure);
                 continue;
             }

@@ -146,7 +146,7 @@ fn the_log_behind_a_snapshot_is_let_go_in_the_end() {
     assert_eq!(kept(&mut leader), 9);
 }
 
-/// Whoever lacks entries has been asked, no more: the leader can think better of it, and goes on. Whoever is told to begin has the
+/// A replica that lacks entries has only been asked: the leader can withdraw the offer and continue. One that is told to begin has the
 /// time of an election from then on, or what is written meanwhile would cost it the votes.
 #[test]
 fn an_offer_can_be_taken_back_until_it_is_out() {

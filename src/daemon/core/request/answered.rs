@@ -1,5 +1,5 @@
 //! How much one turn answers. Callers wait together for one majority, one change, one unseal, and their answers may be as large as
-//! documents are: all at once they would take any amount of memory. Whoever has to wait for the next turn is noted here.
+//! documents are: all at once they would take any amount of memory. A caller that has to wait for the next turn is noted here.
 use std::collections::BTreeSet;
 
 use crate::effect::Effect;
@@ -13,7 +13,7 @@ use isx_protocol::message::Message;
 pub(crate) struct Answered {
     /// What those were answered with who had waited. Unit: bytes.
     bytes: usize,
-    /// Shards at which somebody is left who could have been answered.
+    /// Shards with callers left over that could have been answered.
     left: BTreeSet<ShardId>,
     /// Requests are left that waited for a shard that stood still.
     waiting_left: bool,
@@ -45,7 +45,7 @@ impl Answered {
         }
     }
 
-    /// Somebody at this shard is answered in the next turn.
+    /// A caller at this shard is answered in the next turn.
     pub(crate) fn leave(&mut self, shard: ShardId) {
         self.left.insert(shard);
     }

@@ -169,7 +169,7 @@ impl Trail {
             .collect();
         self.repeats.retain(|_, repeats| !is_over(repeats));
         for entry in over {
-            // Whoever goes on is counted for another minute.
+            // A caller that keeps repeating is counted for another minute.
             if let Some(key) = entry.repeated() {
                 let until = now + REPEATS_FOR;
                 self.repeats.insert(key, Repeats { until, again: None });

@@ -62,7 +62,7 @@ impl Requests {
         }
     }
 
-    /// Somebody asks something: its outcome may belong in the audit trail.
+    /// A caller asks something: its outcome may belong in the audit trail.
     pub(crate) fn asked(&mut self, waiter: Waiter, principal: &Principal, request: &Request, turn: &mut Turn) {
         self.trail.asked(waiter, principal, request, turn);
     }
@@ -117,7 +117,7 @@ impl Requests {
         }
     }
 
-    /// Answers whoever waits. What a part of this node asked is put aside for [`Requests::next_inside`].
+    /// Answers the waiter. What a part of this node asked is put aside for [`Requests::next_inside`].
     pub(crate) fn answer(
         &mut self,
         waiting: Waiting,

@@ -102,7 +102,7 @@ impl Reader<'_> {
         })
     }
 
-    /// What a write would be answered now: it is applied, to rows that nobody keeps.
+    /// What a write would be answered now: it is applied, to rows that are then discarded.
     fn try_write(&self, write: &Write) -> Result<Response, StateError> {
         let context = context_of(self.replica, &Position::new(&write.service, &write.key), self.clock);
         let rules = judge_to_read(self.replica, self.config)?;
@@ -221,7 +221,7 @@ impl Reader<'_> {
 }
 
 /// What became of a write that is remembered; the refusal, where it is not. A refusal that has nothing to do with the entity
-/// comes behind its memory of requests: an earlier attempt may have been done. Only for a shard that holds the entity: nobody
+/// comes behind its memory of requests: an earlier attempt may have been done. Only for a shard that holds the entity: nothing
 /// else can know.
 pub(crate) fn known_or(
     refusal: WireError,

@@ -56,7 +56,7 @@ impl Requests {
         self.waits.has_news |= !self.waits.queue.is_empty();
     }
 
-    /// A new turn begins. Gives the shards at which the last one has left somebody who could have been answered.
+    /// A new turn begins. Gives the shards at which the last one has left a caller who could have been answered.
     pub(crate) fn begin_turn(&mut self) -> BTreeSet<ShardId> {
         let (shards, has_left) = self.answered.begin();
         self.waits.has_news |= has_left;

@@ -88,7 +88,7 @@ impl Shards {
         Ok(())
     }
 
-    /// What goes, goes with somebody who sees to it.
+    /// Checks the records of replicas that are being removed against the replicas that are here.
     fn check_ends(&self) -> Result<(), String> {
         for shard in self.condemned.keys() {
             broken!(

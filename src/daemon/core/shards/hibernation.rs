@@ -34,7 +34,7 @@ impl Hibernation {
         after_ticks: Some(40),
         wakes_per_tick: 50,
     };
-    /// Nobody sleeps.
+    /// No replica sleeps.
     pub const NEVER: Self = Self {
         after_ticks: None,
         wakes_per_tick: 0,
@@ -52,7 +52,7 @@ pub(crate) struct SleepQueue {
     waking: [VecDeque<ShardId>; 2],
     /// Woken in turn and not asleep again, and when.
     roused: VecDeque<(Time, ShardId)>,
-    /// Nobody in the queues can be elected while just these nodes are heard.
+    /// No replica in the queues can be elected while just these nodes are heard.
     stuck_among: Option<BTreeSet<NodeId>>,
 }
 
@@ -172,7 +172,7 @@ impl Shards {
         self.touched.insert(shard);
     }
 
-    /// A request finds nobody who leads this shard: a replica that sleeps here does something about it.
+    /// A request finds no leader for this shard: a replica that sleeps here does something about it.
     pub(crate) fn rouse_for(&mut self, shard: ShardId, peers: &Peers, config: &NodeConfig) {
         let sleeps = |replica: &Replica| replica.is_asleep() && !replica.is_leader();
         if !is_deaf(config) && self.replicas.get(&shard).is_some_and(sleeps) {

@@ -9,7 +9,7 @@
 //! the seal, the merge entry proves the seal committed, and the right copy's log has it.
 //!
 //! A merge that does not come about is given up by making it impossible (the left shard's epoch moves on) and showing
-//! that to the right one, which serves again. Whoever asked for the merge does that, or the right shard's leader (`unseal`).
+//! that to the right one, which serves again. The node that asked for the merge does that, or the right shard's leader (`unseal`).
 use super::Shards;
 use super::refusals::{bad_merge, busy, stale_epoch};
 use super::seal::is_sealed_for;

@@ -90,7 +90,7 @@ pub(crate) fn check_ahead(shard: &ShardDescriptor, epoch: Epoch) -> Result<(), W
 
 /// What of a seal every replica judges alike.
 fn check(shard: &ShardDescriptor, epoch: Epoch, into: ShardId, left_epoch: Epoch) -> Result<(), WireError> {
-    // What could never be merged would stand still until somebody takes that back.
+    // A shard that can never be merged would serve nothing until it is unsealed.
     if shard.id == DIRECTORY_SHARD || into == shard.id {
         return Err(bad_merge(format!("{} is merged into nothing like {into}", shard.id)));
     }

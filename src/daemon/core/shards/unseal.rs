@@ -7,7 +7,7 @@
 //! right's log      ... SEAL ... UNSEAL    with the left shard's descriptor behind BUMP as proof
 //! ```
 //! Time alone is no reason to serve again. The left shard may have the merge in its log and no leader: it would take over
-//! keys that the right one has gone on to change. So the left shard is asked first, and while nobody answers for it the right
+//! keys that the right one has gone on to change. So the left shard is asked first, and while no replica answers for it the right
 //! one stands still, says so (`SHARD_STANDS_STILL`) and asks again.
 //!
 //! `HoldShard` for 0 ms (`isxctl shard thaw`) begins the same without waiting for the clock, and is answered when the shard
@@ -157,7 +157,7 @@ impl Seal {
         std::mem::take(&mut self.waiters)
     }
 
-    /// An attempt has failed. Whoever waits is told, and the next one comes after a pause.
+    /// An attempt has failed. A caller that waits is told, and the next one comes after a pause.
     fn attempt_failed(&mut self, shard: ShardId, error: &WireError, now: Time) -> Vec<(Waiting, Response)> {
         let longest = match error.code {
             // Each of these attempts is an entry of the directory's log.

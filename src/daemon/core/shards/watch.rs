@@ -156,7 +156,7 @@ impl Shards {
     }
 
     /// What was offered to a copy whose disk has become slow since, before it had what it needs to take over, is off: it would
-    /// take over in several of its syncs, and nobody would lead until then. Whoever wants that all the same asks again.
+    /// take over in several of its syncs, and the shard would have no leader until then. A caller that still needs the transfer asks again.
     pub(crate) fn take_back_offers(&mut self, disks: &Disks) {
         for &shard in self.watch.led.intersection(&self.watch.awake) {
             let Some(replica) = self.replicas.get_mut(&shard) else {

@@ -167,7 +167,7 @@ fn ended(install: &Install) -> Vec<u64> {
 const TERM: u64 = 5;
 const DIRECTORY: u64 = 0;
 
-/// It stood still when the merge was agreed on, and a restart took it back behind its seal. Nobody is left to tell it.
+/// It stood still when the merge was agreed on, and a restart took it back behind its seal. No replica is left to tell it.
 #[test]
 fn the_absorbers_snapshot_takes_the_place_of_a_copy_that_has_forgotten_its_freeze() {
     let mut node = Returned::new(&[shard(1, 2, "", "m"), shard(1000, 2, "m", "")]);

@@ -142,7 +142,7 @@ fn a_shard_says_nothing_of_what_it_no_longer_holds() {
     assert_eq!(Code::StaleRoute.proof(), Proof::ThisAttempt);
 }
 
-/// Whoever asks in the wrong place is told the right one with the first answer, good news included: a client that was connected
+/// A client that asks in the wrong place is told the right one with the first answer, good news included: a client that was connected
 /// before a service was made knows nothing of its shards.
 #[test]
 fn an_answer_from_elsewhere_says_where_the_next_request_belongs() {

@@ -242,7 +242,7 @@ fn what_is_missing_in_the_trail_is_told_in_it() {
     assert_eq!(signed + missing, 600);
 }
 
-/// Whoever can be refused under many names, or from many addresses, does not write the directory's log full.
+/// A caller that can be refused under many names, or from many addresses, does not write the directory's log full.
 #[test]
 fn refusals_of_a_crowd_are_counted() {
     let mut cluster = Cluster::with(3, true);

@@ -127,7 +127,7 @@ fn an_entry_that_some_copy_has_applied_is_not_skipped() {
     assert_eq!(cluster.write(1, "a"), Ok(1));
     cluster.plant(PlantedBug::MeetsPoisonAlone);
     cluster.poison(2);
-    // Whoever leads after a while can apply it.
+    // After a while, the leader is a replica that can apply it.
     cluster.run(300);
     let blocked = cluster.blocked();
     assert_eq!(blocked.iter().map(|(node, _)| node.0).collect::<Vec<_>>(), [2]);

@@ -185,7 +185,7 @@ fn request_ids_are_remembered_over_merges_of_clocks_far_apart() {
 }
 
 /// Writes that were done and whose answers were lost, repeated when their entities need not remember them any more: what they did must
-/// not be taken for somebody else's, so that they end as "not done". Once where nothing was written since, and once where others have
+/// not be taken for another request's, so that they end as "not done". Once where nothing was written since, and once where others have
 /// pushed them out.
 #[test]
 fn what_was_done_long_ago_is_not_denied() {

@@ -72,7 +72,7 @@ impl Cluster {
         assert!(matches!(merged, Response::Shard(_)), "{merged:?}");
     }
 
-    /// The third node is put together again from its log, and finds some of its rows damaged on the way. Nobody is heard
+    /// The third node is put together again from its log, and finds some of its rows damaged on the way. No node is heard
     /// meanwhile.
     fn restart_n3(&mut self, bad: &'static str, log: impl Fn(&mut LogBatch)) {
         self.run(40);

@@ -175,7 +175,7 @@ fn an_empty_service_goes_for_good_and_its_name_may_be_used_again() {
         cluster.drop_service(&old, false).map_err(|error| error.code),
         Err(Code::NoService)
     );
-    // Also where nobody remembers these very shards.
+    // Also where no node remembers these very shards.
     let mut map = ShardMap::default();
     map.learn(&cluster.map_at(2).view());
     assert!(
@@ -326,7 +326,7 @@ fn a_shard_with_something_left_in_it_is_not_closed_and_the_others_open_again() {
     let mut cluster = settled();
     cluster.create(1, &["g", "t"]);
     let click = cluster.service("click");
-    // The order is checked, then somebody writes, then the directory begins.
+    // The order is checked, then a client writes, then the directory begins.
     assert_eq!(cluster.drop_service(&click, true), Ok(()));
     assert!(matches!(cluster.change(2, "k", put()), Response::Written(_)));
     let leader = cluster.leader_of(DIRECTORY_SHARD);

@@ -146,7 +146,7 @@ fn a_dry_run_says_what_the_real_run_says_and_changes_nothing() {
         .variants::<Request>()
         .into_iter()
         .map(|sample| sample.value);
-    // Only what anybody may ask and what is judged by a shard; each later change meets what the earlier ones left.
+    // Only what any caller may ask and what is judged by a shard; each later change meets what the earlier ones left.
     let is_tried = |request: &Request| {
         let dry = request.clone().to_dry_run();
         let is_tried = |dry: &Request| {

@@ -4,7 +4,7 @@ use isx_protocol::error::Class;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::operator::Order;
 
-/// A new leader has to hear how far the other copies are. Until then that is not known, and nobody is told that they are behind.
+/// A new leader has to hear how far the other copies are. Until then that is not known, and no caller is told that they are behind.
 #[test]
 fn no_node_is_missed_because_leaderships_moved() {
     let mut cluster = Cluster::settled(3);

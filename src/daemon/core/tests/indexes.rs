@@ -1,4 +1,4 @@
-//! Indexes as services in everybody's map.
+//! Indexes as services in every node's map.
 use super::*;
 use crate::directory::birth::NewService;
 use crate::directory::catalog::CatalogCommand;

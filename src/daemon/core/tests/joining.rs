@@ -159,7 +159,7 @@ fn a_registration_changes_no_key() {
     }
 }
 
-/// The host that asks again with its key means the node that it has become, whether or not somebody let it in meanwhile.
+/// The host that asks again with its key means the node that it has become, whether or not an operator let it in meanwhile.
 #[test]
 fn the_same_key_means_the_same_node() {
     for (about, mut directory, mut rows) in directories() {
@@ -283,7 +283,7 @@ fn tokens_are_bounded() {
     assert_eq!(directory.token_views(60_000).len(), 1);
 }
 
-/// Whatever the command, nobody becomes a member without a token: commands are made from their type.
+/// Whatever the command, no node becomes a member without a token: commands are made from their type.
 #[test]
 fn nobody_joins_without_a_token() {
     let mut commands = 0;

@@ -10,7 +10,7 @@ use isx_protocol::shard_map::ShardMap;
 use isx_protocol::token::{Allowed, NewToken, TokenHash};
 
 impl Cluster {
-    /// A cluster whose directory leader has heard from everybody.
+    /// A cluster whose directory leader has heard from every node.
     pub(super) fn settled(count: u64) -> Self {
         let mut cluster = Self::with(count, true);
         cluster.run(200);
@@ -131,7 +131,7 @@ fn a_plan_is_applied_at_its_epoch_or_not_at_all() {
     let fresh = cluster.plan(drain(3), None).expect("possible").config_epoch;
     let op = cluster.start(3, drain(3), Some(fresh)).expect("begun");
     assert_eq!(cluster.map_of(1).nodes[&NodeId(3)].overlay.intent, Intent::DrainLeaders);
-    // Whoever applies it again attaches, although the epoch has moved on by it.
+    // A caller that applies it again attaches, although the epoch has moved on by it.
     assert_eq!(cluster.start(3, drain(3), Some(fresh)).expect("attached").id, op.id);
 }
 
@@ -423,7 +423,7 @@ fn a_host_that_is_not_let_in_is_nobody() {
             token: hash,
             id: RequestId(id),
         };
-        // Nobody but a node gives out ids.
+        // Only a node gives out ids.
         let refused = cluster.ask_with(Role::Admin, 1, request.clone());
         assert!(matches!(refused, Response::Error(error) if error.code == Code::Forbidden));
         cluster.ask_with(Role::Node, 1, request)
@@ -642,7 +642,7 @@ fn who_knows_nothing_yet_is_told_by_anybody() {
         "{view:?}"
     );
     assert_eq!((view.nodes.len(), view.shards.len()), (3, 2));
-    // Whoever knows the directory's leader hears the rest from there.
+    // A node that knows the directory's leader hears the rest from there.
     assert_eq!(told(view.version), None);
 }
 
@@ -696,7 +696,7 @@ fn a_frozen_shard_takes_no_writes_until_it_is_thawed_or_time_is_up() {
     assert_eq!(code(cluster.put(1, 9, "z")), Some(Code::ShardHeld), "that one still is");
     while cluster.clock().wall_ms <= frozen.ends_ms + 5_000 {
         cluster.run(40);
-        // Whoever asks moves the shard's clock.
+        // Any request advances the shard's clock.
         let _ = cluster.put(1, 10, "z");
     }
     assert_eq!(code(cluster.put(2, 10, "z")), None);
@@ -819,7 +819,7 @@ fn a_drain_is_not_over_while_the_node_leads_something_that_nobody_has_heard_of()
             replicas.filter(|replica| replica.is_leader()).count()
         };
         let leader = cluster.map_of(1).leader(shard).expect("a leader").1;
-        // Whoever does not lead it, and not the directory's leader either, is given it and drained.
+        // A node that leads neither this shard nor the directory gets the leadership and is drained.
         let node = (1..=3)
             .find(|&node| NodeId(node) != leader && !cluster.nodes[&NodeId(node)].0.shards.lead_directory())
             .expect("one of three");

@@ -16,7 +16,7 @@ fn requests() -> Vec<(&'static str, Request)> {
 }
 
 impl Cluster {
-    /// What node 2 answers to a request that node 1 hands on for somebody.
+    /// What node 2 answers to a request that node 1 forwards for a client.
     fn handed_on(&mut self, id: u64, hops: u8, role: Role, request: Request) -> Option<Response> {
         let forward = Message::Forward {
             id,
@@ -243,7 +243,7 @@ fn directory_on(node: u64, epoch: u64, known: &ShardDescriptor) -> ShardDescript
     }
 }
 
-/// Five of eight nodes hold the directory. What another one says of it destroys no copy, and makes nobody a member.
+/// Five of eight nodes hold the directory. What another one says of it destroys no copy, and makes no node a member.
 #[test]
 fn a_map_proves_nothing_unless_its_sender_holds_the_directory() {
     let mut cluster = Cluster::cut_at(&["b", "c", "d", "e"], 8);

@@ -63,7 +63,7 @@ impl Cluster {
             Held::Forwards => {
                 let mut cluster = Cluster::new(3);
                 cluster.run(60);
-                // Whoever leads, node 1 does not.
+                // Make sure that node 1 does not lead.
                 let (shard, to) = (cluster.first_shard().id, NodeId(2));
                 assert_eq!(cluster.ask(1, Request::TransferLeader { shard, to }), Response::Asked);
                 (cluster, get())
@@ -146,7 +146,7 @@ fn requests_of_one_tag_count_one_by_one() {
     assert_eq!(taken.count(), most);
 }
 
-/// Whoever asks for a comparison while one is under way waits for the next one; nobody makes it begin again, however soon he
+/// A caller that asks for a comparison while one is under way waits for the next one; no caller restarts it, however soon that caller
 /// is gone.
 #[test]
 fn a_comparison_under_way_is_not_begun_again() {
@@ -171,7 +171,7 @@ fn a_comparison_under_way_is_not_begun_again() {
         let entries = cluster.logs[&NodeId(leader)].len() - before;
         assert!(entries <= 12, "{entries} log writes for at most three passes");
 
-        // They go on, and somebody who waits gets his answer.
+        // The comparisons continue, and a caller that waits gets its answer.
         let patient = 1_000_000;
         cluster.ask_as(leader, "patient", patient, verify());
         cluster.answers.clear();

@@ -9,7 +9,7 @@ use isx_protocol::error::Class;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::shard_map::{ReplicaDescriptor, Sealed, ShardDescriptor};
 
-/// Nobody's hand but the shards' own: no conductor, two shards on the same three nodes.
+/// The shards act alone: no conductor, two shards on the same three nodes.
 fn two_shards() -> (Cluster, ShardDescriptor, ShardDescriptor) {
     let mut cluster = Cluster::new(3);
     cluster.run(60);
@@ -156,7 +156,7 @@ fn a_freeze_into_a_shard_that_never_was_ends() {
     assert!(!cluster.is_sealed(DIRECTORY_SHARD));
 }
 
-/// Nobody knows what became of the left shard: it might still have the merge in its log.
+/// The left shard's state is unknown: it might still have the merge in its log.
 #[test]
 fn a_freeze_that_cant_be_ended_is_told_with_its_reason() {
     let (mut cluster, left, right) = two_shards();

@@ -90,7 +90,7 @@ fn no_type_lies_in_itself() {
 fn the_deepest_value_of_each_type_is_read_on_a_small_stack() {
     for kind in types() {
         let walked = (kind.walk)();
-        // Half of what the decoder allows: a type may grow without anybody thinking of this bound.
+        // Half of what the decoder allows: a type may grow without its author thinking of this bound.
         assert!(walked.depth <= DEPTH_MAX / 2, "{}: {} deep", kind.name, walked.depth);
         println!("{}: {} deep, {} samples", kind.name, walked.depth, walked.samples.len());
         let (read, deepest) = (kind.read, walked.deepest);
@@ -302,7 +302,7 @@ fn the_bounds_are_in_order_and_none_is_looser_than_a_document() {
     assert!(text::RULES.is_sorted_by_key(|rule| (rule.of, rule.field)));
     for rule in text::RULES {
         assert!(rule.min <= rule.max && rule.max <= DOCUMENT_BYTES_MAX, "{rule:?}");
-        // A text of any alphabet is either parsed by somebody, or isx's own.
+        // A text of any alphabet is either parsed later, or isx's own.
         let (of, variant) = rule.of.split_once("::").unwrap_or((rule.of, ""));
         assert_eq!(text::rule(of, variant, rule.field), Some(rule));
     }

@@ -211,7 +211,7 @@ impl Draft<'_> {
                         "isxctl service set {scope} --replicas {}          lowers what you can lose",
                         targets.saturating_sub(1) / 2 * 2 + 1
                     );
-                    // How many copies the directory has nobody sets: it follows from the nodes that stay.
+                    // The directory's number of replicas can't be set: it follows from the nodes that stay.
                     let is_set = scope != "directory";
                     [more].into_iter().chain(is_set.then_some(fewer)).collect()
                 },
