@@ -2,7 +2,7 @@
 //!
 //! A chunk covers a range of keys, not only the rows in it, so that chunks which follow on each other prove that nothing
 //! is missing in between. Its hash covers bounds and rows. The receiver tells which chunks it has ([`ChunkMark`]) from an
-//! attempt that broke off, whoever sent them and as of whichever index; the sender reads its own rows within the same
+//! attempt that broke off, whichever node sent them and as of whichever index; the sender reads its own rows within the same
 //! bounds. Where the hashes agree the chunk is kept; where they differ only the rows that changed are sent.
 use std::collections::VecDeque;
 use std::iter::Peekable;

@@ -16,7 +16,7 @@ pub(super) struct Switch {
 /// How a sync went.
 pub(super) enum SyncOutcome {
     Synced,
-    /// It was left out: nobody is told, and what was written is as unsynced as before.
+    /// It was left out: no caller is told, and what was written is as unsynced as before.
     Skipped,
     /// What was written since the last sync may or may not be on the disk.
     Failed(io::Error),

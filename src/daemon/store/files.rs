@@ -60,7 +60,7 @@ pub fn open_telling(
         (true, false) => finish_creation(dir, &log, &state)?,
         (false, true) => return Err(half(dir, FileKind::State, FileKind::Log)),
     }
-    // The store is on disk, and this node has told nobody anything yet.
+    // The store is on disk, and this node has sent nothing yet.
     consume_mark(dir).map_err(told("use up the mark of a first start in", dir))?;
     let log_file = open_log(&log)?;
     let state_file = open_file(&state, FileKind::State.name(), memory, progress.clone())?;
@@ -128,7 +128,7 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
 /// without a log can therefore never come from here.
 fn create(dir: &Path, log: &Path, state: &Path, expected: StoreIdentityCheck, store_id: u128) -> Result<(), OpenError> {
     let identity = expected.identity(store_id);
-    // From a creation that a crash cut short: nobody was ever told of it.
+    // From a creation that a crash cut short: no peer was ever told of it.
     remove_leftover(&fresh(log))?;
     remove_leftover(&fresh(state))?;
     create_log(&fresh(log), |file| Segments::create(Box::new(file), identity))?;
@@ -235,7 +235,7 @@ mod tests {
         ]
     }
 
-    /// A first start that is cut short anywhere may be done again as long as nobody can have heard of it, and afterwards the
+    /// A first start that is cut short anywhere may be done again as long as no node can have heard of it, and afterwards the
     /// store is there. An empty directory, or one with leftovers only, is no first start.
     #[test]
     fn a_first_start_happens_once() {

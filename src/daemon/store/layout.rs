@@ -128,7 +128,7 @@ impl StoredReplica {
     }
 
     pub(super) fn durable(&self) -> Durable {
-        // What was written before a replica was destroyed is of no use to anybody. What comes later belongs to the next
+        // What was written before a replica was destroyed is no longer needed. What comes later belongs to the next
         // replica of the shard on this node.
         let log_from = match self.meta.destroyed {
             true => self.meta.log_from.max(self.covered),

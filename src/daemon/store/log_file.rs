@@ -96,7 +96,7 @@ impl Medium for LogFile {
 
 impl Drop for LogFile {
     fn drop(&mut self) {
-        // Whoever opens the file next must have it alone.
+        // The next user of the file needs exclusive access.
         if let Some(growing) = self.growing.take() {
             _ = growing.join();
         }

@@ -114,7 +114,7 @@ pub enum OpenError {
         #[source]
         source: std::io::Error,
     },
-    /// Somebody else has it open.
+    /// The store is already open elsewhere.
     #[error(
         "the store in `{path}` is in use by another process; two on one store would ruin it: stop the other isxd, or give this one another data_dir"
     )]

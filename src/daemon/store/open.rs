@@ -231,7 +231,7 @@ pub(super) fn assemble(
     })
 }
 
-/// Counts this start, durably, before anybody can be told of it.
+/// Counts this start, durably, before any node can be told of it.
 fn begin_life(state: &File, path: &std::path::Path) -> Result<u64, OpenError> {
     let damaged = |source| OpenError::Damaged {
         path: path.to_owned(),

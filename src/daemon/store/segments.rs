@@ -278,7 +278,7 @@ impl Segments {
         }
         let frame = self.frame_of(position, number, NO_SALT, &content);
         self.medium.write(position, &self.blocks[frame])?;
-        // From here on the new one is found. Whoever ends names it before anything is written there.
+        // From here on the new one is found. The segment that ends names it before anything is written there.
         self.unsealed.extend(self.at.map(|at| (before, at)));
         for (segment, at) in std::mem::take(&mut self.unsealed) {
             let mut content = Vec::new();

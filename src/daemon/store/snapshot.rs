@@ -68,7 +68,7 @@ where
 pub struct SnapshotRows {
     /// One range of rows behind the other.
     parts: VecDeque<Part>,
-    /// Merges wait for whoever holds it.
+    /// Merges wait while a reader holds this.
     _reader: Option<Arc<()>>,
 }
 

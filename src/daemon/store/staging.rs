@@ -8,7 +8,7 @@
 //! Why files and not a table: a chunk is written once, read once and then removed with all the others. In redb each would
 //! be a copy-on-write of its tree with a commit's syncs, in a file that never gets smaller.
 //!
-//! Nothing here was promised to anybody: a staging file that can't be written or read is dropped, and the copy begins
+//! Nothing here was promised to any node: a staging file that can't be written or read is dropped, and the copy begins
 //! anew. Only [`Stage::take`]'s last word, that a snapshot is whole, comes behind a sync.
 use std::collections::BTreeMap;
 use std::io;
@@ -144,13 +144,13 @@ impl Staging {
                 if let Some(content) = lock(&self.contents).remove(&name) {
                     lock(&content).owner += 1;
                 }
-                // One that can't be removed is in nobody's way but the disk's; the next start tries again.
+                // One that can't be removed only wastes disk space; the next start tries again.
                 let _ = self.area.remove(name);
             }
         }
     }
 
-    /// Removes what nobody has added to for so long, unless it is whole and waits for its install.
+    /// Removes what has not grown for so long, unless it is whole and waits for its install.
     pub fn sweep(&self, idle: std::time::Duration) {
         for name in self.area.idle_names(idle) {
             let content = self.content(name);
@@ -258,7 +258,7 @@ impl Stage {
         })
     }
 
-    /// Takes in the next part. When the last one is there and everything is on the disk it returns what there is; nobody
+    /// Takes in the next part. When the last one is there and everything is on the disk it returns what there is; nothing
     /// else may change it until it is installed or released.
     pub fn take(&mut self, part: SnapshotPart) -> Result<Option<StagedCopy>, StageError> {
         let content = self.content.clone();

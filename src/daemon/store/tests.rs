@@ -888,7 +888,7 @@ impl World {
     /// Opens the store again; it must hold one of the given states. Goes on from there.
     fn restart_to_one_of(&mut self, candidates: Vec<(BTreeMap<ShardId, Replica>, BTreeMap<ShardId, ReplicaMeta>)>) {
         self.snapshots.clear();
-        // A file that was closed in order keeps nobody's handle.
+        // A file that was closed in order keeps no handle open.
         let (spare, _) = (SimDisk::modelled(), ());
         drop(std::mem::replace(&mut self.opened, spare.open(CHECK).unwrap()));
         self.opened = self.disk.open(CHECK).unwrap();

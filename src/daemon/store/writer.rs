@@ -73,7 +73,7 @@ impl InstallJob {
 pub enum Merged {
     /// Nothing: there is nothing to do before the next checkpoint or install.
     Nothing,
-    /// Nothing: somebody reads the file as it was a while ago.
+    /// Nothing: a reader still uses an older state of the file.
     Waits,
     /// A piece; there is more.
     Piece,
