@@ -59,7 +59,7 @@ impl MachineClock {
         self.true_base = now;
     }
 
-    /// Somebody set the wall clock.
+    /// An operator set the wall clock.
     pub fn set_wall_offset(&mut self, offset_ms: i64) {
         self.wall_offset_ms = offset_ms;
     }

@@ -60,7 +60,7 @@ faults! {
         Pair,
         /// A link comes and goes.
         Flap,
-        /// Somebody sets a wall clock.
+        /// An operator sets a wall clock.
         WallClock,
         /// A monotonic clock changes its rate, within the stated bound.
         Drift,
@@ -143,7 +143,7 @@ pub struct Plan {
     pub close_sessions_after: Span,
     /// A shard that stands still for a merge ends that by itself after so long.
     pub unseal_after: Span,
-    /// The directory's leader dies when a shard was sealed: whoever asked for that does not go on with it. Unit: per mille.
+    /// The directory's leader dies when a shard was sealed: its conductor abandons the merge. Unit: per mille.
     pub forsaken: u32,
     /// Messages between entities that come again long after they were sent. Unit: per mille.
     pub late_copies: u32,

@@ -123,7 +123,7 @@ impl Network {
         self.links[from * self.places + to].cuts > 0
     }
 
-    /// Cuts one direction, in addition to whoever else holds it cut.
+    /// Cuts one direction, in addition to any other cut of it.
     pub fn cut(&mut self, from: Place, to: Place) {
         self.links[from * self.places + to].cuts += 1;
     }

@@ -10,7 +10,7 @@ use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Message, RaftMessage};
 use isx_protocol::request::{ReplicaChange, Request, Response};
 
-/// A hash over everything that happened, and the lines where somebody wants them.
+/// A hash over everything that happened, and the lines if they are requested.
 #[derive(Debug, Default)]
 pub struct Trace {
     hash: u64,
@@ -67,7 +67,7 @@ impl Trace {
         }
     }
 
-    /// Writes a line, if anybody reads it.
+    /// Writes a line, if lines are printed or kept.
     pub fn line(&mut self, now: Time, line: impl FnOnce() -> String) {
         match &mut self.lines {
             Lines::Nowhere => {}

@@ -1,4 +1,4 @@
-//! L3 DONE: after the last fault every replica catches up, and no operation is left half done. It breaks if nobody continues an operation
+//! L3 DONE: after the last fault every replica catches up, and no operation is left half done. It breaks if no node continues an operation
 //! whose conductor died, or if a sleeping replica ignores vote requests (planted `DeafAsleep`).
 use std::collections::BTreeMap;
 

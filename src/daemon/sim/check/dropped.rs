@@ -23,7 +23,7 @@ pub(crate) fn remains<'a>(service: &str, living: impl Iterator<Item = &'a Machin
             return Some(format!("{id} still has {} in its map", shard.id));
         }
         let known = |shard: ShardId| cover.shard(shard).is_some();
-        // One that has heard nothing yet has no range, and is nobody's any more.
+        // One that has heard nothing yet has no range, and belongs to no service any more.
         let mut copies = process.node.replicas();
         if let Some(copy) = copies.find(|copy| is_of(&&copy.shard) || !known(copy.shard.id)) {
             return Some(format!("{id} still has a copy of {}", copy.shard.id));

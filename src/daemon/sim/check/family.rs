@@ -102,7 +102,7 @@ impl Family {
         Ok(())
     }
 
-    /// A parent has something to say to a child that is nobody else's: it pauses it when it is paused itself, and not once
+    /// A parent has something to say to a child that has no other parent: it pauses it when it is paused itself, and not once
     /// more before one of them has begun anew.
     fn acted(&mut self, from: &Position, to: &Position, body: &Body) -> Result<(), Violation> {
         match body {

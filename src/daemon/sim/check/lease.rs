@@ -1,5 +1,5 @@
-//! S18 LEASE: while a leader may answer reads by its lease, nobody leads its shard in a later term. It breaks if a leader keeps its
-//! lease when it asks another copy to take over (planted `TransfersUnderLease`), whether or not anybody reads in that moment.
+//! S18 LEASE: while a leader may answer reads by its lease, no replica leads its shard in a later term. It breaks if a leader keeps its
+//! lease when it asks another copy to take over (planted `TransfersUnderLease`), whether or not any client reads in that moment.
 use isx_core::node::Node;
 use isx_core::time::Time;
 use isx_protocol::id::NodeId;

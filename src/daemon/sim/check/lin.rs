@@ -7,7 +7,7 @@
 //! look at the same set and state twice). Two things make it fast here. An answer that agrees with the state can be
 //! taken at once, without ever stepping back over it, because it changes nothing. And versions strictly grow, so of
 //! the writes that were answered only the one with the least version can come next. What is left to chance are writes
-//! of unknown outcome; of those only the ones somebody saw, and deletes, are tried at first.
+//! of unknown outcome; of those only the ones a client saw, and deletes, are tried at first.
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -93,7 +93,7 @@ pub fn explain(operations: &[Operation]) -> Result<(), Box<Impossible>> {
 /// Steps after which a search is given up.
 const STEPS_MAX: usize = 3_000_000;
 
-/// Whether an operation is needed in a first attempt: it was answered, or is a delete, or somebody saw what it wrote.
+/// Whether an operation is needed in a first attempt: it was answered, or is a delete, or a client saw what it wrote.
 fn is_likely(operation: &Operation, all: &[Operation]) -> bool {
     let What::Wrote {
         change, version: None, ..
@@ -490,7 +490,7 @@ fn apply(state: &State, operation: &Operation) -> Option<State> {
         | (Change::Post(document), None) => Some(document.clone()),
         (Change::Patch(patch), Some(document)) => Some(merge_patch(document, patch).ok()?),
         (Change::Delete, Some(_)) => None,
-        // Nobody draws these; and they change nothing that a reader sees.
+        // No client draws these; and they change nothing that a reader sees.
         (Change::Activity { .. } | Change::Reindex { .. }, document) => document.clone(),
         (Change::Send { .. } | Change::Tentative(_), Some(document)) => Some(document.clone()),
         (Change::Post(_), Some(_))

@@ -93,7 +93,7 @@ pub use watch::Watcher;
 pub enum Property {
     /// Every entity is linearizable.
     Lin,
-    /// What was answered `fail` is never seen, nor what nobody wrote.
+    /// What was answered `fail` is never seen, nor what no client wrote.
     NoFail,
     /// A request id has one effect and one answer.
     Once,
@@ -119,7 +119,7 @@ pub enum Property {
     True,
     /// Nothing that arrives makes a node panic or answer nonsense.
     Calm,
-    /// Whoever follows changes misses none without being told, and sees none go back.
+    /// A watcher that follows changes misses none without being told, and sees none go back.
     Watch,
     /// While a leader may answer reads by its lease, its shard has no later leader.
     Lease,
@@ -202,7 +202,7 @@ pub struct Replica<'a> {
     pub id: ReplicaId,
     /// Raft term.
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// Whom it voted for in that term; 0 if it has not voted.
     pub vote: u64,
     /// Whether it leads.
     pub is_leader: bool,

@@ -1,4 +1,4 @@
-//! S2 NOFAIL: no read returns a write that was answered as failed, or that nobody made. It breaks if a node reports "not done" for a
+//! S2 NOFAIL: no read returns a write that was answered as failed, or that no client made. It breaks if a node reports "not done" for a
 //! request that it forwarded (planted `ForgetsForwards`), or whose entry a snapshot replaced (`SnapshotsForgetWaiters`).
 use std::collections::BTreeMap;
 

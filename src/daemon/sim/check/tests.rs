@@ -278,7 +278,7 @@ fn histories_are_judged_by_the_property_they_break() {
     assert_eq!(judge(stale), Some(Property::Lin));
     // An acknowledged write is lost.
     assert_eq!(judge(vec![put(1, ok(1)), read(3, None)]), Some(Property::Lin));
-    // A failed write is seen; one that nobody made; one from the future.
+    // A failed write is seen; one that no client made; one from the future.
     assert_eq!(
         judge(vec![put(1, Outcome::Fail), read(3, Some((1, 1)))]),
         Some(Property::NoFail)

@@ -22,7 +22,7 @@ pub(super) struct Durable {
 pub(super) fn judge(node: NodeId, raft: &RaftMessage, durable: &Durable, older_term: u64) -> Result<(), Violation> {
     let message = &raft.message;
     let term = match message.msg_type {
-        // They speak of a term that may come, and bind nobody.
+        // They speak of a term that may come, and bind no voter.
         MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => 0,
         _ => message.term,
     };
@@ -33,7 +33,7 @@ pub(super) fn judge(node: NodeId, raft: &RaftMessage, durable: &Durable, older_t
     };
     let index = match message.msg_type {
         // Of an earlier term than the synced one it speaks of a log that later entries have replaced, in the same write perhaps: an
-        // acknowledgement that was long on its way says no less. Whoever votes in the later term has seen the log as it was.
+        // acknowledgement that was long on its way says no less. A replica that votes in the later term has seen the log as it was.
         MessageType::MsgAppendResponse if !message.reject && message.term >= durable.term => message.index,
         _ => 0,
     };

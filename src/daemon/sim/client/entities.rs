@@ -325,7 +325,7 @@ impl Client {
     }
 }
 
-/// The entities that everybody wants.
+/// The entities that every client wants.
 pub const HOT_KEYS: [(&str, [&str; 6]); 2] = [
     ("campaign", ["a1", "h2", "p3", "c4", "m5", "z6"]),
     ("profile", ["k1", "b2", "t3", "e4", "r5", "x6"]),

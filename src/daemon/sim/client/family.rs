@@ -15,7 +15,7 @@ use isx_protocol::schema::bundle::NewSchema;
 /// What such a client remembers.
 #[derive(Debug)]
 pub(super) struct FamilyClient {
-    /// The cluster has had the schemas from somebody.
+    /// A client has already given the schemas to the cluster.
     is_given: bool,
     /// What it does about messages that were refused has chance of its own.
     park_rng: fastrand::Rng,
@@ -35,7 +35,7 @@ impl FamilyClient {
 
 const PARK_STREAM: u64 = 0x7061_726b_6564_2121;
 
-/// A combined object as somebody wanted it, whatever came of it.
+/// A combined object as a client wanted it, whatever came of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Combined {
     /// In every document of it, and of no other.
@@ -192,7 +192,7 @@ impl Client {
     ) -> Result<(), Violation> {
         match (kind, response, request) {
             (FamilyKind::Schemas, Response::Schemas(_), _) => self.family.is_given = true,
-            // Somebody was faster.
+            // Another client was faster.
             (FamilyKind::Schemas, Response::Error(error), _) if error.code == Code::VersionConflict => {
                 self.family.is_given = true;
             }
@@ -212,7 +212,7 @@ impl Client {
                 self.sent
                     .push((Position::new(&write.service, &write.key), written.sent));
             }
-            // Somebody was faster.
+            // Another client was faster.
             (FamilyKind::Mend, Response::Error(error), _)
                 if matches!(error.code, Code::NotFound | Code::NoSuchMessage | Code::OutboxFull) => {}
             (FamilyKind::Bad, Response::Error(error), _) if error.code == Code::AgainstSchema => {}
@@ -244,7 +244,7 @@ pub fn about(from: &Position, to: &Position, action: ActivityAction) -> Write {
 pub const PARENTS: [&str; 5] = ["d~1", "k~2", "q~3", "y~4", RARE];
 /// One that is hardly ever written, at the end of the keys: every split has it in its right half.
 pub const RARE: &str = "z~9";
-/// Profiles that are nobody else's.
+/// Profiles that have no other parent.
 pub const RARE_CHILDREN: [&str; 3] = ["c~1", "m~2", "u~3"];
 /// Profiles that only messages change, but for their lock.
 pub const CHILDREN: [&str; 8] = ["a~1", "b~33", "b~66", "g~2", "g~5", "n~3", "t~1", "w~4"];

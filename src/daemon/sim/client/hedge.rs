@@ -10,7 +10,7 @@ use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 
-/// The entities that such clients patch. Nobody else changes them.
+/// The entities that such clients patch. No other client changes them.
 pub const HEDGED: [(&str, &str); 4] = [
     ("campaign", "f~h"),
     ("campaign", "s~h"),

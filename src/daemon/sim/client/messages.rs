@@ -25,7 +25,7 @@ impl Client {
         let (condition, change) = match self.rng.u32(..100) {
             0..=9 => (Condition::IfAbsent, Change::Put(format!(r#"{{"w":{value}}}"#).into())),
             10..=84 => {
-                // Each sender has a field of its own: whoever comes last in it says what it is to be.
+                // Each sender has a field of its own: the last write to it decides its value.
                 let patch = format!(r#"{{"{service}/{key}":{value}}}"#).into();
                 let body = Box::new(Body::Merge { patch });
                 (Condition::Always, Change::Send { to: vec![to], body })

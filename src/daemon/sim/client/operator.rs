@@ -1,5 +1,5 @@
 //! What an operator of the simulation undertakes: operations of several steps, begun at random and sometimes given up
-//! half way, as an operator's tool or a placement driver would. Whoever cleans up later must be able to.
+//! half way, as an operator's tool or a placement driver would. A later cleanup must still succeed.
 use super::messages::MAIL_KEYS;
 use super::task::{Kind, Step, Task, op};
 use super::{Client, HOLDERS, HOT_KEYS, Next, Turn, VISITED, unexpected};
@@ -85,7 +85,7 @@ fn choose_op(
     let goal = match rng.u32(..16) {
         15 => return Request::Question(Question::ShardHistory(shard.id)),
         14 => {
-            // Over before the cluster has to serve everybody again.
+            // Over before the cluster has to serve every client again.
             let for_ms = [0, rng.u64(50..1_500)][rng.usize(..2)];
             return Request::HoldShard {
                 shard: shard.id,
@@ -155,7 +155,7 @@ fn choose_op(
     }
 }
 
-/// Whether somebody asks for a single copy of something.
+/// Whether a client asks for a single copy of something.
 pub fn wants_one_copy(request: &Request) -> bool {
     let Request::StartOp { goal, .. } = request else {
         return false;
@@ -328,7 +328,7 @@ impl Step {
         }
     }
 
-    /// Whether the step may be refused like that: somebody else was faster, or the map was old.
+    /// Whether the step may be refused like that: another operator was faster, or the map was old.
     pub fn may_be_refused(code: Code) -> bool {
         matches!(
             code,
@@ -433,7 +433,7 @@ impl Client {
         turn: &mut Turn<'_>,
     ) -> Result<Next, Violation> {
         let is_refused = |code: Code| match &task.kind {
-            // Somebody else was there first, or the drawn node is no voter.
+            // Another operator was there first, or the drawn node is no voter.
             Kind::Split | Kind::Transfer
                 if matches!(
                     code,

@@ -246,7 +246,7 @@ impl World {
                         self.judges.cover.learn(id, shard)?;
                     }
                     if let CoreEvent::Stalled { .. } = &event {
-                        // It would be replaced, and nobody would ever know of the fault that led there.
+                        // It would be replaced, and the fault that caused it would stay hidden.
                         return Err(Violation::new(Property::CatchUp, format!("{event} (on {id})")));
                     }
                     if let CoreEvent::Quarantined { .. } = &event {

@@ -68,7 +68,7 @@ impl World {
                 self.tell(client, Mode::Quiet);
             }
         }
-        // Seals that somebody left behind end by themselves.
+        // Abandoned seals end by themselves.
         if let Some(loss) = self.lost {
             self.tell(janitor, Mode::Settle(self.what_settles(loss)));
         }
@@ -130,7 +130,7 @@ impl World {
         Ok(())
     }
 
-    /// Those who follow changes come to the end of them, and every entity that anybody spoke of is read once more.
+    /// Those who follow changes come to the end of them, and every entity that any client spoke of is read once more.
     fn read_everything(&mut self) -> Result<(), Violation> {
         let reader = self.reader();
         let watchers = reader + 1..self.visitors.start;
@@ -155,7 +155,7 @@ impl World {
         Ok(())
     }
 
-    /// What is left when nobody asks for anything any more.
+    /// What is left when no client asks for anything any more.
     fn judge_rows(&mut self) -> Result<(), Violation> {
         self.compare_rows()?;
         self.check_ledger()?;

@@ -75,7 +75,7 @@ impl World {
         let cuts: &[&str] = [&[][..], &["h"], &["g", "p"]][rng.usize(..3)];
         world.make_machines(nodes, engine, cuts, 3.min(nodes as u32));
         for number in 0..client_count {
-            // Some runs show that operations end, the others that nobody moves a leadership without need.
+            // Some runs show that operations end, the others that no node moves a leadership without need.
             let is_far = matches!(world.plan.sick, Some(Sickness::Far { .. }));
             let is_alone = world.plan.sick.is_some() && (options.seed % 2 == 1 || !is_far);
             let mode = if number < operators && !is_alone {

@@ -57,7 +57,7 @@ impl World {
         self.run_until(Property::Drain, DRAIN, World::mail_left)
     }
 
-    /// Answers that a node hands back to the one that asked for somebody else, but for those that get lost.
+    /// Returns the answers to forwarded requests, except those that get lost.
     pub(super) fn lose_replies(&mut self, mut messages: Vec<Message>) -> Vec<Message> {
         if self.plan.lost_replies > 0 && !self.is_healed {
             let (rng, per_mille) = (&mut self.hedge_rng, self.plan.lost_replies);

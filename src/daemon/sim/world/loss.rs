@@ -23,7 +23,7 @@ pub(super) struct Loss {
 
 /// Down for so long before its disk goes, the others know that it is.
 const DOWN_FIRST: Span = Span::millis(2_500);
-/// Copies of the directory, and of what nobody said anything about.
+/// Copies of the directory, and of shards with no configured number.
 const COPIES: usize = 3;
 
 impl World {
@@ -120,7 +120,7 @@ impl World {
         self.schedule.after(pause, Event::TurnedAway { machine, boot });
     }
 
-    /// The lost one hears that it is refused, and ends. Now and then somebody starts it again.
+    /// The lost one hears that it is refused, and ends. Now and then an operator starts it again.
     pub(super) fn turned_away(&mut self, machine: usize, boot: u64) {
         if self.process_of(machine, boot).is_none() {
             return;
@@ -220,7 +220,7 @@ impl World {
             let process = machine.process.as_ref()?;
             Some(process.node.map().nodes.get(&lost)?.membership == Membership::Gone)
         };
-        // Nobody leaves as long as some shard wants more copies than there would be nodes.
+        // No node leaves as long as some shard wants more copies than there would be nodes.
         let can_leave = !self.judges.cover.shards().any(is_too_many);
         if loss.leaves && can_leave && !self.living().all(|machine| is_gone(machine) == Some(true)) {
             return Some(format!("{lost} is still a member"));

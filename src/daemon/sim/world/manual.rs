@@ -108,7 +108,7 @@ impl World {
         Ok(false)
     }
 
-    /// Time passes for these nodes as if they were connected to each other and to nobody else.
+    /// Time passes for these nodes as if they were connected to each other and to no other node.
     pub fn run_among(&mut self, among: &[NodeId], span: Span) -> Result<(), Violation> {
         for _ in 0..span.0.div_ceil(Span::millis(25).0) {
             for &node in among {

@@ -73,7 +73,7 @@ impl World {
 
     pub(super) fn get_room(&mut self) -> Result<(), Violation> {
         for machine in self.sick.machines.clone() {
-            // Where somebody else can take them, copies have left by now. The directory has one on each of up to five nodes.
+            // If another node can take them, copies have left by now. The directory has one on each of up to five nodes.
             let process = self.machines[machine].process.as_ref();
             let left = process.map_or(0, |process| {
                 let copies = process.node.replicas();

@@ -54,7 +54,7 @@ impl World {
         self.inflict(kind, machine, length);
     }
 
-    /// Whoever leads the directory dies, with all that it was about to ask for.
+    /// The directory's leader dies, with all that it was about to ask for.
     pub(super) fn forsake(&mut self) {
         if self.is_healed {
             return;
@@ -150,7 +150,7 @@ impl World {
             }
             Fault::FailedSync => self.machines[machine].disk.fails = true,
             Fault::FullDisk => {
-                // Where others have room they lead instead: writes are refused only where nobody has.
+                // Where others have room they lead instead: writes are refused only where no node has.
                 let everywhere = self.fault_rng.bool();
                 for number in (0..nodes).filter(|&number| everywhere || number == machine) {
                     self.machines[number].free_bytes = DISK_RESERVE_BYTES / 2;

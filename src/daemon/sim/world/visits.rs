@@ -33,5 +33,5 @@ impl World {
     }
 }
 
-/// Longest time until a service is gone, from when nobody wants it any more: sessions of its entities are closed first.
+/// Longest time until a service is gone, from when no client wants it any more: sessions of its entities are closed first.
 const DROPPED: Span = Span::secs(60);
