@@ -20,13 +20,13 @@ pub mod exit {
     pub const INTERNAL: u8 = 70;
     /// The disk failed: a write, a sync, a checksum.
     pub const DISK: u8 = 74;
-    /// Something that may be over soon: a port in use, nobody reached.
+    /// Something that may be over soon: a port in use, no node reached.
     pub const TEMPORARY: u8 = 75;
     /// The cluster does not want this node any more.
     pub const REMOVED: u8 = 76;
     /// A file or port may not be used, or a token or certificate was not accepted.
     pub const PERMISSION: u8 = 77;
-    /// The configuration, a certificate, or a store that belongs to somebody else.
+    /// The configuration, a certificate, or a store that belongs to another owner.
     pub const CONFIG: u8 = 78;
     /// The disk is full.
     pub const DISK_FULL: u8 = 79;

@@ -46,7 +46,7 @@ impl Accounts {
         if let Some(account) = by_name.get(who) {
             return account.clone();
         }
-        // Somebody new is rare: the moment to forget those who hold nothing.
+        // New principals are rare, so this is the time to drop the accounts that hold nothing.
         by_name.retain(|_, account| Arc::strong_count(account) > 1 || !account.is_empty());
         let account = Arc::new(Account {
             who: who.into(),
@@ -64,7 +64,7 @@ impl Accounts {
         self.total[what as usize].load(Ordering::Relaxed)
     }
 
-    /// The core's round is over: everybody's readers go on.
+    /// The core's round is over: every principal's readers go on.
     pub(super) fn next_turns(&self, is_alone: bool) {
         fill_up(&self.spent, is_alone);
     }

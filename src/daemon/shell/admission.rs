@@ -87,7 +87,7 @@ pub(super) fn judge(
 }
 
 /// Whether a node whose certificate proves its id may be connected: it is a member, with the store and the key that it
-/// registered with. Whoever dials asks the same of the one that answers.
+/// registered with. The dialling node asks the same of the one that answers.
 pub(super) fn judge_member(
     me: NodeId,
     claim: &NodeHello,

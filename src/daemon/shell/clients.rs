@@ -60,7 +60,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Princ
             spawn_session(shared, Wire::new(connection.clone(), send, recv), principal.clone());
         }
     };
-    // Both in this task: whoever gives it up, as for a caller that has to make room, leaves nothing of the connection behind.
+    // Both in this task: a caller that gives it up, as for a caller that has to make room, leaves nothing of the connection behind.
     tokio::select! {
         () = end.close_at(shared, &connection) => {}
         () = streams => {}

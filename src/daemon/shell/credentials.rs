@@ -5,7 +5,7 @@
 //! two thirds of the life over -> a signer -|-> checked -> written -> used by the next handshake
 //!                                                                `-> shown on the connections that stand
 //! ```
-//! A renewed certificate is for the key that the node has. Whoever holds a connection on which that key was proven needs
+//! A renewed certificate is for the key that the node has. A peer that holds a connection on which that key was proven needs
 //! no new handshake to believe the new certificate: peers are shown it, and the connection goes on. One whose certificate
 //! ends without that is closed within [`super::end::END_CHECKED_EVERY`].
 use std::collections::BTreeMap;
@@ -187,7 +187,7 @@ impl Credentials {
             view_of(CertificateUse::Node, node.to_string(), Role::Node, &current.facts),
         ];
         let mut seen = lock(&self.seen);
-        // What ended yesterday is nobody's any more.
+        // Forget certificates that expired a day ago.
         seen.retain(|_, view| view.ends_ms + FORGET_AFTER_MS > now_ms);
         views.extend(seen.values().cloned());
         views
@@ -279,7 +279,7 @@ impl Files {
     }
 }
 
-/// Takes files into use that have changed. What can't be used is told once it has stayed so: somebody who replaces
+/// Takes files into use that have changed. What can't be used is told once it has stayed so: an operator who replaces
 /// certificate and key replaces one before the other. Whether what they hold is in use now.
 fn reread(shared: &Shared, is_settled: bool) -> bool {
     let credentials = &shared.credentials;
@@ -470,7 +470,7 @@ fn received(shared: &Arc<Shared>, link: &Arc<Link>, message: CertificateMessage)
             }
         }
         answer => {
-            // One more than are waited for is nobody's.
+            // An answer beyond those that are awaited is dropped.
             let _ = shared.credentials.answers.try_send((link.node, answer));
         }
     }

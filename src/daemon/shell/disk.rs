@@ -168,7 +168,7 @@ fn write_state(
     reports: &Reports,
     counters: &Counters,
 ) -> Result<(), WriteError> {
-    // Nobody waits for a checkpoint: it yields to the log and to requests. On Linux this is the thread's own priority.
+    // No request waits for a checkpoint: it yields to the log and to requests. On Linux this is the thread's own priority.
     if let Err(error) = rustix::process::nice(CHECKPOINT_NICENESS) {
         tracing::debug!("checkpoints run at full priority: {error}");
     }

@@ -1,6 +1,6 @@
 //! A host becomes a node: it makes a key, shows a token, and gets an id, a certificate and its cluster's members.
 //!
-//! The private key never leaves the host, and it is written before anybody is asked: a host whose answer got lost asks
+//! The private key never leaves the host, and it is written before any member is asked: a host whose answer got lost asks
 //! again with the same key and gets the same id.
 use std::io;
 use std::net::SocketAddr;
@@ -98,7 +98,7 @@ pub enum EnrollError {
     /// TLS settings.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// Nobody answered.
+    /// No node answered.
     #[error("no member let this host in: {}", tried.iter().map(|(e, why)| format!("{e}: {why}")).collect::<Vec<_>>().join("; "))]
     Unreachable {
         /// Where, and why not.
@@ -117,7 +117,7 @@ pub enum EnrollError {
         #[source]
         source: WireError,
     },
-    /// Somebody answered who can't be what the line says.
+    /// The node that answered does not match the join line.
     #[error("the answer does not fit the join line: {0}")]
     NotIt(String),
     /// The configuration that was made is not valid.
@@ -128,7 +128,7 @@ pub enum EnrollError {
     System(#[from] io::Error),
 }
 
-/// Looks whether the configuration that this host would get is one that `isxd` accepts. Nobody has been asked yet, and no
+/// Looks whether the configuration that this host would get is one that `isxd` accepts. No member has been asked yet, and no
 /// file has been written.
 fn check(enrolment: &Enrolment) -> Result<(), EnrollError> {
     // The id is the cluster's to give; a name that is spelt like one gets that one.
@@ -292,7 +292,7 @@ async fn ask(
         (std::net::Ipv4Addr::UNSPECIFIED, 0).into()
     };
     let local = quinn::Endpoint::client(any).map_err(|error| error.to_string())?;
-    // The token goes to whoever answers: where the line names a node, only that node may.
+    // The token goes to whichever node answers: where the line names a node, only that node may.
     let name = endpoint.node.map_or(CLUSTER_NAME.to_owned(), node_name);
     let connecting = local
         .connect_with(client.clone(), address, &name)

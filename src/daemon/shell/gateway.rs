@@ -62,7 +62,7 @@ const UNWANTED_BYTES_MAX: usize = 8 << 20;
 const UNWANTED_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection without a certificate is closed after this.
 const STRANGER_STAYS: Duration = Duration::from_secs(15);
-/// The node answers within the time of a request. If it should not, nobody waits for ever.
+/// The node answers within the time of a request. If it should not, no caller waits for ever.
 const GRACE: Duration = Duration::from_secs(5);
 /// What a request takes beside its document, about. Unit: bytes.
 const REQUEST_BYTES: usize = 128;
@@ -145,7 +145,7 @@ fn turned_away(shared: &Shared, from: SocketAddr, why: &str) {
     tracing::debug!(%from, "a caller of the HTTP gateway was turned away: {why}");
 }
 
-/// Somebody without a right to be here may ask how the node is, and is told why all else is refused.
+/// A caller without a right to be here may ask how the node is, and is told why all else is refused.
 async fn serve_stranger(shared: &Arc<Shared>, stream: TlsStream<TcpStream>, from: SocketAddr, error: WireError) {
     let place = shared.places.stranger(from.ip());
     let answer = |request: HttpRequest<Incoming>| {
@@ -163,7 +163,7 @@ async fn serve_stranger(shared: &Arc<Shared>, stream: TlsStream<TcpStream>, from
     }
 }
 
-/// Serves somebody with a certificate until the connection or the certificate ends.
+/// Serves a client with a certificate until the connection or the certificate ends.
 async fn serve_client(
     shared: &Arc<Shared>,
     stream: TlsStream<TcpStream>,
@@ -235,7 +235,7 @@ fn last(mut answer: HttpResponse<Body>) -> HttpResponse<Body> {
     answer
 }
 
-/// One connection of somebody with a certificate.
+/// One connection of a client with a certificate.
 struct Caller {
     shared: Arc<Shared>,
     session: Arc<Session>,
@@ -289,7 +289,7 @@ impl Node for Arc<Caller> {
             timeout_ms,
             request,
         };
-        // As over QUIC: whoever was refused a moment ago is not heard at once.
+        // As over QUIC: a caller that was refused a moment ago is not heard at once.
         self.session.pause_for_refusals().await;
         let ahead = &self.shared.read_ahead;
         ahead.load(ahead.rows_of([&frame.request].into_iter())).await;
@@ -359,7 +359,7 @@ async fn deliver(caller: &Caller) {
                 session: session.clone(),
                 bytes,
             };
-            // Nobody waits any more where the caller has gone on.
+            // No caller waits any more where the caller has gone on.
             if let Some(waits) = caller.lock().remove(&frame.tag) {
                 let _ = waits.send((frame.response, Some(Box::new(unsent))));
             }

@@ -51,7 +51,7 @@ pub(super) enum Report {
     Input(Input),
     /// From the disk threads.
     Disk(DiskReport),
-    /// Somebody wants the node to stop: in good order, or at once.
+    /// A request to stop the node: gracefully, or at once.
     Stop { at_once: bool },
     /// A peer said that this node is no member any more.
     Removed,

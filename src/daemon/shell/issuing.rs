@@ -59,7 +59,7 @@ impl Issuing {
         if shared.authority.is_none() {
             return refuse(keyless(&shared.peers.signers()));
         }
-        // Before anything is asked: whoever has no chance costs nothing.
+        // Before anything is asked: a caller that has no chance costs nothing.
         if user.is_some() && principal.role < Role::Admin {
             let error = may_certify(&principal, user.as_deref(), None).expect_err("no admin");
             return refuse(error);

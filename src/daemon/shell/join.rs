@@ -106,7 +106,7 @@ impl Joins {
                     name,
                     address,
                     zone,
-                    // The token says whether somebody has to let it in.
+                    // The token says whether an operator has to let it in.
                     membership: Membership::Pending,
                     store_id: 0,
                     version: String::new(),
@@ -148,7 +148,7 @@ impl Joins {
     ) -> Option<(SessionId, u64, Response)> {
         let waiting = self.waiting.remove(&tag)?;
         let response = match response {
-            // No certificate before somebody says yes: without one it can talk to nobody.
+            // No certificate before an operator says yes: without one the host can reach no node.
             Response::Registered(node) if node.membership == Membership::Pending => {
                 limited!(
                     info,

@@ -115,7 +115,7 @@ pub enum StartError {
         #[source]
         source: io::Error,
     },
-    /// A key can't be read, or everybody can.
+    /// A key can't be read, or every user can read it.
     #[error(transparent)]
     Key(#[from] FileError),
     /// Certificates that can't be used.

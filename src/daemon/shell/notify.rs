@@ -91,7 +91,7 @@ mod tests {
         let length = manager.recv(&mut buffer).expect("a datagram");
         assert_eq!(&buffer[..length], b"READY=1\nSTATUS=serving");
         assert_eq!(notifier.watchdog_interval(), Some(Duration::from_secs(10)));
-        // Nobody there: nothing happens.
+        // No listener: nothing happens.
         Notifier::default().ready("serving");
     }
 }

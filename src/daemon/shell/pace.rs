@@ -35,7 +35,7 @@ impl CopyPace {
         self.rate.store(rate.max(1), Ordering::Relaxed);
     }
 
-    /// Until so many bytes may leave. Whoever comes next waits for what is taken here, too: the rate is kept however many
+    /// Until so many bytes may leave. A caller that comes next waits for what is taken here, too: the rate is kept however many
     /// ask.
     pub(super) async fn take(&self, bytes: u64) {
         let wait = self.wait_for(bytes, Instant::now());

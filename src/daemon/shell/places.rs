@@ -18,7 +18,7 @@ const STRANGERS_PER_ADDRESS_MAX: usize = 16;
 const CLIENTS_MAX: usize = 4096;
 /// ... and of them with one certificate. Unit: connections.
 const CLIENTS_PER_CERTIFICATE_MAX: usize = 1024;
-// Nobody can take all places of their kind.
+// No caller can take all places of their kind.
 const _: () = assert!(STRANGERS_PER_ADDRESS_MAX < STRANGERS_MAX && CLIENTS_PER_CERTIFICATE_MAX < CLIENTS_MAX);
 /// When one of those may be free again. Unit: ms.
 const RETRY_MS: u32 = 1_000;
@@ -86,7 +86,7 @@ impl Places {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For somebody who has not said yet who it is. There is always one: the oldest such caller makes room, of the address
+    /// For a caller who has not said yet who it is. There is always one: the oldest such caller makes room, of the address
     /// with the most of them.
     pub(super) fn greet(self: &Arc<Self>, from: IpAddr) -> Place {
         let mut taken = self.lock();
@@ -103,7 +103,7 @@ impl Places {
         self.place(Kind::Stranger(id), notice)
     }
 
-    /// For a caller with the certificate of `name`. Nobody makes room for another here.
+    /// For a caller with the certificate of `name`. No caller makes room for another here.
     pub(super) fn client(self: &Arc<Self>, name: &str) -> Result<Place, WireError> {
         let mut taken = self.lock();
         let busy = |text: String| {
@@ -227,7 +227,7 @@ mod tests {
             assert!(places.lock().strangers.len() <= STRANGERS_MAX);
             assert_eq!(count(&places, address(last)), 1, "the newest is in");
         }
-        // Dropping a place that was lost frees nobody else's.
+        // Dropping a place that was lost frees no other caller's.
         let before = places.lock().strangers.len();
         drop(held.remove(0));
         assert_eq!(places.lock().strangers.len(), before);

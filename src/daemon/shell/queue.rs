@@ -20,7 +20,7 @@ use isx_core::time::{Span, Time};
 /// Most that a principal has in the core while it is the only one. Unit: weights; a usual request has weight 1. Beyond this
 /// no batch gets larger: the rate of puts does not rise from 256 to 1,024 at a time.
 pub(super) const IN_CORE_ALONE: u32 = 1_024;
-/// ... and while there are others: what everybody's write waits for at most, for each of them. Unit: weights.
+/// ... and while there are others: what every principal's write waits for at most, for each of them. Unit: weights.
 pub(super) const IN_CORE_SHARED: u32 = 64;
 /// What has been in the core for this long (to twice this) is taken to be stuck, and counts no more.
 pub(super) const STUCK_AFTER: Span = Span::millis(20);
@@ -337,12 +337,12 @@ impl<T> FairQueue<T> {
         (self.waiting > 0).then(|| self.marked + STUCK_AFTER)
     }
 
-    /// Whether somebody may flood the node.
+    /// Whether a principal may flood the node.
     pub(super) fn may_be_flooded(&self) -> bool {
         self.waiting > FLOOD
     }
 
-    /// Holds back whoever floods the node while somebody is there who does not, or lets them go on. Says whether somebody waits for
+    /// Holds back principals that flood the node while another one does not, or releases them. Returns whether any waits for
     /// that.
     pub(super) fn hold_floods(&mut self, is_strained: bool) -> bool {
         let wait = is_strained && self.modest > 0 && !self.is_alone();
@@ -355,7 +355,7 @@ impl<T> FairQueue<T> {
         wait && self.waiting > 0
     }
 
-    /// Whether nobody but one principal has asked lately.
+    /// Whether only one principal has asked lately.
     pub(super) fn is_alone(&self) -> bool {
         self.there <= 1
     }

@@ -30,7 +30,7 @@ pub(super) const UNSENT_BYTES_PAUSE: usize = 1 << 20;
 const UNSENT_BYTES_MAX: usize = 16 << 20;
 // One answer of the greatest length is no reason to send its reader away.
 const _: () = assert!(UNSENT_BYTES_PAUSE + codec::FRAME_BYTES_MAX < UNSENT_BYTES_MAX);
-/// An answer that is larger is not kept for somebody who does not read and is over its share. Unit: bytes.
+/// An answer that is larger is not kept for a caller who does not read and is over its share. Unit: bytes.
 const SMALL_ANSWER_BYTES: usize = 4 << 10;
 /// Memory of an empty buffer that is kept. Unit: bytes.
 const BUFFER_KEPT: usize = 64 << 10;
@@ -159,7 +159,7 @@ impl Session {
         }
         let is_large = answers.buffer.len() - before > SMALL_ANSWER_BYTES;
         if is_large && can_be_asked_again(&frame.response) && self.account.is_over(Held::AnswerBytes) {
-            // It can be asked again, and nobody reads at the moment.
+            // It can be asked again, and no caller reads at the moment.
             count(&shared.counters.answers_dropped);
             answers.buffer.truncate(before);
             self.refused.fetch_add(1, Ordering::Relaxed);
@@ -190,7 +190,7 @@ impl Session {
                     Close::SlowReader.code(),
                     b"answers are not read; nothing more is kept for you",
                 ),
-                // Whoever takes its answers to its requests finds it closed.
+                // The task that matches its answers to its requests finds it closed.
                 Line::Http { .. } => self.flush(),
             }
             return Appended::Dropped;
@@ -198,7 +198,7 @@ impl Session {
         if was_empty { Appended::First } else { Appended::Behind }
     }
 
-    /// Whoever asks again at once after a refusal is not heard at once, whichever part of the node refused.
+    /// A caller that asks again at once after a refusal is not heard at once, whichever part of the node refused.
     pub(super) async fn pause_for_refusals(&self) {
         let refused = self.refused.swap(0, Ordering::Relaxed);
         if refused > 0 {
@@ -249,7 +249,7 @@ impl Session {
         self.wake.notified().await;
     }
 
-    /// Nobody reads its answers any more: what waits is dropped.
+    /// No caller reads its answers any more: what waits is dropped.
     pub(super) fn drop_answers(&self) {
         let mut answers = self.lock();
         answers.closed = true;
@@ -276,7 +276,7 @@ impl Session {
         }
     }
 
-    /// Whether its answers reach nobody any more.
+    /// Whether its answers reach no caller any more.
     pub(super) fn is_closed(&self) -> bool {
         self.lock().closed
     }

@@ -40,13 +40,13 @@ pub(super) const SENDING_MAX: usize = 2;
 pub(super) const RECEIVING_MAX: usize = 2;
 /// A stream on which nothing moves for this long is given up.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
-/// Whoever waits says so this often.
+/// The waiting side says so this often.
 const WAIT_EVERY: Duration = Duration::from_secs(2);
 /// The core hears how far a snapshot is this often.
 const TELL_EVERY: Duration = Duration::from_millis(500);
 /// A chunk that need not be sent was read and compared all the same: it counts this part of its size towards the pace.
 const KEPT_SHARE: u64 = 8;
-/// What of an attempt that broke off nobody has gone on with for this long is removed.
+/// How long the staged data of an interrupted attempt is kept if no attempt resumes it.
 pub(super) const STAGED_FOR: Duration = Duration::from_secs(900);
 
 #[derive(Debug, thiserror::Error)]
@@ -241,7 +241,7 @@ struct Ready {
     covered_bytes: u64,
 }
 
-/// Encodes parts into frames. Ends early, without an `End`, when a row can't be read or nobody wants more.
+/// Encodes parts into frames. Ends early, without an `End`, when a row can't be read or the receiver is gone.
 fn make_parts(
     rows: SnapshotRows,
     range: &KeyRange,
@@ -389,7 +389,7 @@ async fn hear_parts(frames: &mut FrameReader, queue: mpsc::Sender<SnapshotPart>)
     loop {
         let part: SnapshotPart = decode(&moving(frames.next()).await??)?;
         let is_last = matches!(part, SnapshotPart::End { .. });
-        // Nobody takes it: the disk has said why.
+        // The receiver is gone: the disk has said why.
         if queue.send(part).await.is_err() || is_last {
             return Ok(());
         }

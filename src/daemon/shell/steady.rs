@@ -30,7 +30,7 @@ impl<S> Steady<S> {
         }
         let stalls = self.stalls.get_or_insert_with(|| Box::pin(sleep(STALLED_MAX)));
         ready!(stalls.as_mut().poll(cx));
-        // Whoever asks again waits anew.
+        // A caller that asks again waits anew.
         stalls.as_mut().reset(Instant::now() + STALLED_MAX);
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "answers are not read")))
     }

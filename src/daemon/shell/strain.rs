@@ -1,7 +1,7 @@
 //! Whether the machine has too few processors for all that runs on it, and what is done about it.
 //!
-//! While nobody waits for a processor, a principal that floods the node costs others nothing but their turns (`queue`). Where the
-//! node's thread itself has to wait, every millisecond of it that the flood takes is one in which nobody else is heard: the
+//! While no thread waits for a processor, a principal that floods the node costs others nothing but their turns (`queue`). Where the
+//! node's thread itself has to wait, every millisecond of it that the flood takes is one in which no other principal is heard: the
 //! thread is always busy, so the system gives it its time in slices, and each request waits for some of them, on each node that it
 //! passes. So a flood then gets a part of the thread's time only, and the thread sleeps in between.
 use std::fs::File;

@@ -103,7 +103,7 @@ pub fn log_to_stderr(format: LogFormat, level: &str) {
         LogFormat::Human => false,
         LogFormat::Json => true,
     };
-    // Fails where somebody else set one before: a test, or a program that runs nodes inside.
+    // Fails if the process has set one already: a test, or a program that runs nodes inside.
     let _ = if is_json {
         filtered.with(lines.json().flatten_event(true)).try_init()
     } else {
@@ -156,7 +156,7 @@ impl Limiter {
     }
 }
 
-/// A log line about what somebody outside did: at most [`LINES_MAX`] of each place in [`QUIET_MS`], and the next one says how
+/// A log line about what an outside caller did: at most [`LINES_MAX`] of each place in [`QUIET_MS`], and the next one says how
 /// many there would have been.
 macro_rules! limited {
     ($level:ident, $($what:tt)*) => {{

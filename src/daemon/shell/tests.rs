@@ -437,7 +437,7 @@ fn strangers_are_refused_with_a_reason() {
     });
 }
 
-/// However a caller goes, and whoever ends it: nothing that served it stays.
+/// However a caller goes, and whichever side ends it: nothing that served it stays.
 #[test]
 fn callers_that_are_gone_leave_nothing_behind() {
     test(async {
@@ -955,7 +955,7 @@ fn a_node_does_not_start_with_what_is_not_its_own() {
     drop(node);
 }
 
-/// Sends requests that nobody waits for, tags from 1,000 on.
+/// Sends requests that no caller waits for, tags from 1,000 on.
 async fn flood(send: &mut quinn::SendStream, count: u64, mut request: impl FnMut(u64) -> Request) {
     let mut frames = BytesMut::new();
     for n in 0..count {
@@ -1000,7 +1000,7 @@ fn a_caller_with_one_request_is_not_behind_thousands_of_another() {
     });
 }
 
-/// Nobody computes listings that nobody reads.
+/// The node computes no listings for a client that does not read them.
 #[test]
 fn nothing_more_is_done_for_a_caller_who_does_not_read() {
     test(async {
@@ -1047,7 +1047,7 @@ fn nothing_more_is_done_for_a_caller_who_does_not_read() {
             "{before} of {asked} listings of 2 MB were made for nobody"
         );
         assert!(matches!(good.ask(get("large-1")).await, Response::Entity(Some(_))));
-        // Whoever reads is served again. The other streams go: their unread answers fill the connection's window.
+        // A client that reads is served again. The other streams go: their unread answers fill the connection's window.
         drop(streams);
         for _ in 0..before.min(100) + 1 {
             let frame: ResponseFrame = greedy.wire.receive().await.expect("an answer");

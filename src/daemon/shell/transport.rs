@@ -6,7 +6,7 @@ use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig
 
 use isx_protocol::stranger::{HELLO_BYTES_MAX, STRANGER_FRAME_BYTES_MAX};
 
-/// Callers whose first packet nobody has looked at yet.
+/// Callers whose first packet the node has not examined yet.
 const INCOMING_MAX: usize = 2048;
 /// Streams that a caller may have open at a time beside its first.
 const STREAMS_MAX: u32 = 16;
@@ -17,14 +17,14 @@ const CONNECTION_WINDOW: u32 = 32 << 20;
 /// What a caller may have under way until it has shown a certificate. Unit: bytes.
 const STRANGER_WINDOW: u32 = 80 << 10;
 const _: () = assert!(STRANGER_WINDOW as usize > STRANGER_FRAME_BYTES_MAX + HELLO_BYTES_MAX);
-/// Packets of callers whose first packet nobody has looked at yet: per caller, and of all of them. Unit: bytes.
+/// Packets of callers whose first packet the node has not examined yet: per caller, and of all of them. Unit: bytes.
 const INCOMING_BYTES: (u64, u64) = (16 << 10, 4 << 20);
 /// Packets that may arrive before one is acknowledged, so that a batch costs one acknowledgement.
 const ACK_EVERY: u32 = 10;
 /// Longest wait before an acknowledgement.
 const ACK_DELAY: Duration = Duration::from_millis(5);
 
-/// Settings of every connection of a node, whoever dials.
+/// Settings of every connection of a node, whichever side dials.
 pub(super) fn transport(mtu_max: u16, idle: Duration) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(mtu_max);

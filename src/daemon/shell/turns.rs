@@ -1,8 +1,8 @@
 //! Turns at being read: how much of what a principal has sent is decoded between two rounds of the core.
 //!
-//! Readers run on the core's thread, one after the other. Somebody with thousands of requests on dozens of streams would have all
-//! of them decoded before anybody else's next one: each of its readers takes its turn, however short. So a principal's readers
-//! have one budget together, which each round of the core fills up again; whoever finds it spent waits for that.
+//! Readers run on the core's thread, one after the other. A client with thousands of requests on dozens of streams would have all
+//! of them decoded before any other principal's next one: each of its readers takes its turn, however short. So a principal's readers
+//! have one budget together, which each round of the core fills up again; a reader that finds it spent waits for that.
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl Turns {
     }
 }
 
-/// A round is over: everybody may be read again.
+/// A round is over: every principal may be read again.
 pub(super) fn fill_up(spent: &Spent, is_alone: bool) {
     let full = if is_alone { ALONE } else { SHARED };
     let mut spent = spent.lock().unwrap_or_else(PoisonError::into_inner);
@@ -102,7 +102,7 @@ mod tests {
             fill_up(&spent, true);
             tokio::task::yield_now().await;
             assert_eq!(done(&streams), 4, "alone it is not held back");
-            // Nobody fills it up: nobody waits for ever.
+            // Even without a refill, no reader waits for ever.
             for _ in 0..34 {
                 greedy.take(32 << 10).await;
             }

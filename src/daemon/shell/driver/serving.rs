@@ -54,7 +54,7 @@ pub(super) enum Asker {
 }
 
 impl Ask {
-    /// Whether there is somebody who reads the answer.
+    /// Whether a caller still reads the answer.
     fn may_go_on(&self) -> bool {
         match &self.from {
             Asker::Caller(session, _) => session.may_go_on(),
@@ -105,7 +105,7 @@ impl Driver {
                 session.unread.sub(ask.bytes);
                 self.begins(&session, &frame, ask.at, clock);
                 let is_late = waited > 0 && waited >= u64::from(frame.timeout_ms);
-                // Nobody hears the answer of one that is closed.
+                // No caller hears the answer of one that is closed.
                 if is_late || session.is_closed() {
                     count(&self.shared.counters.requests_too_late);
                     session.account.give(Held::RequestBytes, ask.bytes);

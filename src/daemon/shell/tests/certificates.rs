@@ -204,7 +204,7 @@ fn changed_files_are_used_and_bad_ones_are_told() {
     });
 }
 
-/// Nobody would talk with it: it says so, and what to do.
+/// No node would talk with it: it says so, and what to do.
 #[test]
 fn a_node_with_an_ended_certificate_does_not_start() {
     test(async {
