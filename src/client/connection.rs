@@ -18,10 +18,10 @@ use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::request::ResponseFrame;
 use isx_security::tls::{CLUSTER_NAME, node_name};
 
-/// How long a connection in whose place there is another waits for its last answers. Whoever waits longer is sent to the
+/// How long a replaced connection waits for its last answers. A request that waits longer is sent to the
 /// other one.
 const RETIRE_WITHIN: Duration = Duration::from_secs(2);
-/// How often it looks whether anybody still waits.
+/// How often to check whether a request still waits.
 const RETIRE_LOOK: Duration = Duration::from_millis(25);
 
 /// Why a node was not reached.
@@ -61,7 +61,7 @@ pub(super) struct Connection {
     pub(super) pipeline: Pipeline,
     /// Nothing arrives although requests wait.
     pub(super) is_silent: AtomicBool,
-    /// The how manieth contents of the client's files it was made with.
+    /// The generation of the client's files that this connection was made with.
     generation: u64,
     age: Age,
     quic: quinn::Connection,
@@ -199,7 +199,7 @@ impl Connection {
         self.age.end.is_some_and(|end| now >= end)
     }
 
-    /// Lets those who wait on it have their answers, then closes it. Nobody new comes: another one is in its place.
+    /// Lets those who wait on it have their answers, then closes it. New requests use its replacement.
     pub(super) async fn retire(&self) {
         let until = Instant::now() + RETIRE_WITHIN;
         loop {

@@ -1,6 +1,6 @@
 //! What connections are made with: a socket, and the client's certificate as its files hold it now.
 //!
-//! A certificate is renewed while programs run that use it (`isxctl cert renew`, or whoever deploys them). The files are
+//! A certificate is renewed while programs run that use it (`isxctl cert renew`, or a deployment tool). The files are
 //! looked at again from time to time; when they have changed, connections are made anew with what they hold, each before
 //! the old one is given up, so that no request notices.
 use std::path::PathBuf;

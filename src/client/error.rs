@@ -28,7 +28,7 @@ pub enum ConnectError {
     /// No socket.
     #[error("cannot open a UDP socket")]
     Socket(#[source] std::io::Error),
-    /// Nobody answered.
+    /// No node answered.
     #[error("no node answered; tried {}", list(.tried))]
     Unreachable {
         /// Endpoint, and what happened there.

@@ -21,7 +21,7 @@ use isx_protocol::target::Target;
 
 /// How often time limits and silence are looked at while requests wait.
 const WATCH_EVERY: Duration = Duration::from_millis(25);
-/// While requests wait for long, everybody is asked who leads this often.
+/// How often every node is asked for the leader while requests are slow.
 const PROBE_EVERY: Duration = Duration::from_millis(100);
 /// A silent node is dialled anew after this long: it may have been restarted, and the old connection never notices.
 const REDIAL_SILENT_AFTER: Duration = Duration::from_millis(600);
@@ -222,7 +222,7 @@ impl Client {
         any
     }
 
-    /// Asks everybody for the map, silent nodes included (an answer ends the silence), and makes those who have waited
+    /// Asks every node for the map, silent nodes included (an answer ends the silence), and makes those who have waited
     /// for long look at what was learnt.
     pub(super) async fn probe(self, everybody: Vec<Arc<Connection>>) {
         let ways = everybody.iter().map(|up| up.way_there_and_back());
@@ -276,7 +276,7 @@ impl Shared {
         hint.correct(&mut self.state().map);
     }
 
-    /// A node that was believed to lead says that nobody does.
+    /// A node that was believed to lead says that the shard has no leader.
     pub(super) fn doubt(&self, target: &Target, node: NodeId) {
         let mut state = self.state();
         if let Some(shard) = state.shard_of(target).map(|shard| shard.id) {
@@ -304,7 +304,7 @@ impl Shared {
         };
         drop(state);
         match old {
-            // Whoever waits on it hears of it and sends again.
+            // Requests that wait on it are notified and sent again.
             Some(old) if old.is_silent.load(Ordering::Relaxed) => {
                 old.close("replaced by a newer connection to the node");
             }

@@ -77,7 +77,7 @@ use isx_protocol::target::Target;
 
 /// A request that has waited for this long, and for three round trips to its node beside that, makes the client ask who should answer it.
 pub const SILENT_AFTER: Duration = Duration::from_millis(200);
-/// [`Client::statuses`] answers within this time, whoever does not.
+/// [`Client::statuses`] answers within this time, even if some nodes do not.
 pub const STATUS_LIMIT: Duration = Duration::from_millis(2_800);
 
 /// A connection to a cluster. Cheap to clone; needs a tokio runtime with time and I/O.
@@ -91,7 +91,7 @@ pub struct Client {
 pub struct Counters {
     /// Requests sent again after an answer of class `Retry` or a lost connection.
     pub retries: u64,
-    /// Requests that change something anybody can see and were answered as done.
+    /// Requests that change visible state and were answered as done.
     pub changes: u64,
     /// Requests that may have changed something and whose outcome is not known, or not yet.
     pub open: u64,
@@ -222,7 +222,7 @@ impl Client {
     /// only says that this attempt did nothing ends in [`ClientError::Unknown`].
     ///
     /// `first_sent` is when the id was sent for the first time. Entities remember requests for ten minutes
-    /// ([`REQUEST_MEMORY`](isx_protocol::error::REQUEST_MEMORY)). Where that is over, or the time is `None` because nobody knows it,
+    /// ([`REQUEST_MEMORY`](isx_protocol::error::REQUEST_MEMORY)). Where that is over, or the time is `None` because it is unknown,
     /// no refusal rules out that the write was done, and each ends as unknown.
     pub async fn repeat(&self, write: Write, first_sent: Option<SystemTime>) -> Result<Written, ClientError> {
         let attempts = Attempts::since(first_sent);
@@ -411,7 +411,7 @@ impl Client {
     }
 
     /// Asks for the map anew, beside what is going on, where it is older than the router's settings say. What it lacks
-    /// is learnt by being corrected anyway, but only where somebody asks.
+    /// is learnt by being corrected anyway, but only for the keys that requests use.
     fn refresh_map(&self) {
         {
             let mut state = self.shared.state();

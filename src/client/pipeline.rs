@@ -70,7 +70,7 @@ pub(super) enum BeginError {
 pub(super) struct Waits {
     /// Whether any waits.
     pub(super) any: bool,
-    /// For how long some have waited without anything arriving for anybody.
+    /// For how long some have waited without any answer arriving.
     pub(super) quiet: Duration,
     /// For how long the longest of them has waited.
     pub(super) longest: Duration,
@@ -226,7 +226,7 @@ impl Pipeline {
         Some(taken)
     }
 
-    /// Takes in answers, in any order; one for a request that nobody waits for any more is dropped.
+    /// Takes in answers, in any order; one for a request that no caller waits for any more is dropped.
     pub(super) fn answered(&self, now: Instant, answers: &mut Vec<ResponseFrame>, wakers: &mut Vec<Waker>) {
         let mut inner = self.lock();
         inner.quiet_since = now;

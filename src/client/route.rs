@@ -310,7 +310,7 @@ impl Client {
         }
     }
 
-    /// The best connection for a request: the leader's, else another replica's, else anybody's who is not silent.
+    /// The best connection for a request: the leader's, else another replica's, else that of any node that is not silent.
     fn pick(&self, target: &Target, copies: &[Sent]) -> Option<(Arc<Connection>, u64)> {
         let mut state = self.shared.state();
         let leader = state.leader_of(target);
@@ -517,7 +517,7 @@ mod tests {
     }
 
     /// Every request, every code, with an earlier attempt that was lost (just now, so long ago that it may be forgotten, at a time
-    /// that nobody knows) and without, with others under way and without: "nothing was changed" is said only where no attempt can
+    /// that is unknown) and without, with others under way and without: "nothing was changed" is said only where no attempt can
     /// have been done.
     #[test]
     fn a_refusal_of_one_attempt_never_stands_for_all() {

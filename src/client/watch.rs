@@ -1,4 +1,4 @@
-//! Following changes: one question waits at the leader of each shard, and whoever loses its leader asks the next one.
+//! Following changes: one question waits at the leader of each shard, and a question that loses its leader goes to the next one.
 //!
 //! The reader holds a [`Cursor`] of what it has been given. A shard that splits answers for the part that it kept, and the
 //! rest is asked for anew; neighbours that became one are asked together again. So no event of the cluster needs to be
@@ -24,7 +24,7 @@ const WAIT: Duration = Duration::from_secs(25);
 const WAIT_IN_TURN: Duration = Duration::from_millis(250);
 // Nodes refuse to wait for longer.
 const _: () = assert!(WAIT.as_millis() <= CHANGES_WAIT_MS_MAX as u128 && WAIT_IN_TURN.as_millis() < WAIT.as_millis());
-/// Questions under way at once. Each may bring an answer of 256 KiB that nobody has taken yet.
+/// Questions under way at once. Each may bring an answer of 256 KiB that no caller has taken yet.
 const POLLS_MAX: usize = 256;
 /// Pause before a question that failed is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -221,7 +221,7 @@ impl Watch {
         Ok(None)
     }
 
-    /// Asks about everything that nobody is asked about.
+    /// Polls every range that has no poll under way.
     fn ask(&mut self) {
         let scope = self.cursor.scope().clone();
         let mut free = Vec::new();

@@ -166,7 +166,7 @@ impl Committed {
     /// of `children`.
     ///
     /// # Errors
-    /// Where nobody can say: the updates are on their way all the same.
+    /// Where no node can say: the updates are on their way all the same.
     pub async fn delivered(&self, client: &Client, limit: Duration) -> Result<Vec<Delivery>, TypedError> {
         let deadline = Instant::now() + limit;
         loop {
