@@ -507,7 +507,7 @@ pub fn wait_stopped(node: &LocalNode, limit: Duration) -> Result<bool, DevError>
 
 /// Removes the whole local cluster with its data.
 pub fn wipe(directory: &Path) -> Result<(), DevError> {
-    // Only what `init` made: never somebody's directory that was named by mistake.
+    // Only what `init` made: never a user's directory that was named by mistake.
     if directory.join("ca.pem").exists() && directory.join("admin.key").exists() {
         std::fs::remove_dir_all(directory).map_err(|source| file("remove", directory, source))?;
     }

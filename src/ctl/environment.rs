@@ -32,7 +32,7 @@ pub(crate) struct Environment {
     pub(crate) global: Global,
     /// What lists are cut down to.
     shape: Shape,
-    /// Whether nobody reads the output any more.
+    /// Whether the reader has closed the output.
     pub(crate) is_closed: Cell<bool>,
     /// Connections that the command has made.
     clients: RefCell<Vec<Client>>,
@@ -66,7 +66,7 @@ impl Environment {
     }
 
     /// Whether requests are only tried: in a dry run, and until the operator has agreed to what is dangerous. So whatever can't be done
-    /// is said before anybody is asked, by the very checks of the real request.
+    /// is said before the operator is asked, by the very checks of the real request.
     pub(crate) fn only_tries(&self) -> bool {
         let (danger, _) = self.global.danger;
         self.global.dry_run || danger >= Danger::Moderate && !self.is_agreed.get()
@@ -140,7 +140,7 @@ impl Environment {
             let is_same = context.cluster.is_none_or(|cluster| cluster == client.cluster());
             Some(is_same && context.learn(&nodes))
         };
-        // Most of the time there is nothing new, and nobody has to wait for a turn.
+        // Most of the time there is nothing new, and no command has to wait for a turn.
         let has_news = Contexts::read(&path).ok().and_then(|mut contexts| learn(&mut contexts));
         if has_news == Some(true) {
             let _ = Contexts::update(&path, learn);
@@ -292,7 +292,7 @@ impl Environment {
         self.heard(is_open)
     }
 
-    /// Notes whether anybody still reads.
+    /// Notes whether the output is still open.
     fn heard(&self, is_open: io::Result<bool>) -> Ended {
         let is_open = is_open.map_err(|error| {
             let text = format!("the answer can't be written to standard output: {error}");
@@ -320,7 +320,7 @@ impl Environment {
     pub(crate) fn print_listing<T>(&self, listing: &Listing<'_, T>) -> Ended {
         let wrong = |why: String| CtlError::new(exit::USAGE, why);
         if self.global.watch.is_some() && self.format() == Format::Jsonl {
-            // One line for each look, not for each item: otherwise nobody could tell the looks apart.
+            // One line for each look, not for each item: otherwise a reader could not tell the looks apart.
             let text = listing.render(Format::Json, &self.shape).map_err(wrong)?;
             let line = json::compact(text.as_bytes());
             return self.print_document(&format!("{}\n", String::from_utf8_lossy(&line)));

@@ -311,7 +311,7 @@ impl From<WireError> for CtlError {
             ..Self::new(exit, message)
         };
         if error.code == Code::StalePlan {
-            // What has changed is why, and stands in nobody's way.
+            // What has changed is why, and blocks nothing.
             let told = |change: OpBlocker| format!("{}: {}{}", change.code, change.text, ago(change.since_ms));
             this.causes = std::mem::take(&mut this.blockers).into_iter().map(told).collect();
         }
@@ -337,7 +337,7 @@ impl From<ClientError> for CtlError {
                 .next("isxctl op list --all  shows what was begun"),
             ClientError::Unreachable { tried } => unreachable_nodes(&tried),
             ClientError::TimedOut { code, .. } => {
-                // Nobody leads: that is no slow answer but no quorum.
+                // The shard has no leader: report a missing quorum, not a slow answer.
                 let exit = match code {
                     Some(Code::NoLeader | Code::LeaderChanged) => UNREACHABLE,
                     Some(Code::Busy) => THROTTLED,

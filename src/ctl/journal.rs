@@ -43,8 +43,8 @@ fn path() -> PathBuf {
     state_directory(|variable| std::env::var(variable).ok()).join("requests")
 }
 
-/// Notes a write that is about to be sent for the first time. A journal that can't be written stops nobody: the error of an unknown
-/// outcome names service and key as well.
+/// Notes a write that is about to be sent for the first time. A journal that can't be written does not stop the command: the
+/// error of an unknown outcome names service and key as well.
 pub(crate) fn note(service: &str, key: &str, id: RequestId) {
     let now_ms = now_ms();
     let _ = append(&path(), &entry(service, key, id, now_ms, Some(now_ms)));

@@ -31,7 +31,7 @@ pub(crate) struct Cluster {
     pub(crate) answered: BTreeMap<NodeId, NodeStatus>,
     /// Members that did not answer, with the reason.
     pub(crate) silent: BTreeMap<NodeId, String>,
-    /// By id; each the newest descriptor anybody told.
+    /// By id; each the newest descriptor any node told.
     pub(crate) shards: BTreeMap<ShardId, ShardDescriptor>,
     pub(crate) services: Services,
     /// What operators laid down.
@@ -64,7 +64,7 @@ pub(crate) struct Messages {
     pub(crate) outstanding: Amount,
     /// How long the oldest of them has waited, as far as its present leader knows. Unit: ms.
     pub(crate) oldest_ms: Amount,
-    /// Pairs whose sending somebody stopped.
+    /// Pairs whose sending an operator stopped.
     pub(crate) parked: Amount,
     /// Tentative operations that are open.
     pub(crate) tentative: Amount,
@@ -194,7 +194,7 @@ impl Cluster {
         silent.filter(move |&(node, _)| !is_new(node))
     }
 
-    /// Since anybody heard from a node that does not answer. Unit: ms.
+    /// Since any node heard from a node that does not answer. Unit: ms.
     pub(crate) fn silent_for_ms(&self, node: NodeId) -> Option<u64> {
         if !self.silent.contains_key(&node) {
             return None;
@@ -354,7 +354,7 @@ pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, C
     Ok(client.request(request).await?)
 }
 
-/// Asks for a change of moderate danger. It is tried first: what can't be done is said before anybody is asked for consent.
+/// Asks for a change of moderate danger. It is tried first: what can't be done is said before the operator is asked for consent.
 pub(crate) async fn change(
     env: &Environment,
     client: &Client,

@@ -176,7 +176,7 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
     }
 }
 
-/// Looking more often than this tells nobody more.
+/// Looking more often than this shows nothing new.
 const WATCH_MIN: Duration = Duration::from_millis(200);
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ fn leaving(text: &str, is: Text, is_terminal: bool) -> Cow<'_, str> {
     }
 }
 
-/// Writes to standard output; a closed pipe is not an error. Says whether anybody still reads.
+/// Writes to standard output; a closed pipe is not an error. Says whether the output is still open.
 pub(crate) fn print(text: &str, is: Text) -> io::Result<bool> {
     write(&leaving(text, is, io::stdout().is_terminal()))
 }

@@ -95,7 +95,7 @@ fn complete(command: &Grammar, line: Vec<String>) -> Vec<String> {
     panic!("no line is found for {line:?}");
 }
 
-/// A command that names a request id, and fails before it has asked anybody, knows nothing of earlier attempts under that id.
+/// A command that names a request id, and fails before it has asked any node, knows nothing of earlier attempts under that id.
 #[test]
 fn no_command_denies_an_attempt_that_it_did_not_make() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -407,7 +407,7 @@ const REPLACED: [&str; 14] = [
     "--json",
 ];
 
-/// Whoever runs a printed command as it stands there does what was meant: it is one, and it keeps what shaped the first run.
+/// A printed command, run unchanged, does what was meant: it is valid, and it keeps the options of the first run.
 #[test]
 fn every_printed_command_can_be_run() {
     let (mut read, mut again) = (0, 0);
@@ -504,7 +504,7 @@ fn an_endpoint_keeps_the_rules_of_addresses() {
     }
 }
 
-/// Sizes and spans are told with their unit, whichever flag takes them, so that nobody has to know the unit of a flag.
+/// Sizes and spans are told with their unit, whichever flag takes them, so that no user has to know the unit of a flag.
 #[test]
 fn no_flag_has_a_unit_in_its_name() {
     const UNITS: [&str; 12] = [
@@ -627,7 +627,7 @@ fn imports_point_one_way() {
         }
     }
     assert!(nouns.len() > 20, "{nouns:?}");
-    // Whoever uses nobody that is left goes; who stays is in a circle, or uses one.
+    // Remove each noun that uses none of the remaining ones. The rest are in a cycle, or use one.
     while let Some(free) = nouns
         .iter()
         .find(|(_, used)| used.iter().all(|used| !nouns.contains_key(used)))

@@ -604,7 +604,7 @@ fn verified(line: &str, cluster: ClusterId, name: &str) -> Option<(u64, String)>
     is_it.then_some((at, parts.next()?.to_owned()))
 }
 
-/// A note that can't be written stops nobody.
+/// A note that can't be written does not stop the command.
 fn note_verify(cluster: ClusterId, name: &str, how: &str) {
     let file = verified_file();
     let text = std::fs::read_to_string(&file).unwrap_or_default();

@@ -87,7 +87,7 @@ pub(crate) async fn run(env: &Environment, command: PlanCommand) -> Ended {
             let before = watch::ops(&client, true).await?;
             let known = before.iter().find(|shown| shown.op.request == file.request());
             if let Some(known) = known {
-                // Applied before: whoever comes again watches, or hears how it ended.
+                // The plan was applied before: a repeat watches the operation, or reports how it ended.
                 return watch(env, &client, known.op.id, wait_for, true, None).await;
             }
             let how = Begin {
@@ -102,7 +102,7 @@ pub(crate) async fn run(env: &Environment, command: PlanCommand) -> Ended {
                 wait_for,
                 ..OpStart::default()
             };
-            // What is stale is refused before anybody is asked for consent.
+            // What is stale is refused before the operator is asked for consent.
             let begun = begin(env, &client, goal.clone(), &start, how).await;
             let begun = begun.map_err(|error| again(error, &path, "check"))?;
             run_begun(env, &client, begun, &start, Some(file.plan.undo.clone())).await

@@ -96,7 +96,7 @@ pub(crate) async fn run(env: &Environment, command: RuleCommand) -> Ended {
                 rule: rule.clone(),
                 unmet: even_if_unmet,
             };
-            // Tried first: what can't be met is said before anybody is asked.
+            // Tried first: what can't be met is said before the operator is asked.
             let can_be_meant = |error: CtlError| match error.blockers.is_empty() {
                 true => error,
                 false => error.next("the same with --even-if-unmet"),

@@ -531,7 +531,7 @@ pub(crate) async fn note_built(client: &Client, index: &str) -> Result<(), CtlEr
     Ok(())
 }
 
-/// What new schemas leave to be done: entities that are older than an index, entries that nobody wants any more. An index over nothing
+/// What new schemas leave to be done: entities that are older than an index, entries that are no longer needed. An index over nothing
 /// is built, if it is `in_effect`.
 async fn left_to_do(
     client: &Client,

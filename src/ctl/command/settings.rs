@@ -1,4 +1,4 @@
-//! Settings as they are shown: beside what they are where nobody set them.
+//! Settings as they are shown: beside their defaults.
 
 use serde_json::json;
 
@@ -11,7 +11,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::op::Settings;
 use isx_protocol::request::{Request, Response};
 
-/// Settings beside what they are where nobody set them.
+/// Settings beside their defaults.
 pub(crate) fn list(
     env: &Environment,
     schema: &'static str,

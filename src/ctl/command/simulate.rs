@@ -1,4 +1,4 @@
-//! `isxctl simulate`: what the planner would do with a cluster that nobody has, in numbers.
+//! `isxctl simulate`: what the planner would do with a hypothetical cluster, in numbers.
 //!
 //! It calls the planner of the daemon itself, on a cluster made up from a seed: the answer to "what if" is the answer
 //! of the code that would have to do it. No cluster is asked and nothing is changed anywhere.

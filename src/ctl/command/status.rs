@@ -102,7 +102,7 @@ impl<'a> Screen<'a> {
             "nodes": {"total": cluster.members(), "up": cluster.answered.len()},
             "shards": {"total": self.shards.len(), "noQuorum": self.in_state("no quorum"), "electing": self.in_state("electing"),
                        "underReplicated": self.in_state("under-replicated"), "catchingUp": self.in_state("catching up")},
-            // Numbers are null where nobody could say them, and too small where `complete` is false.
+            // Numbers are null where no node could say them, and too small where `complete` is false.
             "data": {"entities": self.entities, "bytes": self.bytes, "storeBytes": self.store_bytes,
                      "complete": self.entities.is_exact() && self.bytes.is_exact() && self.store_bytes.is_exact()},
             "traffic": {"perSecond": self.requests_per_s, "complete": self.requests_per_s.is_exact()},
@@ -248,7 +248,7 @@ fn nodes_line(cluster: &Cluster) -> String {
     text + "\n"
 }
 
-/// Who leads the directory, or for how long nobody has.
+/// Who leads the directory, or for how long it has had no leader.
 fn directory_line(cluster: &Cluster) -> String {
     let Some(directory) = cluster.directory() else {
         return "directory unknown: no node that answered knows of it\n".to_owned();

@@ -88,7 +88,7 @@ impl From<UserRole> for Role {
 /// A name is never given again, so its removal can't be undone.
 async fn remove(env: &Environment, client: &Client, name: &str) -> Result<Vec<User>, CtlError> {
     let removal = || Order::RemoveUser { name: name.to_owned() };
-    // Nobody is asked about a user that is not there.
+    // Do not ask for consent if the user does not exist.
     let tried = order(client, removal()).await?;
     if env.global.dry_run {
         return Ok(tried);

@@ -6,9 +6,9 @@ use serde_json::Value;
 pub(crate) enum Part {
     /// As the one who counts it says.
     Told(u64),
-    /// As a copy has it while nobody leads; it may be some writes behind.
+    /// As a copy has it while no replica leads; it may be some writes behind.
     Copied(u64),
-    /// Nobody who could say it answered.
+    /// No node that has the number answered.
     Missing,
 }
 

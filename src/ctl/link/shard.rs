@@ -25,7 +25,7 @@ pub(crate) struct ShardHealth<'a> {
     furthest: Option<&'a ReplicaStatus>,
     /// Its service is being dropped.
     is_closing: bool,
-    /// Entries that the slowest copy is behind its leader; `None` where nobody leads.
+    /// Entries that the slowest copy is behind its leader; `None` where no replica leads.
     pub(crate) lag: Option<u64>,
     /// For how long no copy that answered has known a leader; `None` while one does. Unit: ms.
     pub(crate) leaderless_ms: Option<u64>,
@@ -63,7 +63,7 @@ impl ShardHealth<'_> {
         }
     }
 
-    /// What the shard holds: as its leader says, or a copy while there is none. Without a majority nobody can say.
+    /// What the shard holds: as its leader says, or a copy while there is none. Without a majority it is unknown.
     pub(crate) fn held(&self, of: fn(&ReplicaStatus) -> u64) -> Part {
         match (self.leader, self.furthest) {
             (Some((_, status)), _) => Part::Told(of(status)),

@@ -28,7 +28,7 @@ pub(crate) struct PlanFile {
     pub(crate) cluster: String,
     pub(crate) because: String,
     pub(crate) plan: PlanView,
-    /// Of everything else in it: whoever edits a plan by hand is to make a new one instead.
+    /// Of everything else in it: a plan that was edited by hand must be made again.
     checksum: String,
 }
 

@@ -1,4 +1,4 @@
-//! Commands that are printed to be run. Whoever pastes one into a shell does what was meant: its words are quoted, it goes to the
+//! Commands that are printed to be run. Pasted into a shell, each does what was meant: its words are quoted, it goes to the
 //! same cluster, and what is said about it is a comment.
 use std::borrow::Cow;
 use std::fmt::Display;

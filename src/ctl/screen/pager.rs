@@ -33,7 +33,7 @@ pub(crate) fn show(text: &str) -> bool {
     let child = Command::new("sh").args(["-c", &program]).stdin(Stdio::piped()).spawn();
     let Ok(mut child) = child else { return false };
     if let Some(mut pipe) = child.stdin.take() {
-        // Whoever has read enough closes it.
+        // The user may close the pager before the end.
         let _ = pipe.write_all(text.as_bytes());
     }
     // What `sh` says of a program that does not exist.

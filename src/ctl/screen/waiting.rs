@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::Progress;
 
-/// A command that answers within this time shows nothing. Somebody who waits sees something within 100 ms.
+/// A command that answers within this time shows nothing. The user sees something within 100 ms.
 const QUIET: Duration = Duration::from_millis(50);
 
 struct Waiting {

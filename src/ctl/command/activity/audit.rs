@@ -40,7 +40,7 @@ impl<T: Ord> Sample<T> {
 
     /// Keeps those whose names have the smallest hashes: an item that comes twice counts once.
     pub(crate) fn offer(&mut self, item: T, name: &[u8]) {
-        // Keyed at random: otherwise everybody would look at the same pairs every time.
+        // Keyed at random: otherwise every audit would look at the same pairs every time.
         self.kept.insert((self.keys.hash_one(name), item));
         if self.size.is_some_and(|size| self.kept.len() > size) {
             self.kept.pop_last();

@@ -1,4 +1,4 @@
-//! What one can do about a message that does not get on.
+//! What an operator can do about a stalled message.
 use serde_json::json;
 
 use crate::command::activity::list::{extend, sends_json};
@@ -187,7 +187,7 @@ pub(crate) async fn take_back(env: &Environment, act: &Act, name: Option<Message
             );
             return Err(CtlError::new(exit::NOT_FOUND, text).next(see));
         }
-        // Of the first one it is known there whether it has been applied; if nobody can say, the sender decides.
+        // Of the first one it is known there whether it has been applied; if no node can say, the sender decides.
         let there = pairs::view(&client, &to, Some(&from), None, 1).await.ok();
         let had = there.and_then(|view| view.pairs.first().and_then(|pair| pair.had));
         if had.is_some_and(|(session, last, _)| session == sends.session && number <= last) {

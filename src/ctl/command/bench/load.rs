@@ -245,7 +245,7 @@ pub(crate) async fn run(
             let row = soak.row(&shared.recent).await;
             told = told.and_then(|()| tell(&row));
         }
-        // Nobody reads the rows: the load ends, and what it has written is removed.
+        // The output is closed: the load ends, and what it has written is removed.
         if told.is_err() {
             break;
         }
@@ -494,7 +494,7 @@ async fn verify(client: &Client, args: &BenchArgs, service: &str, total: &Worker
                 continue;
             }
         };
-        // A write whose outcome is not known may be there as well; nobody else writes this key.
+        // A write whose outcome is not known may be there as well; no other client writes this key.
         if found < version || (found > version && !unknown) {
             lost.push(format!("{key}: acknowledged version {version}, found {found}"));
         }

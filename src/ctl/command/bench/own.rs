@@ -1,4 +1,4 @@
-//! The services that `isxctl bench` makes for its load, and drops behind it: it touches no entity of anybody else.
+//! The services that `isxctl bench` makes for its load, and drops behind it: it touches no other service's entities.
 use crate::render::shell::command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -253,7 +253,7 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
     let context = dev::context(&directory)?;
     let ca = context.ca.clone();
     let client = env.connect_with(context.into()).await?;
-    // Whoever may read this directory holds the authority's key: there is nobody to be asked.
+    // Any user who can read this directory has the authority's key, so no approval is needed.
     let allowed = Allowed {
         uses: 1,
         name: None,
@@ -309,7 +309,7 @@ async fn up(
     let began = Instant::now();
     ask_for_context(env, &directory)?;
     if fresh && directory.join("ca.pem").exists() {
-        // A cluster that is not for `dev` to touch is told before anybody agrees to lose it.
+        // A cluster that is not for `dev` to touch is told before the operator agrees to lose it.
         let earlier = dev::nodes(&directory)?;
         env.consent_here(&format!(
             "remove the local cluster in {} with its data, and make a new one",

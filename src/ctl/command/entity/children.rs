@@ -72,7 +72,7 @@ pub enum WaitFor {
 /// What became of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Nobody has asked.
+    /// Delivery was not checked.
     Recorded,
     /// Not applied yet.
     Pending,

@@ -306,7 +306,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             waiting,
         } => {
             let condition = version(if_version);
-            // What can't be deleted is said before anybody is asked; but what an earlier attempt did is for the real one to say.
+            // What can't be deleted is said before the operator is asked; but what an earlier attempt did is for the real one to say.
             if cascade != Some(Cascade::Plan) && request_id.is_none() {
                 write::try_change(env, service, &key, condition, Change::Delete).await?;
             }

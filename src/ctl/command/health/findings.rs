@@ -148,7 +148,7 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
                 Severity::Critical,
                 command!("isxctl shard thaw {}", shard),
             ),
-            // Nobody is to use it any more.
+            // It must not be used any more.
             false => (
                 "SHARD_STANDS_STILL",
                 Severity::Warn,

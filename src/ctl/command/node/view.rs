@@ -20,7 +20,7 @@ struct Seen<'a> {
     node: &'a NodeInfo,
     status: Option<&'a NodeStatus>,
     membership: String,
-    /// For how long nobody has heard from it. Unit: ms.
+    /// For how long no node has heard from it. Unit: ms.
     silent_ms: Option<u64>,
     /// Its copies that say that they lead; `None` where too few nodes answer for it to be more than a memory.
     led: Vec<Option<&'a ReplicaStatus>>,
@@ -31,7 +31,7 @@ impl Seen<'_> {
         let is_joining = matches!(self.node.membership, Membership::Pending | Membership::Joining);
         match (self.status, self.silent_ms) {
             (Some(_), _) => "up",
-            // Nobody has heard from it yet, and nobody should have.
+            // No node has heard from it yet, which is expected.
             (None, _) if is_joining => "-",
             (None, Some(ms)) if ms < SUSPECT_BELOW_MS => "suspect",
             (None, _) => "down",

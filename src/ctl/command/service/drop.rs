@@ -29,7 +29,7 @@ async fn drop_with(env: &Environment, client: &Client, name: &str, dry_run: bool
     let map = client.map().await?;
     let services = Services::of(&map);
     let service = services.find(name)?;
-    // Nobody is asked for consent to what is refused.
+    // Do not ask for consent to a drop that would be refused.
     ask_drop(client, service, true).await?;
     if !dry_run {
         env.type_name(&format!("drop service {name} for good"), name)?;

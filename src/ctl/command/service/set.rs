@@ -76,7 +76,7 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         sizes,
         id: RequestId::random(),
     };
-    // All of it is tried before anybody is asked.
+    // All of it is tried before the operator is asked.
     ask(&client, request.clone()).await?;
     let because = format!("presplit of {name}");
     let start = async |shard: ShardId, at: &[String]| {

@@ -18,7 +18,7 @@ use isx_protocol::shard_map::ServiceInfo;
 struct Known<'a> {
     info: &'a ServiceInfo,
     shards: Vec<ShardHealth<'a>>,
-    /// Its newest schema with the version; `None`: it has none, or nobody can say.
+    /// Its newest schema with the version; `None`: it has none, or no node can say.
     schema: Option<(u64, Schema)>,
 }
 

@@ -17,7 +17,7 @@ use isx_protocol::token::{Allowed, NewToken, TokenView};
 use isx_security::ca::{JoinLine, Pin};
 use isx_security::token::{new_token, token_hash};
 
-/// Makes a token, and the line that holds everything that a new host needs: it knows nobody yet, so the line tells it whom
+/// Makes a token, and the line that holds everything that a new host needs: it knows no node yet, so the line tells it whom
 /// to ask, and by which authority to know them. `ca` is that authority's certificate.
 pub(crate) async fn join_line(
     client: &Client,
@@ -97,7 +97,7 @@ pub(crate) fn say_how(env: &Environment, ttl: Duration, token: &TokenView, out: 
     }
 }
 
-/// A line that nobody could read: its token is good for nothing.
+/// The line could not be shown, so its token is useless.
 pub(crate) fn unread(error: CtlError, token: &TokenView) -> CtlError {
     error.next(command!(
         "isxctl token revoke {}   since its line was not written",

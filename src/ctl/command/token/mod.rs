@@ -86,7 +86,7 @@ async fn create(env: &Environment, ttl: Duration, allowed: Allowed, out: Option<
     }
     let client = env.connect().await?;
     let (line, token) = join_line(&client, &authority(env)?, ttl, allowed).await?;
-    // Of a token that was only tried, a line would let nobody in.
+    // Of a token that was only tried, a line would let no host in.
     let is_dry = env.global.dry_run;
     if let Some(path) = out.filter(|_| !is_dry) {
         write_key(path, &format!("{line}\n")).map_err(|error| {

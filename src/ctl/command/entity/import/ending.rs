@@ -148,7 +148,7 @@ impl Tally {
         if let Some(mut error) = self.stop {
             error.message = format!("stopped before line {next}: {}", error.message);
             if !self.unknown.is_empty() {
-                // Resuming sends these lines again, so nobody has to look up their outcomes first.
+                // Resuming sends these lines again, so the user need not look up their outcomes first.
                 error.next.clear();
             }
             return Some(of_all(error).next(go_on));
