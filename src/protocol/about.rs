@@ -54,7 +54,7 @@ fn goal_text(goal: &Goal) -> String {
 }
 
 /// What was ordered, with the name of its object first. No order holds a secret: of a token there is the hash, and its id is
-/// told. Whoever adds one that does leaves it out here.
+/// told. If you add an order with a secret, leave the secret out here.
 fn order_text(order: &Order) -> String {
     match order {
         Order::SetRule { rule, unmet } => {

@@ -289,7 +289,7 @@ pub struct MessageView {
     pub body: Body,
 }
 
-/// A message that was refused and is parked: kept until somebody sends it again or gives it up.
+/// A message that was refused and is parked: kept until an operator sends it again or gives it up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParkedView {
     /// The session that it was refused in.
@@ -478,7 +478,7 @@ impl<R> BodyOf<R> {
 }
 
 impl Body {
-    /// Checks a body that somebody wants to send by hand.
+    /// Checks a body that a client wants to send by hand.
     pub fn check(&self) -> Result<(), WireError> {
         let bad = |code: Code, text: String| Err(WireError::new(code, format!("{text}; nothing was changed")));
         let name = |what: &str, name: &str| match name.len() {

@@ -12,7 +12,7 @@ pub use super::principal::CallerAddress;
 
 /// Entries that the directory keeps; the oldest go first. Unit: entries.
 pub const AUDIT_KEPT: usize = 1_000;
-/// Of these, what was refused or is not known: whoever makes refusals can't make what was done be forgotten. Unit: entries.
+/// Of these, what was refused or is not known: a caller that makes refusals can't make what was done be forgotten. Unit: entries.
 pub const AUDIT_REFUSED_KEPT: usize = 500;
 /// Entries in one report of a node. Unit: entries.
 pub const AUDIT_REPORT_MAX: usize = 32;

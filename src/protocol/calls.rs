@@ -189,7 +189,7 @@ impl Request {
     }
 }
 
-/// Who wants a certificate for somebody else is an admin.
+/// Only an admin may request a certificate for another user.
 fn sign_role(user: &Option<String>) -> Role {
     match user {
         None => Viewer,

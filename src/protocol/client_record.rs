@@ -1,8 +1,8 @@
 //! What lets a shard forget requests early: their callers say which answers they have.
 //!
 //! As in RIFL (Lee et al., SOSP 2015), a program that asks has a *client number*, its requests are counted, and each says up to which one all
-//! have been answered. Those will never be asked for again, so no entity need remember them. All of this is in the request's id: whoever
-//! hands it on or writes it down need not know of it.
+//! have been answered. Those will never be asked for again, so no entity need remember them. All of this is in the request's id:
+//! a node that hands it on or writes it down need not know of it.
 //!
 //! ```text
 //! id   client: 64 bits | number: 32 | numbers before it that may still be asked for: 24 | 0xc1
@@ -54,7 +54,7 @@ impl RequestIds {
         }
     }
 
-    /// Nobody knows what became of the request, and somebody may ask for it at any time. What comes now gets another client number, or
+    /// The request's outcome is unknown, and a caller may ask for it at any time. What comes now gets another client number, or
     /// nothing behind it could be forgotten.
     pub fn left_open(&mut self, id: RequestId, fresh: impl FnOnce() -> u64) {
         let is_open = |known: Numbered| known.client == self.client && self.open.contains(&known.number);
@@ -104,7 +104,7 @@ pub struct ClientRecord {
 pub type RecordBefore = (u64, Option<ClientRecord>);
 
 impl ClientRecords {
-    /// Whether whoever sent this request has said that it has the answer.
+    /// Whether the client that sent this request has said that it has the answer.
     pub fn has_answer(&self, id: RequestId) -> bool {
         Numbered::of(id).is_some_and(|request| {
             let record = self.clients.get(&request.client);

@@ -1,4 +1,4 @@
-//! Bytes to values, for bytes that anybody may have made.
+//! Bytes to values, for untrusted input.
 //!
 //! The format is postcard's, and what [`postcard`] writes this reads. Its own reader trusts its input in two ways that
 //! bytes from outside must not be trusted: it recurses as deep as the bytes say, and it believes how many items a

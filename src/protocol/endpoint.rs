@@ -17,7 +17,7 @@ pub struct Endpoint {
     pub address: String,
 }
 
-/// Reads what somebody has typed, by the rules for addresses of nodes.
+/// Reads what a user has typed, by the rules for addresses of nodes.
 impl FromStr for Endpoint {
     type Err = String;
 
@@ -38,7 +38,7 @@ impl Endpoint {
     }
 }
 
-/// Text without a node's id before an `@` is an address, right or wrong: whoever looks it up says so.
+/// Text without a node's id before an `@` is an address, right or wrong: the lookup reports a wrong one.
 impl From<&str> for Endpoint {
     fn from(text: &str) -> Self {
         let named = text.split_once('@').and_then(|(node, address)| {

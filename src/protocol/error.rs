@@ -23,7 +23,7 @@ pub enum Class {
     Bug,
 }
 
-/// What "not done" rests on where a node answers an error. Whoever says that nothing was changed says no more than this and
+/// What "not done" rests on where a node answers an error. A sender that says that nothing was changed says no more than this and
 /// what it knows of its other attempts proves; see [`Knowledge`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Proof {
@@ -33,7 +33,7 @@ pub enum Proof {
     /// the same id may have been done, or may be.
     ThisAttempt,
     /// It was judged in the entity's log, where the answer is remembered under the request's id, or it is a matter of the
-    /// request's content alone: no attempt under this id was done, whoever sent it, and none ever will be.
+    /// request's content alone: no attempt under this id was done, whichever client sent it, and none ever will be.
     ///
     /// It holds for requests whose answers are remembered, and only where all attempts were made within [`REQUEST_MEMORY`]
     /// ([`super::request::Request::speaks_for_all`]): what was done before that may be forgotten, and what was found may be its own
@@ -44,7 +44,7 @@ pub enum Proof {
 /// How long an entity remembers at least what became of a request. It goes by its shard's clock, which never runs ahead of real time.
 pub const REQUEST_MEMORY: Duration = Duration::from_secs(600);
 
-/// What a proof says to whoever asks `isxctl explain`.
+/// The text that `isxctl explain` prints for a proof.
 macro_rules! proof_text {
     (None) => {
         " It may have been done."
@@ -308,7 +308,7 @@ pub fn without_claims(mut text: String) -> String {
 }
 
 impl WireError {
-    /// An error with its text: what failed and why. Whether anything was changed is said by whoever knows what became of all
+    /// An error with its text: what failed and why. Whether anything was changed is said by the sender, which knows what became of all
     /// attempts; where a text says so it is taken out, for it may be more than the code's [`Proof`].
     pub fn new(code: Code, text: impl Into<String>) -> Self {
         Self {
@@ -326,7 +326,7 @@ impl WireError {
     }
 }
 
-/// What the attempts of one request have told whoever sent them. The strongest of it counts, never the last: an attempt that may
+/// What the attempts of one request have told their sender. The strongest of it counts, never the last: an attempt that may
 /// have been done stays one, whatever a later one is told.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Knowledge {

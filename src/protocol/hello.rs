@@ -35,7 +35,7 @@ pub struct NodeHello {
     pub node: NodeId,
     /// Identity of its store.
     pub store_id: u128,
-    /// The how manieth start of this store it is.
+    /// How many times this store has been started.
     pub life: u64,
     /// Drawn when the process started: tells two processes on copies of one disk apart.
     pub boot: u64,

@@ -185,7 +185,7 @@ impl KeyRange {
     pub fn row_ranges_sorted(&self) -> Vec<(Bytes, Bytes)> {
         let mut ranges = Vec::from(self.row_ranges());
         ranges.retain(|(start, end)| start < end);
-        // The directory's rows lie before everybody's work.
+        // The directory's rows lie before all work rows.
         ranges.sort();
         ranges
     }

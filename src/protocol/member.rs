@@ -299,7 +299,7 @@ mod tests {
                 "{text}: {:?}",
                 check_listen(text)
             );
-            // Whoever is reached somewhere can listen for it.
+            // A node can listen for every address at which it can be reached.
             assert_eq!(listen_for(text).is_ok(), is_reached, "{text}: {:?}", listen_for(text));
             for why in [check_address(text).err(), check_listen(text).err()]
                 .into_iter()

@@ -70,14 +70,14 @@ pub enum Message {
         id: u64,
         /// By slot.
         receipts: Vec<(u32, Receipt)>,
-        /// Nothing became of the others, or nobody knows.
+        /// Nothing became of the others, or their outcome is unknown.
         failed: bool,
     },
     /// From a shard's leader to another replica, behind everything else: nothing happens any more, let us sleep.
     Sleep(SleepOffer),
     /// The answer of a replica that sleeps from now on.
     SleepAccepted(SleepOffer),
-    /// To whoever asked the copies of a shard for the sum of a slice of their rows.
+    /// To the node that asked the copies of a shard for the sum of a slice of their rows.
     Summed {
         /// The shard.
         shard: ShardId,

@@ -1,5 +1,5 @@
 //! Long operations on the cluster: what they are to reach, how they stand, what stops them. Each is kept by the directory
-//! and goes on by itself; whoever started it only watches.
+//! and goes on by itself; the client that started it only watches.
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -14,7 +14,7 @@ pub use super::policy::{Pin, PlacementRule, Policy, RouterSettings, SKIPS_MAX, S
 pub enum MarkChange {
     /// This node leads it.
     Pin(Pin),
-    /// Whoever leads it.
+    /// Any voter may lead the shard.
     Unpin,
     /// Not merged until then; 0: may be merged. Unit: ms since 1970.
     Sticky(u64),
@@ -239,7 +239,7 @@ pub struct ShardEvent {
     pub is_order: bool,
     /// What, in a sentence.
     pub text: String,
-    /// Who asked for it: the name in a certificate, or `isx` by itself. Empty: nobody, as far as is known.
+    /// Who asked for it: the name in a certificate, or `isx` by itself. Empty: no known requester.
     pub by: String,
     /// Why, in that person's words.
     pub because: String,

@@ -64,7 +64,7 @@ pub struct RouterSettings {
     /// A map that is older than this is asked for anew where it is used; what a map lacks is learnt by being corrected,
     /// so this bounds how long it may lack it. Unit: ms.
     pub map_refresh_ms: u64,
-    /// Whoever has to repeat a request waits this long first, and twice as long each time. Unit: ms.
+    /// A client that has to repeat a request waits this long first, and twice as long each time. Unit: ms.
     pub retry_ms: u64,
 }
 

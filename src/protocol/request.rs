@@ -336,7 +336,7 @@ pub enum Request {
         /// Makes a repeat harmless.
         id: RequestId,
     },
-    /// A service that nobody needs any more goes, with its schema and its shards. Answered with `Asked` when that has begun:
+    /// A service that is no longer needed is dropped, with its schema and its shards. Answered with `Asked` when that has begun:
     /// the map shows its end.
     DropService {
         /// Its name.

@@ -43,7 +43,7 @@ pub fn variable(key: &str) -> String {
 }
 
 /// What to tell about a variable that is almost one that is read. `None` for all others: those that are read, and those that
-/// somebody else made, such as Kubernetes for a service called `isx`.
+/// another program made, such as Kubernetes for a service called `isx`.
 pub fn misspelt(name: &str) -> Option<String> {
     let rest = name.strip_prefix("ISX_").or_else(|| name.strip_prefix("ISXD_"))?;
     let known = || DAEMON_KEYS.iter().map(|key| variable(key));

@@ -97,7 +97,7 @@ pub fn check_first_copies(replicas: u32, nodes: usize) -> Result<(), String> {
     }
 }
 
-/// Copies where nobody says how many.
+/// The default number of replicas.
 pub fn usual_copies(nodes: usize) -> u32 {
     nodes.clamp(1, 3) as u32
 }
@@ -121,7 +121,7 @@ pub struct ServiceInfo {
     pub kept_because: String,
 }
 
-/// What is remembered of a name whose service was dropped, for ever: whoever was away must hear of it.
+/// What is remembered of a name whose service was dropped, for ever: a node that was away must hear of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dropped {
     /// Shards of this name with a lower id are no more.
@@ -184,7 +184,7 @@ pub struct ShardMap {
     pub policy: Policy,
 }
 
-/// All or part of a map on its way to somebody.
+/// All or part of a map on its way to a node or client.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MapView {
     /// Version of the directory's state that this was taken from; 0 where a node tells what it knows by itself.
@@ -251,7 +251,7 @@ const _: () = assert!(
 );
 
 impl MapView {
-    /// The same in parts that fit a frame each. Whoever learns them in order knows what the whole one says.
+    /// The same in parts that fit a frame each. Applied in order, they equal the whole view.
     pub fn parts(mut self) -> Vec<MapView> {
         if self.shards.iter().map(ShardDescriptor::size).sum::<usize>() <= MAP_PART_BYTES {
             return vec![self];
@@ -486,7 +486,7 @@ impl ShardMap {
         }
     }
 
-    /// Takes in where shards are, as somebody else knows it, and nothing else of what it says.
+    /// Takes only the shards' locations from another node's view.
     pub fn learn_shards(&mut self, view: &MapView) {
         // Descriptors with low epochs first, or a parent seen before its split would push out the child.
         let mut shards: Vec<&ShardDescriptor> = view.shards.iter().collect();
@@ -499,7 +499,7 @@ impl ShardMap {
         }
     }
 
-    /// Takes in what somebody else knows.
+    /// Merges another node's view into this map.
     pub fn learn(&mut self, view: &MapView) {
         for (name, dropped) in &view.dropped {
             self.learn_dropped(name, *dropped);
@@ -507,7 +507,7 @@ impl ShardMap {
         self.learn_shards(view);
         let completes = self.completes(view);
         if view.version >= self.version {
-            // A part that was lost is told again to whoever knows only the version before.
+            // A part that was lost is told again to a node that knows only the version before.
             if completes {
                 self.version = view.version;
             }

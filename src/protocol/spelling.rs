@@ -1,4 +1,4 @@
-//! What somebody meant who misspelt a word.
+//! Suggestions for a misspelt word.
 
 /// The known word that differs least from `word`, unless all differ too much.
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {

@@ -133,7 +133,7 @@ pub struct LedgerPage {
 }
 
 impl Tentative {
-    /// Checks what somebody asks for.
+    /// Checks what a client asks for.
     pub fn check(&self) -> Result<(), WireError> {
         let bad = |text: String| Err(WireError::new(Code::BadRequest, format!("{text}; nothing was changed")));
         activity::check_receiver(self.holder())?;

@@ -2,7 +2,7 @@
 //!
 //! [`check`] looks at a whole request, or a whole change of the directory, through its own way of being written: it meets
 //! every text in it by type and field, and refuses one that has no line here. So a field can't be forgotten, neither here
-//! nor by whoever adds a request. The directory checks again when it applies a change: what was let in by a node with a
+//! nor in a new request. The directory checks again when it applies a change: what was let in by a node with a
 //! mistake must not stay.
 use std::cell::Cell;
 use std::fmt;

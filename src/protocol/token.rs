@@ -1,7 +1,7 @@
 //! Join tokens: what an operator allows hosts, as the directory keeps it.
 //!
 //! The secret is made where the operator is and shown by the host; the directory keeps its hash. So neither the
-//! directory's rows nor its log let anybody in.
+//! directory's rows nor its log let any host in.
 use std::fmt;
 use std::str::FromStr;
 

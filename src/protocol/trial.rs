@@ -123,7 +123,7 @@ impl Trial {
 }
 
 impl Request {
-    /// Whether it is a dry run: it changes nothing, whoever may ask it.
+    /// Whether it is a dry run: it changes nothing, whichever role it requires.
     pub fn is_dry_run(&self) -> bool {
         matches!(
             self,

@@ -5,7 +5,7 @@ use super::error::{Code, WireError};
 use super::id::KeyHash;
 use super::principal::{Principal, Role};
 
-/// Most users, removed ones included: their names are never given to somebody else. Unit: users.
+/// Most users, removed ones included: their names are never given to another user. Unit: users.
 pub const USERS_MAX: usize = 1_000;
 /// Longest name of a user. Unit: bytes.
 pub const USER_NAME_BYTES_MAX: usize = 40;
@@ -97,7 +97,7 @@ pub struct CertificateView {
 mod tests {
     use super::*;
 
-    /// Every role asks for itself and for others, with every record: who is no admin gets nothing for others, nobody gets
+    /// Every role asks for itself and for others, with every record: a non-admin gets nothing for others, no principal gets
     /// more than it has for itself, no role is above what the record says, and a removed user gets nothing at all.
     #[test]
     fn what_a_role_may_ask_a_certificate_for() {

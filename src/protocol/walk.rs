@@ -1,6 +1,6 @@
 //! Every form that a type can have, found by asking the type itself.
 //!
-//! A test that must hold for all fields of all types on the wire can't be a list that somebody keeps: the next field would
+//! A test that must hold for all fields of all types on the wire can't be a list kept by hand: the next field would
 //! be missing. A type that can be read tells its reader what it wants next, so `Walker` reads values that do not exist
 //! yet: it takes each variant of each enum in turn, puts one item into each list and something into each option, and
 //! writes down what it was asked for. Out come a type's texts, its deepest value, and whether it can lie in itself.

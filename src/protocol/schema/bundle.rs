@@ -20,7 +20,7 @@ pub struct SchemaText {
     pub text: String,
 }
 
-/// A schema that somebody wants.
+/// A requested schema.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewSchema {
     /// The service.

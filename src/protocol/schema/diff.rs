@@ -9,7 +9,7 @@ pub struct Change {
     pub path: String,
     /// What is different now.
     pub text: String,
-    /// Why entities that exist may be refused when they are next written, or what is lost; `None`: it harms nobody.
+    /// Why entities that exist may be refused when they are next written, or what is lost; `None`: the change is harmless.
     pub breaking: Option<String>,
 }
 

@@ -128,7 +128,7 @@ struct Member<'a> {
 }
 
 impl<'a> Document<'a> {
-    /// Reads an object. Whoever took the document in has checked it (`protocol::json`); this one only finds its fields.
+    /// Reads an object. The node that accepted the document has checked it (`protocol::json`); this one only finds its fields.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, String> {
         let mut input = Scanner::new(bytes)?;
         if !input.opens_object() {

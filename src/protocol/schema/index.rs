@@ -1,7 +1,7 @@
 //! Indexes over fields: where the entry of an entity lies.
 //!
 //! An index is a service of its own, named after the service and the field: `campaign.by-channel`. No client can name a service
-//! like that for itself, so nobody but the entities of `campaign` writes there. Each entity has at most one entry in it, whose
+//! like that for itself, so only the entities of `campaign` write there. Each entity has at most one entry in it, whose
 //! key is the field's value and the entity's key:
 //!
 //! ```text
@@ -11,7 +11,7 @@
 //! value that many entities have is many entities of the index and no hot one.
 //!
 //! Values are written so that the order of keys is theirs: texts by their bytes, numbers by size. What is too long is cut, so
-//! whoever finds an entry looks at the entity as well, as he has to in any case: an entry may be older than the entity.
+//! a reader that finds an entry looks at the entity as well, as it has to in any case: an entry may be older than the entity.
 use super::document::{Document, text};
 use super::{Field, FieldType, Schema, number};
 

@@ -164,7 +164,7 @@ pub struct ChildRelation {
     pub on_delete: OnDelete,
     /// The field of the parent that says which child refused what it was put as, and why.
     pub mark: Option<String>,
-    /// What is refused is parked: kept until somebody sends it again or gives it up.
+    /// What is refused is parked: kept until an operator sends it again or gives it up.
     pub park: bool,
 }
 
@@ -217,7 +217,7 @@ pub struct Action {
     pub does: Does,
     /// The field of the sender that says who refused and why.
     pub mark: Option<String>,
-    /// What is refused is parked: kept until somebody sends it again or gives it up.
+    /// What is refused is parked: kept until an operator sends it again or gives it up.
     pub park: bool,
 }
 
