@@ -165,12 +165,12 @@ impl Authority {
         self.lives
     }
 
-    /// The certificate that everybody trusts, PEM.
+    /// The certificate that every node and client trusts, PEM.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// The private key, PEM. Whoever has it can be anybody.
+    /// The private key, PEM. Its holder can impersonate any principal.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
@@ -409,7 +409,7 @@ pub enum FileError {
         #[source]
         source: io::Error,
     },
-    /// A key that everybody on the machine can read.
+    /// A key that every user on the machine can read.
     #[error("everybody on this machine can read the key `{path}` (mode {mode:03o}); run `chmod 600 {path}`")]
     Exposed {
         /// The file.
@@ -456,7 +456,7 @@ pub fn replace_certificate(path: &Path, pem: &str) -> Result<(), FileError> {
     })
 }
 
-/// Reads a private key; refuses one that is open to everybody on the machine.
+/// Reads a private key; refuses one that is open to every user on the machine.
 pub fn read_key(path: &Path) -> Result<String, FileError> {
     let reading = |source| FileError::Read {
         path: path.to_owned(),

@@ -6,7 +6,7 @@
 //! start uses it up. Without a mark, an empty data directory is one whose contents were lost.
 //!
 //! Order of a first start: the store is made and synced, then the mark goes and that is synced, then the node speaks for
-//! the first time. A crash before the mark is gone leaves a node that has told nobody anything: it may start again from
+//! the first time. A crash before the mark is gone leaves a node that has sent nothing: it may start again from
 //! nothing. A crash later leaves a store.
 //!
 //! A mark that comes back with a copy of the original files looks like the first one. So it says when it was made and holds
@@ -56,7 +56,7 @@ pub fn write_mark_of(data_dir: &Path, cluster: ClusterId, node: NodeId, made: Sy
 /// What a data directory has of a mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// None: the node has started before, or nobody has made its data directory.
+    /// None: the node has started before, or its data directory was never prepared.
     None,
     /// This node may make its store.
     Own,

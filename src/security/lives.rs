@@ -110,7 +110,7 @@ impl Validity {
     }
 }
 
-/// The renewal of one certificate: when to ask for a new one, and what to tell while nobody gives it. All times are of
+/// The renewal of one certificate: when to ask for a new one, and what to tell while no signer gives it. All times are of
 /// the wall clock, which may leap: nothing here waits longer than it would have without the leap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Renewal {
@@ -144,7 +144,7 @@ impl Renewal {
         (self.validity.life_ms() / 20).clamp(250, 10_000)
     }
 
-    /// Whether somebody is to be asked for a new certificate now.
+    /// Whether it is time to request a new certificate.
     pub fn is_due(&self, now_ms: u64) -> bool {
         match self.failed {
             None => now_ms >= self.validity.renew_at_ms(),
@@ -152,7 +152,7 @@ impl Renewal {
         }
     }
 
-    /// Nobody gave a certificate, or not one that can be used. The pause doubles, from a sixtieth of the life and a
+    /// No signer gave a certificate, or not one that can be used. The pause doubles, from a sixtieth of the life and a
     /// second to a thirtieth and ten minutes, whichever is less; half of it is drawn.
     pub fn failed(&mut self, now_ms: u64, why: String, chance: u64) {
         let life_ms = self.validity.life_ms();
@@ -170,7 +170,7 @@ impl Renewal {
         *self = Self::new(validity);
     }
 
-    /// What is to be told, if anything: that nobody renews it, or that its end is near and nobody has tried.
+    /// What is to be told, if anything: that no signer renews it, or that its end is near and no renewal was tried.
     pub fn finding(&self, now_ms: u64) -> Option<String> {
         let end = match self.validity.left_ms(now_ms) {
             0 => "its certificate has ended: nobody talks with this node".to_owned(),

@@ -28,7 +28,7 @@ pub fn token_hash(token: &str) -> Option<TokenHash> {
     Some(TokenHash(digest.as_ref().try_into().expect("SHA-256 has 32 bytes")))
 }
 
-/// Beyond guessing, also by somebody who has all hashes. Unit: bytes.
+/// Too long to guess, even for an attacker who has all hashes. Unit: bytes.
 const SECRET_BYTES: usize = 20;
 
 #[cfg(test)]
