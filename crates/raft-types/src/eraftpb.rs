@@ -311,7 +311,7 @@ impl Message {
 pub struct HardState {
     /// The term that it is in.
     pub term: u64,
-    /// For whom it voted in this term; 0 for nobody.
+    /// For whom it voted in this term; 0 if it has not voted.
     pub vote: u64,
     /// Up to where it knows the log as committed.
     pub commit: u64,
