@@ -858,7 +858,7 @@ fn bad_schemas_and_bad_documents_change_nothing() {
         let profile = client.get("profile", "p").await.expect("an answer").expect("there");
         assert_eq!((campaign.version, profile.version), (1, 2));
 
-        // What `isxctl` would find is found by the cluster, too, whoever asks.
+        // What `isxctl` would find is found by the cluster, too, whichever client asks.
         let schemas: [(&str, Texts, &str); 5] = [
             (
                 "a newer format",

@@ -280,8 +280,8 @@ fn a_command_that_is_none_is_found() {
     assert!(is_known(&cli, "campaign put c-1 --data {} --columns A,B").is_ok());
 }
 
-/// A node knows one attempt of a request; whoever knows them all says that nothing was changed. What the text of an error has
-/// of it behind a semicolon `WireError::new` takes out; anywhere else it would stay.
+/// A node knows one attempt of a request; only the client, which sees them all, says that nothing was changed. What the text of
+/// an error has of it behind a semicolon `WireError::new` takes out; anywhere else it would stay.
 #[test]
 fn no_node_says_that_nothing_was_changed() {
     let mut found = Vec::new();
@@ -366,7 +366,7 @@ fn who_speaks_for_all_attempts_can_know_of_them() {
     assert_eq!(made.len(), NEVER.len(), "some make none any more: {made:?} are left");
 }
 
-/// A change that no program for people asks for is a step that nodes take. It is for nodes only, or whoever makes it by
+/// A change that no program for people asks for is a step that nodes take. It is for nodes only, or an operator who makes it by
 /// hand leaves out what the operation around it checks.
 #[test]
 fn every_change_that_no_program_asks_for_is_for_nodes_only() {

@@ -33,7 +33,7 @@ impl Place {
         }
     }
 
-    /// Three nodes on ports that nobody uses, known as the current context, running.
+    /// Three nodes on free ports, known as the current context, running.
     fn with_cluster() -> Self {
         let mut place = Self::empty();
         place.has_cluster = true;
@@ -303,8 +303,8 @@ fn single(line: &str) -> Option<(String, Vec<String>)> {
 /// With `-o plain` these print documents of entities, a line each.
 const OF_ENTITIES: [&str; 2] = ["entity get", "entity watch"];
 
-/// How a command may end whose dry run went well: the time was up, it is partly done, or nobody has agreed to it. A dry run asks nobody and
-/// waits for nothing.
+/// How a command may end whose dry run went well: the time was up, it is partly done, or consent is missing. A dry run asks for
+/// no consent and waits for nothing.
 const NOT_TRIED: [i32; 3] = [8, 10, 13];
 
 /// What a command printed for programs.
@@ -349,7 +349,7 @@ impl Place {
                 });
             };
             match command.as_str() {
-                // A line for each change, until somebody interrupts it.
+                // A line for each change, until the user interrupts it.
                 "entity watch" => out.lines().for_each(&mut add),
                 _ if out.is_empty() && !output.status.success() => {}
                 _ => add(&out),

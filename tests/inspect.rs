@@ -37,7 +37,7 @@ fn a_survivors_disk_is_read_and_exported_without_a_cluster() {
         let busy = isxd(&["inspect", &data]);
         assert_eq!(busy.status.code(), Some(75), "{}", text(&busy.stderr));
         assert!(text(&busy.stderr).contains("in use by another process"));
-        // All at once: nobody is left to ask, and nothing was handed over.
+        // All at once: no node is left to ask, and nothing was handed over.
         (0..3).for_each(|n| cluster.kill(n));
 
         // Any one disk has all that was acknowledged: as known to be committed, or in its log.
@@ -124,7 +124,7 @@ fn data_is_for_its_owner_only_however_isxd_is_started() {
         let mut cluster = Cluster::start();
         cluster.client().await.map().await.expect("it serves");
         cluster.kill(0);
-        // Left open by somebody, and started with a mask that hides nothing.
+        // Left open by an operator, and started with a mask that hides nothing.
         let data = cluster.data(0);
         let open = std::fs::Permissions::from_mode(0o777);
         std::fs::set_permissions(&data, open.clone()).expect("ours");

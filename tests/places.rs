@@ -155,7 +155,7 @@ fn dev_and_bench_touch_what_is_theirs() {
     let (code, text) = home.run("isxctl dev up --fresh --dir prod");
     assert!(code == 5 && text.contains("holds the cluster `prod`"), "{text}");
     home.ok("isxctl --context prod campaign get c-1");
-    // Whoever starts the local cluster works with it.
+    // A user who starts the local cluster works with it.
     home.ok("isxctl dev up");
     assert_eq!(home.column("node list", "NODE"), ["n1", "n2"]);
 }

@@ -28,7 +28,7 @@ mod common;
 mod standing;
 use common::{Cluster, PATIENCE, caught_up, operate, test};
 
-/// What a write may take while a node dies. Half a second is usual; three would mean that somebody waited for a dead
+/// What a write may take while a node dies. Half a second is usual; three would mean that a client waited for a dead
 /// connection's idle timeout.
 const RESUMED_WITHIN: Duration = Duration::from_millis(2500);
 
@@ -197,7 +197,7 @@ fn a_frozen_node_holds_nobody_up_for_long() {
         let mut quiet = load.progress("first writes", 200).await;
         for node in cluster.nodes.iter().flatten() {
             let pid = Pid::from_child(node);
-            // Alive for its kernel, silent for everybody else: no connection breaks.
+            // Alive for its kernel, silent for every other node: no connection breaks.
             kill_process(pid, Signal::STOP).expect("stopped");
             let slowest = load.progress("writes without one node", 2 * WRITERS * KEYS_EACH).await;
             eprintln!("{pid:?} frozen: the slowest write took {slowest:?}, before it {quiet:?}");
@@ -720,7 +720,7 @@ fn changes_are_followed_through_a_split_a_merge_and_killed_leaders() {
         let followed = followed.expect("a reader's expectation held");
         eprintln!("{} keys followed, {} gaps", followed.versions.len(), followed.gaps);
 
-        // What changes while nobody reads comes first when somebody goes on from the token, and what was told does not.
+        // What changes while no watcher reads comes first when a watcher resumes from the token, and what was told does not.
         client
             .delete("campaign", known.keys().next().expect("a key"))
             .await
@@ -827,7 +827,7 @@ fn a_node_that_has_forgotten_is_turned_away() {
 fn a_first_start_happens_once() {
     test(async {
         let mut cluster = Cluster::start();
-        // Killed and wiped as soon as there is a store: nobody may know of it yet.
+        // Killed and wiped as soon as there is a store: no node may know of it yet.
         let deadline = Instant::now() + PATIENCE;
         while !cluster.data(2).join("state.redb").exists() || cluster.data(2).join(MARK).exists() {
             assert!(Instant::now() < deadline, "n3 makes no store\n{}", cluster.logs());

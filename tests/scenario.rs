@@ -8,9 +8,9 @@
 //! show s-1                      tell about this shard only (the default)
 //! elapse n1 until TEXT          n1's clock goes on until n1 says TEXT; the others' stand still
 //! elapse n1 250                 ... by 250 ms
-//! run 6000 n1 n2                time passes for these nodes as if they saw nobody else
+//! run 6000 n1 n2                time passes for these nodes as if they saw no other node
 //! deliver n1 n2                 what n1 has sent n2 so far arrives
-//! deliver all | n1 n3           everything among all nodes | those nodes, until nobody has more to say
+//! deliver all | n1 n3           everything among all nodes | those nodes, until no node has more to say
 //! drop n1 n2 | all              forget what n1 has sent n2 | everything that is under way
 //! disk n2 hold | flow           n2's disk does no write | does all it has taken
 //! space n2 full | free          n2's disk has less room than its reserve | enough

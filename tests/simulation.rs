@@ -690,7 +690,7 @@ fn silent_divergence_is_found_and_repaired() {
         };
         match outcome(&options) {
             Ok(report) => found += report.quarantined,
-            // A copy that leads before it is found shows callers what it has: that much nobody can undo.
+            // A copy that leads before it is found shows callers what it has: that can't be undone.
             Err((Some(Property::Once | Property::Lin | Property::Ver | Property::NoFail | Property::Drain), _)) => {}
             Err((_, text)) => panic!("{text}"),
         }
@@ -827,7 +827,7 @@ fn finds_a_wiped_node_that_is_let_in() {
     finds_among(PlantedBug::AdmitsTheWiped, plan, 4, &[Property::Log]);
 }
 
-/// A planted bug: copies on nodes that are not heard from count as good, so that the last good ones may go, and nobody makes
+/// A planted bug: copies on nodes that are not heard from count as good, so that the last good ones may go, and no node makes
 /// the others again.
 #[test]
 fn finds_a_lost_copy_that_counts_as_good() {
@@ -884,7 +884,7 @@ fn families_stay_whole() {
 }
 
 /// Families in which what is refused is parked, under all faults: each such message is parked once, with what it brought, and is
-/// there until somebody sends it again or gives it up; nothing is left of it then.
+/// there until an operator sends it again or gives it up; nothing is left of it then.
 #[test]
 fn what_is_refused_is_parked_once() {
     let (first, count) = seeds(10);
@@ -1017,7 +1017,7 @@ fn a_slow_disk_loses_its_leaderships() {
     });
 }
 
-/// All disks are slow: nobody hands over, writes take as long as the disks, and reads do not wait for them.
+/// All disks are slow: no node hands over, writes take as long as the disks, and reads do not wait for them.
 #[test]
 fn where_all_disks_are_slow_leaders_stay_and_reads_are_fast() {
     sick(

@@ -20,7 +20,7 @@ use isx_sim::fault::{Fault, Plan};
 /// Seeds of each kind of run that are on record.
 const SEEDS: u64 = 25;
 
-/// Seeds of each kind that are looked at where nobody asks for more.
+/// Seeds of each kind that are looked at by default.
 const SEEDS_USUAL: u64 = 5;
 
 /// Virtual time of faults. Unit: s.

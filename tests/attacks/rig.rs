@@ -106,7 +106,7 @@ fn good_client(options: ConnectOptions, stop: Arc<AtomicBool>) -> std::thread::J
     })
 }
 
-/// The p99 of a good client while nobody attacks.
+/// The p99 of a good client while no client attacks.
 async fn in_quiet(options: &ConnectOptions) -> Duration {
     let stop = Arc::new(AtomicBool::new(false));
     let good = good_client(options.clone(), stop.clone());

@@ -97,7 +97,7 @@ fn stalled_frames() {
 #[test]
 fn claimed_lengths() {
     test(async {
-        // With a certificate: what a frame's first bytes say is only a claim, whoever says it.
+        // With a certificate: what a frame's first bytes say is only a claim, whichever caller says it.
         let attack = async |target: Arc<Target>| {
             let endpoint = endpoint();
             let mut held = Vec::new();

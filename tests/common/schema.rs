@@ -3,7 +3,7 @@ use serde_json::{Map, Value, json};
 
 /// Objects whose names are data: names of nodes, labels, fields of documents.
 pub const MAPS: [&str; 5] = ["counters", "fields", "labels", "missingBecause", "aggregates"];
-/// What somebody else has written, of any form.
+/// Fields whose content is defined elsewhere and may have any form.
 pub const ANY: [&str; 3] = ["document", "value", "goal"];
 
 /// What is wrong with a value, each with its place.

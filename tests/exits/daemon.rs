@@ -83,7 +83,7 @@ fn each_signal_does_what_the_page_says() {
         told(&cluster, 1, "SIGINT: handing over");
         assert_eq!(cluster.ended(1).await, Some(0), "SIGINT");
 
-        // Nobody takes over from a node whose peers stand still, so that the second signal finds it waiting.
+        // No node takes over from a node whose peers stand still, so that the second signal finds it waiting.
         (0..2).for_each(|n| cluster.run(n));
         client.put("campaign", "c-1", "{}").await.expect("it serves");
         let leader = client.map().await.expect("a map").leaders[0].2.0 as usize - 1;
@@ -147,7 +147,7 @@ fn a_file_in_the_place_of_the_data_directory_is_a_wrong_configuration() {
     assert_eq!(std::fs::read_to_string(&data).expect("it is there"), "mine");
 }
 
-/// Nobody reads what it says: a command ends as it would, and never in the middle of something.
+/// The output is closed: a command ends as it would, and never in the middle of something.
 #[test]
 fn what_nobody_reads_ends_nothing() {
     let cluster = Cluster::prepare();

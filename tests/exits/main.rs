@@ -50,7 +50,7 @@ fn every_command_has_a_row() {
     assert_eq!(rows, commands, "the rows are those of the command tree, in its order");
 }
 
-/// Whoever misspells the name of what is to be changed or removed is told so: only what makes or reads what is named does without.
+/// A user who misspells the name of what is to be changed or removed is told so: only what makes or reads what is named does without.
 #[test]
 fn what_is_changed_by_name_must_exist() {
     const MAKES: [&str; 4] = ["create", "up", "issue-node", "issue-admin"];
@@ -138,14 +138,14 @@ fn judge(ended: &Ended, wanted: &[i32]) -> Result<(), String> {
     if !wanted.contains(&ended.code) {
         return Err(format!("exit {}, not {wanted:?}", ended.code));
     }
-    // Whether a request that was sent and not answered was done, nobody here can know.
+    // The command can't tell whether an unanswered request was done.
     if ended.code == 9 && ended.text.contains("nothing was changed") {
         return Err("it claims that nothing was changed".to_owned());
     }
     Ok(())
 }
 
-/// Commands that did what they were asked to and can't tell anybody, since standard output is full. None says that nothing was changed.
+/// Commands that did what they were asked to and can't report it, since standard output is full. None says that nothing was changed.
 fn judge_unheard(place: &Place, rows: &[Row]) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut judged = 0;

@@ -170,7 +170,7 @@ impl Place {
         }
         let limit = match (situation, line.contains("--timeout")) {
             (_, true) => String::new(),
-            // Nobody will answer, however long it takes.
+            // No node will answer, however long it takes.
             (Situation::NoNode | Situation::Silent | Situation::NoQuorum, _) => {
                 format!("--timeout {}ms", limit.as_millis())
             }

@@ -147,7 +147,7 @@ impl Row {
             (_, Kind::Local) | (Viewer, Kind::Reads) => vec![0],
             // Nothing that all nodes or one node were asked was answered.
             (Silent, Kind::Reads) => vec![7, 8],
-            // The same before anything was changed; or it was sent, and nobody said what became of it.
+            // The same before anything was changed; or it was sent, and no node said what became of it.
             (Silent, _) => vec![7, 8, 9],
             _ => vec![situation.row().2],
         };

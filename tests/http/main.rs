@@ -32,7 +32,7 @@ async fn cluster() -> (Cluster, Web) {
     (cluster, web)
 }
 
-/// Somebody with this role.
+/// A client with this role.
 fn client_of(cluster: &Cluster, web: &Web, name: &str, role: Role) -> Web {
     let home = cluster.dir.path().join("c");
     let ca = std::fs::read_to_string(home.join("ca.pem")).expect("the authority");
@@ -285,7 +285,7 @@ async fn mistakes(web: &Web) {
     assert_problem(&more, 413, "ISX-1302", "not-applied");
 }
 
-/// Rights are the certificate's, as over QUIC; nobody needs one to ask how the node is.
+/// Rights are the certificate's, as over QUIC; no caller needs one to ask how the node is.
 async fn strangers(cluster: &Cluster, web: &Web) {
     let viewer = client_of(cluster, web, "eve", Role::Viewer);
     assert_eq!(viewer.get("/v1/profile").await.status, StatusCode::OK);
@@ -315,7 +315,7 @@ async fn strangers(cluster: &Cluster, web: &Web) {
     );
     assert_problem(&node.get("/v1/campaign/c-1").await, 401, "ISX-1401", "not-applied");
 
-    // Half a request takes no turn of anybody's, and is given up.
+    // Half a request takes no other request's turn, and is given up.
     let mut hanging = Vec::new();
     for half in [
         "GET /v1/camp",

@@ -55,7 +55,7 @@ impl Web {
         )
     }
 
-    /// Somebody with this certificate and key, or with none.
+    /// A client with this certificate and key, or with none.
     pub fn of(ca: &Path, address: SocketAddr, identity: Option<(&Path, &Path)>) -> Self {
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(ca).expect("the authority");

@@ -11,14 +11,14 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 
-/// What somebody can prove to be.
+/// An identity that a caller can prove.
 struct Identity {
     cluster: Option<ClusterId>,
     /// An authority's certificate, an own one, and the key to it.
     files: [std::path::PathBuf; 3],
 }
 
-/// A connection with somebody's certificate.
+/// A connection with a given certificate.
 struct Speaker {
     send: quinn::SendStream,
     recv: quinn::RecvStream,
@@ -189,7 +189,7 @@ fn a_shard_that_stands_still_is_told_and_thawed() {
         all.current = Some("test".to_owned());
         all.write(&contexts).expect("writable");
 
-        // What it says of itself, to somebody it knows.
+        // What it says of itself, to a known caller.
         let context = cluster.context.clone();
         let operator = Identity {
             cluster: context.cluster,
@@ -244,7 +244,7 @@ fn a_shard_that_stands_still_is_told_and_thawed() {
             .await
             .expect("it serves again");
 
-        // One whose left shard has nobody who could answer: it might have the merge in its log.
+        // One whose left shard has no replica that could answer: it might have the merge in its log.
         let began = Instant::now();
         loop {
             let campaign = map(&client).await.shard(campaign.id).expect("known").clone();

@@ -1,7 +1,7 @@
 //! Shards that stand still for a merge which does not come about.
 use super::*;
 
-/// Merges half of whose conductors die behind the seal. Nobody but the sealed shards themselves takes the seals back: 20 s
+/// Merges half of whose conductors die behind the seal. Only the sealed shards themselves take the seals back: 20 s
 /// after the last fault none is left.
 fn forsaken(seed: u64, secs: u64) -> Options {
     let plan = Plan::drawn(seed);
@@ -40,7 +40,7 @@ fn forsaken_shards_serve_again() {
 }
 
 /// A planted bug: a sealed shard serves again when its time is up, although its left neighbour may have the merge in its log
-/// and nobody to apply it yet.
+/// and no replica to apply it yet.
 #[test]
 fn finds_a_thaw_without_a_proof() {
     let plan = Plan {
