@@ -29,9 +29,9 @@ listed! {
         /// A shard has other replicas.
         Changed,
         /// A shard stands still for a merge.
-        Sealed,
+        Frozen,
         /// That ends without a merge.
-        Unsealed,
+        Thawed,
         /// A shard takes over its neighbour.
         Merged,
         /// A replica is made since others speak to it.
@@ -98,8 +98,8 @@ impl Step {
             CoreEvent::Role { role, .. } => self == Step::Elected && *role == "leader",
             CoreEvent::Split { .. } => self == Step::Split,
             CoreEvent::Changed { .. } => self == Step::Changed,
-            CoreEvent::Sealed { .. } => self == Step::Sealed,
-            CoreEvent::Unsealed { .. } => self == Step::Unsealed,
+            CoreEvent::Sealed { .. } => self == Step::Frozen,
+            CoreEvent::Unsealed { .. } => self == Step::Thawed,
             CoreEvent::Merged { .. } => self == Step::Merged,
             CoreEvent::ReplicaCreated { .. } => self == Step::Created,
             CoreEvent::Destroyed { .. } => self == Step::Destroyed,
