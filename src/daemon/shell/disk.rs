@@ -192,6 +192,7 @@ fn write_state(
                 let trim = state.checkpoint(job)?;
                 counters.checkpoint.add(began.elapsed());
                 reports.push(DiskReport::Checkpointed(trim));
+                state.catch_up(|| reports.push(DiskReport::Merged))?;
             }
             Ok(StateJob::Install(shard, job)) => {
                 installs.push_back((shard, job));
@@ -212,7 +213,7 @@ fn write_state(
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => is_closed = true,
         }
-        rest = Some(MERGE_REST);
+        rest = Some(state.merge_rest(MERGE_REST));
         if let Some((shard, job)) = installs.front_mut() {
             let shard = *shard;
             if let Some(trim) = state.install(job)? {

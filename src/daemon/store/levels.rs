@@ -84,6 +84,10 @@ impl Levels {
         self.runs.push(run);
     }
 
+    pub(super) fn newest_bytes(&self) -> u64 {
+        self.runs.last().map_or(0, |run| run.bytes)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.runs.is_empty()
     }

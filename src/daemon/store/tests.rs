@@ -309,6 +309,29 @@ fn an_install_replaces_the_range_and_nothing_else() {
 }
 
 #[test]
+fn checkpoints_without_a_pause_do_not_starve_merges() {
+    let Opened {
+        mut store, mut writer, ..
+    } = SimDisk::modelled().open(CHECK).unwrap();
+    let (empty, mut rng) = (store.bytes(), Rng::with_seed(1));
+    for round in 0..300 {
+        for _ in 0..20 {
+            store.put(row_of(ShardId(1), rng.u64(..200)), Some(vec![0; 100].into()));
+        }
+        writer
+            .checkpoint(store.checkpoint(vec![meta(ShardId(1), round)]))
+            .unwrap();
+        store.checkpointed();
+        writer.catch_up(|| store.merged()).unwrap();
+        let used = store.bytes() - empty;
+        assert!(
+            used < 4 * 200 * 150,
+            "{used} bytes for 200 rows after {round} checkpoints"
+        );
+    }
+}
+
+#[test]
 fn a_write_without_room_is_told_from_other_failures() {
     let failed = |source: Box<dyn std::error::Error + Send + Sync>| WriteError::Failed {
         step: "append to the log",

@@ -264,6 +264,20 @@ impl StateWriter {
         rest.mul_f64((-self.levels.lag(self.sizes.slack) / LAG_HALVES_REST).exp2())
     }
 
+    /// Call after each checkpoint. Where merges are far behind, merges several times what the checkpoint added, without a rest: the next
+    /// checkpoint waits, and leaders slow writes down. `synced` stands for each [`Merged::Synced`].
+    pub fn catch_up(&mut self, mut synced: impl FnMut()) -> Result<(), WriteError> {
+        if !self.levels.is_behind(self.sizes.behind) {
+            return Ok(());
+        }
+        for _ in 0..(CATCH_UP_FACTOR * self.levels.newest_bytes()).div_ceil(self.sizes.piece as u64) {
+            if self.merge()? == Merged::Synced {
+                synced();
+            }
+        }
+        Ok(())
+    }
+
     fn remove_left(&mut self, run: u64) -> Result<Merged, WriteError> {
         let step = "remove what a crash has left";
         let (start, end) = (block_key(run, &[]), block_key(run + 1, &[]));
@@ -407,6 +421,8 @@ fn trim_of(replicas: &[StoredReplica]) -> Trim {
 
 /// The store and this writer. Unit: references.
 const OWN_READERS: usize = 2;
+/// More than merges write for each byte of a checkpoint.
+const CATCH_UP_FACTOR: u64 = 6;
 /// Unit: share of a whole merge.
 const LAG_HALVES_REST: f64 = 0.125;
 /// In one transaction. Unit: blocks.
