@@ -176,6 +176,22 @@ impl Filters {
         filter.stretches.push(Arc::new(stretch));
     }
 
+    /// Forgets what a merge has passed of a run, which makes room for the filter of the new run.
+    pub(super) fn forget_before(&self, run: u64, done: &[u8]) {
+        let is_passed = |stretch: &Arc<Stretch>| stretch.end <= done;
+        let mut filters = self.lock();
+        let Some(filter) = filters
+            .get_mut(&run)
+            .filter(|filter| filter.stretches.first().is_some_and(is_passed))
+        else {
+            return;
+        };
+        let filter = Arc::make_mut(filter);
+        filter.stretches.retain(|stretch| !is_passed(stretch));
+        filter.starts = filter.stretches.iter().map(|stretch| &stretch.start).collect();
+        filter.bytes = filter.stretches.iter().map(|stretch| stretch.bytes()).sum();
+    }
+
     /// Forgets those of runs that are gone.
     pub(super) fn keep(&self, counts: impl Fn(u64) -> bool) {
         self.lock().retain(|&run, _| counts(run));
@@ -250,5 +266,13 @@ mod tests {
         let held: usize = filter.stretches.iter().map(|stretch| stretch.bytes()).sum();
         assert!((250_000..=500_000).contains(&held), "{held}");
         assert_eq!(filter.find(&key(79), 0), Known::Nothing, "the file is searched");
+        filters.forget_before(1, &key(10));
+        filters.add(
+            2,
+            Stretch::new(key(0), key(10), None, [&key(0); 10].into_iter().collect()),
+        );
+        for (run, n) in [(2, 0), (1, 10)] {
+            assert_eq!(filters.of(run).expect("added").find(&key(n), 0), Known::In(&key(n)));
+        }
     }
 }

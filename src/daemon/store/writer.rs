@@ -244,6 +244,10 @@ impl StateWriter {
         self.levels = levels;
         written?;
         for stretch in merge.take_stretches() {
+            // Behind the last piece `merged` would name the runs of an outer merge.
+            for passed in self.levels.merged().0.iter().filter(|_| !is_last) {
+                self.filters.forget_before(passed.number, &stretch.end);
+            }
             self.filters.add(run, stretch);
         }
         if is_last {
