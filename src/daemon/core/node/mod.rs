@@ -476,7 +476,7 @@ impl Node {
             }
             if applied {
                 self.answer_out_of_sight(replica, effects);
-                replica.finish_applying(self.config.memory.log_tails() / (self.shards.replicas.len() + 1));
+                replica.finish_applying();
             }
             let (map, requests) = (&self.map, &mut self.requests);
             self.watchers
@@ -765,6 +765,8 @@ impl Node {
         let alive = self.peers.alive(now);
         blocked::hand_over(&mut self.shards, &alive, &self.peers, now);
         self.watchers.share(self.config.memory.changes(), &mut self.shards);
+        let is_alive = |node| node == self.config.node || alive.contains(&node);
+        self.shards.trim_tails(self.config.memory.log_tails(), is_alive);
         self.requests.trail.is_due = true;
     }
 

@@ -72,8 +72,8 @@ impl Replica {
         !self.stalled && self.reached() < self.committed()
     }
 
-    /// Tells Raft how far entries are applied, and lets old ones go. Of those that no follower is known to need, `spare_bytes` stay.
-    pub fn finish_applying(&mut self, spare_bytes: usize) {
+    /// Tells Raft how far entries are applied, and lets old ones go.
+    pub fn finish_applying(&mut self) {
         let applied = self.log().applied.0;
         let log = &self.raft.raft.raft_log;
         // After a restart the shape may be ahead of what Raft has given out again.
@@ -94,17 +94,24 @@ impl Replica {
         };
         let needed = self.following.iter().map(reached).min();
         let keep_from = needed.unwrap_or(applied).min(applied);
-        let slowest = progress.iter().map(|(_, progress)| progress.matched).min();
-        let slowest = slowest.filter(|_| self.is_leader()).unwrap_or(applied);
-        let log = self.raft.mut_store();
-        log.compact(keep_from, self.tail_max, LOG_TAIL_BYTES_MAX);
-        log.compact(keep_from.min(slowest), self.tail_max, spare_bytes);
+        self.raft
+            .mut_store()
+            .compact(keep_from, self.tail_max, LOG_TAIL_BYTES_MAX);
         assert!(
             self.log().first() <= applied + 1,
             "{}: entry {} is the first in memory, and {applied} is applied",
             self.shard.id,
             self.log().first()
         );
+    }
+
+    /// Shortens the log's tail to `bytes`, but for entries that are not applied or that a follower of this leader lacks.
+    pub fn trim_tail(&mut self, bytes: usize) {
+        let matched = self.raft.raft.prs().iter().map(|(_, progress)| progress.matched);
+        let keep_from = matched.filter(|_| self.is_leader()).fold(self.applied(), u64::min);
+        if self.following.is_empty() {
+            self.raft.mut_store().compact(keep_from, usize::MAX, bytes);
+        }
     }
 
     /// Keeps at most so many entries for followers that are behind.

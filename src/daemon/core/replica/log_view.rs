@@ -43,6 +43,11 @@ impl LogView {
         self.base.0 + 1
     }
 
+    /// Size of the entries in the tail. Unit: bytes.
+    pub fn bytes(&self) -> usize {
+        self.entry_bytes
+    }
+
     /// Index of the last entry.
     pub fn last(&self) -> u64 {
         self.base.0 + self.entries.len() as u64

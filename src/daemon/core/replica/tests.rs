@@ -103,7 +103,7 @@ fn sender() -> Replica {
 
 /// How far the log goes back.
 fn kept(leader: &mut Replica) -> u64 {
-    leader.finish_applying(usize::MAX);
+    leader.finish_applying();
     600 - leader.log().first()
 }
 

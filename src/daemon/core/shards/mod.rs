@@ -28,6 +28,7 @@ pub(crate) mod seal;
 pub(crate) mod snapshots;
 pub(crate) mod split;
 mod start;
+mod tails;
 pub(crate) mod unseal;
 mod watch;
 
