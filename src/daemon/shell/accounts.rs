@@ -25,6 +25,8 @@ type Counts = [AtomicUsize; KINDS];
 /// One principal's.
 #[derive(Debug)]
 pub(super) struct Account {
+    /// Held while one of its streams waits for a thread of `read_ahead`.
+    pub(super) reading: tokio::sync::Mutex<()>,
     pub(super) who: Arc<str>,
     held: Counts,
     total: Arc<Counts>,
@@ -49,6 +51,7 @@ impl Accounts {
         // New principals are rare, so this is the time to drop the accounts that hold nothing.
         by_name.retain(|_, account| Arc::strong_count(account) > 1 || !account.is_empty());
         let account = Arc::new(Account {
+            reading: tokio::sync::Mutex::default(),
             who: who.into(),
             held: Counts::default(),
             total: self.total.clone(),

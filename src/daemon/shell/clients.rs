@@ -133,7 +133,7 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Con
             let rows = shared
                 .read_ahead
                 .rows_of(requests.iter().map(|(frame, _)| &frame.request));
-            shared.read_ahead.load(rows).await;
+            shared.read_ahead.load(&session.account, rows).await;
         }
         hand_in(&shared, &session, requests, bytes);
     };

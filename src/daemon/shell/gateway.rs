@@ -292,7 +292,9 @@ impl Node for Arc<Caller> {
         // As over QUIC: a caller that was refused a moment ago is not heard at once.
         self.session.pause_for_refusals().await;
         let ahead = &self.shared.read_ahead;
-        ahead.load(ahead.rows_of([&frame.request].into_iter())).await;
+        ahead
+            .load(&self.session.account, ahead.rows_of([&frame.request].into_iter()))
+            .await;
         hand_in(&self.shared, &self.session, vec![(frame, bytes as u32)], bytes);
         let limit = Duration::from_millis(timeout_ms.into()) + GRACE;
         match timeout(limit, answer).await {

@@ -12,6 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::accounts::Account;
 use isx_core::command::{Command, Payload};
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::key::{Position, RowKind, row_key};
@@ -59,14 +60,15 @@ impl ReadAhead {
         }
     }
 
-    /// Loads rows for a caller.
-    pub(super) async fn load(&self, rows: Vec<Bytes>) {
+    /// Loads rows for a caller. Each principal has one place in the queue for threads, however many streams it opens.
+    pub(super) async fn load(&self, account: &Account, rows: Vec<Bytes>) {
         if rows.is_empty() {
             return;
         }
         let mut reads = JoinSet::new();
         // Small parts, so that callers take turns.
         for part in rows.chunks(ROWS_PER_THREAD_MIN) {
+            let _place = account.reading.lock().await;
             let permit = self.threads.clone().acquire_owned().await;
             reads.spawn_blocking(self.job(part, permit));
         }
