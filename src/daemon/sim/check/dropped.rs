@@ -4,12 +4,17 @@ use std::ops::ControlFlow;
 
 use super::Cover;
 use crate::machine::Machine;
-use isx_core::state::State;
+use isx_core::state::{State, StateError};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
 
-/// Something of that service.
-pub(crate) fn remains<'a>(service: &str, living: impl Iterator<Item = &'a Machine>, cover: &Cover) -> Option<String> {
+/// Something of that service. `rots`: the run damages blocks, and one may cover keys of which its node has no replica left to repair.
+pub(crate) fn remains<'a>(
+    service: &str,
+    living: impl Iterator<Item = &'a Machine>,
+    cover: &Cover,
+    rots: bool,
+) -> Option<String> {
     for machine in living {
         let (id, Some(process)) = (machine.id, &machine.process) else {
             return Some(format!("{} is down", machine.id));
@@ -34,7 +39,9 @@ pub(crate) fn remains<'a>(service: &str, living: impl Iterator<Item = &'a Machin
                 found = Some(row.escape_ascii().to_string());
                 ControlFlow::Break(())
             });
-            if let Err(error) = scanned {
+            if let Err(error) = scanned
+                && !(rots && matches!(error, StateError::Checksum { .. }))
+            {
                 return Some(format!("{id}: {error}"));
             }
         }

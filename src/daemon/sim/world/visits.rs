@@ -24,7 +24,7 @@ impl World {
             Some(format!("client {} is still at its last request", busy + 1))
         })?;
         self.run_until(Property::CatchUp, Span::secs(30), |world| {
-            remains(VISITED, world.living(), &world.judges.cover)
+            remains(VISITED, world.living(), &world.judges.cover, world.stage.rots)
         })?;
         self.tell(operator, Mode::ComeAgain);
         self.run_until(Property::Back, BACK, |world| {
