@@ -133,11 +133,12 @@ pub(super) fn open(file: &File, sizes: Sizes) -> Result<(Levels, Filters, Vec<u6
     }
     for run in levels.numbers() {
         for row in stretches.range(&block_key(run, &[]), &block_key(run + 1, &[]))? {
-            // One that is damaged is done without: it saves work and knows nothing.
-            if let Ok((_, row)) = row
-                && let Ok(stretch) = isx_protocol::codec::decode(&row)
-            {
-                filters.add(run, stretch);
+            // Reads work without a filter, only more slowly.
+            match row.map(|(_, row)| isx_protocol::codec::decode(&row)) {
+                Ok(Ok(stretch)) => filters.add(run, stretch),
+                Ok(Err(_)) | Err(ReadFault::Checksum { .. }) => {}
+                // redb does not get past a damaged page: it would fail there for ever.
+                Err(ReadFault::Failed(_)) => break,
             }
         }
     }
