@@ -8,6 +8,8 @@ pub enum Kind {
     Faults,
     /// Writes that are sent several times.
     Hedging,
+    /// The same for a minute; not part of a sweep.
+    LongHedging,
     /// Combined objects with indexes, whose refused messages are parked.
     Families,
     /// Processes die in one moment of one step.
@@ -52,6 +54,7 @@ impl Kind {
                 plan: Some(with_a_loss(seed)),
                 ..usual
             },
+            Kind::LongHedging => hedging(seed, 60),
             Kind::Faults => usual,
             Kind::Hedging => Options { hedges: true, ..usual },
             Kind::Families => Options {

@@ -21,6 +21,12 @@ const SHOWN_IN: &[(Slip, Kind, u64, Option<Property>)] = &[
     (Slip::ClosesUncounted, Kind::Windows, 1, Some(Property::Once)),
     (Slip::SendsWhileClosing, Kind::Faults, 1, Some(Property::Drain)),
     (Slip::TurnsNeverEnd, Kind::Swarm, 1, Some(Property::Turn)),
+    (
+        Slip::SleeperCampaignsAtOnce,
+        Kind::LongHedging,
+        4,
+        Some(Property::Lease),
+    ),
     (Slip::VotesAtOnce, Kind::Blinks, 1, Some(Property::Lease)),
     (Slip::NumbersAreUsedAgain, Kind::Stragglers, 2, Some(Property::Once)),
     (Slip::LateCopiesAreApplied, Kind::Stragglers, 1, Some(Property::Once)),

@@ -52,6 +52,8 @@ all_slips! {
     TurnsNeverEnd,
     /// A node that has just started votes, although a lease may rest on what it said before.
     VotesAtOnce,
+    /// A sleeping follower asks for votes as soon as its connection to the leader breaks, although a lease may rest on it.
+    SleeperCampaignsAtOnce,
     /// A client that restarts keeps its client number, and counts its requests from 1 again.
     NumbersAreUsedAgain,
     /// A copy of a request that its client has called answered is applied like a new one.

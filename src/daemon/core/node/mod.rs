@@ -620,7 +620,7 @@ impl Node {
     pub(super) fn rouse_for(&mut self, request: &Request) {
         let shard = self.router().replica_for(request);
         if let Some(shard) = shard.filter(|_| self.life.may_vote(self.clock.now)) {
-            self.shards.rouse_for(shard, &self.peers, &self.config);
+            self.shards.rouse_for(shard, &self.peers, &self.config, self.clock.now);
         }
     }
 

@@ -7,12 +7,14 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::Shards;
+use crate::limits::{ELECTION_TICKS, TICK};
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::planted::PlantedBug;
 use crate::registry::Registry;
 use crate::replica::Replica;
+use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
@@ -173,9 +175,21 @@ impl Shards {
     }
 
     /// A request finds no leader for this shard: a replica that sleeps here does something about it.
-    pub(crate) fn rouse_for(&mut self, shard: ShardId, peers: &Peers, config: &NodeConfig) {
-        let sleeps = |replica: &Replica| replica.is_asleep() && !replica.is_leader();
-        if !is_deaf(config) && self.replicas.get(&shard).is_some_and(sleeps) {
+    ///
+    /// It asks for votes at once only if no lease can rest on it. A leader stays awake, with its lease, when another follower has not agreed
+    /// to sleep; a broken connection says nothing about that lease.
+    pub(crate) fn rouse_for(&mut self, shard: ShardId, peers: &Peers, config: &NodeConfig, now: Time) {
+        let replica = self.replicas.get_mut(&shard);
+        let Some(replica) = replica.filter(|replica| replica.is_asleep() && !replica.is_leader() && !is_deaf(config))
+        else {
+            return;
+        };
+        let heard = replica.leader().and_then(|leader| peers.heard_at(leader));
+        let is_bound = heard.is_some_and(|heard| now.since(heard).0 < TICK.0 * ELECTION_TICKS as u64);
+        if is_bound && !slips(Slip::SleeperCampaignsAtOnce) {
+            replica.wake(false);
+            self.touched.insert(shard);
+        } else {
             self.rouse(shard, true, peers);
         }
     }
