@@ -3,14 +3,20 @@ use super::*;
 
 /// Nothing else goes wrong; operators split, move and merge meanwhile.
 pub fn dying_in(window: Window, seed: u64, secs: u64) -> Options {
+    let mut plan = Plan {
+        window: Some(window),
+        log_tail: 40,
+        ..Plan::none()
+    };
+    let mut secs = secs;
+    if window.step == Step::Thawed {
+        // Few merges are given up unless their conductor dies.
+        (plan.forsaken, plan.unseal_after, secs) = (700, Span::millis(200), 2 * secs);
+    }
     Options {
         nodes: 4,
         engine: Some(Engine::Model),
-        plan: Some(Plan {
-            window: Some(window),
-            log_tail: 40,
-            ..Plan::none()
-        }),
+        plan: Some(plan),
         ..options(seed, variable("ISX_SIM_SECS", secs))
     }
 }
