@@ -331,7 +331,7 @@ fn finds_on(engine: Engine, seeds: u64, bug: PlantedBug, plan: Plan, nodes: usiz
 /// Seeds in which a rare bug has shown itself: a search begins with them. After a change of what a seed does they may be like any
 /// other, and the search goes on until it finds new ones to be put here.
 const SHOWN_IN: &[(PlantedBug, u64)] = &[
-    (PlantedBug::DeafAsleep, 29),
+    (PlantedBug::DeafAsleep, 44),
     (PlantedBug::SplitForgetsChildren, 23),
     (PlantedBug::SplitForgetsTimers, 10),
     (PlantedBug::MergeForgetsClock, 17),
