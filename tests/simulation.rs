@@ -332,10 +332,14 @@ fn finds_on(engine: Engine, seeds: u64, bug: PlantedBug, plan: Plan, nodes: usiz
 /// other, and the search goes on until it finds new ones to be put here.
 const SHOWN_IN: &[(PlantedBug, u64)] = &[
     (PlantedBug::DeafAsleep, 44),
-    (PlantedBug::SplitForgetsChildren, 23),
+    (PlantedBug::ReadsAsleep, 50),
+    (PlantedBug::NamesBatchesAgain, 16),
+    (PlantedBug::AcknowledgesEarly, 21),
+    (PlantedBug::UnsealsUnproven, 12),
+    (PlantedBug::SplitForgetsChildren, 8),
     (PlantedBug::SplitForgetsTimers, 10),
     (PlantedBug::MergeForgetsClock, 17),
-    (PlantedBug::SnapshotsForgetWaiters, 29),
+    (PlantedBug::SnapshotsForgetWaiters, 6),
     (PlantedBug::SkipsASync, 8),
     (PlantedBug::SplitIsNotPinned, 42),
 ];
