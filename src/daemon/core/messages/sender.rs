@@ -315,7 +315,15 @@ impl Sender {
             id: RequestId(0),
         };
         let request = Request::Map;
-        match replica.read(now, true, Read { waiting, request }) {
+        match replica.read(
+            now,
+            true,
+            Read {
+                waiting,
+                request,
+                by: String::new(),
+            },
+        ) {
             Some(_) => self.confirmed(tickets),
             None => {
                 self.confirming = tickets;

@@ -1,5 +1,7 @@
 //! A request's way through the node, whether a caller, the conductor or an operator asks: what joins the parts that it passes. The
 //! parts are in `request/` and `conductor/`.
+//!
+//! Long: the way of each kind of request is read here from top to bottom.
 use super::trying::{may_lead, try_shard};
 use super::{Node, PlantedBug};
 use crate::budget::Budgeted;
@@ -9,9 +11,11 @@ use crate::directory::{Directory, DirectoryCommand, NOT_FOUNDED};
 use crate::effect::{Answer, Effect, Effects};
 use crate::integrity::{blocked, quarantine};
 use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
+use crate::request::confirmed::{CONFIRMED_PER_TURN, Next};
 use crate::request::route::{Route, Router};
 use crate::request::{Asked, admit, intake, serve, status};
 use crate::shards::{freeze, membership, merge, seal, split, unseal};
+use crate::shares::Held;
 use crate::state::{State, StateError};
 use crate::time::Time;
 use crate::turn::turn;
@@ -87,9 +91,7 @@ impl Node {
         let waiting = asked.waiting;
         let route = self.router().route(&asked.request);
         let taken = match route {
-            Route::Here(_) if asked.request.call().kind == Kind::Operator => {
-                return self.operator_asked(waiting, &asked.principal.name, asked.request, state, effects);
-            }
+            Route::Here(_) if asked.request.call().kind == Kind::Operator => self.confirm_directory(asked),
             Route::Here(shard) => match self.must_wait(shard, &asked.request) {
                 Some(why) => self.requests.postpone(asked, why, &mut turn!(self, effects)),
                 None => match self.requests.hold_here(&asked) {
@@ -372,7 +374,11 @@ impl Node {
             PlantedBug::ReadsAsleep => replica.is_asleep() && replica.is_leader(),
             _ => false,
         };
-        let read = Read { waiting, request };
+        let read = Read {
+            waiting,
+            request,
+            by: String::new(),
+        };
         let immediate = if unchecked {
             Some((read, Time(u64::MAX)))
         } else {
@@ -492,6 +498,10 @@ impl Node {
         state: &dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
+        if read.request.call().kind == Kind::Operator {
+            self.requests.confirm(read);
+            return Ok(());
+        }
         if matches!(read.request, Request::Changes { .. }) {
             let (map, requests) = (&self.map, &mut self.requests);
             return self
@@ -570,7 +580,13 @@ impl Node {
             }
             return;
         }
-        if !self.conductor.begins_round(now) {
+        // An earlier leader may have cancelled what the ledger here still shows.
+        let is_behind = self
+            .shards
+            .replicas
+            .get(&DIRECTORY_SHARD)
+            .is_some_and(Replica::is_behind_its_term);
+        if is_behind || !self.conductor.begins_round(now) {
             return;
         }
         let Some(directory) = self.directory.as_ref().filter(|known| !known.map.nodes.is_empty()) else {
@@ -653,6 +669,46 @@ impl Node {
         }
     }
 
+    /// Has a majority confirm that this node leads the directory: see [`crate::request::confirmed`].
+    fn confirm_directory(&mut self, asked: Asked) -> Result<(), WireError> {
+        let replica = self.shards.replicas.get_mut(&DIRECTORY_SHARD).ok_or_else(not_leader)?;
+        quarantine::refusal(replica).map_or(Ok(()), Err)?;
+        self.requests
+            .hold(asked.waiting.waiter, &asked.principal, Held::Waits)?;
+        let read = Read {
+            waiting: asked.waiting,
+            request: asked.request,
+            by: asked.principal.name,
+        };
+        replica.read(self.clock.now, false, read);
+        self.touch(DIRECTORY_SHARD);
+        Ok(())
+    }
+
+    /// Judges a few confirmed requests of operators.
+    pub(super) fn ask_confirmed(&mut self, state: &mut dyn State, effects: &mut Effects) {
+        for _ in 0..CONFIRMED_PER_TURN {
+            match self
+                .requests
+                .next_confirmed(self.shards.replicas.get(&DIRECTORY_SHARD), self.clock.now)
+            {
+                None => return,
+                Some(Next::Dismiss(waiting)) => {
+                    let error = WireError::new(
+                        Code::Busy,
+                        "the directory's leader did not get to the request; nothing was done",
+                    );
+                    self.reply(waiting, Response::Error(error), None, None, effects);
+                }
+                Some(Next::Judge(read)) => {
+                    self.operator_asked(read.waiting, &read.by, read.request, state, effects);
+                    self.settle_replicas(state, effects);
+                }
+            }
+        }
+        self.requests.answered.leave_waiting();
+    }
+
     /// A request about operations, nodes or settings, at the directory's leader.
     fn operator_asked(
         &mut self,
@@ -669,6 +725,9 @@ impl Node {
                 Err(error) => self.unreadable(DIRECTORY_SHARD, waiting, &error, effects),
             },
             Ok(Some(Verdict::Propose(command))) => {
+                if let Some(directory) = self.shards.replicas.get(&DIRECTORY_SHARD) {
+                    self.requests.ordered(directory);
+                }
                 self.shards
                     .propose(DIRECTORY_SHARD, Command::Directory(command), waiting);
             }

@@ -286,6 +286,9 @@ impl Node {
         if self.ask_waiting(state, effects) {
             self.settle_replicas(state, effects);
         }
+        if self.requests.has_confirmed() && !self.life.is_over() {
+            self.ask_confirmed(state, effects);
+        }
         // What this node sends itself is applied in the same turn, where that can be.
         for _ in 0..DISPATCH_ROUNDS_MAX {
             match self.dispatch(state, effects) {

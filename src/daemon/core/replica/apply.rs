@@ -67,6 +67,16 @@ impl Replica {
         self.applied().max(self.shaped)
     }
 
+    /// Whether the entry at `index` is queued or in the log, and not applied.
+    pub(crate) fn is_to_apply(&self, index: u64) -> bool {
+        self.applied() < index && (index <= self.last_index() || !self.queue.is_empty())
+    }
+
+    /// Whether entries of earlier terms may still change the rows.
+    pub(crate) fn is_behind_its_term(&self) -> bool {
+        self.log().applied.1 < self.term() && !self.written_off && self.blocked.is_none()
+    }
+
     /// Whether entries that are known to be committed are still to be applied. Other copies may have to be born of them.
     pub fn is_behind_its_log(&self) -> bool {
         !self.stalled && self.reached() < self.committed()

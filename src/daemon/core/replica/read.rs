@@ -14,6 +14,8 @@ pub struct Read {
     pub waiting: Waiting,
     /// What is read.
     pub request: Request,
+    /// The name of an operator who asks the directory; empty for other reads.
+    pub by: String,
 }
 
 pub(super) struct ReadRound {

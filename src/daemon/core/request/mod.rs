@@ -3,6 +3,7 @@ mod activities;
 pub(crate) mod admit;
 mod answered;
 mod audit;
+pub(crate) mod confirmed;
 mod forward;
 pub(crate) mod intake;
 pub(crate) mod route;
@@ -44,6 +45,7 @@ pub(crate) struct Requests {
     holding: BTreeMap<Waiter, Vec<(String, Held)>>,
     forwards: forward::Forwards,
     waits: wait::Waits,
+    confirmed: confirmed::Confirmed,
     pub(crate) answered: answered::Answered,
     /// Reads that met a damaged row in this step.
     pub(crate) unread: Vec<(ShardId, Waiting, StateError)>,

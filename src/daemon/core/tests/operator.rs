@@ -968,3 +968,41 @@ fn no_node_is_in_maintenance_for_ever() {
     assert_eq!(until(2, now_ms + 29 * DAY_MS), None);
     assert_eq!(until(3, 0), None);
 }
+
+#[test]
+fn of_two_leaves_that_are_unsafe_together_one_is_refused() {
+    let mut cluster = Cluster::settled(4);
+    let leader = cluster.map_of(1).leader(DIRECTORY_SHARD).expect("known").1;
+    for node in (1..=4).map(NodeId).filter(|&node| node != leader).take(2) {
+        let (goal, id, because) = (Goal::Leave { node }, RequestId(node.0.into()), String::new());
+        let request = Request::StartOp {
+            goal,
+            protect_p99_us: None,
+            pace: None,
+            because,
+            at: None,
+            undoes: None,
+            id,
+        };
+        let principal = Principal {
+            role: Role::Admin,
+            ..Principal::isx()
+        };
+        cluster.inbox.push_back((
+            leader,
+            Input::Asked {
+                session: SessionId(1),
+                tag: node.0,
+                timeout_ms: 5_000,
+                principal,
+                request,
+                bytes: 0,
+            },
+        ));
+    }
+    cluster.run(4);
+    match &cluster.answers[..] {
+        [(_, Response::Op(_)), (_, Response::Error(error))] => assert_eq!(error.code, Code::UnsafeOp),
+        other => panic!("{other:?}"),
+    }
+}

@@ -296,7 +296,11 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
                         id: RequestId(0),
                     };
                     let (request, mut effects) = (request.clone(), Effects::new());
-                    let read = Read { waiting, request };
+                    let read = Read {
+                        waiting,
+                        request,
+                        by: String::new(),
+                    };
                     let (map, requests) = (&node.map, &mut node.requests);
                     node.watchers
                         .watch(&replica, read, map, &state, requests, &mut turn!(node, &mut effects))
