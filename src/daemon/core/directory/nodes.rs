@@ -28,6 +28,8 @@ impl Directory {
         }
         node.name = known.name.clone();
         node.zone = known.zone.clone();
+        // The leader proposed this from what it had applied. An operator's change may lie before it in the log.
+        node.overlay = known.overlay.clone();
         if known.membership == Membership::Pending {
             let text = format!("{} waits to be let in; nothing was changed", known.name);
             return Response::Error(WireError::new(Code::NodePending, text));
