@@ -98,7 +98,8 @@ impl LogWriter {
         };
         self.index.add(segment, batches);
         // A check looks at every shard's part: with many, not each append pays for one.
-        if cfg!(debug_assertions) && seq.0.is_multiple_of(1 + self.index.parts() as u64 / 16) {
+        let rarity = if cfg!(debug_assertions) { 1 } else { 256 };
+        if seq.0.is_multiple_of(rarity * (1 + self.index.parts() as u64 / 16)) {
             assert_eq!(self.index.check(), Ok(()), "behind log write {seq}");
         }
         self.last = seq;

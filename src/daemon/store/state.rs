@@ -133,6 +133,7 @@ impl Store {
     pub fn checkpoint(&mut self, replicas: Vec<ReplicaMeta>) -> CheckpointJob {
         assert!(self.frozen.is_none(), "one checkpoint at a time");
         self.undo.clear();
+        assert_eq!(self.check(), Ok(()));
         let rows = Arc::new(std::mem::take(&mut self.active));
         self.frozen = Some(rows.clone());
         CheckpointJob::new(rows, self.stored(replicas))

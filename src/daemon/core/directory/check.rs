@@ -16,6 +16,16 @@ impl Directory {
     /// # Errors
     /// The invariant that does not hold, with what it is about.
     pub(crate) fn check(&self, state: &dyn State) -> Result<(), String> {
+        self.check_tables()?;
+        let are_few = self.map.shards().nth(ROWS_SHARDS_MAX).is_none();
+        match are_few && self.wall_ms.is_multiple_of(ROWS_EVERY) {
+            true => self.check_rows(state),
+            false => Ok(()),
+        }
+    }
+
+    /// The part that reads no rows. All builds call it before a checkpoint.
+    pub(crate) fn check_tables(&self) -> Result<(), String> {
         self.check_ids()?;
         self.check_ledger()?;
         self.check_members()?;
@@ -26,11 +36,7 @@ impl Directory {
             ahead.is_some(),
             "{ahead:?} was learnt, and the directory is at version {version}"
         );
-        let are_few = self.map.shards().nth(ROWS_SHARDS_MAX).is_none();
-        match are_few && self.wall_ms.is_multiple_of(ROWS_EVERY) {
-            true => self.check_rows(state),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
     /// No id is given out twice.

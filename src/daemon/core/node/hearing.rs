@@ -342,7 +342,7 @@ impl Node {
         }
         let is_wanted =
             |effect: &Effect| matches!(effect, Effect::Install(install) if install.rows.as_ref() == Some(&copy));
-        debug_assert!(
+        assert!(
             self.shards
                 .replicas
                 .get(&shard)

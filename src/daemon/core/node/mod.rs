@@ -355,7 +355,9 @@ impl Node {
             };
             replica.allow_snapshots(self.shards.may_send_snapshots());
             let result = self.settle_replica(&mut replica, seq, &mut batch, state, effects);
-            debug_assert_eq!(replica.check(), Ok(()));
+            if cfg!(debug_assertions) || seq.0.is_multiple_of(REPLICAS_CHECKED_EVERY) {
+                assert_eq!(replica.check(), Ok(()));
+            }
             self.put_back(replica);
             if let Err(error) = result {
                 self.halt(format!("applying to {shard}: {error}"), effects);
@@ -851,6 +853,9 @@ impl Node {
             let directory = self.registry.directory_shard(&self.shards).cloned();
             let has_kept = self.peers.standings.keep(&self.map, directory, state);
             self.checkpoint.run(has_kept, &mut self.shards, &mut self.disks, turn);
+            // In release builds too: a checkpoint looks at every replica anyway, and must not save a state that is broken.
+            assert_eq!(self.check(), Ok(()), "on {}", self.config.node);
+            assert_eq!(self.directory.as_ref().map_or(Ok(()), Directory::check_tables), Ok(()));
         }
     }
 
@@ -863,6 +868,8 @@ impl Node {
 /// Times in one turn that messages are sent and what comes of it on this node is settled.
 const DISPATCH_ROUNDS_MAX: usize = 3;
 const SETTLE_ROUNDS_MAX: u32 = 16;
+/// How often a release build checks the replicas that have work. Unit: log writes.
+const REPLICAS_CHECKED_EVERY: u64 = 8;
 const REQUEST_TIMEOUT_MS_MAX: u32 = 60_000;
 const STASH_FOR: Span = Span::secs(2);
 

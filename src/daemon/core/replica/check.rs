@@ -7,7 +7,7 @@ use isx_protocol::id::ReplicaId;
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
 
 impl Replica {
-    /// Checks that the replica's fields agree. Debug builds, and so all simulations, call it whenever the replica was worked on.
+    /// Checks that the replica's fields agree. Debug builds call it whenever the replica was worked on, release builds now and then.
     ///
     /// # Errors
     /// The invariant that does not hold, with the numbers.

@@ -5,7 +5,7 @@ use crate::replica::Replica;
 use isx_protocol::id::ShardId;
 
 impl Shards {
-    /// Checks that the lists agree. Debug builds, and so all simulations, call it after each `settle`.
+    /// Checks that the lists agree. All builds call it before a checkpoint, debug builds more often.
     ///
     /// # Errors
     /// The invariant that does not hold, with the shards.

@@ -74,7 +74,7 @@ impl World {
         }
         self.carry_out(machine, clock, effects)?;
         if let Some(process) = &self.machines[machine].process {
-            debug_assert_eq!(process.store.check(), Ok(()), "on {}", self.machines[machine].id);
+            assert_eq!(process.store.check(), Ok(()), "on {}", self.machines[machine].id);
         }
         self.inspect(machine)?;
         self.set_wake(machine);
