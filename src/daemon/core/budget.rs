@@ -8,8 +8,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::integrity::slice::Slice;
-use super::limits::{LOOK_BYTES_MAX, LOOK_ROWS_MAX};
 use super::state::{State, StateError};
+use crate::knobs;
 
 /// Rows as one answer reads them: counts all that is looked at, by whatever function.
 pub struct Budgeted<'a> {
@@ -32,8 +32,8 @@ impl<'a> Budgeted<'a> {
             state,
             rows: Cell::new(0),
             bytes: Cell::new(0),
-            rows_max: LOOK_ROWS_MAX / parts,
-            bytes_max: LOOK_BYTES_MAX / parts,
+            rows_max: knobs::look_rows_max() / parts,
+            bytes_max: knobs::look_bytes_max() / parts,
         }
     }
 

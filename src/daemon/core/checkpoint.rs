@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use crate::broken::broken;
 use crate::disk::Disks;
 use crate::effect::Effect;
-use crate::limits::{CHECKPOINT_BYTES, CHECKPOINT_STAGGER};
+use crate::knobs;
+use crate::limits::CHECKPOINT_STAGGER;
 use crate::memory::Memory;
 use crate::shards::Shards;
 use crate::slips::{Slip, slips};
@@ -139,7 +140,7 @@ impl Checkpoint {
         let every = Span(config.checkpoint_every.0 * eighths / 8);
         let is_due = self.is_due
             || now.since(self.last) >= every
-            || self.log_bytes >= CHECKPOINT_BYTES * eighths as usize / 8
+            || self.log_bytes >= knobs::checkpoint_bytes() * eighths as usize / 8
             || self.made_bytes >= config.memory.memtable() * eighths / 8;
         if !is_due || self.is_running {
             return false;

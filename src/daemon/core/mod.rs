@@ -18,6 +18,7 @@ pub mod event;
 mod founding;
 pub mod input;
 pub mod integrity;
+pub mod knobs;
 pub mod latency;
 mod life;
 pub mod limits;

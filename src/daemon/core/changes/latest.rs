@@ -5,7 +5,7 @@
 //! each head row knows the place of its last change.
 use std::collections::VecDeque;
 
-use crate::limits::{CHANGE_FLOORS_MAX, CHANGES_KEPT_MAX};
+use crate::knobs;
 use isx_protocol::change::{Cause, Since};
 use isx_protocol::key::{KeyRange, Position};
 
@@ -80,7 +80,7 @@ impl Changes {
 
     /// Forgets the oldest beyond the bounds.
     pub fn trim(&mut self, bytes_max: usize) {
-        while self.bytes > bytes_max || self.items.len() > CHANGES_KEPT_MAX {
+        while self.bytes > bytes_max || self.items.len() > knobs::changes_kept_max() {
             let Some(old) = self.items.pop_front() else { break };
             self.bytes -= old.size();
             let floor = match self.floors.iter_mut().rev().find(|(from, _)| *from <= old.position) {
@@ -119,7 +119,7 @@ impl Changes {
         let mut floor = self.floor;
         self.floors
             .retain(|&(_, next)| std::mem::replace(&mut floor, next) != next);
-        if self.floors.len() > CHANGE_FLOORS_MAX {
+        if self.floors.len() > knobs::change_floors_max() {
             // Too low a floor would hide what is missing; too high a one only costs a look at the rows.
             let highest = self.floors.iter().map(|&(_, floor)| floor).max();
             self.floor = self.floor.max(highest.unwrap_or(0));
@@ -182,6 +182,8 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::CHANGE_FLOORS_MAX;
+    use crate::limits::CHANGES_KEPT_MAX;
     use isx_protocol::id::RequestId;
 
     const ROOM: usize = 1 << 20;

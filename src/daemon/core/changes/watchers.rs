@@ -190,7 +190,7 @@ impl Watchers {
         };
         if until <= now {
             watcher.nothing_new(replica, requests, turn);
-        } else if self.count >= WATCHERS_MAX {
+        } else if self.count >= crate::knobs::watchers_max() {
             let text = format!("{WATCHERS_MAX} questions for changes wait on this node; nothing was done");
             let mut error = WireError::new(Code::Busy, text);
             error.retry_after_ms = 500;

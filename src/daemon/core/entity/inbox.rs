@@ -9,7 +9,7 @@ use super::message::*;
 use super::outbox;
 use super::subject::Subject;
 use super::tentative;
-use crate::limits::MADE_BYTES_MAX;
+use crate::knobs;
 use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::activity::{Body, REASON_BYTES_MAX, REJECTIONS_KEPT, Rejection, Returned};
@@ -94,7 +94,7 @@ pub fn deliver(
         let letter: Option<Letter> = codec::decode(letter).ok();
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
-        if state.made() > MADE_BYTES_MAX
+        if state.made() > knobs::made_bytes_max()
             || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, state)?
         {
             break;

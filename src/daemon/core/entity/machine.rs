@@ -21,7 +21,8 @@ use super::outbox;
 use super::past;
 use super::subject::Subject;
 use super::tentative;
-use crate::limits::{HEAD_REQUESTS_MAX, REQUEST_DEDUP};
+use crate::knobs;
+use crate::limits::REQUEST_DEDUP;
 use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
@@ -386,7 +387,7 @@ fn remember(
     let is_maker = |old: &Remembered| past::makes(old, version);
     head.requests
         .retain(|old| bucket_counts(old.shard_time_ms / BUCKET_MS, now) || is_maker(old));
-    if head.requests.len() == HEAD_REQUESTS_MAX {
+    if head.requests.len() == knobs::head_requests_max() {
         let oldest = usize::from(is_maker(&head.requests[0]));
         let old = head.requests.remove(oldest);
         if !is_answered(old.id) {
@@ -485,6 +486,7 @@ mod tests {
     use super::super::effects::NoRules;
     use super::super::testing::Rows;
     use super::*;
+    use crate::limits::HEAD_REQUESTS_MAX;
 
     fn write(id: u128, condition: Condition, change: Change) -> Write {
         Write {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::head::{Head, Remembered};
-use crate::limits::HEAD_VERSIONS_MAX;
+use crate::knobs;
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::id::RequestId;
@@ -38,7 +38,7 @@ pub fn makes(known: &Remembered, version: u64) -> bool {
 /// The past with one more version, the oldest forgotten beyond the bound. Each lies behind its length.
 pub fn with(past: &Bytes, version: &Version) -> Bytes {
     let mut rest = &past[..];
-    if lengths(rest).count() + 1 >= HEAD_VERSIONS_MAX
+    if lengths(rest).count() + 1 >= knobs::head_versions_max()
         && let Some(oldest) = lengths(rest).next()
     {
         rest = &rest[oldest..];
@@ -77,6 +77,7 @@ fn lengths(past: &[u8]) -> impl Iterator<Item = usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::HEAD_VERSIONS_MAX;
 
     fn version(n: u64) -> Version {
         Version {

@@ -5,7 +5,7 @@ use crate::entity::machine::Delta;
 use crate::entity::message::{Acknowledgement, PairNews, ParkNews, source_row};
 use crate::entity::{inbox, outbox};
 use crate::event::Event;
-use crate::limits::MADE_BYTES_MAX;
+use crate::knobs;
 use crate::node::PlantedBug;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
@@ -94,7 +94,7 @@ pub(crate) fn deliver(
             receipts.push((parcel.slot, Receipt::Elsewhere(RouteHint::find(map, &parcel.to))));
             continue;
         }
-        if state.made() > MADE_BYTES_MAX {
+        if state.made() > knobs::made_bytes_max() {
             receipts.push((parcel.slot, Receipt::Later));
             continue;
         }
@@ -136,7 +136,7 @@ pub(crate) fn acknowledge(
 ) -> Result<Delta, StateError> {
     let mut delta = Delta::default();
     for known in all.iter().filter(|known| range.contains(&known.from)) {
-        if state.made() > MADE_BYTES_MAX {
+        if state.made() > knobs::made_bytes_max() {
             // The leader acknowledges the rest again before long.
             break;
         }

@@ -16,7 +16,8 @@ use crate::command::Command;
 use crate::entity::due;
 use crate::entity::machine::Delta;
 use crate::entity::timer::{Timer, TimerNews};
-use crate::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, TICK};
+use crate::knobs;
+use crate::limits::{ENTRY_BYTES_MAX, TICK};
 use crate::node::Shards;
 use crate::planted::PlantedBug;
 use crate::replica::Replica;
@@ -198,7 +199,7 @@ pub(crate) fn fire(
         if !replica.shard.range.contains(&due.entity) {
             continue;
         }
-        if state.made() > MADE_BYTES_MAX {
+        if state.made() > knobs::made_bytes_max() {
             // The rest is still set, and due.
             break;
         }

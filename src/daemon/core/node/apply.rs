@@ -6,7 +6,7 @@ use crate::effect::{Answer, Effect, Effects};
 use crate::entity::machine::{self, Context, Delta};
 use crate::event::Event;
 use crate::integrity::blocked::{self, Before};
-use crate::limits::MADE_BYTES_MAX;
+use crate::knobs;
 use crate::messages::planted;
 use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiting};
@@ -234,7 +234,7 @@ impl Node {
             return Ok((known, None));
         }
         // Counted from the entry and the rows alone, so that every copy stops at the same write.
-        if state.made() > MADE_BYTES_MAX {
+        if state.made() > knobs::made_bytes_max() {
             let (clock, planted) = (self.clock, self.config.planted.bug());
             let known = known_or(too_much_at_once(), write, replica, clock, planted, state)?;
             return Ok((known, None));

@@ -81,7 +81,7 @@ impl Shards {
         if self.unknown_since.len() > STASH_MESSAGES_MAX {
             self.unknown_since.pop_first();
         }
-        if self.stash.len() >= STASH_MESSAGES_MAX {
+        if self.stash.len() >= crate::knobs::stash_messages_max() {
             self.stash.pop_front();
         }
         self.stash.push_back((now, from, raft));

@@ -2,7 +2,7 @@
 use raft::eraftpb::ConfChangeV2;
 
 use super::Replica;
-use crate::limits::{CAUGHT_UP_WITHIN, LOG_TAIL_BYTES_MAX};
+use crate::knobs;
 use crate::time::Time;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::message::BlockedEntry;
@@ -94,7 +94,7 @@ impl Replica {
         let progress = self.raft.raft.prs();
         self.following.retain(|id, &mut (_, index)| {
             // What it has installed is as old as the snapshot: it needs all that came since.
-            let follows = |matched: u64| matched >= index && matched + CAUGHT_UP_WITHIN >= applied;
+            let follows = |matched: u64| matched >= index && matched + knobs::caught_up_within() >= applied;
             let caught_up = progress.get(id.0).is_none_or(|progress| follows(progress.matched));
             !caught_up || self.sending.contains_key(id)
         });
@@ -106,7 +106,7 @@ impl Replica {
         let keep_from = needed.unwrap_or(applied).min(applied);
         self.raft
             .mut_store()
-            .compact(keep_from, self.tail_max, LOG_TAIL_BYTES_MAX);
+            .compact(keep_from, self.tail_max, knobs::log_tail_bytes_max());
         assert!(
             self.log().first() <= applied + 1,
             "{}: entry {} is the first in memory, and {applied} is applied",

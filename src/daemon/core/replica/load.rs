@@ -3,7 +3,8 @@ use std::collections::BTreeSet;
 
 use super::Replica;
 use super::samples::Samples;
-use crate::limits::{CAUGHT_UP_WITHIN, HEARS_WITHIN};
+use crate::knobs;
+use crate::limits::HEARS_WITHIN;
 use crate::time::Time;
 use isx_protocol::id::NodeId;
 use isx_protocol::key::Position;
@@ -21,8 +22,9 @@ impl Replica {
             return None;
         }
         let last = self.last_index();
-        let is_behind =
-            |replica: &&ReplicaDescriptor| !alive.contains(&replica.node) || matched(replica) + CAUGHT_UP_WITHIN < last;
+        let is_behind = |replica: &&ReplicaDescriptor| {
+            !alive.contains(&replica.node) || matched(replica) + knobs::caught_up_within() < last
+        };
         Some(ShardLoad {
             shard: self.shard.id,
             bytes: self.bytes,

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::limits::FOLLOWED_LOG_BYTES_MAX;
+use crate::knobs;
 
 /// Log tail, hard state and membership of one replica.
 #[derive(Debug, Default)]
@@ -100,7 +100,7 @@ impl LogView {
             match self.entries.front() {
                 Some(entry)
                     if entry.index < keep_from
-                        || self.entry_bytes > FOLLOWED_LOG_BYTES_MAX && entry.index < self.applied.0 =>
+                        || self.entry_bytes > knobs::followed_log_bytes_max() && entry.index < self.applied.0 =>
                 {
                     self.base = (entry.index, entry.term);
                     self.entry_bytes -= entry.data.len();

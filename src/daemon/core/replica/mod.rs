@@ -40,9 +40,10 @@ use raft::{RawNode, StateRole};
 
 use crate::changes::Changes;
 use crate::entity::machine::Context;
+use crate::knobs;
 use crate::limits::{
-    APPEND_BYTES_MAX, APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS,
-    INFLIGHT_APPENDS_MAX, LOG_TAIL_ENTRIES_MAX, REQUEST_DEDUP, UNCOMMITTED_BYTES_MAX,
+    APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
+    REQUEST_DEDUP,
 };
 use crate::state::{LogSeq, ReplicaMeta};
 use crate::time::Time;
@@ -217,8 +218,8 @@ impl Replica {
             election_tick: ELECTION_TICKS,
             heartbeat_tick: HEARTBEAT_TICKS,
             applied,
-            max_size_per_msg: APPEND_BYTES_MAX,
-            max_inflight_msgs: INFLIGHT_APPENDS_MAX,
+            max_size_per_msg: knobs::append_bytes_max(),
+            max_inflight_msgs: knobs::inflight_appends_max(),
             check_quorum: true,
             pre_vote: true,
             // The crate draws from the thread's generator; `draw_election_timeout` overrides that after every step.
@@ -229,7 +230,7 @@ impl Replica {
             skip_bcast_commit: false,
             batch_append: false,
             priority: 0,
-            max_uncommitted_size: UNCOMMITTED_BYTES_MAX,
+            max_uncommitted_size: knobs::uncommitted_bytes_max(),
             max_committed_size_per_ready: APPLY_BYTES_MAX,
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());

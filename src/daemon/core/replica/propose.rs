@@ -6,7 +6,8 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, MessageType};
 
 use super::{Replica, Waiting};
 use crate::command::{Command, Payload};
-use crate::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, PROPOSED_MADE_BYTES_MAX};
+use crate::knobs;
+use crate::limits::MADE_BYTES_MAX;
 use crate::time::{Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
@@ -38,7 +39,7 @@ impl Batch {
             // What changes the shard's shape can't be taken back, should another command of its entry fail.
             let is_alone = queued.command.is_about_shape();
             // Of what one entry would write beyond its bound the copies do nothing.
-            let is_full = size > ENTRY_BYTES_MAX / 2 || made > MADE_BYTES_MAX as u64;
+            let is_full = size > knobs::entry_bytes_max() / 2 || made > MADE_BYTES_MAX as u64;
             if !batch.commands.is_empty() && (is_full || is_alone) {
                 break;
             }
@@ -96,7 +97,7 @@ impl Making {
 impl Replica {
     /// Whether a command may be proposed that will write so much, beside what is under way. Unit: bytes.
     pub fn may_make(&self, bytes: u64) -> bool {
-        self.making.ahead == 0 || self.making.ahead + bytes <= PROPOSED_MADE_BYTES_MAX
+        self.making.ahead == 0 || self.making.ahead + bytes <= knobs::proposed_made_bytes_max()
     }
 
     /// Queues a command for the next entry.

@@ -7,7 +7,8 @@ use super::Replica;
 use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
-use crate::limits::{FOLLOW_SNAPSHOT_WITHIN, INSTALL_BYTES_PER_MS};
+use crate::knobs;
+use crate::limits::INSTALL_BYTES_PER_MS;
 use crate::slips::{Slip, slips};
 use crate::state::{Install, LogSeq, ReplicaMeta, StagedCopy};
 use crate::time::{Span, Time};
@@ -136,7 +137,7 @@ impl Replica {
             // From now on, however long the sending took: it has yet to be installed, which takes longer the more there is.
             let installing = Span::millis(sending.total_bytes / INSTALL_BYTES_PER_MS);
             if let Some((until, _)) = self.following.get_mut(&to) {
-                *until = now + FOLLOW_SNAPSHOT_WITHIN + installing;
+                *until = now + knobs::follow_snapshot_within() + installing;
             }
             self.stir();
             let status = if delivered {

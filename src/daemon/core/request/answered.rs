@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::effect::Effect;
-use crate::limits::TURN_ANSWERS_BYTES_MAX;
+use crate::knobs;
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::message::Message;
@@ -28,7 +28,7 @@ impl Answered {
 
     /// Whether no more may be answered in this turn.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= TURN_ANSWERS_BYTES_MAX
+        self.bytes >= knobs::turn_answers_bytes_max()
     }
 
     /// Counts the answers among these effects.

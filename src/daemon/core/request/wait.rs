@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Asked, Requests};
-use crate::limits::WAIT_FOR_MERGE;
+use crate::knobs;
 use crate::shares::Held;
 use crate::time::{Span, Time};
 use crate::turn::Turn;
@@ -36,7 +36,7 @@ impl Requests {
     /// Lets a request wait for a while. `Err` is why it can't be served now, or why it must not wait: its caller is told.
     pub(crate) fn postpone(&mut self, asked: Asked, why: WireError, turn: &mut Turn) -> Result<(), WireError> {
         // The caller must be told before it gives up: until then nothing was done.
-        let until = (turn.now() + WAIT_FOR_MERGE).min(asked.waiting.deadline - Span::millis(20));
+        let until = (turn.now() + knobs::wait_for_merge()).min(asked.waiting.deadline - Span::millis(20));
         if until <= turn.now() || self.waits.queue.len() >= turn.config.requests_max {
             return Err(why);
         }

@@ -14,7 +14,7 @@ use crate::command::Command;
 use crate::directory::FIRST_ALLOCATED_ID;
 use crate::event::Event;
 use crate::integrity::Integrity;
-use crate::limits::CAUGHT_UP_WITHIN;
+use crate::knobs;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::planted::PlantedBug;
@@ -101,7 +101,7 @@ impl Seen<'_> {
                 return Err(format!("{node} is not heard from"));
             }
             match replica.lag(id) {
-                Some(lag) if lag <= CAUGHT_UP_WITHIN => Ok(()),
+                Some(lag) if lag <= knobs::caught_up_within() => Ok(()),
                 Some(lag) => Err(format!("{id} on {node} is {lag} entries behind")),
                 None => Err(format!("{id} on {node} does not follow yet")),
             }
