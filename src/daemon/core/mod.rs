@@ -22,6 +22,7 @@ pub mod knobs;
 pub mod latency;
 mod life;
 pub mod limits;
+pub mod marks;
 pub mod memory;
 mod messages;
 pub mod node;

@@ -5,6 +5,7 @@ use super::{
 };
 use crate::directory::ledger::LedgerCommand;
 use crate::event::Event;
+use crate::marks::{Mark, reached};
 use crate::placement::view::{Moved, RecentMove};
 use crate::time::Time;
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, ShardId};
@@ -53,6 +54,7 @@ impl Conductor {
         if is_off || see.now().since(since) <= SEALED_FOR {
             return;
         }
+        reached(Mark::MergeGivenUp);
         let trouble = self.trouble.get(&task.shard);
         let why = trouble.map_or("the left shard did not answer", |trouble| &trouble.text);
         let result = format!("given up, {right} serves again: {why}");
@@ -117,6 +119,7 @@ impl Conductor {
             let since = *known.entry((shard, id)).or_insert(now);
             if now.since(since) >= STRAY_FOR {
                 known.insert((shard, id), now);
+                reached(Mark::StrayLearner);
                 due.push((shard, epoch, id));
             }
         }

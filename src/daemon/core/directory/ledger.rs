@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::rows::{put, remove};
+use crate::marks::{Mark, reached};
 use crate::state::State;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -233,6 +234,7 @@ impl Ledger {
             return LedgerOutcome::Op(Box::new(known.clone()));
         }
         if let Some(other) = self.conflict(&op.goal) {
+            reached(Mark::OperationsConflict);
             let text = format!(
                 "{} ({}) is {} and in the way; nothing was changed",
                 other.id, other.goal, other.state

@@ -6,6 +6,7 @@ use crate::entity::message::{Acknowledgement, PairNews, ParkNews, source_row};
 use crate::entity::{inbox, outbox};
 use crate::event::Event;
 use crate::knobs;
+use crate::marks::{Mark, reached};
 use crate::node::PlantedBug;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
@@ -91,6 +92,7 @@ pub(crate) fn deliver(
     let counts = replica.is_leader();
     for parcel in parcels {
         if !replica.shard.range.contains(&parcel.to) {
+            reached(Mark::ParcelBehindSplit);
             receipts.push((parcel.slot, Receipt::Elsewhere(RouteHint::find(map, &parcel.to))));
             continue;
         }

@@ -7,6 +7,7 @@ use crate::entity::machine::{self, Context, Delta};
 use crate::event::Event;
 use crate::integrity::blocked::{self, Before};
 use crate::knobs;
+use crate::marks::{Mark, reached};
 use crate::messages::planted;
 use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiting};
@@ -36,11 +37,13 @@ impl Node {
     ) -> Result<(), StateError> {
         let shard = replica.shard.id;
         if entry.index <= replica.reached() {
+            reached(Mark::ShapeAppliedBefore);
             // Its shape was applied before a restart, and is in the meta.
             return Ok(());
         }
         let (ours, lost) = replica.take_proposed(entry.index, entry.term);
         for waiting in lost {
+            reached(Mark::EntryLost);
             let hint = self.hint_of(replica);
             self.reply(waiting, Response::Error(replica::not_leader()), hint, None, effects);
         }
@@ -152,6 +155,7 @@ impl Node {
                 }
                 _ => match self.apply_command(replica, entry, command, payload.wall_ms, state, effects) {
                     Err(StateError::Checksum { key }) => {
+                        reached(Mark::DamageInApply);
                         self.write_off(replica, format!("row {key} fails its checksum"), effects);
                         let id = waiting.map(|waiting| waiting.id).unwrap_or_default();
                         (outcome_unknown(id), None)
@@ -224,17 +228,21 @@ impl Node {
         self.meet_poison(&write.change);
         let position = Position::new(&write.service, &write.key);
         if replica.shard.sealed.is_some() && !slips(Slip::SealedTakesWrites) {
+            reached(Mark::WriteBehindSeal);
             return Ok((Response::Error(seal::refusal(&replica.shard)), None));
         }
         if let Some(strange) = self.router().strange(replica, &position, true) {
+            reached(Mark::WriteBehindSplit);
             return Ok(strange);
         }
         if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) {
+            reached(Mark::WriteBehindFreeze);
             let known = known_or(error, write, replica, self.clock, self.config.planted.bug(), state)?;
             return Ok((known, None));
         }
         // Counted from the entry and the rows alone, so that every copy stops at the same write.
         if state.made() > knobs::made_bytes_max() {
+            reached(Mark::EntryWritesTooMuch);
             let (clock, planted) = (self.clock, self.config.planted.bug());
             let known = known_or(too_much_at_once(), write, replica, clock, planted, state)?;
             return Ok((known, None));
@@ -245,6 +253,7 @@ impl Node {
         }
         let planted = self.config.planted.bug();
         if replica.clients.has_answer(write.id) && !slips(Slip::LateCopiesAreApplied) {
+            reached(Mark::LateCopy);
             // A late copy. The caller has the answer, and the entity may have forgotten the request.
             let Response::Error(late) = outcome_unknown(write.id) else {
                 unreachable!("it is an error")
@@ -408,6 +417,7 @@ impl Node {
             // A checkpoint under way has it as it was before.
             self.checkpoint.leave_out(child);
             if parent.damage().is_some() || parent.is_written_off() {
+                reached(Mark::SplitOfDamaged);
                 // Whose row it is may be found out again.
                 here.take_damage_of(parent);
                 self.integrity.suspect(child);
@@ -516,6 +526,7 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<Option<Box<Replica>>, StateError> {
         if !self.shards.replicas.contains_key(&right.id) {
+            reached(Mark::MergeBeforeBirth);
             // After a restart: another shard's log may have to give birth to it first.
             let waiting: Vec<ShardId> = self.shards.replicas.keys().copied().collect();
             for shard in waiting {
@@ -523,6 +534,7 @@ impl Node {
             }
         }
         if self.shards.prove_seal(right) {
+            reached(Mark::SealProvedByMerge);
             self.settle_inside(right.id, seq, batch, state, effects)?;
         }
         Ok(self.shards.take_sealed(right))

@@ -10,6 +10,7 @@ use crate::conductor::{ASK_TIMEOUT, Ask, Asks, Conductor, Seen, Verdict};
 use crate::directory::{Directory, DirectoryCommand, NOT_FOUNDED};
 use crate::effect::{Answer, Effect, Effects};
 use crate::integrity::{blocked, quarantine};
+use crate::marks::{Mark, reached};
 use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
 use crate::request::confirmed::{CONFIRMED_PER_TURN, Next};
 use crate::request::route::{Route, Router};
@@ -139,6 +140,7 @@ impl Node {
                     self.requests.answered.count(&effects[before..]);
                 }
                 Some(why) if postponed.is_late(self.clock.now) => {
+                    reached(Mark::MergeOutlastsWait);
                     self.reply(postponed.asked.waiting, Response::Error(why), None, None, effects);
                 }
                 Some(_) => self.requests.wait_on(postponed),
@@ -338,6 +340,7 @@ impl Node {
         };
         let made = intake::made_by(&write, state);
         if self.checkpoint.is_full(self.config.memory) || !replica.may_make(made) {
+            reached(Mark::LeaderIsBusy);
             let text = format!("{shard} has as much to write as it may keep in memory; nothing was done");
             let mut error = WireError::new(Code::Busy, text);
             error.retry_after_ms = 100;
@@ -486,6 +489,7 @@ impl Node {
             self.requests.answered.count(&effects[before..]);
         }
         if replica.is_leader() && replica.has_confirmed() {
+            reached(Mark::AnswersAreCut);
             self.requests.answered.leave(replica.shard.id);
         }
         Ok(())
@@ -694,6 +698,7 @@ impl Node {
             {
                 None => return,
                 Some(Next::Dismiss(waiting)) => {
+                    reached(Mark::OperatorDismissed);
                     let error = WireError::new(
                         Code::Busy,
                         "the directory's leader did not get to the request; nothing was done",

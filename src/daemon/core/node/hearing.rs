@@ -13,6 +13,7 @@ use crate::entity::machine::Delta;
 use crate::event::Event;
 use crate::integrity::{blocked, quarantine};
 use crate::limits::PENDING_REQUESTS_MAX;
+use crate::marks::{Mark, reached};
 use crate::messages::deliver::{self, Applying};
 use crate::messages::{BATCH_TIMEOUT, planted, timers};
 use crate::replica::{self, Committed, Incoming, Replica, Waiter, Waiting};
@@ -49,6 +50,7 @@ impl Node {
             replica.unreachable(peer);
         }
         for forwarded in self.requests.lost_with(peer) {
+            reached(Mark::ForwardLostWithPeer);
             let response = if forwarded.may_change && self.config.planted != PlantedBug::ForgetsForwards {
                 outcome_unknown(forwarded.waiting.id)
             } else {
@@ -135,6 +137,7 @@ impl Node {
                     return self.drop_message(from, "a request that no node hands on like that", effects);
                 }
                 if !self.requests.is_new_from(from, id) {
+                    reached(Mark::ForwardDoubled);
                     return self.drop_message(from, "a request that was handed on before", effects);
                 }
                 let waiting = self.waits(Waiter::Peer { node: from, id }, timeout_ms);
@@ -251,9 +254,11 @@ impl Node {
             return;
         }
         if self.shards.floors.get(&shard).is_some_and(|&floor| raft.to <= floor) {
+            reached(Mark::MessageForRemoved);
             return self.drop_message(from, "for a replica that was removed", effects);
         }
         if self.shards.is_to_be_born(shard) {
+            reached(Mark::MessageBeforeBirth);
             return self.drop_message(from, "for a copy that is about to begin", effects);
         }
         let now = self.clock.now;
@@ -367,6 +372,7 @@ impl Node {
         // What is ready is taken first: Raft must have nothing else in hand when it takes a snapshot.
         self.settle_replicas(state, effects);
         if !self.shards.unsaved_births.is_empty() {
+            reached(Mark::SnapshotBeforeBirthIsSaved);
             // This may be their parent: its snapshot takes the place of the log entries that make them. Or one of them: its
             // rows would be on disk before the parent has let go of them, and what the parent's log says of the time before
             // the split would be written over them at the next start.
@@ -395,6 +401,7 @@ impl Node {
         self.settle_replicas(state, effects);
         if let Some((shard, dead)) = self.shards.end_offer(offer) {
             for dead in dead {
+                reached(Mark::SnapshotOverMerge);
                 self.forget(dead, "a snapshot of the shard that took over its keys", effects);
             }
             self.map.learn_shard(&shard);
@@ -469,6 +476,7 @@ impl Node {
                     self.write_off(&mut replica, format!("row {key} fails its checksum"), effects);
                     self.shards.replicas.insert(DIRECTORY_SHARD, replica);
                 }
+                reached(Mark::DirectoryDamagedAtStart);
                 self.directory = None;
             }
             Err(error) => return Err(error),

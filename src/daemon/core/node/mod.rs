@@ -25,6 +25,7 @@ use super::shares::SHARE_RETRY_MS;
 use super::state::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite, State, StateError};
 use super::time::{Clock, Span, Time};
 use super::turn::{Counters, turn};
+use crate::marks::{Mark, reached};
 use isx_protocol::change::CHANGES_WAIT_MS_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ReplicaId, RequestId, ShardId};
@@ -340,6 +341,7 @@ impl Node {
         let mut work = before.split_off(&std::mem::take(&mut self.shards.left_at));
         while let Some(shard) = work.pop_first().or_else(|| before.pop_first()) {
             if self.shards.is_turn_over(self.config.turn_bytes) {
+                reached(Mark::TurnIsCut);
                 self.shards.left_at = shard;
                 self.shards.touched.insert(shard);
                 self.shards.touched.append(&mut work);
@@ -518,6 +520,7 @@ impl Node {
         }
         effects.push(Effect::Event(event));
         for read in replica.take_orphaned_reads() {
+            reached(Mark::ReadOrphaned);
             let hint = self.hint_of(replica);
             self.reply(
                 read.waiting,
@@ -541,6 +544,7 @@ impl Node {
     /// Answers "outcome unknown" to callers that wait for an entry that a snapshot replaced.
     fn answer_out_of_sight(&mut self, replica: &mut Replica, effects: &mut Effects) {
         for waiting in replica.take_out_of_sight() {
+            reached(Mark::WaiterOutOfSight);
             let response = match self.config.planted.bug() {
                 PlantedBug::SnapshotsForgetWaiters => Response::Error(replica::not_leader()),
                 _ => outcome_unknown(waiting.id),
@@ -635,6 +639,7 @@ impl Node {
             return;
         }
         if !self.shards.unsaved_births.is_empty() {
+            reached(Mark::BurialWaitsForBirth);
             // Their parent's log may be one that goes.
             self.checkpoint.hurry();
             return;
@@ -669,6 +674,7 @@ impl Node {
             self.reply(waiting, response, hint.clone(), None, effects);
         }
         for waiting in unknown {
+            reached(Mark::WriterAtDestroyedReplica);
             let response = match is_absorbed {
                 true => Response::Error(replica::not_leader()),
                 false => outcome_unknown(waiting.id),

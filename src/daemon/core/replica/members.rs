@@ -3,6 +3,7 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChangeV2, ConfState};
 
 use super::{Committed, Replica, Waiting};
+use crate::marks::{Mark, reached};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
 
@@ -51,6 +52,7 @@ impl Replica {
         let state = self.raft.apply_conf_change(change).map_err(|error| error.to_string())?;
         self.raft.mut_store().conf_state = state.clone();
         if self.raft.raft.state != StateRole::Follower && !self.raft.raft.promotable() {
+            reached(Mark::LeaderLosesVote);
             // The crate would go on leading, or be elected, and panic.
             let term = self.term();
             self.raft.raft.become_follower(term, raft::INVALID_ID);

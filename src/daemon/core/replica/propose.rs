@@ -8,6 +8,7 @@ use super::{Replica, Waiting};
 use crate::command::{Command, Payload};
 use crate::knobs;
 use crate::limits::MADE_BYTES_MAX;
+use crate::marks::{Mark, reached};
 use crate::time::{Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
@@ -166,6 +167,7 @@ impl Replica {
         };
         let index = self.last_index() + 1;
         if self.raft.raft.step(proposal).is_err() {
+            reached(Mark::ProposalDropped);
             failed.extend(batch.waiters.into_iter().map(|waiting| (waiting, not_leader())));
             return;
         }

@@ -3,6 +3,7 @@ use raft::ReadState;
 
 use super::{Replica, Waiting};
 use crate::limits::LEASE;
+use crate::marks::{Mark, reached};
 use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use isx_protocol::request::Request;
@@ -90,6 +91,7 @@ impl Replica {
                 self.reads.splice(0..0, round.reads);
             }
         } else if round.index.is_none() && now.since(round.asked) > ROUND_TIMEOUT {
+            reached(Mark::RoundAskedAgain);
             let context = self.next_context;
             self.next_context += 1;
             (round.contexts, round.asked) = (*round.contexts.start()..=context, now);

@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use crate::budget::Budgeted;
 use crate::entity::machine::{self, Context, Delta};
 use crate::entity::{pair, pool, schema, tentative, traces};
+use crate::marks::{Mark, reached};
 use crate::messages::Messages;
 use crate::node::{NodeConfig, PlantedBug};
 use crate::replica::{self, Replica};
@@ -171,6 +172,7 @@ impl Reader<'_> {
             };
             let is_head = kind == RowKind::Head as u8;
             if self.rows.is_spent() {
+                reached(Mark::ListingIsCut);
                 // An entity of which more than the first row is left is done with.
                 next = Some(if is_head { position } else { position.successor() });
                 return ControlFlow::Break(());

@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::Shards;
 use crate::limits::{ELECTION_TICKS, TICK};
+use crate::marks::{Mark, reached};
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
@@ -187,6 +188,7 @@ impl Shards {
         let heard = replica.leader().and_then(|leader| peers.heard_at(leader));
         let is_bound = heard.is_some_and(|heard| now.since(heard).0 < TICK.0 * ELECTION_TICKS as u64);
         if is_bound && !slips(Slip::SleeperCampaignsAtOnce) {
+            reached(Mark::SleeperKeepsPromise);
             replica.wake(false);
             self.touched.insert(shard);
         } else {

@@ -15,6 +15,7 @@ use crate::directory::FIRST_ALLOCATED_ID;
 use crate::event::Event;
 use crate::integrity::Integrity;
 use crate::knobs;
+use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::planted::PlantedBug;
@@ -68,6 +69,7 @@ impl Shards {
             );
             return Err(Response::Error(WireError::new(Code::TooFewReplicas, text)));
         };
+        reached(Mark::LeaderRemovesItself);
         replica.transfer(successor.id, seen.now);
         self.touch(shard);
         Err(Response::Error(replica::not_leader()))
@@ -142,6 +144,7 @@ impl Seen<'_> {
         let majority = voters_after.len() / 2 + 1;
         let wanted = self.wanted(shard);
         if after < majority || (after < before && after < wanted) {
+            reached(Mark::ChangeWouldLoseQuorum);
             let text = format!(
                 "{after} of {} voters of {} would be healthy, {before} are now and {wanted} are wanted; nothing was changed",
                 voters_after.len(),

@@ -13,6 +13,7 @@
 use super::Shards;
 use super::refusals::{bad_merge, busy, stale_epoch};
 use super::seal::is_sealed_for;
+use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::planted::PlantedBug;
@@ -152,6 +153,7 @@ impl Shards {
         );
         for (absorber, _) in &mut self.absorbed_metas {
             if *absorber == right.shard.id {
+                reached(Mark::MergesInARow);
                 *absorber = left;
             }
         }
@@ -169,6 +171,7 @@ impl Shards {
                 continue;
             }
             if !shard.has_taken(&other.shard) {
+                reached(Mark::SnapshotOverParent);
                 return Err("a snapshot over another shard that has not shrunk yet");
             }
             if other.is_installing() {

@@ -4,6 +4,7 @@
 //! `Node::snapshot_received` joins the steps of one that has arrived: [`manifest_of`], [`Shards::expect_snapshot`],
 //! [`Shards::offer_snapshot`], [`Shards::end_offer`]. Before and after the offer all that is ready is settled.
 use super::Shards;
+use crate::marks::{Mark, reached};
 use crate::registry::Registry;
 use crate::replica::{Incoming, Replica};
 use crate::turn::Turn;
@@ -128,6 +129,7 @@ impl Shards {
     pub(crate) fn end_offer(&mut self, offer: Offer) -> Option<(ShardDescriptor, Taken)> {
         let replica = self.replicas.get_mut(&offer.shard)?;
         if !replica.end_offer() {
+            reached(Mark::SnapshotNotWanted);
             let aside = offer.aside.into_iter();
             self.replicas.extend(aside.map(|replica| (replica.shard.id, replica)));
             return None;

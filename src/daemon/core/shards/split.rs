@@ -5,6 +5,7 @@
 use super::Shards;
 use super::refusals::{bad_split, busy, old_child, stale_epoch};
 use crate::changes::Changes;
+use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::planted::PlantedBug;
 use crate::replica::{self, Replica};
@@ -116,6 +117,7 @@ impl Shards {
         };
         let mut orphan = self.orphans.remove(&child).unwrap_or_default();
         if let Some(known) = known {
+            reached(Mark::SplitFillsEmptyReplica);
             // It was made by a peer's message and may have voted.
             orphan.hard_state = Some(known.log().hard_state.clone());
         }

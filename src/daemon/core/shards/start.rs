@@ -5,6 +5,7 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::{Orphan, Shards};
 use crate::event::Event;
+use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::replica::Replica;
 use crate::replica::log_view::LogView;
@@ -59,6 +60,7 @@ impl Shards {
                 if meta.replica > ReplicaId(0) {
                     self.floors.insert(meta.shard.id, ReplicaId(meta.replica.0 - 1));
                 }
+                reached(Mark::EmptyReplicaAtStart);
                 // A replica that was made by a peer's message and never filled: it holds a vote, and its log begins
                 // where a split or a snapshot makes it again.
                 let orphan = self.orphans.entry(meta.shard.id).or_default();
@@ -79,6 +81,7 @@ impl Shards {
         if self.floors.contains_key(&write.shard) && !self.orphans.contains_key(&write.shard) {
             return;
         }
+        reached(Mark::OrphanLog);
         let orphan = self.orphans.entry(write.shard).or_default();
         orphan.hard_state = write.hard_state.or(orphan.hard_state.take());
         if let Some(front) = write.entries.first() {
