@@ -36,8 +36,13 @@ const LAYERS: &[Layer] = &[
         never: &["tokio", "redb"],
     },
     Layer {
+        folder: "src/client/machine",
+        uses: &["isx-protocol"],
+        never: OUTSIDE,
+    },
+    Layer {
         folder: "src/client",
-        uses: &["isx-protocol", "isx-security", "isx-derive"],
+        uses: &["isx-protocol", "isx-security", "isx-client-machine", "isx-derive"],
         never: &["redb", "raft"],
     },
     Layer {
@@ -52,7 +57,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/daemon/sim",
-        uses: &["isx-protocol", "isx-core", "isx-store"],
+        uses: &["isx-protocol", "isx-client-machine", "isx-core", "isx-store"],
         never: OUTSIDE,
     },
     Layer {
