@@ -81,6 +81,8 @@ pub(super) struct Process {
     pub persisted: LogSeq,
     /// An operator asked it to stop.
     pub is_stopping: bool,
+    /// The applied index at which each replica's rows were last compared, since the state file last changed.
+    pub compared: BTreeMap<ShardId, u64>,
 }
 
 /// Work of the thread that writes the state file.

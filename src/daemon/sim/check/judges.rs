@@ -1,4 +1,6 @@
 //! The checkers that watch a run while it lasts.
+use std::collections::BTreeMap;
+
 use super::{
     Cover, Family, Lead, Ledger, Log, Mail, Once, Parking, Property, Same, Still, Turns, Violation, Voters, replicas,
 };
@@ -36,6 +38,8 @@ pub struct Judges {
     pub turns: Turns,
     /// Copies that were destroyed in this round.
     destroyed: Vec<(ShardId, ReplicaId)>,
+    /// The figures of each node's replicas after its last round. Most rounds change one replica or none.
+    last: BTreeMap<NodeId, Vec<[u64; 9]>>,
 }
 
 /// What is new about a node's replicas.
@@ -48,6 +52,12 @@ pub struct News {
 }
 
 impl Judges {
+    /// A node begins anew, and may be behind what it was.
+    pub fn restarted(&mut self, id: NodeId) {
+        self.last.remove(&id);
+        self.still.restarted(id);
+    }
+
     /// Copies are about to be written off.
     pub fn destroy(&mut self, metas: &[ReplicaMeta]) {
         let dead = metas.iter().filter(|meta| meta.destroyed);
@@ -61,8 +71,16 @@ impl Judges {
         }
         let mut news = News::default();
         let mut result = Ok(());
+        let last = self.last.entry(id).or_default();
+        last.resize(node.replicas().count(), [0; 9]);
+        let mut last = last.iter_mut();
         replicas(node, |replica| {
-            if result.is_err() {
+            let figures = replica.figures();
+            if result.is_err()
+                || last
+                    .next()
+                    .is_some_and(|last| std::mem::replace(last, figures) == figures)
+            {
                 return;
             }
             result = self.lead.see(id, replica).and_then(|is_new| {

@@ -218,6 +218,23 @@ pub struct Replica<'a> {
     pub term_at: &'a dyn Fn(u64) -> Option<u64>,
 }
 
+impl Replica<'_> {
+    /// Whatever a replica does changes one of these.
+    fn figures(&self) -> [u64; 9] {
+        [
+            self.shard.id.0,
+            self.shard.epoch.0,
+            self.id.0,
+            self.term,
+            self.vote,
+            self.is_leader.into(),
+            self.committed,
+            self.applied,
+            self.last_index,
+        ]
+    }
+}
+
 /// Shows each replica of a node to a checker.
 pub(crate) fn replicas(node: &Node, mut see: impl FnMut(&Replica<'_>)) {
     for replica in node.replicas() {

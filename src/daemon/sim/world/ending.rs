@@ -157,6 +157,9 @@ impl World {
 
     /// What is left when no client asks for anything any more.
     fn judge_rows(&mut self) -> Result<(), Violation> {
+        for process in self.machines.iter_mut().filter_map(|machine| machine.process.as_mut()) {
+            process.compared.clear();
+        }
         self.compare_rows()?;
         self.check_ledger()?;
         judge_hedged(self.all_hedged(), |entity| self.document_of(entity))?;

@@ -115,9 +115,10 @@ impl World {
                 .replicas()
                 .filter(|replica| replica.is_initialized() && !replica.is_installing() && !replica.is_quarantined());
             let seen: Vec<_> = whole
+                .filter(|replica| process.compared.get(&replica.shard.id) != Some(&replica.applied()))
                 .map(|replica| (replica.shard.clone(), replica.applied()))
                 .collect();
-            for (shard, applied) in seen {
+            for &(ref shard, applied) in &seen {
                 let mut hash = 0xcbf2_9ce4_8422_2325_u64;
                 let mut eat = |bytes: &[u8]| {
                     hash = (hash ^ bytes.len() as u64).wrapping_mul(0x0000_0100_0000_01b3);
@@ -148,6 +149,11 @@ impl World {
                         .push_str(&self.differing_rows(owner.id, other, &shard.range));
                     return Err(violation);
                 }
+            }
+            if let Some(process) = &mut self.machines[machine].process {
+                process
+                    .compared
+                    .extend(seen.iter().map(|(shard, applied)| (shard.id, *applied)));
             }
         }
         Ok(())

@@ -47,7 +47,7 @@ impl World {
         };
         let persisted = opened.recovered.last_seq;
         self.judges.log.found(id, &opened.recovered.log);
-        self.judges.still.restarted(id);
+        self.judges.restarted(id);
         let node = Node::new(config, opened.recovered, clock, &mut opened.store, &mut effects)
             .map_err(|error| bad("its rows", &error))?;
         owner.process = Some(Process {
@@ -67,6 +67,7 @@ impl World {
             refused: std::collections::BTreeSet::new(),
             persisted,
             is_stopping: false,
+            compared: BTreeMap::new(),
         });
         owner.busy_until = now;
         owner.stopped_until = now;

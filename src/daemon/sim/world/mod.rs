@@ -225,15 +225,17 @@ impl World {
         span: Span,
         lacks: impl Fn(&World) -> Option<String>,
     ) -> Result<(), Violation> {
-        let until = self.schedule.now() + span;
+        let began = self.schedule.now();
+        let until = began + span;
         while let Some(lack) = lacks(self) {
             let next = self.schedule.next_at();
             if next.is_none_or(|at| at > until) {
                 let text = format!("{span} after the last fault: {lack}\n{}", self.describe());
                 return Err(Violation::new(property, text));
             }
-            // Look again after a while, not after each event.
-            let pause = (self.schedule.now() + Span::millis(20)).min(until);
+            // A look may read all rows, so the pauses grow.
+            let pause = Span(self.schedule.now().since(began).0 / 8).clamp(Span::millis(20), Span::millis(310));
+            let pause = (self.schedule.now() + pause).min(until);
             self.run_to(pause.max(next.unwrap_or(pause)))?;
         }
         Ok(())

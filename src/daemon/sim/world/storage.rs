@@ -115,6 +115,7 @@ impl World {
         let Some(job) = process.state_jobs.pop_front() else {
             return Ok(());
         };
+        process.compared.clear();
         // A merge may have nothing to write, which can't fail.
         if !matches!(job, StateJob::Merge) && std::mem::take(&mut owner.disk.fails) {
             owner.media.fail_state(self.fault_rng.bool());
