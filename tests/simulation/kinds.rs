@@ -63,10 +63,7 @@ impl Kind {
                 indexes: true,
                 ..usual
             },
-            Kind::Windows => {
-                let windows: Vec<Window> = Window::all().collect();
-                windows::dying_in(windows[seed as usize * 7 % windows.len()], seed, 12)
-            }
+            Kind::Windows => windows::dying_in(windows::of_two_steps(seed), usual),
             Kind::Swarm => Options {
                 plan: Some(Plan::swarm(seed)),
                 ..usual

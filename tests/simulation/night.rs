@@ -27,7 +27,7 @@ fn all_kinds_in_turn() {
         let (reports, failures) = sweep("all_kinds_in_turn", (first, count), |seed| run_of(seed).1);
         for report in reports {
             let secs = Span(report.ended.0 - report.leapt.0).as_millis() / 1_000;
-            let figures = [1, secs, report.faults, report.windows, report.messages];
+            let figures = [1, secs, report.faults, report.windows.values().sum(), report.messages];
             sums.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
         }
         if !limit.is_zero() {

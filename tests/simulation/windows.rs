@@ -2,57 +2,61 @@
 use super::*;
 
 /// Nothing else goes wrong; operators split, move and merge meanwhile.
-pub fn dying_in(window: Window, seed: u64, secs: u64) -> Options {
+pub fn dying_in(windows: Vec<Window>, usual: Options) -> Options {
+    let has = |steps: &[Step]| windows.iter().any(|window| steps.contains(&window.step));
     let mut plan = Plan {
-        window: Some(window),
         log_tail: 40,
         ..Plan::none()
     };
-    let mut secs = secs;
-    if window.step == Step::Thawed {
+    if has(&[Step::Unsealed]) {
         // Few merges are given up unless their conductor dies.
-        (plan.forsaken, plan.unseal_after, secs) = (700, Span::millis(200), 2 * secs);
+        (plan.forsaken, plan.unseal_after) = (700, Span::millis(200));
     }
+    if has(&[Step::Checkpoint]) {
+        plan.checkpoint_every = Span::secs(1);
+    }
+    let visits = has(&[Step::Born, Step::Closed, Step::Dropped]);
+    // On three nodes all neighbours can be merged; with a fourth replicas can move.
+    let nodes = if has(&[Step::Sealed, Step::Unsealed, Step::Merged]) && !usual.seed.is_multiple_of(4) {
+        3
+    } else {
+        4
+    };
     Options {
-        nodes: 4,
-        engine: Some(Engine::Model),
-        plan: Some(plan),
-        ..options(seed, variable("ISX_SIM_SECS", secs))
+        nodes,
+        visits,
+        hurries: true,
+        plan: Some(Plan { windows, ..plan }),
+        ..usual
     }
+}
+
+/// The windows of two steps, in an order that the seed draws.
+pub fn of_two_steps(seed: u64) -> Vec<Window> {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut windows = Vec::new();
+    for step in rng.choose_multiple(Step::ALL.iter(), 2) {
+        let mut own: Vec<Window> = step.windows().collect();
+        rng.shuffle(&mut own);
+        windows.extend(own);
+    }
+    windows
 }
 
 /// Each window is met in some run, and the cluster survives it.
 #[test]
 fn every_crash_window_is_met_and_survived() {
-    // `ISX_WINDOW="Split Sent"` tries one of them.
-    let named = std::env::var("ISX_WINDOW").ok();
-    let is_wanted = |window: &Window| named.as_ref().is_none_or(|name| *name == window.to_string());
-    let windows: Vec<Window> = Window::all().filter(is_wanted).collect();
-    assert!(!windows.is_empty(), "there is no window {named:?}");
-    let (next, met) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..jobs() {
-            scope.spawn(|| {
-                while let Some(&window) = windows.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let (first, count) = seeds(1);
-                    let mut times = 0;
-                    for seed in first.. {
-                        let outcome = outcome(&dying_in(window, seed, 8));
-                        let report = outcome.unwrap_or_else(|(_, text)| panic!("{window}: {text}"));
-                        times += report.windows;
-                        // What no run shows is no window, or nothing leads there any more.
-                        assert!(times > 0 || seed < first + 20, "no process died in {window}");
-                        if times > 0 && seed + 1 >= first + count {
-                            break;
-                        }
-                    }
-                    met.lock().unwrap().push((window, times));
-                }
-            });
+    for step in Step::ALL {
+        let mut left: Vec<Window> = step.windows().collect();
+        let mut seeds = 1..=80;
+        while !left.is_empty() {
+            // What no run shows is no window, or nothing leads there any more.
+            let seed = seeds.next().unwrap_or_else(|| panic!("no process died in {left:?}"));
+            let report = outcome(&dying_in(left.clone(), options(seed, 15)))
+                .unwrap_or_else(|(_, text)| panic!("{step:?}: {text}"));
+            left.retain(|window| !report.windows.contains_key(window));
         }
-    });
-    for (window, times) in met.into_inner().unwrap() {
-        println!("{window}: {times}");
+        println!("{step:?}: all windows were met in {} runs", seeds.start() - 1);
     }
 }
 
@@ -64,6 +68,6 @@ fn finds_a_split_that_is_forgotten_before_its_half() {
     search(PlantedBug::SplitIsNotPinned, 100, &properties, |seed| {
         let phase = [Phase::Synced, Phase::Told][seed as usize % 2];
         let step = Step::Split;
-        dying_in(Window { step, phase }, seed, 15)
+        dying_in(vec![Window { step, phase }], options(seed, 15))
     });
 }

@@ -153,8 +153,8 @@ pub struct Plan {
     pub lost_replies: u32,
     /// Requests that a node has in hand at once; it says that it is busy beyond that.
     pub requests_max: usize,
-    /// Processes die here whenever they come there.
-    pub window: Option<Window>,
+    /// Processes die in these, in turn, whenever they come there.
+    pub windows: Vec<Window>,
     /// Entries that a node applies in one turn: with few, a start takes many turns. Unit: bytes.
     pub turn_bytes: usize,
     /// How often a node makes a checkpoint: often makes many runs and merges, seldom makes long logs.
@@ -185,7 +185,7 @@ impl Plan {
             late_max: Span::secs(60),
             lost_replies: 0,
             requests_max: PENDING_REQUESTS_MAX,
-            window: None,
+            windows: Vec::new(),
             turn_bytes: TURN_BYTES_MAX,
             checkpoint_every: Span::secs(5),
             late_requests: 0,

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::clock::MachineClock;
 use super::disk::Media;
-use super::window::Phase;
+use super::window::{Phase, Window};
 use isx_core::input::Input;
 use isx_core::node::{Node, NodeConfig};
 use isx_core::state::{LogBatch, LogSeq, ReplicaMeta};
@@ -33,8 +33,8 @@ pub(super) struct Machine {
     /// How long one round of steps takes at most.
     pub round_max: Span,
     pub disk: DiskManner,
-    /// Its process dies then: see `window`.
-    pub dies: Option<Phase>,
+    /// The window in which its process dies, and what is left until then.
+    pub dies: Option<(Window, Phase)>,
     /// Told to the node as free space. Unit: bytes.
     pub free_bytes: u64,
 }

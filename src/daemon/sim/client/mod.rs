@@ -284,6 +284,14 @@ impl Client {
         self.think_max = self.think_max.max(Span::millis(250));
     }
 
+    /// An operator hardly pauses from now on, and any other client does.
+    pub fn hurry_operators(&mut self) {
+        self.think_max = match self.mode {
+            Mode::Operator => Span::millis(200),
+            _ => self.think_max.max(Span::millis(150)),
+        };
+    }
+
     /// The read or write of an entity that it is at, as if it were given up now.
     pub fn under_way(&self, now: Time) -> Option<Served> {
         self.task.as_ref()?.served(now)

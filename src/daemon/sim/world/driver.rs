@@ -69,7 +69,7 @@ impl World {
         self.judges
             .turns
             .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
-        if self.dies_unseen(machine, &effects) {
+        if self.dies_unseen(machine, &mut effects) {
             return Ok(());
         }
         self.carry_out(machine, clock, effects)?;

@@ -223,7 +223,11 @@ impl World {
             turned_away: self.counts.turned_away,
             dropped: self.judges.cover.dropped,
             hedged: self.hedged(),
-            windows: self.counts.windows,
+            windows: self.counts.windows.clone(),
+            pairs: self.counts.pairs.clone(),
+            struck: self.counts.struck.clone(),
+            marks: isx_core::marks::take(),
+            frames: self.frames,
         }
     }
 

@@ -29,6 +29,7 @@ const HEDGERS: usize = 3;
 impl World {
     /// A cluster whose nodes have just been started for the first time.
     pub fn new(options: &Options) -> Self {
+        isx_core::marks::take();
         let planted = Planted::from(options.bug);
         assert!(
             planted == options.bug,
@@ -113,6 +114,9 @@ impl World {
         for number in hedgers.clone() {
             let seed = stream(options.seed, 100 + number as u64);
             world.clients.push(Client::new(number + 1, seed, Mode::Hedges));
+        }
+        if options.hurries {
+            world.clients.iter_mut().for_each(Client::hurry_operators);
         }
         for machine in 0..nodes {
             world

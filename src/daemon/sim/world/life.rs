@@ -38,6 +38,10 @@ impl World {
         let mut effects = Effects::new();
         let mut config = owner.config.clone();
         config.seed = stream(config.seed, owner.boot);
+        if !self.is_manual {
+            // As in an upgrade: the node registers again.
+            config.version = format!("sim.{}", owner.boot);
+        }
         let hello = NodeHello {
             node: id,
             store_id: opened.identity.store_id,

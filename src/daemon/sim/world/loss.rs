@@ -3,6 +3,7 @@
 use super::trouble::Relief;
 use super::{Event, World};
 use crate::check::{Property, Violation, replicas};
+use crate::fault::Fault;
 use crate::machine::Machine;
 use isx_core::replica::LOG_BASE;
 use isx_core::time::Span;
@@ -54,6 +55,7 @@ impl World {
         }
         owner.media = owner.media.wiped(store_id);
         owner.config.store_id = store_id;
+        self.counts.took_effect(Fault::Wipe);
         let id = owner.id;
         self.lost = Some(Loss {
             machine,

@@ -386,6 +386,7 @@ impl World {
             Event::StateDone { machine, boot } => {
                 if self.process_of(machine, boot).is_some() {
                     self.state_done(machine)?;
+                    self.dies_with_operation(machine);
                 }
             }
             Event::Copy { id } => self.copy_step(id)?,

@@ -1,10 +1,12 @@
 //! The options of a run, and its report.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use crate::check::{SickReport, Violation};
 use crate::disk::Engine;
-use crate::fault::Plan;
+use crate::fault::{Fault, Plan};
+use crate::window::{Step, Window};
+use isx_core::marks::Reached;
 use isx_core::planted::PlantedBug;
 use isx_core::slips::Slip;
 use isx_core::time::{Span, Time};
@@ -38,6 +40,8 @@ pub struct Options {
     /// Some clients send each write several times, through any nodes, and lose answers; nodes take few requests at a time, and
     /// lose answers that they hand back to one another.
     pub hedges: bool,
+    /// Operators hardly pause, and other clients do: many operations in a cheap run.
+    pub hurries: bool,
     /// Print every line to standard error.
     pub print: bool,
 }
@@ -58,6 +62,7 @@ impl Options {
             indexes: false,
             visits: false,
             hedges: false,
+            hurries: false,
             print: false,
         }
     }
@@ -125,8 +130,16 @@ pub struct Report {
     pub dropped: u64,
     /// Writes that were asked for several times: done, not done, not known.
     pub hedged: [u64; 3],
-    /// How often a process died in the crash window of the plan.
-    pub windows: u64,
+    /// Rare branches that nodes reached.
+    pub marks: Reached,
+    /// Frames that nodes sent each other.
+    pub frames: u64,
+    /// How often a process died in each crash window.
+    pub windows: BTreeMap<Window, u64>,
+    /// Steps in which two processes died, the second while the first was down.
+    pub pairs: BTreeSet<(Step, Step)>,
+    /// Faults that took effect: they met a running process, a row or a commit.
+    pub struck: BTreeMap<Fault, u64>,
 }
 
 /// A run that broke a promise.
@@ -163,6 +176,16 @@ pub(super) struct Counts {
     pub quarantined: BTreeSet<(ShardId, ReplicaId)>,
     /// How often one with an empty disk was turned away.
     pub turned_away: u64,
-    /// How often a process died in the crash window of the plan.
-    pub windows: u64,
+    /// How often a process died in each crash window.
+    pub windows: BTreeMap<Window, u64>,
+    /// Steps in which two processes died, the second while the first was down.
+    pub pairs: BTreeSet<(Step, Step)>,
+    /// Faults that took effect: they met a running process, a row or a commit.
+    pub struck: BTreeMap<Fault, u64>,
+}
+
+impl Counts {
+    pub fn took_effect(&mut self, fault: Fault) {
+        *self.struck.entry(fault).or_default() += 1;
+    }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::{Event, World};
 use crate::check::{Property, Violation};
+use crate::fault::Fault;
 use crate::machine::StateJob;
 use isx_core::input::Input;
 use isx_core::planted::PlantedBug;
@@ -52,6 +53,7 @@ impl World {
         };
         let writing = std::mem::take(&mut process.log_writing);
         if std::mem::take(&mut owner.disk.fails) {
+            self.counts.took_effect(Fault::FailedSync);
             owner.media.fail_log(self.fault_rng.bool());
             assert!(
                 process.log.append(&writing).is_err(),
@@ -118,6 +120,7 @@ impl World {
         process.compared.clear();
         // A merge may have nothing to write, which can't fail.
         if !matches!(job, StateJob::Merge) && std::mem::take(&mut owner.disk.fails) {
+            self.counts.took_effect(Fault::FailedSync);
             owner.media.fail_state(self.fault_rng.bool());
             let failed = match job {
                 StateJob::Checkpoint { job, .. } => process.writer.checkpoint(job).is_err(),

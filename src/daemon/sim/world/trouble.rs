@@ -51,6 +51,13 @@ impl World {
         let id = self.machines[machine].id;
         self.trace.note(&[13, kind as u64, id.0, length.0]);
         self.trace.line(now, || format!("--- {kind:?} at {id} for {length}"));
+        let may_miss = matches!(
+            kind,
+            Fault::Rot | Fault::Wipe | Fault::ReorderedWrites | Fault::FailedSync
+        );
+        if !may_miss && self.machines[machine].process.is_some() {
+            self.counts.took_effect(kind);
+        }
         self.inflict(kind, machine, length);
     }
 
@@ -205,6 +212,9 @@ impl World {
                 let victim = self.seed as usize % nodes;
                 let chance = self.fault_rng.u64(..);
                 let told = self.machines[victim].media.rot(chance);
+                if told.is_some() {
+                    self.counts.took_effect(Fault::Rot);
+                }
                 let id = self.machines[victim].id;
                 self.trace.line(now, || {
                     format!("{id} rots: {}", told.as_deref().unwrap_or("nothing there"))
@@ -332,6 +342,7 @@ impl World {
     fn power_off_in_commit(&mut self, machine: usize, until: Time) {
         let process = self.machines[machine].process.as_ref();
         if process.is_some_and(|process| !process.state_jobs.is_empty()) {
+            self.counts.took_effect(Fault::ReorderedWrites);
             self.crash(machine, true);
             let down = Span(self.fault_rng.u64(10_000_000..500_000_000));
             self.schedule.after(down, Event::Start { machine });

@@ -1,52 +1,93 @@
 //! What ends a process in its window.
 use super::{Event, World};
-use crate::window::{Phase, Step, Window};
-use isx_core::effect::Effects;
+use crate::window::{Phase, Step, counts};
+use isx_core::effect::{Effect, Effects};
 use isx_core::time::Span;
 
 impl World {
-    /// A round has these effects. Whether the process dies before any of them is seen. About every other node dies in its window, so that now
-    /// and then two do in the same step, and one goes on.
-    pub(super) fn dies_unseen(&mut self, machine: usize, effects: &Effects) -> bool {
-        let Some(window) = self.plan.window.filter(|_| !self.is_healed) else {
+    /// A round has these effects. Whether the process dies before any of them is seen; where it dies among them, the rest is taken away.
+    /// About every other node dies in a window, so that now and then two do, and one goes on.
+    pub(super) fn dies_unseen(&mut self, machine: usize, effects: &mut Effects) -> bool {
+        if self.plan.windows.is_empty() || self.is_healed {
             return false;
-        };
-        if self.machines[machine].dies.is_none() && window.step.is_in(effects) && self.fault_rng.bool() {
-            self.machines[machine].dies = Some(window.phase);
+        }
+        let dies = &mut self.machines[machine].dies;
+        if dies.is_none() {
+            let steps = self.plan.windows.chunk_by(|a, b| a.step == b.step);
+            let met = steps.filter(|windows| windows[0].step.is_in(effects)).flatten();
+            let window = met.min_by_key(|window| self.counts.windows.get(window));
+            *dies = window
+                .filter(|_| self.fault_rng.bool())
+                .map(|window| (*window, window.phase));
+        }
+        if let Some((_, phase)) = dies
+            && let Phase::Effect(left) = phase
+        {
+            effects.retain(|effect| {
+                // Events leave no process; the checkers need them.
+                let stays = *left > 0 || matches!(effect, Effect::Event(_));
+                *left = left.saturating_sub(counts(effect).into());
+                stays
+            });
+            if *left == 0 {
+                *phase = Phase::Sent;
+            }
         }
         self.dies_now(machine, Phase::Unseen)
     }
 
     /// A write to the log or the state file is done. Whether the process dies before it hears of it.
     pub(super) fn dies_with_write(&mut self, machine: usize, is_state: bool) -> bool {
-        let is_state_step = |window: Window| matches!(window.step, Step::Install | Step::Checkpoint);
-        if self.plan.window.map(is_state_step) != Some(is_state) {
+        let Some((window, phase)) = &mut self.machines[machine].dies else {
             return false;
+        };
+        let is_its_file = is_state
+            == matches!(
+                window.step,
+                Step::Install | Step::Checkpoint | Step::Born | Step::Dropped
+            );
+        match phase {
+            Phase::Told if is_its_file => {
+                // At the end of the round in which it hears of it.
+                *phase = Phase::Sent;
+                false
+            }
+            Phase::Synced if is_its_file => self.dies_now(machine, Phase::Synced),
+            _ => self.dies_with_operation(machine),
         }
-        let dies = &mut self.machines[machine].dies;
-        if *dies == Some(Phase::Told) {
-            // At the end of the round in which it hears of it.
-            *dies = Some(Phase::Sent);
-            return false;
+    }
+
+    /// Any disk operation is done. Whether the process dies behind it.
+    pub(super) fn dies_with_operation(&mut self, machine: usize) -> bool {
+        if let Some((_, Phase::Write(left))) = &mut self.machines[machine].dies {
+            *left = left.saturating_sub(1);
         }
-        self.dies_now(machine, Phase::Synced)
+        self.dies_now(machine, Phase::Write(0))
     }
 
     /// Ends the process if this is when it is to die.
     pub(super) fn dies_now(&mut self, machine: usize, phase: Phase) -> bool {
-        let owner = &mut self.machines[machine];
-        if owner.dies != Some(phase) || owner.process.is_none() || self.is_healed {
+        let owner = &self.machines[machine];
+        let Some((window, _)) = owner
+            .dies
+            .filter(|&(_, due)| due == phase && owner.process.is_some() && !self.is_healed)
+        else {
             return false;
-        }
-        self.counts.windows += 1;
+        };
+        *self.counts.windows.entry(window).or_default() += 1;
         self.counts.faults += 1;
-        let (now, id, window) = (self.schedule.now(), owner.id, self.plan.window);
-        self.trace.line(now, || {
-            format!(
-                "--- {id} dies in {}",
-                window.map(|window| window.to_string()).unwrap_or_default()
-            )
-        });
+        for (other, _) in self
+            .machines
+            .iter()
+            .filter(|other| other.process.is_none())
+            .filter_map(|other| other.dies)
+        {
+            self.counts
+                .pairs
+                .insert((other.step.min(window.step), other.step.max(window.step)));
+        }
+        let (now, id) = (self.schedule.now(), owner.id);
+        self.trace.line(now, || format!("--- {id} dies in {window}"));
         let power = self.fault_rng.bool();
         self.crash(machine, power);
         let down = Span::millis(self.fault_rng.u64(10..600));
