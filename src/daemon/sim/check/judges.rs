@@ -2,7 +2,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Cover, Family, Lead, Ledger, Log, Mail, Once, Parking, Property, Same, Still, Turns, Violation, Voters, replicas,
+    Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Property, Same, Still, Turns, Violation, Voters,
+    replicas,
 };
 use isx_core::node::Node;
 use isx_core::state::ReplicaMeta;
@@ -36,6 +37,8 @@ pub struct Judges {
     pub still: Still,
     /// L6 TURN.
     pub turns: Turns,
+    /// S21 FRESH, and S22 ORDER of answers.
+    pub operators: Operators,
     /// Copies that were destroyed in this round.
     destroyed: Vec<(ShardId, ReplicaId)>,
     /// The figures of each node's replicas after its last round. Most rounds change one replica or none.

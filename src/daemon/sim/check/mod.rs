@@ -21,6 +21,8 @@
 //! | S18 LEASE | `lease.rs` |
 //! | S19 TOLD | `told.rs` |
 //! | S20 STILL | `still.rs` |
+//! | S21 FRESH | `operators.rs` |
+//! | S22 ORDER | `operators.rs`, `commands.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
@@ -49,6 +51,7 @@ mod log;
 mod mail;
 mod no_fail;
 mod once;
+mod operators;
 mod parking;
 mod rot;
 mod same;
@@ -78,6 +81,7 @@ pub use lin::{Moment, What};
 pub use log::Log;
 pub use mail::Mail;
 pub use once::Once;
+pub use operators::Operators;
 pub use parking::{Name, Parking};
 pub(crate) use rot::ailing;
 pub use same::Same;
@@ -127,6 +131,10 @@ pub enum Property {
     Told,
     /// What has been stopped does not change, and what becomes of it knows that.
     Still,
+    /// An answer of the directory shows all that was acknowledged before its request arrived.
+    Fresh,
+    /// Freezes, plans and commands take effect as they were ordered, or not at all.
+    Order,
     /// Every shard serves within a bound once the faults end.
     Back,
     /// Every message is applied within a bound once the faults end, and no row of a finished pair is left.
@@ -160,6 +168,8 @@ impl fmt::Display for Property {
             Property::Lease => "S18 LEASE",
             Property::Told => "S19 TOLD",
             Property::Still => "S20 STILL",
+            Property::Fresh => "S21 FRESH",
+            Property::Order => "S22 ORDER",
             Property::Back => "L1 BACK",
             Property::Drain => "L2 DRAIN",
             Property::CatchUp => "L3 DONE",

@@ -1,5 +1,6 @@
 //! Carries requests from clients to nodes, and answers back.
 use super::{Event, World};
+use crate::check::Violation;
 use crate::client::{Act, Client, Turn};
 use crate::trace::BriefRequest;
 use isx_core::input::SessionId;
@@ -19,11 +20,11 @@ impl World {
         response: Box<Response>,
         hint: Option<Box<RouteHint>>,
         valid_until: Option<Time>,
-    ) {
+    ) -> Result<(), Violation> {
         let now = self.schedule.now();
         let owner = &self.machines[machine];
         if owner.boot != boot || owner.process.is_none() {
-            return;
+            return Ok(());
         }
         if owner.stopped_until > now {
             let again = Event::HandOut {
@@ -36,7 +37,7 @@ impl World {
                 valid_until,
             };
             self.schedule.at(owner.stopped_until, again);
-            return;
+            return Ok(());
         }
         let clock = owner.clock.read(now);
         let response = if valid_until.is_some_and(|until| clock.now > until) {
@@ -53,8 +54,9 @@ impl World {
                 self.trace
                     .line(now, || format!("{} takes back {}.{tag}: {error}", owner.id, session.0));
             }
-            return;
+            return Ok(());
         }
+        self.judges.operators.answered((session.0, tag), &response, now)?;
         let client = session.0 as usize - 1;
         self.asked.remove(&(client, tag));
         let client_place = self.machines.len() + client;
@@ -68,6 +70,7 @@ impl World {
             };
             self.schedule.at(at, answer);
         }
+        Ok(())
     }
 
     /// Carries out what a client wants.

@@ -331,6 +331,7 @@ impl World {
                 }
                 self.asked.insert((client, tag), machine);
                 let session = SessionId(client as u64 + 1);
+                self.judges.operators.asked((session.0, tag), &request, now);
                 self.input(
                     machine,
                     Input::Asked {
@@ -351,7 +352,7 @@ impl World {
                 response,
                 hint,
                 valid_until,
-            } => self.hand_out(machine, boot, session, tag, response, hint, valid_until),
+            } => self.hand_out(machine, boot, session, tag, response, hint, valid_until)?,
             Event::Answer {
                 client,
                 tag,
