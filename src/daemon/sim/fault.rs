@@ -84,6 +84,8 @@ faults! {
         /// Two nodes do not reach each other. When one of them is about to ask for votes, all others restart within 20 to 250 ms: they
         /// have promised a lease, and do not remember it.
         Blink,
+        /// The directory's leader stands still until the others have gone on without it. Then its clients reach it before its peers do.
+        Laggard,
     }
 }
 

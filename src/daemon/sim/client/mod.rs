@@ -10,6 +10,7 @@
 //! | `family.rs` | put combined objects, and change parents and children |
 //! | `visits.rs` | use a service that is created and dropped over and over |
 //! | `hedge.rs` | send one write several times |
+//! | `orders.rs` | make users, labels and drains, and ask for them back |
 //! | `operator.rs` | split, merge, move and freeze shards |
 //!
 //! `task.rs` is what they have in common: one request, asked until it is answered or given up.
@@ -38,6 +39,7 @@ mod family;
 mod hedge;
 mod messages;
 mod operator;
+mod orders;
 pub mod schemas;
 mod task;
 mod visits;
@@ -127,6 +129,8 @@ pub enum Mode {
     ComeAgain,
     /// Draws splits, moves, merges and leader transfers.
     Operator,
+    /// Makes users, labels and drains, and asks for them back.
+    Orders,
     /// Asks for these over and over.
     Settle(VecDeque<Request>),
     /// Reads these entities, in order, each until it is answered; then is quiet.
@@ -450,6 +454,7 @@ impl Client {
                 None => Ok(()),
             },
             (Kind::Map | Kind::Watch, response) => Err(unexpected(request, &response)),
+            (Kind::Order, _) => Ok(()),
             (Kind::Mail, response) => self.take_mail(request, response),
             (Kind::Budget(kind), response) => self.take_budget(kind, request, response, turn.now),
             (&Kind::Visit(kind), response) => self.take_visit(kind, request, response, turn.now),
@@ -476,6 +481,7 @@ impl Client {
                 self.begin(turn, kind, Request::Write(write), Role::Admin);
             }
             Mode::Operator => self.start_operator(turn),
+            Mode::Orders => self.start_order(turn),
             Mode::Watch | Mode::WatchOut => {
                 let Some(watcher) = &mut self.watcher else { return };
                 if self.mode == Mode::WatchOut {

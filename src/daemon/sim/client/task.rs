@@ -74,6 +74,8 @@ pub(super) enum Kind {
     Transfer,
     Watch,
     Op(Box<Step>),
+    /// Any answer will do here.
+    Order,
 }
 
 /// What a budget's client asks for.

@@ -64,7 +64,7 @@ impl World {
         let janitor = self.janitor;
         let prober = janitor + 1;
         for client in 0..janitor {
-            if *self.clients[client].mode() == Mode::Operator {
+            if matches!(self.clients[client].mode(), Mode::Operator | Mode::Orders) {
                 self.tell(client, Mode::Quiet);
             }
         }

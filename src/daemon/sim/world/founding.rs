@@ -55,7 +55,8 @@ impl World {
         }
         // It is the conductor that closes the shards of what is dropped.
         plan.conducts |= options.visits;
-        let client_count = rng.usize(5..10);
+        let usual_clients = rng.usize(5..10);
+        let client_count = usual_clients + if options.orders { 2 } else { 0 };
         let operators = 1 + rng.usize(..2);
         let senders = 1 + rng.usize(..2);
         let trace = if options.print {
@@ -81,6 +82,8 @@ impl World {
             let is_alone = world.plan.sick.is_some() && (options.seed % 2 == 1 || !is_far);
             let mode = if number < operators && !is_alone {
                 Mode::Operator
+            } else if number >= usual_clients {
+                Mode::Orders
             } else if options.families {
                 Mode::Family
             } else if number < operators + senders {

@@ -40,6 +40,8 @@ pub struct Options {
     /// Some clients send each write several times, through any nodes, and lose answers; nodes take few requests at a time, and
     /// lose answers that they hand back to one another.
     pub hedges: bool,
+    /// Two more operators order small things and ask for them back.
+    pub orders: bool,
     /// Operators hardly pause, and other clients do: many operations in a cheap run.
     pub hurries: bool,
     /// Print every line to standard error.
@@ -62,6 +64,7 @@ impl Options {
             indexes: false,
             visits: false,
             hedges: false,
+            orders: false,
             hurries: false,
             print: false,
         }

@@ -3,7 +3,7 @@ use super::{Event, FREE_BYTES, World};
 use crate::check::replicas;
 use crate::clock::DRIFT_PPM_MAX;
 use crate::fault::Fault;
-use crate::machine::{DiskManner, Machine};
+use crate::machine::DiskManner;
 use crate::network::Place;
 use isx_core::input::Input;
 use isx_core::limits::DISK_RESERVE_BYTES;
@@ -66,22 +66,30 @@ impl World {
         if self.is_healed {
             return;
         }
-        let leads = |machine: &Machine| {
-            let mut leads = false;
-            if let Some(process) = &machine.process {
-                replicas(&process.node, |replica| {
-                    leads |= replica.is_leader && replica.shard.id == DIRECTORY_SHARD
-                });
-            }
-            leads
-        };
-        if let Some(machine) = self.machines.iter().position(leads) {
+        if let Some(machine) = self.directory_leader() {
             let length = Span(self.fault_rng.u64(20_000_000..=self.plan.length_max.0.max(30_000_000)));
             self.counts.faults += 1;
             let (now, id) = (self.schedule.now(), self.machines[machine].id);
             self.trace.line(now, || format!("--- forsaken by {id} for {length}"));
             self.inflict(Fault::Crash, machine, length);
         }
+    }
+
+    fn directory_leader(&self) -> Option<usize> {
+        self.machines.iter().position(|machine| {
+            let mut replicas = machine.process.iter().flat_map(|process| process.node.replicas());
+            replicas.any(|replica| replica.is_leader() && replica.shard.id == DIRECTORY_SHARD)
+        })
+    }
+
+    /// `Fault::Laggard`.
+    fn leave_behind(&mut self, machine: usize, length: Span) {
+        self.inflict(Fault::Pause, machine, length);
+        let others = (0..self.machines.len()).filter(|&other| other != machine);
+        self.cut(
+            others.map(|other| (other, machine)).collect(),
+            Span(length.0 + Span::millis(400).0),
+        );
     }
 
     /// A node that leads something, or any.
@@ -221,6 +229,7 @@ impl World {
                 });
             }
             Fault::Wipe => self.begin_loss(machine),
+            Fault::Laggard => self.leave_behind(self.directory_leader().unwrap_or(machine), length),
             Fault::Leap => self.leap(length),
             Fault::ReorderedWrites => self.power_off_in_commit(machine, now + COMMIT_WITHIN),
             Fault::WallClock => {
