@@ -511,7 +511,7 @@ fn finds_reads_under_a_lease_that_slept_on() {
         hibernation: EAGER,
         ..Plan::only(&[Fault::Isolate])
     };
-    finds(PlantedBug::ReadsAsleep, plan, &[Property::Lin]);
+    finds(PlantedBug::ReadsAsleep, plan, &[Property::Lease]);
 }
 
 /// A planted bug: a sleeping replica hears neither who asks for its vote nor that its leader is gone.

@@ -2,8 +2,8 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Property, Same, Still, Turns, Violation, Voters,
-    replicas,
+    Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Property, Same, Still, Turns,
+    Violation, Voters, replicas,
 };
 use isx_core::node::Node;
 use isx_core::state::ReplicaMeta;
@@ -37,7 +37,9 @@ pub struct Judges {
     pub still: Still,
     /// L6 TURN.
     pub turns: Turns,
-    /// S21 FRESH, and S22 ORDER of answers.
+    /// Commands about a shard's shape.
+    pub commands: Commands,
+    /// S21 FRESH, and S11 CMD of answers.
     pub operators: Operators,
     /// Copies that were destroyed in this round.
     destroyed: Vec<(ShardId, ReplicaId)>,

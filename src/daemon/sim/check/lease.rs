@@ -1,5 +1,6 @@
 //! S18 LEASE: while a leader may answer reads by its lease, no replica leads its shard in a later term. It breaks if a leader keeps its
 //! lease when it asks another copy to take over (planted `TransfersUnderLease`), whether or not any client reads in that moment.
+use isx_core::limits::{ELECTION_TICKS, TICK};
 use isx_core::node::Node;
 use isx_core::time::Time;
 use isx_protocol::id::NodeId;
@@ -22,4 +23,15 @@ pub fn judge_leases(lead: &Lead, id: NodeId, node: &Node, now: Time) -> Result<(
         }
     }
     Ok(())
+}
+
+/// An answer that was read under a lease may leave only while no follower would vote for another leader.
+pub fn judge_answer(id: NodeId, valid_until: Option<Time>, now: Time) -> Result<(), Violation> {
+    match valid_until.map(|until| until.since(now)) {
+        Some(span) if span.0 >= TICK.0 * ELECTION_TICKS as u64 => Err(Violation::new(
+            Property::Lease,
+            format!("{id} lets an answer leave for {span} after it was read"),
+        )),
+        _ => Ok(()),
+    }
 }

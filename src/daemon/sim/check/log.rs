@@ -39,6 +39,8 @@ struct Progress {
     compared: u64,
     /// Synced by earlier copies on this node: a new one may go on from there.
     older_term: u64,
+    /// The committed index at its last start, which may come from a write that was under way.
+    found_commit: u64,
     /// The same as of what is synced: where a restart may fall back to, and not further.
     durable: Durable,
 }
@@ -128,6 +130,13 @@ impl Log {
         }
     }
 
+    /// The committed index that a restart of the node would find.
+    pub fn durable_commit(&self, node: NodeId, shard: ShardId) -> u64 {
+        self.replicas
+            .get(&(node, shard))
+            .map_or(0, |progress| progress.durable.committed.max(progress.found_commit))
+    }
+
     /// S19 TOLD of a message that leaves a node.
     pub fn told(&self, node: NodeId, message: &RaftMessage) -> Result<(), Violation> {
         match self.replicas.get(&(node, message.shard)) {
@@ -157,6 +166,7 @@ impl Log {
     /// may be there, too, and counts from now on.
     pub fn restarted(&mut self, node: NodeId, replica: &Replica<'_>) -> Result<(), Violation> {
         let progress = self.replicas.entry((node, replica.shard.id)).or_default();
+        progress.found_commit = replica.committed;
         let durable = &mut progress.durable;
         if progress.id == replica.id && replica.last_index < durable.last_index {
             let text = format!(

@@ -34,6 +34,7 @@ use isx_core::node::Node;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::shard_map::ShardDescriptor;
 
+mod commands;
 mod cover;
 mod done;
 mod drain;
@@ -65,6 +66,7 @@ mod versions;
 mod voters;
 mod watch;
 
+pub use commands::Commands;
 pub use cover::Cover;
 pub(crate) use done::{half_done, laggard};
 pub(crate) use drain::rows_left;
@@ -75,7 +77,7 @@ pub use history::{Asked, Outcome, Record, judge_history};
 pub(crate) use indexes::index_entries;
 pub use judges::Judges;
 pub use lead::Lead;
-pub use lease::judge_leases;
+pub use lease::{judge_answer, judge_leases};
 pub use ledger::Ledger;
 pub use lin::{Moment, What};
 pub use log::Log;

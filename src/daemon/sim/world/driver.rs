@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 
 use super::{Event, World};
+use crate::check::judge_answer;
 use crate::check::{Property, Violation};
 use crate::machine::{Process, StateJob};
 use crate::trace::BriefRequest;
@@ -9,6 +10,7 @@ use crate::window::Phase;
 use isx_core::effect::{Effect, Effects};
 use isx_core::event::Event as CoreEvent;
 use isx_core::input::Input;
+use isx_core::planted::PlantedBug;
 use isx_core::time::{Clock, Span, Time};
 use isx_protocol::codec;
 use isx_protocol::id::{NodeId, ShardId};
@@ -57,6 +59,7 @@ impl World {
             process.inbox.extend(asked.into_iter().chain(others));
         }
         let mut effects = Effects::new();
+        self.judges.commands.begins(&process.node);
         while let Some(input) = process.inbox.pop_front() {
             self.trace.note(&[10, owner.id.0, clock.now.0, kind_of(&input)]);
             if matches!(input, Input::Asked { .. } | Input::SnapshotReceived { .. }) {
@@ -69,6 +72,7 @@ impl World {
         self.judges
             .turns
             .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
+        self.judges.commands.judge(owner.id, &process.node)?;
         if self.dies_unseen(machine, &mut effects) {
             return Ok(());
         }
@@ -140,12 +144,14 @@ impl World {
                     {
                         self.judges.log.told(id, raft)?;
                     }
+                    self.judges.commands.sent(id, &message, &self.judges.log)?;
                     frames.entry(to).or_default().push(message);
                 }
                 Effect::Persist { seq, batch } => {
                     if !self.is_lost(machine) {
                         self.judges.log.written(id, &batch)?;
                         self.judges.turns.written(&batch);
+                        self.judges.commands.written(&batch)?;
                     }
                     let Some(process) = &mut self.machines[machine].process else {
                         return Ok(());
@@ -161,6 +167,10 @@ impl World {
                     valid_until,
                     ..
                 } => {
+                    // That bug is left to S1 LIN, to show that clients notice a stale read.
+                    if self.bug != PlantedBug::ReadsWithoutQuorum {
+                        judge_answer(id, valid_until, clock.now)?;
+                    }
                     let boot = self.machines[machine].boot;
                     let pause = if self.is_manual {
                         Span(0)
@@ -275,7 +285,7 @@ impl World {
                 }
             }
         }
-        let _ = clock;
+
         self.audit()?;
         self.send(machine, frames);
         Ok(())
