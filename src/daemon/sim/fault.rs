@@ -86,6 +86,8 @@ faults! {
         Blink,
         /// The directory's leader stands still until the others have gone on without it. Then its clients reach it before its peers do.
         Laggard,
+        /// A node gets requests from clients and peers that have no right to them.
+        Forgery,
     }
 }
 

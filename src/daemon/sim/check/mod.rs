@@ -23,6 +23,7 @@
 //! | S20 STILL | `still.rs` |
 //! | S21 FRESH | `operators.rs` |
 //! | S22 ORDER | `operators.rs`, `commands.rs` |
+//! | S24 RIGHTS | `world/forgery.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
@@ -137,6 +138,8 @@ pub enum Property {
     Fresh,
     /// Freezes, plans and commands take effect as they were ordered, or not at all.
     Order,
+    /// A request that its sender may not make is refused, and has no effect.
+    Rights,
     /// Every shard serves within a bound once the faults end.
     Back,
     /// Every message is applied within a bound once the faults end, and no row of a finished pair is left.
@@ -172,6 +175,7 @@ impl fmt::Display for Property {
             Property::Still => "S20 STILL",
             Property::Fresh => "S21 FRESH",
             Property::Order => "S22 ORDER",
+            Property::Rights => "S24 RIGHTS",
             Property::Back => "L1 BACK",
             Property::Drain => "L2 DRAIN",
             Property::CatchUp => "L3 DONE",

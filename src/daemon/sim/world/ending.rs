@@ -54,6 +54,9 @@ impl World {
         self.end_what_is_left()?;
         self.read_everything()?;
         self.judge_rows()?;
+        if let Some(loss) = self.lost.filter(|loss| loss.leaves) {
+            self.forge((loss.machine + 1) % self.machines.len())?;
+        }
         let records: Vec<Record> = self.records().cloned().collect();
         judge_history(&records)?;
         Ok(self.report(&records))

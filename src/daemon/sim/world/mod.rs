@@ -6,7 +6,7 @@
 //! | `options.rs`, `founding.rs`, `ending.rs` | what a run is like, how it begins, how it ends and is judged |
 //! | `life.rs`, `driver.rs`, `storage.rs`, `copying.rs` | a process: its start and end, its rounds and effects, its disk, its snapshots |
 //! | `callers.rs` | requests of clients, and their answers |
-//! | `trouble.rs`, `sick.rs`, `loss.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `windows.rs` | what goes wrong |
+//! | `trouble.rs`, `sick.rs`, `loss.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,7 @@ mod copying;
 mod draining;
 mod driver;
 mod ending;
+mod forgery;
 mod founding;
 mod inspect;
 mod late;
@@ -187,6 +188,8 @@ enum Event {
     Relief(Relief),
     /// A node is started.
     Start { machine: usize },
+    /// Requests arrive whose senders have no right to them.
+    Forge { machine: usize },
     /// The directory's leader dies.
     Forsake,
     /// The sickness of the plan begins.
@@ -429,6 +432,7 @@ impl World {
             Event::Strike => self.strike(),
             Event::Relief(relief) => self.relieve(relief),
             Event::Start { machine } => self.start(machine)?,
+            Event::Forge { machine } => self.forge(machine)?,
             Event::Forsake => self.forsake(),
             Event::FallSick => self.fall_sick(),
             Event::Settled => self.sick.elections = self.counts.elections,

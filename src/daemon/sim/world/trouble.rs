@@ -229,6 +229,7 @@ impl World {
                 });
             }
             Fault::Wipe => self.begin_loss(machine),
+            Fault::Forgery => self.schedule.after(Span(0), Event::Forge { machine }),
             Fault::Laggard => self.leave_behind(self.directory_leader().unwrap_or(machine), length),
             Fault::Leap => self.leap(length),
             Fault::ReorderedWrites => self.power_off_in_commit(machine, now + COMMIT_WITHIN),

@@ -1,0 +1,116 @@
+//! S15 AUTH: a request that its sender may not make is refused at once and has no other effect, whatever state the node is in. Requests
+//! come from the list of all of them, in any role, from a client or handed on any number of times, by a member or by a node that has left.
+//! It breaks if a node trusts the one before it (slip `TrustsLaterHops`).
+use super::World;
+use crate::check::{Property, Violation};
+use isx_core::effect::{Effect, Effects};
+use isx_core::event::Event;
+use isx_core::input::{Input, SessionId};
+use isx_protocol::error::Code;
+use isx_protocol::message::{Message, Principal, Role};
+use isx_protocol::request::{Request, Response};
+use isx_protocol::sample::Sampler;
+use isx_protocol::shard_map::Membership;
+
+/// Who may ask what, written down apart from the table that nodes use. A new request counts as an admin's until it is listed here.
+fn may_ask(role: Role, request: &Request) -> bool {
+    let is_among = |names: &str| names.split(' ').any(|name| name == request.call().name);
+    let is_step = is_among(
+        "AllocateIds SplitShard ChangeReplicas FreezeShard MergeShards ThawShard BumpEpoch RegisterNode NoteAudit",
+    );
+    match role {
+        Role::Nobody => is_among("Join"),
+        Role::Viewer => {
+            is_among(
+                "Get List Children ShowPair Activities ListActivities ShowRequest Operations Ledger Changes History",
+            ) || is_among(
+                "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
+            ) || is_among("Join Certificates")
+                || matches!(request, Request::SignCertificate { user: None, .. })
+        }
+        Role::Writer => is_among("Write TryWrite") || may_ask(Role::Viewer, request),
+        Role::Admin => !is_step,
+        Role::Node => is_step || is_among("List Samples TransferLeader"),
+    }
+}
+
+impl World {
+    /// Gives a node one request of each kind, where the role and the sender that are drawn for it have no right to it.
+    pub(super) fn forge(&mut self, machine: usize) -> Result<(), Violation> {
+        let (rng, owner) = (&mut self.fault_rng, &mut self.machines[machine]);
+        let clock = owner.clock.read(self.schedule.now());
+        let Some(process) = &mut owner.process else {
+            return Ok(());
+        };
+        for sample in Sampler::new(rng.u64(..)).variants::<Request>() {
+            let (request, role) = (sample.value, Role::ALL[rng.usize(..Role::ALL.len())]);
+            let (from, hops) = (self.stage.nodes[rng.usize(..self.stage.nodes.len())], rng.u8(..5));
+            let has_left = from != owner.id
+                && process
+                    .node
+                    .map()
+                    .nodes
+                    .get(&from)
+                    .is_some_and(|info| info.membership == Membership::Gone);
+            if may_ask(role, &request) && !has_left {
+                continue;
+            }
+            let (principal, id, timeout_ms) = (
+                Principal {
+                    name: "forger".to_owned(),
+                    role,
+                    from: None,
+                },
+                rng.u64(..1 << 62),
+                1_000,
+            );
+            let input = match from == owner.id {
+                true => Input::Asked {
+                    session: SessionId(u64::MAX),
+                    tag: id,
+                    timeout_ms,
+                    principal,
+                    request,
+                    bytes: 0,
+                },
+                false => Input::Received {
+                    from,
+                    messages: vec![Message::Forward {
+                        id,
+                        hops,
+                        timeout_ms,
+                        principal,
+                        request,
+                    }],
+                },
+            };
+            let mut effects = Effects::new();
+            process.node.step(clock, input, &mut process.store, &mut effects);
+            effects.retain(|effect| !matches!(effect, Effect::Event(Event::Audited(_) | Event::Peer { .. })));
+            if !matches!(&effects[..], [only] if is_refusal(only)) {
+                let text = format!(
+                    "{} takes {} of {role:?} from {from} after {hops} hops: {effects:?}",
+                    owner.id, sample.variant
+                );
+                return Err(Violation::new(Property::Rights, text));
+            }
+        }
+        self.input(machine, Input::Ticked);
+        Ok(())
+    }
+}
+
+fn is_refusal(effect: &Effect) -> bool {
+    match effect {
+        Effect::Reply { response, .. }
+        | Effect::Send {
+            message: Message::ForwardReply { response, .. },
+            ..
+        } =>
+        // A node that has just started serves no peer at all.
+        {
+            matches!(response, Response::Error(error) if matches!(error.code, Code::Forbidden | Code::NotServing))
+        }
+        other => matches!(other, Effect::Event(Event::Dropped { .. })),
+    }
+}
