@@ -215,6 +215,25 @@ impl Ledger {
         Ok(())
     }
 
+    /// What was taken from each holder.
+    pub fn confirmed(&self) -> Vec<(Position, i64)> {
+        self.pools
+            .iter()
+            .map(|(holder, pool)| (holder.clone(), pool.confirmed))
+            .collect()
+    }
+
+    /// Amount and end of each operation, by requester and number.
+    pub fn by_requester(&self) -> BTreeMap<Position, BTreeMap<u64, (i64, Option<Stage>)>> {
+        let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for ((requester, number), known) in &self.operations {
+            all.entry(requester.clone())
+                .or_default()
+                .insert(*number, (known.amount, known.state.map(Stage::Ended)));
+        }
+        all
+    }
+
     /// How many operations ended: confirmed, declined, cancelled, expired.
     pub fn count(&self) -> [u64; 4] {
         let of = |state| {

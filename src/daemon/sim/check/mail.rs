@@ -144,6 +144,16 @@ impl Mail {
         Ok(())
     }
 
+    /// How many sessions each sender has opened.
+    pub fn sessions(&self) -> BTreeMap<Position, u64> {
+        let mut sessions = BTreeMap::new();
+        for ((from, _), &(session, _)) in &self.last {
+            let known = sessions.entry(from.clone()).or_default();
+            *known = session.max(*known);
+        }
+        sessions
+    }
+
     /// How many there were.
     pub fn count(&self) -> u64 {
         self.messages.len() as u64

@@ -24,6 +24,7 @@
 //! | S21 FRESH | `operators.rs` |
 //! | S22 ORDER | `operators.rs`, `commands.rs` |
 //! | S24 RIGHTS | `world/forgery.rs` |
+//! | S23 SHOWN | `world/views.rs`, `world/cluster_views.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
@@ -140,6 +141,8 @@ pub enum Property {
     Order,
     /// A request that its sender may not make is refused, and has no effect.
     Rights,
+    /// Each view of the product shows what the checkers have recorded.
+    Shown,
     /// Every shard serves within a bound once the faults end.
     Back,
     /// Every message is applied within a bound once the faults end, and no row of a finished pair is left.
@@ -176,6 +179,7 @@ impl fmt::Display for Property {
             Property::Fresh => "S21 FRESH",
             Property::Order => "S22 ORDER",
             Property::Rights => "S24 RIGHTS",
+            Property::Shown => "S23 SHOWN",
             Property::Back => "L1 BACK",
             Property::Drain => "L2 DRAIN",
             Property::CatchUp => "L3 DONE",

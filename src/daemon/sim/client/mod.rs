@@ -273,6 +273,11 @@ impl Client {
         self.token
     }
 
+    /// Its latest acknowledged write, which it has not called answered.
+    pub fn last_written(&self) -> Option<&Write> {
+        self.last_written.as_ref()
+    }
+
     /// What it does with its time.
     pub fn mode(&self) -> &Mode {
         &self.mode

@@ -57,6 +57,12 @@ impl World {
             return Ok(());
         }
         self.judges.operators.answered((session.0, tag), &response, now)?;
+        if session == super::looking::LOOKER {
+            if tag == self.looked.0 {
+                self.looked.1 = Some(*response);
+            }
+            return Ok(());
+        }
         let client = session.0 as usize - 1;
         self.asked.remove(&(client, tag));
         let client_place = self.machines.len() + client;

@@ -147,7 +147,7 @@ impl World {
     }
 
     /// The rows of the node that leads the entity's shard.
-    fn store_of(&self, entity: &Position) -> Option<&Store> {
+    pub(super) fn store_of(&self, entity: &Position) -> Option<&Store> {
         let holds = |machine: &&Machine| {
             let process = machine.process.as_ref();
             process.is_some_and(|process| {

@@ -59,6 +59,7 @@ impl World {
         }
         let records: Vec<Record> = self.records().cloned().collect();
         judge_history(&records)?;
+        self.judge_entity_views(&records)?;
         Ok(self.report(&records))
     }
 

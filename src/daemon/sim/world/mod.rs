@@ -8,6 +8,7 @@
 //! | `callers.rs` | requests of clients, and their answers |
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
+//! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -43,6 +44,7 @@ mod inspect;
 mod late;
 mod leap;
 mod life;
+mod looking;
 mod loss;
 mod manual;
 mod options;
@@ -50,6 +52,7 @@ mod sick;
 mod storage;
 mod stragglers;
 mod trouble;
+mod views;
 mod visits;
 mod windows;
 
@@ -108,6 +111,8 @@ pub struct World {
     lost: Option<Loss>,
     sick: Sick,
     stragglers: stragglers::Stragglers,
+    /// The tag of the checkers' latest request, and its answer.
+    looked: (u64, Option<Response>),
 }
 
 enum Event {
