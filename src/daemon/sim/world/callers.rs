@@ -65,6 +65,9 @@ impl World {
         }
         let client = session.0 as usize - 1;
         self.asked.remove(&(client, tag));
+        if let Some(audited) = self.audited.get_mut(&(client, tag)) {
+            audited.is_done = !matches!(*response, Response::Error(_));
+        }
         let client_place = self.machines.len() + client;
         // Cut off, the client finds out by itself that it hears nothing.
         if let Some(at) = self.network.stream(now, machine, client_place) {

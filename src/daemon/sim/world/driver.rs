@@ -109,6 +109,10 @@ impl World {
             CoreEvent::Merged { left, .. } => (2, (left.id, left.epoch.0)),
             CoreEvent::Unsealed { shard } => (3, (*shard, self.epoch_of(*shard))),
             CoreEvent::Destroyed { shard, replica, .. } => (4, (*shard, replica.0)),
+            CoreEvent::Split { left, .. } => {
+                self.counts.split.insert(left.range.service().to_owned());
+                return;
+            }
             CoreEvent::Quarantined { shard, replica } => {
                 self.counts.quarantined.insert((*shard, *replica));
                 return;

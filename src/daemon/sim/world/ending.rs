@@ -59,7 +59,8 @@ impl World {
         }
         let records: Vec<Record> = self.records().cloned().collect();
         judge_history(&records)?;
-        self.judge_entity_views(&records)?;
+        let listings = self.judge_entity_views(&records)?;
+        self.judge_cluster_views(&listings)?;
         Ok(self.report(&records))
     }
 

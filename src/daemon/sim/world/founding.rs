@@ -190,6 +190,7 @@ impl World {
             lost: None,
             sick: Sick::default(),
             stragglers: Default::default(),
+            audited: BTreeMap::new(),
             looked: (0, None),
         }
     }

@@ -30,10 +30,11 @@ use isx_core::state::LogSeq;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::Position;
-use isx_protocol::message::{Message, Principal, SliceSum};
+use isx_protocol::message::{Message, Principal, Role, SliceSum};
 use isx_protocol::request::{Request, Response, RouteHint};
 
 mod callers;
+mod cluster_views;
 mod copying;
 mod draining;
 mod driver;
@@ -111,6 +112,8 @@ pub struct World {
     lost: Option<Loss>,
     sick: Sick,
     stragglers: stragglers::Stragglers,
+    /// By client and tag.
+    audited: BTreeMap<(usize, u64), cluster_views::Audited>,
     /// The tag of the checkers' latest request, and its answer.
     looked: (u64, Option<Response>),
 }
@@ -338,6 +341,19 @@ impl World {
                     return Ok(());
                 }
                 self.asked.insert((client, tag), machine);
+                if request.role() >= Role::Admin {
+                    let (boot, who, call) = (self.machines[machine].boot, principal.name.clone(), request.call().name);
+                    self.audited.insert(
+                        (client, tag),
+                        cluster_views::Audited {
+                            machine,
+                            boot,
+                            who,
+                            call,
+                            is_done: false,
+                        },
+                    );
+                }
                 let session = SessionId(client as u64 + 1);
                 self.judges.operators.asked((session.0, tag), &request, now);
                 self.input(

@@ -177,6 +177,8 @@ pub(super) struct Counts {
     /// Changes of replicas, seals, merges, unseals, destroyed copies.
     pub operations: [BTreeSet<(ShardId, u64)>; 5],
     pub quarantined: BTreeSet<(ShardId, ReplicaId)>,
+    /// Services of which a shard was split.
+    pub split: BTreeSet<String>,
     /// How often one with an empty disk was turned away.
     pub turned_away: u64,
     /// How often a process died in each crash window.
