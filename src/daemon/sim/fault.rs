@@ -165,6 +165,14 @@ pub struct Plan {
     pub checkpoint_every: Span,
     /// Writes that are held up for seconds, and answered writes that come again. Unit: per mille.
     pub late_requests: u32,
+    /// Which bounds are tiny or huge: see [`isx_core::knobs`].
+    pub knobs: u64,
+    /// Keys of each service beside the hot ones.
+    pub cold_keys: usize,
+    /// Faults after which none strikes for some seconds. Unit: per mille.
+    pub quiet_spells: u32,
+    /// Before all nodes are healed, a bare majority of them must serve.
+    pub ends_with_quorum: bool,
 }
 
 impl Plan {
@@ -193,6 +201,10 @@ impl Plan {
             turn_bytes: TURN_BYTES_MAX,
             checkpoint_every: Span::secs(5),
             late_requests: 0,
+            knobs: 0,
+            cold_keys: 0,
+            quiet_spells: 0,
+            ends_with_quorum: false,
         }
     }
 
@@ -240,7 +252,7 @@ impl Plan {
         let mut rng = fastrand::Rng::with_seed(!seed);
         plan.kinds.push(Fault::Crash);
         plan.kinds.extend(
-            [Fault::Blink, Fault::ReorderedWrites]
+            [Fault::Blink, Fault::ReorderedWrites, Fault::Laggard, Fault::Forgery]
                 .into_iter()
                 .filter(|_| rng.bool()),
         );
@@ -253,6 +265,11 @@ impl Plan {
             turn_bytes: [600, 4_000, TURN_BYTES_MAX][rng.usize(..3)],
             checkpoint_every: Span::millis([300, 1_000, 5_000, 60_000][rng.usize(..4)]),
             late_requests: [0, 30, 200][rng.usize(..3)],
+            knobs: [0, rng.u64(..), rng.u64(..), isx_core::knobs::TINY][rng.usize(..4)],
+            cold_keys: [0, 20, 200][rng.usize(..3)],
+            quiet_spells: [0, 200][rng.usize(..2)],
+            // Damaged rows may be whole on a dead node only.
+            ends_with_quorum: !plan.kinds.contains(&Fault::Rot),
             ..plan
         }
     }

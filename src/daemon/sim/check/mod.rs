@@ -22,14 +22,15 @@
 //! | S19 TOLD | `told.rs` |
 //! | S20 STILL | `still.rs` |
 //! | S21 FRESH | `operators.rs` |
-//! | S22 ORDER | `operators.rs`, `commands.rs` |
-//! | S24 RIGHTS | `world/forgery.rs` |
-//! | S23 SHOWN | `world/views.rs`, `world/cluster_views.rs` |
+//! | S11 CMD | `operators.rs`, `commands.rs` |
+//! | S15 AUTH | `world/forgery.rs` |
+//! | S22 SHOWN | `world/views.rs`, `world/cluster_views.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
 //! | L4 SERVE | `serve.rs` |
 //! | L6 TURN | `turn.rs` |
+//! | L7 CORE | `world/quorum.rs` |
 use std::fmt;
 
 use isx_core::node::Node;
@@ -143,6 +144,8 @@ pub enum Property {
     Rights,
     /// Each view of the product shows what the checkers have recorded.
     Shown,
+    /// A bare majority of the nodes serves within a bound, while the others stay dead.
+    Core,
     /// Every shard serves within a bound once the faults end.
     Back,
     /// Every message is applied within a bound once the faults end, and no row of a finished pair is left.
@@ -177,9 +180,10 @@ impl fmt::Display for Property {
             Property::Told => "S19 TOLD",
             Property::Still => "S20 STILL",
             Property::Fresh => "S21 FRESH",
-            Property::Order => "S22 ORDER",
-            Property::Rights => "S24 RIGHTS",
-            Property::Shown => "S23 SHOWN",
+            Property::Order => "S11 CMD",
+            Property::Rights => "S15 AUTH",
+            Property::Shown => "S22 SHOWN",
+            Property::Core => "L7 CORE",
             Property::Back => "L1 BACK",
             Property::Drain => "L2 DRAIN",
             Property::CatchUp => "L3 DONE",

@@ -48,6 +48,9 @@ impl World {
             self.run_to(Time(0) + span + self.leapt)?;
         }
         self.judge_sickness()?;
+        if self.plan.ends_with_quorum {
+            self.serve_with_quorum()?;
+        }
         let last = self.heal();
         self.run_to(last)?;
         self.serve_again()?;
@@ -233,6 +236,7 @@ impl World {
             struck: self.counts.struck.clone(),
             marks: isx_core::marks::take(),
             frames: self.frames,
+            quorums: self.counts.quorums,
         }
     }
 

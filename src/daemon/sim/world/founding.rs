@@ -53,6 +53,8 @@ impl World {
             plan.requests_max = [PENDING_REQUESTS_MAX, 4, 12][rng_of_hedges.usize(..3)];
             plan.kinds.push(Fault::FullDisk);
         }
+        // Of fewer than three replicas no majority can tell which is right.
+        plan.kinds.retain(|&kind| kind != Fault::Rot || nodes >= 3);
         // It is the conductor that closes the shards of what is dropped.
         plan.conducts |= options.visits;
         let usual_clients = rng.usize(5..10);
@@ -75,7 +77,19 @@ impl World {
         world.janitor = quiet.start;
         world.visitors = visitors.clone();
         let cuts: &[&str] = [&[][..], &["h"], &["g", "p"]][rng.usize(..3)];
-        world.make_machines(nodes, engine, cuts, 3.min(nodes as u32));
+        let even: Vec<String> = (1..options.shards).map(|at| key_at(at, options.shards)).collect();
+        let even: Vec<&str> = even.iter().map(String::as_str).collect();
+        let cuts = if options.shards == 0 { cuts } else { &even };
+        world.make_machines(
+            nodes,
+            engine,
+            cuts,
+            if nodes > 5 && options.seed.is_multiple_of(2) {
+                5
+            } else {
+                3.min(nodes as u32)
+            },
+        );
         for number in 0..client_count {
             // Some runs show that operations end, the others that no node moves a leadership without need.
             let is_far = matches!(world.plan.sick, Some(Sickness::Far { .. }));
@@ -141,9 +155,16 @@ impl World {
     }
 
     pub(super) fn bare(options: &Options, nodes: usize, plan: Plan, clients: usize, trace: Trace) -> Self {
+        isx_core::knobs::set(plan.knobs);
+        let cold = (0..plan.cold_keys).map(|at| key_at(at, plan.cold_keys) + "c");
         let keys = HOT_KEYS
             .iter()
-            .map(|(service, keys)| (String::from(*service), keys.iter().map(|&key| key.to_owned()).collect()))
+            .map(|(service, keys)| {
+                (
+                    String::from(*service),
+                    keys.iter().map(|&key| key.to_owned()).chain(cold.clone()).collect(),
+                )
+            })
             .collect();
         Self {
             seed: options.seed,
@@ -322,4 +343,13 @@ impl World {
     fn cluster(&self) -> ClusterId {
         ClusterId(u128::from(self.seed) + 1)
     }
+}
+
+/// One of `count` keys of two letters that are spread evenly.
+fn key_at(at: usize, count: usize) -> String {
+    let number = at * 26 * 26 / count;
+    [number / 26, number % 26]
+        .iter()
+        .map(|&letter| char::from(b'a' + letter as u8))
+        .collect()
 }

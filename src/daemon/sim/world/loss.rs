@@ -1,5 +1,6 @@
 //! A machine that is lost for good, and what must come of it: the others hear nothing of what it says any more, and make
 //! again what it held.
+use super::quorum::has_majority_without;
 use super::trouble::Relief;
 use super::{Event, World};
 use crate::check::{Property, Violation, replicas};
@@ -77,7 +78,11 @@ impl World {
                 .and_then(|nodes| nodes.get(&id))
                 .is_some_and(|info| info.store_id != 0)
         });
-        know && self.judges.cover.shards().all(|shard| has_majority_without(shard, id))
+        know && self
+            .judges
+            .cover
+            .shards()
+            .all(|shard| has_majority_without(shard, &[id]))
     }
 
     /// Whether a machine is the lost one.
@@ -229,18 +234,4 @@ impl World {
         }
         self.laggard()
     }
-}
-
-/// Whether a shard has a majority, of both configurations where it is between two, without its copy on `node`.
-fn has_majority_without(shard: &ShardDescriptor, node: NodeId) -> bool {
-    [ReplicaRole::Outgoing, ReplicaRole::Incoming].iter().all(|&role| {
-        let voters = shard
-            .replicas
-            .iter()
-            .filter(|replica| replica.role == ReplicaRole::Voter || replica.role == role);
-        let (all, left) = voters.fold((0, 0), |(all, left), replica| {
-            (all + 1, left + usize::from(replica.node != node))
-        });
-        left > all / 2
-    })
 }

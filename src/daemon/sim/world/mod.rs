@@ -49,6 +49,7 @@ mod looking;
 mod loss;
 mod manual;
 mod options;
+mod quorum;
 mod sick;
 mod storage;
 mod stragglers;

@@ -19,6 +19,8 @@ pub struct Options {
     pub seed: u64,
     /// Nodes; drawn from 3 and 5 where 0.
     pub nodes: usize,
+    /// First shards of each of the two services; drawn from 1 to 3 where 0.
+    pub shards: usize,
     /// What the files are made of; drawn where `None`.
     pub engine: Option<Engine>,
     /// Faults; drawn where `None`.
@@ -54,6 +56,7 @@ impl Options {
         Self {
             seed,
             nodes: 0,
+            shards: 0,
             engine: None,
             plan: None,
             span: Span::secs(60),
@@ -129,6 +132,8 @@ pub struct Report {
     pub lost: bool,
     /// How often one with an empty disk was turned away.
     pub turned_away: u64,
+    /// How often a bare majority served while the other nodes were dead.
+    pub quorums: u64,
     /// How often a service was dropped.
     pub dropped: u64,
     /// Writes that were asked for several times: done, not done, not known.
@@ -181,6 +186,8 @@ pub(super) struct Counts {
     pub split: BTreeSet<String>,
     /// How often one with an empty disk was turned away.
     pub turned_away: u64,
+    /// How often a bare majority served while the other nodes were dead.
+    pub quorums: u64,
     /// How often a process died in each crash window.
     pub windows: BTreeMap<Window, u64>,
     /// Steps in which two processes died, the second while the first was down.

@@ -42,7 +42,9 @@ impl World {
             return;
         }
         let gap = Span(self.fault_rng.u64(50_000_000..=self.plan.gap_max.0.max(60_000_000)));
-        self.schedule.after(gap, Event::Strike);
+        let is_quiet = self.fault_rng.u32(..1000) < self.plan.quiet_spells;
+        self.schedule
+            .after(if is_quiet { Span::secs(4) } else { gap }, Event::Strike);
         let kind = self.plan.kinds[self.fault_rng.usize(..self.plan.kinds.len())];
         let length = Span(self.fault_rng.u64(20_000_000..=self.plan.length_max.0.max(30_000_000)));
         let machine = self.choose_victim();
@@ -124,7 +126,7 @@ impl World {
             let known = self.troubled_until.entry(place).or_default();
             *known = until.max(*known);
         }
-        let other = (machine + 1 + self.fault_rng.usize(..nodes - 1)) % nodes;
+        let other = (machine + 1 + self.fault_rng.usize(..nodes.max(2) - 1)) % nodes;
         match kind {
             Fault::Crash => {
                 let power = self.fault_rng.bool();
