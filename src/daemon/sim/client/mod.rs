@@ -11,6 +11,7 @@
 //! | `visits.rs` | use a service that is created and dropped over and over |
 //! | `hedge.rs` | send one write several times |
 //! | `orders.rs` | make users, labels and drains, and ask for them back |
+//! | `library.rs` | leave their attempts to the client library |
 //! | `operator.rs` | split, merge, move and freeze shards |
 //!
 //! `task.rs` is what they have in common: one request, asked until it is answered or given up.
@@ -37,6 +38,7 @@ mod budget;
 mod entities;
 mod family;
 mod hedge;
+mod library;
 mod messages;
 mod operator;
 mod orders;
@@ -181,6 +183,7 @@ pub struct Client {
     family: FamilyClient,
     visits: Visits,
     hedger: Hedger,
+    library: Option<Box<library::Library>>,
     /// Combined objects that it has asked for.
     pub combined: Vec<Combined>,
     /// Everything it was told.
@@ -237,6 +240,7 @@ impl Client {
             budget: Budget::default(),
             visits: Visits::default(),
             hedger: Hedger::default(),
+            library: None,
             family: FamilyClient::new(seed),
             combined: Vec::new(),
             records: Vec::new(),
@@ -332,12 +336,13 @@ impl Client {
         self.token
     }
     /// The time that a `Wake` named has come.
-    pub fn wake(&mut self, token: u64, turn: &mut Turn<'_>) {
+    pub fn wake(&mut self, token: u64, turn: &mut Turn<'_>) -> Result<(), Violation> {
         if token != self.token {
-            return;
+            return Ok(());
         }
         match &mut self.task {
             None => self.start(turn),
+            Some(_) if self.library.is_some() => self.wake_call(turn)?,
             Some(task) => {
                 if task.waits_for.take().is_some() {
                     // Nothing heard: the request or its answer may be lost, or only late.
@@ -353,21 +358,26 @@ impl Client {
                 self.try_again(turn);
             }
         }
+        Ok(())
     }
 
     /// The connection that an attempt went over broke, or was never there (`sent` is false then).
-    pub fn lost(&mut self, tag: u64, sent: bool, turn: &mut Turn<'_>) {
-        if self.hedge_lost(tag, sent) {
-            return;
+    pub fn lost(&mut self, tag: u64, sent: bool, turn: &mut Turn<'_>) -> Result<(), Violation> {
+        if self.library.is_some() {
+            return self.call_lost(tag, sent, turn);
         }
-        let Some(task) = &mut self.task else { return };
+        if self.hedge_lost(tag, sent) {
+            return Ok(());
+        }
+        let Some(task) = &mut self.task else { return Ok(()) };
         if task.waits_for != Some(tag) {
-            return;
+            return Ok(());
         }
         task.waits_for = None;
         task.is_open |= sent;
         let pause = Span::millis(self.rng.u64(5..80));
         self.wake_after(turn, pause);
+        Ok(())
     }
 
     /// An answer, perhaps to an attempt that was given up on.
@@ -378,6 +388,9 @@ impl Client {
         hint: Option<&RouteHint>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Violation> {
+        if self.library.is_some() {
+            return self.call_answered(tag, response, hint, turn);
+        }
         if let Some(hint) = hint {
             hint.correct(&mut self.map);
         }
@@ -405,7 +418,12 @@ impl Client {
                 ..served
             });
         }
-        match verdict {
+        self.go_to(verdict, turn);
+        Ok(())
+    }
+
+    fn go_to(&mut self, next: Next, turn: &mut Turn<'_>) {
+        match next {
             Next::Wait(task) => self.task = Some(task),
             Next::Retry(task, pause) => {
                 self.task = Some(task);
@@ -414,7 +432,6 @@ impl Client {
             Next::Done => self.rest(turn),
             Next::Then(kind, request) => self.go_on(turn, kind, request),
         }
-        Ok(())
     }
 
     fn take_answer(

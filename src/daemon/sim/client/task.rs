@@ -224,7 +224,10 @@ impl Client {
             waits_for: None,
         });
         self.next_number += 1;
-        self.try_again(turn);
+        match self.library {
+            Some(_) => self.begin_call(turn),
+            None => self.try_again(turn),
+        }
     }
 
     /// Sends the task's request once more, or gives up.

@@ -124,8 +124,8 @@ impl World {
     }
 
     /// The connection of an attempt broke, or could not be made.
-    pub(super) fn lost(&mut self, client: usize, tag: u64, sent: bool) {
-        self.take_turn(client, |client, turn| client.lost(tag, sent, turn));
+    pub(super) fn lost(&mut self, client: usize, tag: u64, sent: bool) -> Result<(), Violation> {
+        self.take_turn(client, |client, turn| client.lost(tag, sent, turn))
     }
 
     /// Gives a client its turn, and carries out what it wants.

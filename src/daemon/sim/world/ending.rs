@@ -23,6 +23,7 @@ const HEALED: Span = Span::secs(120);
 /// Runs a seed to its end: faults, then none, then every promise is looked at.
 pub fn run(options: &Options) -> Result<Report, Failure> {
     slips::make(options.slip);
+    isx_client_machine::slips::make(options.client_slip);
     let mut world = World::new(options);
     world.run_whole(options.span).map_err(|violation| Failure {
         seed: options.seed,
@@ -34,6 +35,7 @@ pub fn run(options: &Options) -> Result<Report, Failure> {
 /// Runs a seed and returns its faults, in order, up to where it fails or panics.
 pub fn story(options: &Options) -> Vec<String> {
     slips::make(options.slip);
+    isx_client_machine::slips::make(options.client_slip);
     let mut world = World::new(options);
     world.trace = Trace::kept();
     _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run_whole(options.span)));

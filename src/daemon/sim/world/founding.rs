@@ -132,6 +132,12 @@ impl World {
             let seed = stream(options.seed, 100 + number as u64);
             world.clients.push(Client::new(number + 1, seed, Mode::Hedges));
         }
+        // Half-broken machines are judged by clients that are patient.
+        let writers = world
+            .clients
+            .iter_mut()
+            .filter(|client| *client.mode() == Mode::Entities && world.plan.sick.is_none());
+        writers.step_by(2).for_each(Client::use_library);
         if options.hurries {
             world.clients.iter_mut().for_each(Client::hurry_operators);
         }

@@ -245,8 +245,9 @@ impl World {
                 let text = format!("{span} after the last fault: {lack}\n{}", self.describe());
                 return Err(Violation::new(property, text));
             }
-            // A look may read all rows, so the pauses grow.
-            let pause = Span(self.schedule.now().since(began).0 / 8).clamp(Span::millis(20), Span::millis(310));
+            // A look for what is left of messages reads all rows, so its pauses grow.
+            let longest = Span::millis(if property == Property::Drain { 310 } else { 20 });
+            let pause = Span(self.schedule.now().since(began).0 / 8).clamp(Span::millis(20), longest);
             let pause = (self.schedule.now() + pause).min(until);
             self.run_to(pause.max(next.unwrap_or(pause)))?;
         }
@@ -338,11 +339,10 @@ impl World {
                 request,
             } => {
                 if self.machines[machine].process.is_none() {
-                    self.lost(client, tag, false);
-                    return Ok(());
+                    return self.lost(client, tag, false);
                 }
                 self.asked.insert((client, tag), machine);
-                if request.role() >= Role::Admin {
+                if request.role() >= Role::Admin && !request.is_dry_run() {
                     let (boot, who, call) = (self.machines[machine].boot, principal.name.clone(), request.call().name);
                     self.audited.insert(
                         (client, tag),
@@ -394,10 +394,10 @@ impl World {
                     client.answered(tag, *response, hint.as_deref(), turn)
                 })?;
             }
-            Event::Lost { client, tag, sent } => self.lost(client, tag, sent),
+            Event::Lost { client, tag, sent } => self.lost(client, tag, sent)?,
             Event::ClientWake { client, token } => {
                 self.moment += 1;
-                self.take_turn(client, |client, turn| client.wake(token, turn));
+                self.take_turn(client, |client, turn| client.wake(token, turn))?;
             }
             Event::LogDone { machine, boot } => {
                 if self.process_of(machine, boot).is_some() {

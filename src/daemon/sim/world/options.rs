@@ -31,6 +31,8 @@ pub struct Options {
     pub bug: PlantedBug,
     /// A slip to be found.
     pub slip: Option<Slip>,
+    /// The same in the client library.
+    pub client_slip: Option<isx_client_machine::slips::Slip>,
     /// Entities have schemas, and clients put combined objects.
     pub families: bool,
     /// What is refused in them is parked, and clients do something about it.
@@ -62,6 +64,7 @@ impl Options {
             span: Span::secs(60),
             bug: PlantedBug::None,
             slip: None,
+            client_slip: None,
             families: false,
             parks: false,
             indexes: false,
