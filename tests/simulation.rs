@@ -12,10 +12,10 @@
     clippy::disallowed_types,
     reason = "a test stands in the real world, around the simulated one"
 )]
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use isx_core::node::Hibernation;
 use isx_core::planted::PlantedBug;
@@ -24,6 +24,8 @@ use isx_sim::check::Property;
 use isx_sim::fault::{Fault, Plan, Sickness};
 use isx_sim::{Engine, Options, Phase, Report, Step, Window};
 
+#[path = "simulation/bugs.rs"]
+mod bugs;
 #[path = "simulation/freezes.rs"]
 mod freezes;
 #[path = "simulation/kinds.rs"]
@@ -197,7 +199,7 @@ fn nothing_that_was_answered_as_not_done_happens() {
 
 /// Demands that clients that send a write several times find the bug.
 fn finds_hedging(bug: PlantedBug, plan: Plan, properties: &[Property]) {
-    search(bug, 60, properties, |seed| Options {
+    search(bug, 40, properties, |seed| Options {
         nodes: 3,
         engine: Some(Engine::Model),
         plan: Some(plan.clone()),
@@ -246,13 +248,11 @@ fn hedging(seed: u64, secs: u64) -> Options {
     }
 }
 
-/// Faults with weights of their own, three to seven nodes, and bounds that are tiny or huge.
+/// Faults with weights of their own, one to seven nodes, and bounds that are tiny or huge.
 #[test]
 fn a_swarm_is_survived() {
-    let (_, failures) = sweep("a_swarm_is_survived", seeds(24), |seed| Options {
-        nodes: 3 + seed as usize % 5,
-        plan: Some(Plan::swarm(seed)),
-        ..options(seed, variable("ISX_SIM_SECS", 20))
+    let (_, failures) = sweep("a_swarm_is_survived", seeds(24), |seed| {
+        kinds::Kind::Swarm.run(options(seed, variable("ISX_SIM_SECS", 20)))
     });
     assert!(failures.is_empty(), "{failures:?} failed");
 }
@@ -312,7 +312,7 @@ fn finds(bug: PlantedBug, plan: Plan, properties: &[Property]) {
 }
 
 fn finds_among(bug: PlantedBug, plan: Plan, nodes: usize, properties: &[Property]) {
-    finds_within(30, bug, plan, nodes, properties);
+    finds_within(40, bug, plan, nodes, properties);
 }
 
 fn finds_within(seeds: u64, bug: PlantedBug, plan: Plan, nodes: usize, properties: &[Property]) {
@@ -328,54 +328,19 @@ fn finds_on(engine: Engine, seeds: u64, bug: PlantedBug, plan: Plan, nodes: usiz
     });
 }
 
-/// Seeds in which a rare bug has shown itself: a search begins with them. After a change of what a seed does they may be like any
-/// other, and the search goes on until it finds new ones to be put here.
-const SHOWN_IN: &[(PlantedBug, u64)] = &[
-    (PlantedBug::DeafAsleep, 44),
-    (PlantedBug::ReadsAsleep, 50),
-    (PlantedBug::NamesBatchesAgain, 16),
-    (PlantedBug::AcknowledgesEarly, 21),
-    (PlantedBug::UnsealsUnproven, 12),
-    (PlantedBug::SplitForgetsChildren, 8),
-    (PlantedBug::SplitForgetsTimers, 10),
-    (PlantedBug::MergeForgetsClock, 17),
-    (PlantedBug::SnapshotsForgetWaiters, 6),
-    (PlantedBug::SkipsASync, 8),
-    (PlantedBug::SplitIsNotPinned, 42),
-];
-
-/// Runs seeds with the bug until one fails, and demands that it breaks one of `properties`, or an assertion. The
-/// first seed that fails decides, however many run beside it.
-fn search(bug: PlantedBug, count: u64, properties: &[Property], options: impl Fn(u64) -> Options + Sync) {
-    let known = SHOWN_IN.iter().filter(|(of, _)| *of == bug).map(|(_, seed)| *seed);
-    let first = variable("ISX_SIM_FIRST", 1);
-    let seeds: Vec<u64> = known
-        .chain(first..first + variable("ISX_SIM_BUG_SEEDS", count))
-        .collect();
-    let (next, failed) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
-    std::thread::scope(|scope| {
-        // Other searches run beside this one, and most end with their first seed: a second thread would work in vain.
-        for _ in 0..variable("ISX_SIM_JOBS", 1) {
-            scope.spawn(|| {
-                while failed.lock().unwrap().is_empty() {
-                    let at = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(&seed) = seeds.get(at) else { return };
-                    let run = Options { bug, ..options(seed) };
-                    if let Err(failure) = outcome(&run) {
-                        failed.lock().unwrap().insert(at, failure);
-                    }
-                }
-            });
-        }
+/// Runs seeds with the bug until one fails, and demands that it breaks one of `properties`, or an assertion.
+fn search(bug: PlantedBug, count: u64, properties: &[Property], options: impl Fn(u64) -> Options) {
+    let thread = std::thread::current();
+    let test = thread.name().expect("a test's thread has its name");
+    let found = bugs::search(&format!("{bug:?}"), test, count, |seed| Options {
+        bug,
+        ..options(seed)
     });
-    match failed.into_inner().unwrap().pop_first() {
-        Some((at, (broken, text))) => {
-            let is_expected = broken.is_none_or(|property| properties.contains(&property));
-            assert!(is_expected, "{bug:?} broke something else: {text}");
-            println!("{bug:?} was found by the run {} of the search:\n{text}", at + 1);
-        }
-        None => panic!("{} seeds did not notice {bug:?}", seeds.len()),
-    }
+    let (broken, text) = found.unwrap_or_else(|| panic!("{count} seeds did not notice {bug:?}"));
+    assert!(
+        broken.is_none_or(|property| properties.contains(&property)),
+        "{bug:?} broke something else: {text}"
+    );
 }
 
 /// A planted bug: the log thread reports a write as synced when it has only begun.
@@ -517,11 +482,12 @@ fn finds_reads_under_a_lease_that_slept_on() {
 /// A planted bug: a sleeping replica hears neither who asks for its vote nor that its leader is gone.
 #[test]
 fn finds_a_sleeper_that_does_not_vote() {
-    let plan = Plan {
-        hibernation: EAGER,
-        ..Plan::only(&[Fault::Crash])
-    };
-    finds(PlantedBug::DeafAsleep, plan, &[Property::Back, Property::CatchUp]);
+    search(
+        PlantedBug::DeafAsleep,
+        40,
+        &[Property::Core, Property::Back, Property::CatchUp],
+        |seed| kinds::Kind::Sleepers.run(options(seed, 10)),
+    );
 }
 
 /// Sleep after the shortest quiet.
@@ -646,13 +612,12 @@ fn finds_a_clock_that_a_merge_sets_forward() {
     // What is set aside is given back early, or a write that is repeated is done again.
     let properties = [Property::Ledger, Property::Once];
     // Few runs have a merge of such clocks while something is set aside.
-    finds_within(
-        100,
-        PlantedBug::MergeForgetsClock,
-        Plan::only(&[Fault::Leap]),
-        3,
-        &properties,
-    );
+    search(PlantedBug::MergeForgetsClock, 40, &properties, |seed| Options {
+        nodes: 3,
+        hurries: true,
+        plan: Some(Plan::only(&[Fault::Leap])),
+        ..options(seed, 30)
+    });
 }
 
 /// A planted bug: after a split the right half does not know any more what its entities have had.
@@ -1044,7 +1009,7 @@ fn a_nearly_full_disk_is_led_and_filled_no_more() {
     });
 }
 
-/// A planted bug: a leader whose disk is slow, or full, goes on leading.
+/// A planted bug: a leader whose disk is slow goes on leading.
 #[test]
 fn finds_a_sick_leader_that_stays() {
     let sync = Span::secs(5);
@@ -1053,6 +1018,11 @@ fn finds_a_sick_leader_that_stays() {
         PlantedBug::KeepsLeading,
         Plan::sick(Sickness::SlowDisk { sync, everywhere }),
     );
+}
+
+/// The same with a full disk.
+#[test]
+fn finds_a_full_leader_that_stays() {
     let machines = 1;
     finds_unserved(PlantedBug::KeepsLeading, Plan::sick(Sickness::NearlyFull { machines }));
 }

@@ -8,8 +8,8 @@ pub enum Kind {
     Faults,
     /// Writes that are sent several times.
     Hedging,
-    /// The same for a minute; not part of a sweep.
-    LongHedging,
+    /// Many shards sleep eagerly, and connections break.
+    Sleepers,
     /// Combined objects with indexes, whose refused messages are parked.
     Families,
     /// Processes die in one moment of one step.
@@ -28,10 +28,23 @@ pub enum Kind {
     Visits,
     /// A machine is lost for good.
     Loss,
+    /// Leaders of the directory are left behind while operators order and ask, and requests are forged.
+    Laggards,
+    /// The conductor dies behind a seal.
+    Forsaken,
+    /// Rows of one disk go bad all the time.
+    Rot,
+    /// A disk is slow or nearly full, or all are far apart.
+    Sick,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 11] = [
+    pub const ALL: [Kind; 16] = [
+        Kind::Sleepers,
+        Kind::Laggards,
+        Kind::Forsaken,
+        Kind::Rot,
+        Kind::Sick,
         Kind::Faults,
         Kind::Hedging,
         Kind::Families,
@@ -45,8 +58,9 @@ impl Kind {
         Kind::Loss,
     ];
 
-    pub fn run(self, seed: u64) -> Options {
-        let usual = options(seed, 20);
+    /// The usual run of a seed, made one of this kind.
+    pub fn run(self, usual: Options) -> Options {
+        let seed = usual.seed;
         match self {
             Kind::Visits => Options { visits: true, ..usual },
             Kind::Loss => Options {
@@ -54,7 +68,70 @@ impl Kind {
                 plan: Some(with_a_loss(seed)),
                 ..usual
             },
-            Kind::LongHedging => hedging(seed, 60),
+            Kind::Sleepers => {
+                let mut plan = Plan {
+                    hibernation: EAGER,
+                    ends_with_quorum: true,
+                    ..Plan::only(&[Fault::Pair, Fault::OneWay, Fault::Flap, Fault::Crash])
+                };
+                plan.weather.loss = 100;
+                Options {
+                    nodes: 3,
+                    shards: 5,
+                    plan: Some(plan),
+                    ..usual
+                }
+            }
+            Kind::Laggards => Options {
+                nodes: 4,
+                orders: true,
+                hurries: true,
+                plan: Some(Plan {
+                    slow_disks: true,
+                    gap_max: Span::secs(3),
+                    ..Plan::only(&[Fault::Laggard, Fault::StalledDisk, Fault::Restart, Fault::Forgery])
+                }),
+                ..usual
+            },
+            Kind::Forsaken => Options {
+                hurries: true,
+                plan: Some(Plan {
+                    conducts: true,
+                    forsaken: 500,
+                    ..Plan::drawn(seed)
+                }),
+                ..usual
+            },
+            Kind::Rot => Options {
+                engine: Some(Engine::Model),
+                plan: Some(Plan {
+                    aimed: 300,
+                    checkpoint_every: Span::secs(1),
+                    ..Plan::only(&[Fault::Rot, Fault::Rot, Fault::Rot, Fault::Crash, Fault::Isolate])
+                }),
+                ..usual
+            },
+            Kind::Sick => {
+                let all = [
+                    Sickness::SlowDisk {
+                        sync: Span::secs(1),
+                        everywhere: false,
+                    },
+                    Sickness::NearlyFull { machines: 1 },
+                    Sickness::Far {
+                        way: Span::millis(100),
+                        loss: 0,
+                        held_up: 50,
+                    },
+                ];
+                // The cluster has some seconds to adapt, before it is judged.
+                Options {
+                    nodes: 3,
+                    span: usual.span.max(Span::secs(25)),
+                    plan: Some(Plan::sick(all[seed as usize % 3])),
+                    ..usual
+                }
+            }
             Kind::Faults => usual,
             Kind::Hedging => Options { hedges: true, ..usual },
             Kind::Families => Options {
@@ -64,10 +141,18 @@ impl Kind {
                 ..usual
             },
             Kind::Windows => windows::dying_in(windows::of_two_steps(seed), usual),
-            Kind::Swarm => Options {
-                plan: Some(Plan::swarm(seed)),
-                ..usual
-            },
+            Kind::Swarm => {
+                let mut rng = fastrand::Rng::with_seed(seed.rotate_left(32));
+                Options {
+                    nodes: rng.usize(1..=7),
+                    shards: [1, 1, 2, 2, 3, 3, 8, 30][rng.usize(..8)],
+                    orders: rng.u32(..4) == 0,
+                    families: rng.u32(..4) == 0,
+                    hurries: rng.bool(),
+                    plan: Some(Plan::swarm(seed)),
+                    ..usual
+                }
+            }
             Kind::Blinks => Options {
                 nodes: 3,
                 plan: Some(Plan::only(&[Fault::Blink])),

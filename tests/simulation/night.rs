@@ -11,7 +11,7 @@ const SEEDS_PER_STEP: u64 = 4;
 
 fn run_of(seed: u64) -> (Kind, Options) {
     let kind = Kind::ALL[seed as usize % Kind::ALL.len()];
-    (kind, kind.run(seed))
+    (kind, kind.run(options(seed, variable("ISX_SIM_SECS", 20))))
 }
 
 /// One run of each kind, or as many as fit into `ISX_SWEEP_MINUTES`.

@@ -65,7 +65,7 @@ fn every_crash_window_is_met_and_survived() {
 #[test]
 fn finds_a_split_that_is_forgotten_before_its_half() {
     let properties = [Property::Log, Property::Lead, Property::CatchUp];
-    search(PlantedBug::SplitIsNotPinned, 100, &properties, |seed| {
+    search(PlantedBug::SplitIsNotPinned, 40, &properties, |seed| {
         let phase = [Phase::Synced, Phase::Told][seed as usize % 2];
         let step = Step::Split;
         dying_in(vec![Window { step, phase }], options(seed, 15))

@@ -80,6 +80,88 @@ all_slips! {
     FrozenRowsAreNotRead,
     /// Rows that a snapshot does not have stay when it is installed.
     InstallKeepsOldRows,
+    /// An answer may leave a second after the lease under which it was read.
+    AnswersOutliveLease,
+    /// A leader answers reads before it has applied what earlier leaders committed.
+    NewLeaderReadsEarly,
+    /// The directory is told of new replicas before their commit is on disk.
+    NewsLeaveUnsynced,
+    /// A request to an entity that is deleted by now is shown as unknown.
+    DeletedForgetRequests,
+    /// Rights are not checked once a request was handed on twice.
+    TrustsLaterHops,
+    /// A node may ask anything in its own name.
+    NodesMayAskAll,
+    /// A freeze lasts half as long as it says.
+    FreezeEndsEarly,
+    /// The right half of a frozen shard takes writes.
+    SplitForgetsFreeze,
+    /// A split is applied at another epoch than it names.
+    SplitIgnoresEpoch,
+    /// A change of replicas is applied at another epoch than it names.
+    ChangeIgnoresEpoch,
+    /// A learner that has nothing yet counts as caught up.
+    PromotesLaggards,
+    /// A plan is applied at a later configuration than it was made for.
+    StalePlansBegin,
+    /// Two operations about one node or shard run side by side.
+    OperationsNeverConflict,
+    /// The directory's leader answers without asking whether it still leads.
+    OperatorsAskUnconfirmed,
+    /// A node that registers again undoes an operator's change that its leader had not applied.
+    RegistersOverOrders,
+    /// The removal of a user is answered and not done.
+    UsersStayAfterRemoval,
+    /// The list of all operations leaves out cancelled ones.
+    EndedOperationsVanish,
+    /// A history forgets one version too many.
+    HistoryLosesAVersion,
+    /// A history names the oldest remembered request as the maker of a version.
+    HistoryNamesAnotherRequest,
+    /// A listing goes on behind the entity that did not fit its page.
+    PageSkipsAnEntity,
+    /// A ledger shows what is reserved as what was confirmed.
+    LedgerHidesWhatWasTaken,
+    /// An entity's activities show closed sessions as opened ones.
+    ActivitiesSwapCounts,
+    /// The list of children leaves out the first one.
+    ChildrenLackOne,
+    /// A status goes on counting deleted entities.
+    StatusCountsDeleted,
+    /// A node forgets entries of the audit trail that it made while a report was under way.
+    AuditForgetsUnreported,
+    /// A plan does not show its first step.
+    PlanHidesAStep,
+    /// The history of a split's right half does not show its beginning.
+    ShardHistoryLacksBirth,
+    /// The second copy of a forwarded request is served.
+    DoubledForwardsAreServed,
+    /// A proposed write whose time is up is told as not done.
+    LateWritesAreCalledRefused,
+    /// A start drops the log of a split's right half that is in no checkpoint.
+    OrphanLogsAreDropped,
+    /// A start finds the term in the log, and not the vote.
+    VotesAreNotRecovered,
+    /// A replica that is made again for a snapshot forgets the term that it had before the restart.
+    EmptyReplicaForgetsTerm,
+    /// A snapshot is installed before the checkpoint of a split.
+    SnapshotBeforeSplitIsSaved,
+    /// After a restart a merge does not wait for the split that makes its right shard.
+    MergeSkipsUnbornShard,
+    /// After a restart a merge does not bring its right shard up to the seal.
+    MergeDoesNotProveSeal,
+    /// A merged shard counts its changes on from those of its left part.
+    MergeForgetsPlace,
+    /// A replica keeps its own clock when it installs a snapshot.
+    SnapshotForgetsClock,
+    /// A shard stays between two configurations.
+    JointNeverEnds,
+    /// Messages take effect in a shard that their receiver has left.
+    ParcelsIgnoreSplit,
+    /// Messages that no longer fit their entry are acknowledged.
+    FullEntryAcknowledges,
+    /// Sleeping replicas of a shard with five voters wait for a fourth before they hold an election.
+    SleepersWantSpareVoter,
 }
 
 #[cfg(any(test, feature = "planted"))]

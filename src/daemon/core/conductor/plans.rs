@@ -7,6 +7,7 @@ use crate::placement::check;
 use crate::placement::plan::{self, BlockCode, Blocker, Goals, Plan, SplitBy, StepKind};
 use crate::placement::price::price;
 use crate::placement::view::ClusterView;
+use crate::slips::{Slip, slips};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
@@ -22,7 +23,12 @@ impl Conductor {
             nodes: of.nodes,
             zones: of.zones,
         };
-        let steps = planned.steps.iter().take(PLAN_STEPS_MAX).map(ToString::to_string);
+        let steps = planned
+            .steps
+            .iter()
+            .take(PLAN_STEPS_MAX)
+            .skip(slips(Slip::PlanHidesAStep).into())
+            .map(ToString::to_string);
         let notes = planned.notes.iter().map(|note| note.text.clone());
         let refusals = planned.refusals.iter().map(|blocker| blocker.text.clone());
         Ok(PlanView {

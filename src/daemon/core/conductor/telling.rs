@@ -4,6 +4,7 @@ use super::{Conductor, STEPS_SHOWN, Seen, TELL_TROUBLE_AFTER, Trouble, told};
 use crate::directory::Directory;
 use crate::placement::check;
 use crate::placement::view::ClusterView;
+use crate::slips::{Slip, slips};
 use isx_protocol::id::{OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpBlocker, OpView, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
@@ -27,6 +28,8 @@ impl Conductor {
         let view = self.cluster_view(see, None);
         let ops = see.directory.ledger.ops.values();
         let ops = ops.filter(|op| all || !op.state.is_over());
+        let ops =
+            ops.filter(|op| op.state != isx_protocol::op::OpState::Cancelled || !slips(Slip::EndedOperationsVanish));
         ops.map(|op| self.op_view(see, op, &view)).collect()
     }
 

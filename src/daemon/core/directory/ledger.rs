@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{put, remove};
 use crate::marks::{Mark, reached};
+use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -127,19 +128,21 @@ impl Ledger {
     /// What of a new goal is in the way of an operation under way.
     pub fn conflict(&self, goal: &Goal) -> Option<&Op> {
         let shards = goal.shards();
-        self.open().find(|op| {
-            let same_node = goal.node().is_some() && op.goal.node() == goal.node();
-            let same_shard = op.goal.shards().iter().any(|shard| shards.contains(shard));
-            let into_leaving = match *goal {
-                Goal::Move { to, .. } | Goal::AddReplica { to, .. } | Goal::Replace { new: to, .. } => {
-                    op.goal.node() == Some(to)
-                }
-                _ => false,
-            };
-            // A lost node that is being healed may still be told to leave.
-            let heals = matches!(op.goal, Goal::Heal { .. }) || matches!(goal, Goal::Heal { .. });
-            (same_node && !heals) || same_shard || into_leaving
-        })
+        self.open()
+            .find(|op| {
+                let same_node = goal.node().is_some() && op.goal.node() == goal.node();
+                let same_shard = op.goal.shards().iter().any(|shard| shards.contains(shard));
+                let into_leaving = match *goal {
+                    Goal::Move { to, .. } | Goal::AddReplica { to, .. } | Goal::Replace { new: to, .. } => {
+                        op.goal.node() == Some(to)
+                    }
+                    _ => false,
+                };
+                // A lost node that is being healed may still be told to leave.
+                let heals = matches!(op.goal, Goal::Heal { .. }) || matches!(goal, Goal::Heal { .. });
+                (same_node && !heals && !slips(Slip::OperationsNeverConflict)) || same_shard || into_leaving
+            })
+            .inspect(|_| reached(Mark::OperationsConflict))
     }
 
     /// Does the change; the same on every replica. `next_id` gives out ids.
@@ -234,7 +237,6 @@ impl Ledger {
             return LedgerOutcome::Op(Box::new(known.clone()));
         }
         if let Some(other) = self.conflict(&op.goal) {
-            reached(Mark::OperationsConflict);
             let text = format!(
                 "{} ({}) is {} and in the way; nothing was changed",
                 other.id, other.goal, other.state

@@ -3,6 +3,7 @@ use super::Directory;
 use super::history::told_of_node;
 use super::ledger::LedgerCommand;
 use super::rows::put;
+use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, OpId};
@@ -29,7 +30,9 @@ impl Directory {
         node.name = known.name.clone();
         node.zone = known.zone.clone();
         // The leader proposed this from what it had applied. An operator's change may lie before it in the log.
-        node.overlay = known.overlay.clone();
+        if !slips(Slip::RegistersOverOrders) {
+            node.overlay = known.overlay.clone();
+        }
         if known.membership == Membership::Pending {
             let text = format!("{} waits to be let in; nothing was changed", known.name);
             return Response::Error(WireError::new(Code::NodePending, text));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use super::DirectoryCommand;
 use super::ledger::{Ledger, LedgerCommand};
 use super::rows::{put, remove};
+use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::about::about;
 use isx_protocol::audit::{AuditEntry, Outcome};
@@ -69,7 +70,9 @@ impl Past {
         let is_known = self.events.values().any(|event| event.shard == news.now.id);
         for (mut kind, mut text) in facts(news, wall_ms) {
             // The map forgets a shard when it hears of a part of it first.
-            if kind == ShardEventKind::Create && is_known {
+            if kind == ShardEventKind::Create
+                && (is_known || news.parent.is_some() && slips(Slip::ShardHistoryLacksBirth))
+            {
                 kind = ShardEventKind::Split;
                 text = format!("{} was split at {}", news.now.id, news.now.range.end);
             }

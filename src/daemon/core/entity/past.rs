@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::head::{Head, Remembered};
 use crate::knobs;
+use crate::slips::{Slip, slips};
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::id::RequestId;
@@ -26,7 +27,10 @@ pub fn made_by(head: &Head) -> Option<RequestId> {
     if matches!(head.how, How::Message { .. }) {
         return None;
     }
-    let made = head.requests.iter().find(|known| makes(known, head.version));
+    let made = head
+        .requests
+        .iter()
+        .find(|known| makes(known, head.version) || slips(Slip::HistoryNamesAnotherRequest));
     made.map(|known| known.id)
 }
 
@@ -38,7 +42,7 @@ pub fn makes(known: &Remembered, version: u64) -> bool {
 /// The past with one more version, the oldest forgotten beyond the bound. Each lies behind its length.
 pub fn with(past: &Bytes, version: &Version) -> Bytes {
     let mut rest = &past[..];
-    if lengths(rest).count() + 1 >= knobs::head_versions_max()
+    if lengths(rest).count() + 1 + usize::from(slips(Slip::HistoryLosesAVersion)) >= knobs::head_versions_max()
         && let Some(oldest) = lengths(rest).next()
     {
         rest = &rest[oldest..];

@@ -9,6 +9,7 @@ use crate::knobs;
 use crate::marks::{Mark, reached};
 use crate::node::PlantedBug;
 use crate::replica::Replica;
+use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
@@ -91,13 +92,19 @@ pub(crate) fn deliver(
     let (mut applied, mut refused) = (0, 0);
     let counts = replica.is_leader();
     for parcel in parcels {
-        if !replica.shard.range.contains(&parcel.to) {
+        if !replica.shard.range.contains(&parcel.to) && !slips(Slip::ParcelsIgnoreSplit) {
             reached(Mark::ParcelBehindSplit);
             receipts.push((parcel.slot, Receipt::Elsewhere(RouteHint::find(map, &parcel.to))));
             continue;
         }
         if state.made() > knobs::made_bytes_max() {
-            receipts.push((parcel.slot, Receipt::Later));
+            let receipt = match parcel.content {
+                Content::Letters { first, .. } if slips(Slip::FullEntryAcknowledges) => {
+                    Receipt::Applied { last: first }
+                }
+                _ => Receipt::Later,
+            };
+            receipts.push((parcel.slot, receipt));
             continue;
         }
         let context = replica.context(&parcel.to, applying.wall_ms);

@@ -533,7 +533,7 @@ impl Node {
                 self.settle_inside(shard, seq, batch, state, effects)?;
             }
         }
-        if self.shards.prove_seal(right) {
+        if !slips(Slip::MergeDoesNotProveSeal) && self.shards.prove_seal(right) {
             reached(Mark::SealProvedByMerge);
             self.settle_inside(right.id, seq, batch, state, effects)?;
         }

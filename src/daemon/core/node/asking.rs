@@ -17,6 +17,7 @@ use crate::request::route::{Route, Router};
 use crate::request::{Asked, admit, intake, serve, status};
 use crate::shards::{freeze, membership, merge, seal, split, unseal};
 use crate::shares::Held;
+use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::time::Time;
 use crate::turn::turn;
@@ -57,7 +58,9 @@ impl Node {
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
-        if let Err(error) = admit::allowed(&principal, &request) {
+        if let Err(error) = admit::allowed(&principal, &request)
+            && !(hops > 1 && slips(Slip::TrustsLaterHops))
+        {
             let turn = &mut turn!(self, effects);
             self.requests
                 .refused(waiting.waiter, &principal, &request, error.code, turn);
@@ -684,6 +687,10 @@ impl Node {
             request: asked.request,
             by: asked.principal.name,
         };
+        if slips(Slip::OperatorsAskUnconfirmed) {
+            self.requests.confirm(read);
+            return Ok(());
+        }
         replica.read(self.clock.now, false, read);
         self.touch(DIRECTORY_SHARD);
         Ok(())

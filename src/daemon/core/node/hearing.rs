@@ -20,6 +20,7 @@ use crate::replica::{self, Committed, Incoming, Replica, Waiter, Waiting};
 use crate::shards::freeze;
 use crate::shards::hibernation::is_deaf;
 use crate::shards::snapshots::manifest_of;
+use crate::slips::{Slip, slips};
 use crate::state::{StagedCopy, State, StateError};
 use crate::time::Time;
 use crate::turn::turn;
@@ -371,7 +372,7 @@ impl Node {
         let start = self.shards.expect_snapshot(&raft)?;
         // What is ready is taken first: Raft must have nothing else in hand when it takes a snapshot.
         self.settle_replicas(state, effects);
-        if !self.shards.unsaved_births.is_empty() {
+        if !self.shards.unsaved_births.is_empty() && !slips(Slip::SnapshotBeforeSplitIsSaved) {
             reached(Mark::SnapshotBeforeBirthIsSaved);
             // This may be their parent: its snapshot takes the place of the log entries that make them. Or one of them: its
             // rows would be on disk before the parent has let go of them, and what the parent's log says of the time before
@@ -625,7 +626,9 @@ impl Node {
         mut delta: Delta,
         effects: &mut Effects,
     ) {
-        replica.entities = replica.entities.saturating_add_signed(delta.entities);
+        if delta.entities > 0 || !slips(Slip::StatusCountsDeleted) {
+            replica.entities = replica.entities.saturating_add_signed(delta.entities);
+        }
         replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
         self.messages

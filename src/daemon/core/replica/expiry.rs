@@ -1,6 +1,7 @@
 //! Who waits for an answer, and until when.
 use super::{Read, Replica};
 use crate::input::SessionId;
+use crate::slips::{Slip, slips};
 use crate::time::Time;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 
@@ -125,7 +126,12 @@ impl Replica {
                 .iter_mut()
                 .filter(|waiting| late(waiting) && waiting.waiter != Waiter::Own)
             {
-                unknown.push(*waiting);
+                if slips(Slip::LateWritesAreCalledRefused) {
+                    &mut harmless
+                } else {
+                    &mut unknown
+                }
+                .push(*waiting);
                 waiting.waiter = Waiter::Own;
             }
             waiters

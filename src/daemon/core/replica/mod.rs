@@ -45,6 +45,7 @@ use crate::limits::{
     APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
     REQUEST_DEDUP,
 };
+use crate::slips::{Slip, slips};
 use crate::state::{LogSeq, ReplicaMeta};
 use crate::time::Time;
 use election::Offer;
@@ -230,7 +231,7 @@ impl Replica {
             skip_bcast_commit: false,
             batch_append: false,
             priority: 0,
-            max_uncommitted_size: knobs::uncommitted_bytes_max(),
+            max_uncommitted_size: knobs::uncommitted_bytes_max().max(knobs::append_bytes_max()),
             max_committed_size_per_ready: APPLY_BYTES_MAX,
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -355,7 +356,9 @@ impl Replica {
         self.entities += taken.entities;
         self.bytes += taken.bytes;
         // The greater of two places: along a key they only grow.
-        self.history = self.history.max(taken.history);
+        if !slips(Slip::MergeForgetsPlace) {
+            self.history = self.history.max(taken.history);
+        }
     }
 
     /// Entities and bytes of one half of the shard, which the other half no longer counts. They are estimated until a later scan

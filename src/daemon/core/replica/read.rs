@@ -42,7 +42,14 @@ impl Replica {
         }
         let lease = self.lease().filter(|&until| lease_allowed && now < until);
         if let Some(until) = lease.filter(|_| self.reads_from() <= self.applied()) {
-            return Some((read, until));
+            return Some((
+                read,
+                if slips(Slip::AnswersOutliveLease) {
+                    until + Span::secs(1)
+                } else {
+                    until
+                },
+            ));
         }
         self.reads.push(read);
         None
@@ -56,6 +63,7 @@ impl Replica {
     /// keys: followers apply a split on their own, and the child may have answered writes.
     fn reads_from(&self) -> u64 {
         match self.readable {
+            _ if slips(Slip::NewLeaderReadsEarly) => 0,
             (term, index) if term == self.term() => index,
             _ => u64::MAX,
         }

@@ -196,7 +196,7 @@ impl Replica {
 
     /// Whether it is on disk for good how the shard's replicas changed last, with log writes synced up to `persisted`.
     pub fn is_kept(&self, persisted: LogSeq) -> bool {
-        self.kept_in <= persisted
+        self.kept_in <= persisted || slips(Slip::NewsLeaveUnsynced)
     }
 
     /// Writes the commit along with this step's log write, where something depends on it.

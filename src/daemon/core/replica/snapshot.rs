@@ -227,7 +227,9 @@ impl Replica {
             .reset((index, term), snapshot.metadata.conf_state.clone());
         self.log_from = incoming.log_from;
         self.shard = incoming.manifest.shard;
-        self.clock = incoming.manifest.clock;
+        if !slips(Slip::SnapshotForgetsClock) {
+            self.clock = incoming.manifest.clock;
+        }
         if !slips(Slip::SnapshotForgetsClients) {
             self.clients = incoming.manifest.clients;
         }

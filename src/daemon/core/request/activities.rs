@@ -11,6 +11,7 @@ use crate::entity::message::{
     Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
     rejections_row, source_row, split_parked_rest, tally_row,
 };
+use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::activity::{
     ActivityFilter, ActivityItem, ActivityView, MessageView, ParkedView, PartnerView, SendView,
@@ -96,7 +97,11 @@ impl Reader<'_> {
         };
         Ok(ActivityView {
             outstanding: tally.outstanding,
-            sessions: head.sessions,
+            sessions: if slips(Slip::ActivitiesSwapCounts) {
+                head.closed
+            } else {
+                head.sessions
+            },
             closed: head.closed,
             pairs,
             next,

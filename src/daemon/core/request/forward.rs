@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Asked, Requests};
 use crate::replica::Waiting;
 use crate::shares::Held;
+use crate::slips::{Slip, slips};
 use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
@@ -114,7 +115,7 @@ impl Requests {
 
     /// Whether a peer hands this request on for the first time.
     pub(crate) fn is_new_from(&mut self, peer: NodeId, id: u64) -> bool {
-        self.forwards.seen.entry(peer).or_default().is_new(id)
+        self.forwards.seen.entry(peer).or_default().is_new(id) || slips(Slip::DoubledForwardsAreServed)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::replica::{self, Replica};
 use crate::schemas::judge_to_read;
 use crate::shards::seal;
 use crate::sketch::Sketch;
+use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::time::Clock;
 use isx_protocol::change::History;
@@ -141,7 +142,13 @@ impl Reader<'_> {
             attached: row.attached,
             feeds: row.feeds,
         };
-        Ok(Response::Children(children.into_iter().map(of).collect()))
+        Ok(Response::Children(
+            children
+                .into_iter()
+                .skip(slips(Slip::ChildrenLackOne).into())
+                .map(of)
+                .collect(),
+        ))
     }
 
     fn history(&self, position: &Position) -> Result<Response, StateError> {
@@ -191,7 +198,11 @@ impl Reader<'_> {
                 return ControlFlow::Continue(());
             };
             if items.len() == limit as usize || bytes >= LIST_BYTES_MAX {
-                next = Some(position.clone());
+                next = Some(if slips(Slip::PageSkipsAnEntity) {
+                    position.successor()
+                } else {
+                    position.clone()
+                });
                 return ControlFlow::Break(());
             }
             let size = entity.document.len() as u32;

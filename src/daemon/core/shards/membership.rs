@@ -20,6 +20,7 @@ use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiter, Waiting};
+use crate::slips::{Slip, slips};
 use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
@@ -83,7 +84,7 @@ impl Seen<'_> {
         if let Some(error) = busy(shard) {
             return Err(error);
         }
-        if shard.epoch != epoch {
+        if shard.epoch != epoch && !slips(Slip::ChangeIgnoresEpoch) {
             return Err(stale_epoch(shard, epoch));
         }
         if replica.has_pending_change() {
@@ -187,7 +188,7 @@ pub(crate) fn apply(
             if let Some(error) = busy(&shard) {
                 return Err(error);
             }
-            if shard.epoch != *epoch {
+            if shard.epoch != *epoch && !slips(Slip::ChangeIgnoresEpoch) {
                 return Err(stale_epoch(&shard, *epoch));
             }
             well_formed(&shard, changes)?;
@@ -225,7 +226,7 @@ pub(crate) fn apply(
 
 /// Ends a step that goes through a joint configuration, if this is the leader and the time has come.
 pub(crate) fn leave_joint(replica: &mut Replica, now: Time) {
-    if !replica.should_leave_joint() {
+    if !replica.should_leave_joint() || slips(Slip::JointNeverEnds) {
         return;
     }
     let waiting = Waiting {

@@ -35,7 +35,7 @@ pub(crate) fn check(
     at: &Position,
     child: ShardId,
 ) -> Result<(KeyRange, KeyRange), WireError> {
-    if shard.epoch != epoch {
+    if shard.epoch != epoch && !slips(Slip::SplitIgnoresEpoch) {
         return Err(stale_epoch(shard, epoch));
     }
     if let Some(error) = busy(shard) {
@@ -71,7 +71,7 @@ pub(crate) fn cut(
         epoch,
         replicas: parent.shard.replicas.clone(),
         sealed: None,
-        frozen: parent.shard.frozen,
+        frozen: parent.shard.frozen.filter(|_| !slips(Slip::SplitForgetsFreeze)),
         newest_replica: parent.shard.newest_replica,
         absorbed: Vec::new(),
         // It begins with their rows.
