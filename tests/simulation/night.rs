@@ -4,47 +4,107 @@ use std::time::{Duration, Instant};
 
 use super::kinds::Kind;
 use super::*;
+use isx_core::marks::{Mark, Reached};
 use isx_core::slips::Slip;
 
 /// Any change makes another run of a seed, so a smaller world gets this many seeds to show the failure.
 const SEEDS_PER_STEP: u64 = 4;
 
+/// The kind is drawn: taken in turn, it would always meet the same residues of the seed, which choose other things.
 fn run_of(seed: u64) -> (Kind, Options) {
-    let kind = Kind::ALL[seed as usize % Kind::ALL.len()];
+    let kind = Kind::ALL[fastrand::Rng::with_seed(!seed.rotate_left(17)).usize(..Kind::ALL.len())];
     (kind, kind.run(options(seed, variable("ISX_SIM_SECS", 20))))
 }
 
-/// One run of each kind, or as many as fit into `ISX_SWEEP_MINUTES`.
+/// A sweep of so many runs must have met every mark, window and fault.
+const COVERS_FROM: u64 = 10_000;
+
+/// What the runs that passed have met.
+#[derive(Default)]
+struct Coverage {
+    sums: BTreeMap<&'static str, u64>,
+    faults: BTreeMap<Fault, u64>,
+    windows: BTreeMap<Window, u64>,
+    pairs: BTreeSet<(Step, Step)>,
+    marks: Reached,
+}
+
+fn add<K: Ord>(sums: &mut BTreeMap<K, u64>, more: impl IntoIterator<Item = (K, u64)>) {
+    for (key, count) in more {
+        *sums.entry(key).or_default() += count;
+    }
+}
+
+impl Coverage {
+    fn add(&mut self, report: Report) {
+        add(
+            &mut self.sums,
+            [
+                ("runs", 1),
+                ("simulated ms", report.busy().as_millis()),
+                ("frames", report.frames),
+                ("messages of entities", report.messages),
+                ("bare majorities", report.quorums),
+            ],
+        );
+        add(&mut self.faults, report.struck);
+        add(&mut self.windows, report.windows);
+        add(&mut self.marks, report.marks);
+        self.pairs.extend(report.pairs);
+    }
+
+    /// Prints the counts, and returns what was never met.
+    fn tell(&self) -> Vec<String> {
+        println!("faults that took effect: {:?}\nmarks: {:?}", self.faults, self.marks);
+        println!(
+            "{} crashes in {} of {} windows; two nodes down in {} pairs of steps",
+            self.windows.values().sum::<u64>(),
+            self.windows.len(),
+            Window::all().count(),
+            self.pairs.len()
+        );
+        let faults = Fault::ALL
+            .iter()
+            .filter(|fault| !self.faults.contains_key(fault))
+            .map(|fault| format!("{fault:?}"));
+        let marks = Mark::ALL
+            .iter()
+            .filter(|mark| !self.marks.contains_key(mark))
+            .map(|mark| format!("{mark:?}"));
+        let windows = Window::all()
+            .filter(|window| !self.windows.contains_key(window))
+            .map(|window| window.to_string());
+        faults.chain(marks).chain(windows).collect()
+    }
+}
+
+/// `ISX_SIM_SEEDS` runs, and more until `ISX_SWEEP_MINUTES` are over.
 #[test]
 fn all_kinds_in_turn() {
     let (began, limit) = (
         Instant::now(),
         Duration::from_secs(60 * variable("ISX_SWEEP_MINUTES", 0)),
     );
-    let (mut first, count) = seeds(Kind::ALL.len() as u64);
-    let (mut sums, mut failed) = ([0; 5], Vec::new());
-    loop {
-        let (reports, failures) = sweep("all_kinds_in_turn", (first, count), |seed| run_of(seed).1);
-        for report in reports {
-            let secs = Span(report.ended.0 - report.leapt.0).as_millis() / 1_000;
-            let figures = [1, secs, report.faults, report.windows.values().sum(), report.messages];
-            sums.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
-        }
+    let (first, count) = seeds(40);
+    let (mut next, mut coverage, mut failed) = (first, Coverage::default(), Vec::new());
+    while next < first + count || began.elapsed() < limit {
+        let batch = count.min(250);
+        let (reports, failures) = sweep("all_kinds_in_turn", (next, batch), |seed| run_of(seed).1);
+        reports.into_iter().for_each(|report| coverage.add(report));
         if !limit.is_zero() {
             failures.iter().copied().for_each(keep);
         }
-        failed.extend(failures);
-        first += count;
-        let [runs, secs, faults, windows, messages] = sums;
+        failed.extend(failures.into_iter().map(|seed| (seed, run_of(seed).0)));
+        next += batch;
         println!(
-            "{} s, next seed {first}: {runs} runs passed with {secs} simulated s, {faults} faults, {windows} crashes in windows, {messages} messages; failed: {failed:?}",
-            began.elapsed().as_secs()
+            "{} s, next seed {next}: {:?}; failed: {failed:?}",
+            began.elapsed().as_secs(),
+            coverage.sums
         );
-        if began.elapsed() >= limit {
-            break;
-        }
     }
+    let unmet = coverage.tell();
     assert!(failed.is_empty(), "{failed:?} failed");
+    assert!(unmet.is_empty() || next - first < COVERS_FROM, "never met: {unmet:?}");
 }
 
 fn keep(seed: u64) {

@@ -26,12 +26,12 @@ fn minutes(hours: &str) -> u64 {
     hours.parse().map_or(0, |hours: f64| (hours * 60.0).ceil() as u64)
 }
 
-/// In the profile of tests, which keeps the checks of invariants.
+/// Optimised, and with the assertions of a release build only.
 fn sweep(minutes: u64) -> ExitCode {
     let status = Command::new(env!("CARGO"))
-        .args("test --workspace --test simulation -- all_kinds_in_turn --nocapture".split(' '))
+        .args("test --profile sweep --package isx-sim --test simulation -- all_kinds_in_turn --nocapture".split(' '))
         .env("ISX_SWEEP_MINUTES", minutes.to_string())
-        .env("ISX_SIM_SEEDS", "110")
+        .env("ISX_SIM_SEEDS", "250")
         .status();
     match status.expect("cargo runs").success() {
         true => ExitCode::SUCCESS,

@@ -153,6 +153,13 @@ pub struct Report {
     pub struck: BTreeMap<Fault, u64>,
 }
 
+impl Report {
+    /// Virtual time without leaps, and without the hour for which some runs switch all machines off at their end.
+    pub fn busy(&self) -> Span {
+        Span((self.ended.0 - self.leapt.0) % Span::secs(3_600).0)
+    }
+}
+
 /// A run that broke a promise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
