@@ -11,13 +11,13 @@ use tokio::time::{sleep, timeout_at};
 use super::connection::{Connection, DialError};
 use super::dialler::Dialler;
 use super::{Client, ClientError, ConnectError, ConnectOptions, SILENT_AFTER};
+use isx_client_machine::{self as machine, Cluster};
 use isx_protocol::client_record::RequestIds;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::Class;
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::request::{Request, RouteHint};
-use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor, ShardMap};
-use isx_protocol::target::Target;
+use isx_protocol::request::Request;
+use isx_protocol::shard_map::{Membership, NodeInfo, ShardMap};
 
 /// How often time limits and silence are looked at while requests wait.
 const WATCH_EVERY: Duration = Duration::from_millis(25);
@@ -260,30 +260,6 @@ impl Shared {
         self.ids.lock().expect("no code panics while it holds this lock")
     }
 
-    pub(super) fn leader_of(&self, target: &Target) -> Option<(u64, NodeId)> {
-        self.state().leader_of(target)
-    }
-
-    /// Who leads, with a connection that seems to work.
-    pub(super) fn usable_leader(&self, target: &Target) -> Option<(u64, Arc<Connection>)> {
-        let state = self.state();
-        let (term, node) = state.leader_of(target)?;
-        let up = state.links.get(&node)?.up.as_ref()?;
-        (!up.is_silent.load(Ordering::Relaxed)).then(|| (term, up.clone()))
-    }
-
-    pub(super) fn learn_hint(&self, hint: &RouteHint) {
-        hint.correct(&mut self.state().map);
-    }
-
-    /// A node that was believed to lead says that the shard has no leader.
-    pub(super) fn doubt(&self, target: &Target, node: NodeId) {
-        let mut state = self.state();
-        if let Some(shard) = state.shard_of(target).map(|shard| shard.id) {
-            state.map.doubt_leader(shard, node);
-        }
-    }
-
     pub(super) fn dial_ended(&self, node: NodeId, result: Result<Arc<Connection>, DialError>) {
         let mut state = self.state();
         let now = Instant::now();
@@ -373,20 +349,45 @@ impl Drop for Shared {
     }
 }
 
-impl State {
-    pub(super) fn shard_of(&self, target: &Target) -> Option<&ShardDescriptor> {
-        match target {
-            Target::Position(position) => self.map.find(position),
-            Target::Shard(shard) => self.map.shard(*shard),
-            Target::Any => None,
+/// The state for one step of a call. It locks at its first use, so that a plain answer takes no lock.
+pub(super) struct LazyState<'c> {
+    shared: &'c Shared,
+    guard: Option<MutexGuard<'c, State>>,
+}
+
+impl<'c> LazyState<'c> {
+    pub(super) fn new(shared: &'c Shared) -> Self {
+        Self { shared, guard: None }
+    }
+
+    pub(super) fn locked(&mut self) -> &mut State {
+        self.guard.get_or_insert_with(|| self.shared.state())
+    }
+
+    pub(super) fn connection(&mut self, node: NodeId) -> Option<&Arc<Connection>> {
+        self.locked().links.get(&node)?.up.as_ref()
+    }
+}
+
+impl Cluster for LazyState<'_> {
+    fn map(&mut self) -> &mut ShardMap {
+        &mut self.locked().map
+    }
+
+    fn link(&mut self, node: NodeId) -> machine::Link {
+        match self.connection(node) {
+            Some(up) if up.is_silent.load(Ordering::Relaxed) => machine::Link::Silent,
+            Some(_) => machine::Link::Up,
+            None => machine::Link::Down,
         }
     }
 
-    pub(super) fn leader_of(&self, target: &Target) -> Option<(u64, NodeId)> {
-        match target {
-            Target::Shard(shard) => self.map.leader(*shard),
-            _ => self.map.leader(self.shard_of(target)?.id),
-        }
+    fn nodes(&mut self) -> Vec<NodeId> {
+        self.locked().links.keys().copied().collect()
+    }
+
+    fn next_turn(&mut self) -> usize {
+        self.shared.turn.fetch_add(1, Ordering::Relaxed) as usize
     }
 }
 

@@ -63,7 +63,7 @@ use links::{Link, REDIAL_MIN, Shared, first_to_answer, look_out};
 pub(crate) use list::list;
 pub use list::{ListPage, ListQuery};
 pub use options::{ConnectOptions, Identity};
-use route::Attempts;
+use route::Earlier;
 pub use sent::Delivery;
 pub use watch::{Scope, Watch, WatchEvent};
 
@@ -73,7 +73,6 @@ use isx_protocol::error::WireError;
 use isx_protocol::id::{ClusterId, NodeId, RequestId};
 use isx_protocol::request::{Change, Condition, Entity, NodeStatus, Request, Response, Write, Written};
 use isx_protocol::shard_map::{MapView, NodeInfo};
-use isx_protocol::target::Target;
 
 /// A request that has waited for this long, and for three round trips to its node beside that, makes the client ask who should answer it.
 pub const SILENT_AFTER: Duration = Duration::from_millis(200);
@@ -225,8 +224,8 @@ impl Client {
     /// ([`REQUEST_MEMORY`](isx_protocol::error::REQUEST_MEMORY)). Where that is over, or the time is `None` because it is unknown,
     /// no refusal rules out that the write was done, and each ends as unknown.
     pub async fn repeat(&self, write: Write, first_sent: Option<SystemTime>) -> Result<Written, ClientError> {
-        let attempts = Attempts::since(first_sent);
-        match self.ask_after(Request::Write(write), attempts, self.timeout()).await? {
+        let earlier = Earlier::Sent(first_sent);
+        match self.ask_after(Request::Write(write), earlier, self.timeout()).await? {
             Response::Written(written) => Ok(written),
             _ => Err(unexpected("write")),
         }
@@ -425,32 +424,24 @@ impl Client {
         }
         let client = self.clone();
         tokio::spawn(async move {
-            let deadline = Instant::now() + client.timeout();
-            let _ = client
-                .route(&Target::Any, &Request::Map, Attempts::none(), deadline)
-                .await;
+            let _ = client.route(&Request::Map, Earlier::Never, client.timeout()).await;
         });
     }
 
     /// Like [`Client::request`], with a time limit of its own.
     pub async fn request_within(&self, request: Request, limit: Duration) -> Result<Response, ClientError> {
-        self.ask_after(request, Attempts::none(), limit).await
+        self.ask_after(request, Earlier::Never, limit).await
     }
 
-    /// Asks for something after these attempts.
-    async fn ask_after(&self, request: Request, attempts: Attempts, limit: Duration) -> Result<Response, ClientError> {
+    /// Asks for something that may have been sent before.
+    async fn ask_after(&self, request: Request, earlier: Earlier, limit: Duration) -> Result<Response, ClientError> {
         let request = self.as_meant(request)?;
         let Ok(_permit) = self.shared.permits.acquire().await else {
             unreachable!("the semaphore is never closed");
         };
-        let deadline = Instant::now() + limit;
         self.refresh_map();
         self.begins(&request);
-        let answer = match self.route(&request.target(), &request, attempts, deadline).await {
-            Ok(Response::Error(error)) => Err(ClientError::Refused(error)),
-            Ok(response) => Ok(response),
-            Err(failure) => Err(self.fail(&request, failure, limit)),
-        };
+        let answer = self.route(&request, earlier, limit).await;
         self.ends(&request, &answer);
         answer
     }

@@ -4,12 +4,12 @@
 //! rest is asked for anew; neighbours that became one are asked together again. So no event of the cluster needs to be
 //! heard of, and none can be missed.
 use std::collections::{BTreeMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::route::Attempts;
+use super::route::Earlier;
 use super::{Client, ClientError, unexpected};
 use isx_protocol::change::{
     CHANGES_MAX, CHANGES_WAIT_MS_MAX, Change, Changed, Cursor, TokenError, key_range, prefix_range,
@@ -271,14 +271,10 @@ impl Watch {
         let limit = wait + client.timeout();
         let task = self.tasks.spawn(async move {
             // Not among the requests that are limited in number: it may wait for long.
-            let answer = client
-                .route(&request.target(), &request, Attempts::none(), Instant::now() + limit)
-                .await;
-            let result = match answer {
+            let result = match client.route(&request, Earlier::Never, limit).await {
                 Ok(Response::Changed(changed)) => Ok(*changed),
-                Ok(Response::Error(error)) => Err(ClientError::Refused(error)),
                 Ok(_) => Err(unexpected("changes")),
-                Err(failure) => Err(client.fail(&request, failure, limit)),
+                Err(error) => Err(error),
             };
             if result.is_err() {
                 sleep(PAUSE).await;
