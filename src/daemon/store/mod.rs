@@ -16,15 +16,15 @@
 //! What is promised: an append or checkpoint that returned is on the disk; one that did not return is there whole or
 //! not at all; every value is checked against a checksum that binds it to its place before it is handed out; a failed
 //! write or sync ends the handle, and nothing is retried on it; a store is never "started fresh" over an identity.
-//! What is not: damage to redb's own pages that makes a row *vanish* is only found when redb verifies its pages (after
-//! a crash; [`open`] says when else), by the count of replicas kept here, or by
-//! comparing state between replicas.
+//! redb's own pages are verified too (`verify`). What is not promised: damage to the very last write can look like a crash during that
+//! write, and is then taken for one.
 //!
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
 //! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` and `cache` over `view` (rows in memory, and as the file
-//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `shortcut` (blocks with one read), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
+//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `shortcut` (blocks with one read),
+//! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -50,6 +50,7 @@ mod log_file;
 mod merge;
 mod model;
 mod open;
+mod page;
 #[cfg(test)]
 mod page_tests;
 mod paths;
@@ -66,6 +67,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod verify;
 mod view;
 mod writer;
 

@@ -4,11 +4,10 @@
 //! one of the writer's pages first. So the store watches the leaf pages that redb writes and reads, and notes where in the file each value lies.
 //!
 //! A note is only a hint. The bytes count if their checksum fits the table and the key, and otherwise the reader asks redb. That is safe for
-//! blocks alone: a process never stores two contents under one block's key. If redb changes the layout of its leaves, reads get slower and
-//! a test fails.
+//! blocks alone: a process never stores two contents under one block's key.
 use std::cell::{Cell, RefCell};
 use std::io::{self, IoSliceMut};
-use std::ops::{Bound, Range};
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -17,13 +16,13 @@ use redb::{BackendError, StorageBackend};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::filter::hash;
+use super::page::pairs;
+use super::verify::Verifier;
 
 /// A note is `offset | length | part of the key's hash`, which reaches over the first TiB of a file. Unit: bits.
 const TAG_BITS: u32 = 11;
 const LENGTH_BITS: u32 = 13;
 const OFFSET_BITS: u32 = 64 - LENGTH_BITS - TAG_BITS;
-/// First byte of a leaf page of redb.
-const LEAF: u8 = 1;
 
 thread_local! {
     /// Used again and again, so that it stays in the processor's cache.
@@ -104,7 +103,7 @@ impl Shortcuts {
         if !self.is_open.load(Relaxed) {
             return;
         }
-        for (key, value) in (0..).map_while(|number| pair(page, number)) {
+        for (key, value) in pairs(page) {
             let (offset, length) = (offset + value.start as u64, value.len() as u64);
             if offset >> OFFSET_BITS != 0 || length >> LENGTH_BITS != 0 {
                 continue;
@@ -135,23 +134,17 @@ fn read_cached(file: &std::fs::File, offset: u64, out: &mut [u8]) -> rustix::io:
     preadv2(file, &mut [IoSliceMut::new(out)], offset, ReadWriteFlags::NOWAIT)
 }
 
-/// A key of a leaf and where its value lies; `None` behind the last one, and for any other page.
-///
-/// redb's docs/design.md has the layout: `type: u8 | padding: u8 | pairs: u16 | ends of keys: u32* | ends of values: u32* | keys | values`.
-fn pair(page: &[u8], number: usize) -> Option<(&[u8], Range<usize>)> {
-    let &[LEAF, _, low, high] = page.first_chunk()? else {
-        return None;
-    };
-    let pairs = Some(usize::from(u16::from_le_bytes([low, high]))).filter(|&pairs| number < pairs)?;
-    let end = |at: usize| Some(u32::from_le_bytes(*page.get(4 + 4 * at..)?.first_chunk()?) as usize);
-    let span = |at: usize| Some(at.checked_sub(1).map_or(Some(4 + 8 * pairs), end)?..end(at)?);
-    let value = span(pairs + number).filter(|value| page.get(value.clone()).is_some())?;
-    Some((page.get(span(number)?)?, value))
-}
-
 /// The file as redb gets it.
 #[derive(Debug)]
-pub(super) struct Watched(pub(super) Arc<Shortcuts>);
+pub(super) struct Watched(Arc<Shortcuts>, Verifier);
+
+impl Watched {
+    /// Fails if a page is damaged that redb needs to open the file. `is_block` tells whether a key and its stored value are a block.
+    pub(super) fn new(shortcuts: Arc<Shortcuts>, is_block: fn(&[u8], &[u8]) -> bool) -> io::Result<Self> {
+        let verifier = Verifier::open(&*shortcuts.backend, is_block)?;
+        Ok(Self(shortcuts, verifier))
+    }
+}
 
 /// Methods for locks, which are the file's own.
 macro_rules! locks {
@@ -165,12 +158,14 @@ macro_rules! locks {
 impl StorageBackend for Watched {
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         self.0.read_at(offset, out)?;
+        self.1.check(offset, out)?;
         self.0.note(offset, out);
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.0.backend.write(offset, data)?;
+        self.1.note(offset, data);
         self.0.note(offset, data);
         Ok(())
     }

@@ -97,7 +97,10 @@ impl Drop for OpenDatabase {
 impl File {
     /// Opens a redb file whose blocks can be read by shortcuts. An empty file becomes a new database.
     pub(super) fn watched(builder: &redb::Builder, shortcuts: Arc<Shortcuts>) -> Result<Self, redb::DatabaseError> {
-        let database = Some(builder.create_with_backend(Watched(shortcuts.clone()))?);
+        let watched = Watched::new(shortcuts.clone(), |key, sealed| {
+            checked(Table::Blocks, key, sealed).is_ok()
+        })?;
+        let database = Some(builder.create_with_backend(watched)?);
         shortcuts.opened();
         let shortcuts = Some(shortcuts);
         Ok(File::Redb(Arc::new(OpenDatabase { database, shortcuts })))
