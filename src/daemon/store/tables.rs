@@ -337,6 +337,10 @@ impl View {
                     let Some((key, value)) = range.next_back().transpose().map_err(ReadFault::failed)? else {
                         return Ok(None);
                     };
+                    // A misplaced leaf has valid values under other keys, and redb returns them.
+                    if !(from..=to).contains(&key.value()) {
+                        return Ok(None);
+                    }
                     read(key.value(), checked(*table, key.value(), value.value())?).map(Some)
                 },
                 ReadFault::Failed,
@@ -373,7 +377,11 @@ impl View {
                 || {
                     let mut range = opened.range::<&[u8]>(start..end).map_err(ReadFault::failed)?;
                     let found = range.nth(count).transpose().map_err(ReadFault::failed)?;
-                    Ok(found.map(|(key, _)| Bytes::copy_from_slice(key.value())))
+                    match found.map(|(key, _)| Bytes::copy_from_slice(key.value())) {
+                        // Callers go on from this key, and would never end.
+                        Some(key) if !(start..end).contains(&&key[..]) => Err(ReadFault::Checksum { key }),
+                        found => Ok(found),
+                    }
                 },
                 ReadFault::Failed,
             ),
