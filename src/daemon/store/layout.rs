@@ -166,6 +166,8 @@ pub(super) const FORMAT_OLDEST: u32 = 3;
 pub(super) const FORMAT_KEY: Bytes = Bytes::from_static(b"format");
 pub(super) const LEVELS_KEY: Bytes = Bytes::from_static(b"levels");
 pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(b"checkpoint");
+/// Counts starts, checkpoints and installs. The log repeats it, which shows a state file that has gone back to an earlier commit.
+pub(super) const GENERATION_KEY: Bytes = Bytes::from_static(b"generation");
 
 /// First byte of a row of the table of replicas.
 const REPLICA_VERSION: u8 = 1;

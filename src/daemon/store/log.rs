@@ -109,6 +109,7 @@ impl LogWriter {
 
     /// Notes what the state file has now; segments that count no more go with the next appends.
     pub fn trim(&mut self, trim: Trim) -> Result<(), WriteError> {
+        self.index.note_generation(trim.generation);
         for (shard, durable) in trim.shards {
             self.index.set_durable(shard, durable);
         }
@@ -268,6 +269,8 @@ pub(super) struct LogIndex {
     droppable: BTreeSet<u64>,
     /// Log writes of a shard up to here hold no entry that counts.
     floors: BTreeMap<ShardId, LogSeq>,
+    /// The newest generation that the state file has synced.
+    generation: u64,
 }
 
 #[derive(Debug, Default)]
@@ -302,6 +305,16 @@ impl Part {
 }
 
 impl LogIndex {
+    /// The newest generation of the state file that the log names. The log may lack entries that an older one needs.
+    pub(super) fn generation_needed(&self) -> u64 {
+        self.floors.get(&STATE_FILE).map_or(0, |floor| floor.0)
+    }
+
+    /// The next record will name this generation.
+    pub(super) fn note_generation(&mut self, generation: u64) {
+        self.generation = self.generation.max(generation);
+    }
+
     /// A segment that is there, whatever it holds.
     fn note(&mut self, segment: u64) {
         if self.segments.entry(segment).or_default().live == 0 {
@@ -456,6 +469,9 @@ impl LogIndex {
                 }
             }
         }
+        if self.generation > self.generation_needed() {
+            floors.insert(STATE_FILE, LogSeq(self.generation));
+        }
         self.floors.extend(&floors);
         (gone, floors.into_iter().collect())
     }
@@ -464,7 +480,7 @@ impl LogIndex {
     fn floors(&self) -> Floors {
         let is_above = |(shard, floor): &(&ShardId, &LogSeq)| {
             let oldest = self.shards.get(shard).and_then(VecDeque::front);
-            oldest.is_some_and(|part| part.seq <= **floor)
+            **shard == STATE_FILE || oldest.is_some_and(|part| part.seq <= **floor)
         };
         let floors = self.floors.iter().filter(is_above);
         floors.map(|(&shard, &floor)| (shard, floor)).collect()
@@ -490,5 +506,7 @@ fn release(segments: &mut BTreeMap<u64, Segment>, droppable: &mut BTreeSet<u64>,
     }
 }
 
+/// No shard has this id. Its floor is the state file's generation: floors pass from segment to segment, and earlier builds ignore this one.
+const STATE_FILE: ShardId = ShardId(u64::MAX);
 /// A checkpoint frees many at a time. Unit: segments.
 const REMOVALS_PER_APPEND: usize = 64;

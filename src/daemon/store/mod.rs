@@ -388,6 +388,8 @@ impl From<ReadFault> for StateError {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Trim {
     shards: Vec<(ShardId, Durable)>,
+    /// The state file's generation that holds this.
+    generation: u64,
 }
 
 /// What the state file holds of one shard, durably.

@@ -7,9 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::area::Area;
 use super::layout::{
-    CHECKPOINT_KEY, Checkpointed, FORMAT, FORMAT_KEY, FORMAT_OLDEST, Files, ReadFault, StoredReplica, Table, row_error,
+    CHECKPOINT_KEY, Checkpointed, FORMAT, FORMAT_KEY, FORMAT_OLDEST, Files, GENERATION_KEY, ReadFault, StoredReplica,
+    Table, row_error,
 };
-use super::log::{LogWriter, read_log};
+use super::log::{LogWriter, ReadLog, read_log};
 use super::runs::Sizes;
 use super::segments::{Fault, Medium, Segments};
 use super::staging::Staging;
@@ -171,16 +172,8 @@ pub(super) fn assemble(
 
     let staging = Arc::new(Staging::new(staging));
     let (replicas, checkpointed) = read_state(&state, &files)?;
-    let read = read_log(&mut log, &files, &replicas)?;
-    // Each checkpoint names the last log write that was synced when it was frozen. A log that ends before it has lost
-    // what this node acknowledged: it was replaced, or restored from an older copy than the state.
-    if read.last < checkpointed.covered {
-        return Err(OpenError::LogBehind {
-            path: files.log,
-            last: read.last,
-            needed: checkpointed.covered,
-        });
-    }
+    let mut read = read_log(&mut log, &files, &replicas)?;
+    let mut generation = check_ages(&read, &state, checkpointed, &files)?;
     // `log_from` of an install may lie ahead of what had been written: those numbers are used up, too.
     let reserved = replicas.iter().map(|replica| replica.meta.log_from).max();
     let last_seq = read.last.max(reserved.unwrap_or_default());
@@ -196,7 +189,9 @@ pub(super) fn assemble(
         Some(_) => {
             let path = files.state.clone();
             upgrade::mark(&state).map_err(|source| OpenError::Upgrade { path, source })?;
-            begin_life(&state, &files.state)?
+            generation += 1;
+            read.index.note_generation(generation);
+            begin_life(&state, generation, &files.state)?
         }
         None => 0,
     };
@@ -210,6 +205,7 @@ pub(super) fn assemble(
         left,
         shards,
         covered: checkpointed.covered,
+        generation,
     };
     let readers = Arc::new(());
     let store = Store::new(
@@ -232,24 +228,52 @@ pub(super) fn assemble(
     })
 }
 
-/// Counts this start, durably, before any node can be told of it.
-fn begin_life(state: &File, path: &std::path::Path) -> Result<u64, OpenError> {
+/// Refuses files of which one is older than the other has recorded. Returns the state file's generation.
+fn check_ages(log: &ReadLog, state: &File, checkpointed: Checkpointed, files: &Files) -> Result<u64, OpenError> {
+    // Each checkpoint names the last log write that was synced when it was frozen. A log that ends before it has lost
+    // what this node acknowledged: it was replaced, or restored from an older copy than the state.
+    if log.last < checkpointed.covered {
+        return Err(OpenError::LogBehind {
+            path: files.log.clone(),
+            last: log.last,
+            needed: checkpointed.covered,
+        });
+    }
+    // One bit of redb's header, or one lost write of it, selects an earlier commit that is valid in itself.
+    let (found, needed) = (
+        counter(state, &GENERATION_KEY, &files.state)?,
+        log.index.generation_needed(),
+    );
+    if found < needed {
+        return Err(OpenError::Damaged {
+            path: files.state.clone(),
+            source: format!("it is older than the log: it has generation {found}, and the log needs {needed}").into(),
+        });
+    }
+    Ok(found)
+}
+
+/// A number in the state file; 0 if it was never written.
+fn counter(state: &File, key: &[u8], path: &std::path::Path) -> Result<u64, OpenError> {
     let damaged = |source| OpenError::Damaged {
         path: path.to_owned(),
         source,
     };
-    let about = state.view(Table::About).map_err(|fault| damaged(fault.into()))?;
-    let before = match about.get(&LIFE_KEY).map_err(|fault| damaged(fault.into()))? {
-        Some(bytes) => u64::from_le_bytes(
-            bytes[..]
-                .try_into()
-                .map_err(|_| damaged("its count of starts is not a number".into()))?,
-        ),
-        None => 0,
+    let found = state.view(Table::About).and_then(|about| about.get(key));
+    let Some(bytes) = found.map_err(|fault| damaged(fault.into()))? else {
+        return Ok(0);
     };
-    drop(about);
-    let life = before + 1;
-    let written = state.write(true, |tables| tables.put(Table::About, &LIFE_KEY, &life.to_le_bytes()));
+    let number = bytes[..].try_into().map(u64::from_le_bytes);
+    number.map_err(|_| damaged(format!("its row `{}` is not a number", key.escape_ascii()).into()))
+}
+
+/// Counts this start, durably, before any node can be told of it.
+fn begin_life(state: &File, generation: u64, path: &std::path::Path) -> Result<u64, OpenError> {
+    let life = counter(state, &LIFE_KEY, path)? + 1;
+    let written = state.write(true, |tables| {
+        tables.put(Table::About, &GENERATION_KEY, &generation.to_le_bytes())?;
+        tables.put(Table::About, &LIFE_KEY, &life.to_le_bytes())
+    });
     written.map_err(|source| OpenError::Create {
         path: path.to_owned(),
         source,

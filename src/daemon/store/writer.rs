@@ -9,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::filter::Filters;
-use super::layout::{CHECKPOINT_KEY, Cause, Checkpointed, Files, Memtable, StoredReplica, Table, number_key};
+use super::layout::{
+    CHECKPOINT_KEY, Cause, Checkpointed, Files, GENERATION_KEY, Memtable, StoredReplica, Table, number_key,
+};
 use super::levels::{Levels, Run};
 use super::merge::{self, Merge, write_levels};
 use super::ranges::Ranges;
@@ -98,6 +100,7 @@ pub struct StateWriter {
     /// Shards with a meta in the file.
     shards: BTreeSet<ShardId>,
     covered: LogSeq,
+    generation: u64,
     dead: bool,
     /// The last frozen memtable: freeing its hundred thousand rows is this thread's work, not the core's.
     retired: Option<Arc<Memtable>>,
@@ -109,6 +112,7 @@ pub(super) struct Written {
     pub(super) left: Vec<u64>,
     pub(super) shards: BTreeSet<ShardId>,
     pub(super) covered: LogSeq,
+    pub(super) generation: u64,
 }
 
 impl StateWriter {
@@ -134,6 +138,7 @@ impl StateWriter {
             unsynced: 0,
             shards: written.shards,
             covered: written.covered,
+            generation: written.generation,
             dead: false,
             retired: None,
         }
@@ -343,7 +348,7 @@ impl StateWriter {
             replicas: self.shards.len() as u64,
         };
         let (mut run, mut levels) = (run, std::mem::take(&mut self.levels));
-        let filters = self.filters.clone();
+        self.generation += 1;
         let body = |tables: &mut Tables<'_>| {
             if run.is_some() || clears.is_some() {
                 let mut new = Run {
@@ -356,7 +361,7 @@ impl StateWriter {
                         run.end(tables)?;
                         (new.number, new.bytes) = (run.number(), run.bytes);
                         for stretch in run.take_stretches() {
-                            filters.add(new.number, stretch);
+                            self.filters.add(new.number, stretch);
                         }
                     }
                     None => new.number = levels.number(),
@@ -368,6 +373,7 @@ impl StateWriter {
                 let key = number_key(replica.meta.shard.id.0);
                 tables.put(Table::Replicas, &key, &replica.encode()?)?;
             }
+            tables.put(Table::About, &GENERATION_KEY, &self.generation.to_le_bytes())?;
             tables.put(Table::About, &CHECKPOINT_KEY, &postcard::to_stdvec(&checkpointed)?)
         };
         let written = match slips(Slip::LogIsCutBeforeSync) {
@@ -377,10 +383,8 @@ impl StateWriter {
         };
         self.levels = levels;
         self.unsynced = 0;
-        match written {
-            Ok(()) => Ok(trim_of(replicas)),
-            Err(source) => Err(self.failed(step, source)),
-        }
+        written.map_err(|source| self.failed(step, source))?;
+        Ok(trim_of(replicas, self.generation))
     }
 
     /// About how much the file holds of these replicas' shards. Unit: bytes.
@@ -414,12 +418,13 @@ impl StateWriter {
     }
 }
 
-fn trim_of(replicas: &[StoredReplica]) -> Trim {
+fn trim_of(replicas: &[StoredReplica], generation: u64) -> Trim {
     let shards = replicas
         .iter()
         .map(|replica| (replica.meta.shard.id, replica.durable()));
     Trim {
         shards: shards.collect(),
+        generation,
     }
 }
 
