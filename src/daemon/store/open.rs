@@ -199,7 +199,9 @@ pub(super) fn assemble(
         path: files.state.clone(),
         source: fault.into(),
     };
-    let (levels, filters, left) = merge::open(&state, sizes).map_err(damaged)?;
+    let (mut levels, filters, left) = merge::open(&state, sizes).map_err(damaged)?;
+    // A crash leaves blocks of an uncommitted run in free pages. If its number were used again, a lost write would make them valid.
+    levels.seen(life.saturating_sub(1) << RUNS_PER_LIFE_BITS);
     let written = Written {
         levels,
         left,
@@ -318,5 +320,7 @@ fn read_state(state: &File, files: &Files) -> Result<(Vec<StoredReplica>, Checkp
     Ok((replicas, checkpointed))
 }
 
+/// Each start has its own range of run numbers. Unit: bits.
+const RUNS_PER_LIFE_BITS: u32 = 32;
 const LIFE_KEY: Bytes = Bytes::from_static(b"life");
 const OWNER_KEY: Bytes = Bytes::from_static(b"owner");
