@@ -115,7 +115,7 @@ fn fill(path: &Path, from: u64) -> io::Result<()> {
 }
 
 /// Room for some 20,000 entries of 300 bytes. Unit: bytes.
-const PLACE_BYTES: u64 = 8 << 20;
+pub(super) const PLACE_BYTES: u64 = 8 << 20;
 const FILLED_AT_ONCE: usize = 1 << 20;
 /// EINVAL.
 const INVALID: i32 = 22;

@@ -55,6 +55,8 @@ mod page;
 mod page_tests;
 mod paths;
 mod ranges;
+#[cfg(test)]
+mod rot_tests;
 mod runs;
 mod segments;
 mod shortcut;
