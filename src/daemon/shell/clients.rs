@@ -212,7 +212,10 @@ async fn write(shared: Arc<Shared>, session: Arc<Session>, mut send: quinn::Send
             session.filled().await;
         }
     }
-    session.drop_answers();
+    // The reader may be waiting for stalled requests to leave the queue, and only the reader ends the session.
+    if session.drop_answers() {
+        shared.inbox.push(Report::Reads(session));
+    }
 }
 
 /// What the shell itself says to a request before the core sees it.

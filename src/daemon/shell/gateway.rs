@@ -210,7 +210,8 @@ async fn serve_client(
         () = deliver(&caller) => {}
         () = end.comes(shared) => {}
     }
-    session.drop_answers();
+    // Closing the session removes its stalled requests too.
+    let _ = session.drop_answers();
     shared.inbox.push(Report::SessionClosed(session.id));
 }
 

@@ -1,5 +1,5 @@
 //! One stream of a client: what it has in hand, and the answers that wait to be sent.
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -47,8 +47,6 @@ pub(super) struct Session {
     pub(super) unread: Unread,
     /// Refusals for which it asked too much at a time, and that its reader has not paused for yet.
     refused: AtomicUsize,
-    /// Its requests stand still because its answers are not read.
-    stalled: AtomicBool,
     answers: Mutex<Answers>,
     wake: Notify,
     line: Line,
@@ -71,6 +69,8 @@ struct Answers {
     /// In the buffer, or with the writer. Unit: bytes.
     kept: usize,
     closed: bool,
+    /// The session's requests stand still because its answers are not read.
+    stalled: bool,
 }
 
 impl Answers {
@@ -112,7 +112,6 @@ impl Session {
             principal,
             account,
             refused: AtomicUsize::new(0),
-            stalled: AtomicBool::new(false),
             in_hand: Unread::new(in_hand_max),
             unread: Unread::new(UNREAD_BYTES_MAX),
             answers: Mutex::default(),
@@ -208,14 +207,14 @@ impl Session {
 
     /// Whether more may be done for it: its answers are being read. Where not, `Report::Reads` follows.
     pub(super) fn may_go_on(&self) -> bool {
-        let answers = self.lock();
+        let mut answers = self.lock();
         let waits = answers.kept;
         if waits == 0 || answers.closed {
             return true;
         }
         let may = waits < UNSENT_BYTES_PAUSE && !self.account.is_over(Held::AnswerBytes);
         if !may {
-            self.stalled.store(true, Ordering::Relaxed);
+            answers.stalled = true;
         }
         may
     }
@@ -240,8 +239,9 @@ impl Session {
 
     /// For the writer: so many bytes are sent. Returns whether requests stood still for that.
     pub(super) fn sent(&self, bytes: usize) -> bool {
-        self.read_on(&mut self.lock(), bytes);
-        self.stalled.swap(false, Ordering::Relaxed)
+        let mut answers = self.lock();
+        self.read_on(&mut answers, bytes);
+        std::mem::take(&mut answers.stalled)
     }
 
     /// For the writer: until there may be answers to send.
@@ -249,12 +249,14 @@ impl Session {
         self.wake.notified().await;
     }
 
-    /// No caller reads its answers any more: what waits is dropped.
-    pub(super) fn drop_answers(&self) {
+    /// No caller reads its answers any more: what waits is dropped. Returns whether requests stood still for that.
+    #[must_use]
+    pub(super) fn drop_answers(&self) -> bool {
         let mut answers = self.lock();
         answers.closed = true;
         answers.buffer = BytesMut::new();
         self.read_on(&mut answers, usize::MAX);
+        std::mem::take(&mut answers.stalled)
     }
 
     /// No request comes any more: the writer sends what has gathered, and ends.
