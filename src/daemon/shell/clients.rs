@@ -10,6 +10,7 @@ use super::Shared;
 use super::accounts::{Account, Holding};
 use super::end::End;
 use super::inbox::Report;
+use super::planted::{self, Bug};
 use super::session::{Line, Session};
 use super::telemetry::count;
 use super::wire::{FrameReader, Wire};
@@ -178,7 +179,7 @@ pub(super) fn hand_in(
             requests,
         });
     }
-    if !refused.is_empty() {
+    if !refused.is_empty() && !planted::has(Bug::ShedsSilently) {
         for (tag, error) in refused {
             count(&shared.counters.requests_refused_busy);
             let response = Response::Error(error);

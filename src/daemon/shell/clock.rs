@@ -7,6 +7,10 @@ use isx_core::time::{Clock, Time};
 
 /// Both clocks now. The monotonic one counts while the machine sleeps: a lease that slept through its end is over.
 pub(super) fn now() -> Clock {
+    #[cfg(test)]
+    if let Some(clock) = super::tests::observer::clock() {
+        return clock;
+    }
     let wall = clock_gettime(ClockId::Realtime);
     Clock {
         now: monotonic(),
@@ -16,6 +20,10 @@ pub(super) fn now() -> Clock {
 
 /// The monotonic one only.
 pub(super) fn monotonic() -> Time {
+    #[cfg(test)]
+    if let Some(clock) = super::tests::observer::clock() {
+        return clock.now;
+    }
     let boot = clock_gettime(ClockId::Boottime);
     Time((boot.tv_sec as u64).saturating_mul(1_000_000_000) + boot.tv_nsec as u64)
 }

@@ -11,6 +11,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::inbox::{DiskReport, Inbox, Report};
+use super::machine::Machine;
+use super::planted::{self, Bug};
 use super::read_ahead::ReadAhead;
 use super::telemetry::{Counters, chain, count};
 use isx_core::state::{LogBatch, LogSeq};
@@ -49,6 +51,7 @@ pub(super) struct Disk {
 impl Disk {
     /// Starts the threads.
     pub(super) fn start(
+        machine: &impl Machine,
         log: LogWriter,
         state: StateWriter,
         read_ahead: Arc<ReadAhead>,
@@ -62,16 +65,21 @@ impl Disk {
             inbox: inbox.clone(),
         };
         let (counters, state_counters) = (counters.clone(), counters.clone());
+        let (machine, same_machine) = (machine.clone(), machine.clone());
         let log_thread = std::thread::Builder::new()
             .name("isx-log".to_owned())
-            .spawn(move || reports.run(|reports| write_log(log, &read_ahead, &log_jobs, reports, &counters)))?;
+            .spawn(planted::inherit(move || {
+                reports.run(|reports| write_log(&machine, log, &read_ahead, &log_jobs, reports, &counters))
+            }))?;
         let reports = Reports {
             what: "the state file",
             inbox: inbox.clone(),
         };
         let state_thread = std::thread::Builder::new()
             .name("isx-checkpoint".to_owned())
-            .spawn(move || reports.run(|reports| write_state(state, &state_jobs, reports, &state_counters)))?;
+            .spawn(move || {
+                reports.run(|reports| write_state(&same_machine, state, &state_jobs, reports, &state_counters))
+            })?;
         Ok(Self {
             log: Some(log_sender),
             state: Some(state_sender),
@@ -124,6 +132,7 @@ impl Disk {
 }
 
 fn write_log(
+    machine: &impl Machine,
     mut log: LogWriter,
     read_ahead: &ReadAhead,
     jobs: &Receiver<LogJob>,
@@ -147,9 +156,14 @@ fn write_log(
             log.trim(trim)?;
         }
         if !batches.is_empty() {
+            if planted::has(Bug::ReportsBeforeSync) {
+                reports.push(DiskReport::Persisted(batches[batches.len() - 1].0));
+                machine.append(&mut log, &std::mem::take(&mut batches))?;
+                continue;
+            }
             let loading = read_ahead.entries(&batches);
             let began = Instant::now();
-            let seq = log.append(&batches)?;
+            let seq = machine.append(&mut log, &batches)?;
             counters.log_sync.add(began.elapsed());
             if let Some(wait) = loading {
                 wait();
@@ -163,6 +177,7 @@ fn write_log(
 }
 
 fn write_state(
+    machine: &impl Machine,
     mut state: StateWriter,
     jobs: &Receiver<StateJob>,
     reports: &Reports,
@@ -189,7 +204,7 @@ fn write_state(
         match job {
             Ok(StateJob::Checkpoint(job)) => {
                 let began = Instant::now();
-                let trim = state.checkpoint(job)?;
+                let trim = machine.checkpoint(&mut state, job)?;
                 counters.checkpoint.add(began.elapsed());
                 reports.push(DiskReport::Checkpointed(trim));
                 state.catch_up(|| reports.push(DiskReport::Merged))?;
@@ -216,7 +231,7 @@ fn write_state(
         rest = Some(state.merge_rest(MERGE_REST));
         if let Some((shard, job)) = installs.front_mut() {
             let shard = *shard;
-            if let Some(trim) = state.install(job)? {
+            if let Some(trim) = machine.install(&mut state, job)? {
                 installs.pop_front();
                 reports.push(DiskReport::Installed(shard, trim));
             }

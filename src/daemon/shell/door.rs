@@ -314,6 +314,14 @@ impl Future for Moving {
 #[derive(Debug)]
 pub(super) struct DoorRuntime(pub(super) Arc<Door>);
 
+impl DoorRuntime {
+    /// Puts a socket behind the gate.
+    pub(super) fn guard(&self, socket: Arc<dyn AsyncUdpSocket>) -> Arc<dyn AsyncUdpSocket> {
+        let door = self.0.clone();
+        Arc::new(DoorSocket { socket, door })
+    }
+}
+
 impl quinn::Runtime for DoorRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         // A connection keeps its timer when it moves.
@@ -338,10 +346,7 @@ impl quinn::Runtime for DoorRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(DoorSocket {
-            socket: TokioRuntime.wrap_udp_socket(socket)?,
-            door: self.0.clone(),
-        }))
+        Ok(self.guard(TokioRuntime.wrap_udp_socket(socket)?))
     }
 
     fn now(&self) -> Instant {

@@ -23,6 +23,7 @@ use super::issuing::{Issuing, certificates};
 use super::join::{INTERNAL, Intercepted, Joins};
 use super::link::Link;
 use super::notify::Notifier;
+use super::planted::{self, Bug};
 use super::queue::{FairQueue, Party};
 use super::session::{Appended, Session};
 use super::snapshots::ToSend;
@@ -248,6 +249,8 @@ impl Driver {
     }
 
     fn step(&mut self, clock: Clock, input: Input) {
+        #[cfg(test)]
+        super::tests::observer::input(self.shared.node, &input);
         self.node.step(clock, input, &mut self.store, &mut self.effects);
     }
 
@@ -497,7 +500,7 @@ impl Driver {
                     // One look at the clock for all answers of the drain: it is short against what leases allow for.
                     let late =
                         valid_until.is_some_and(|until| *read_clock.get_or_insert_with(clock::monotonic) > until);
-                    if late {
+                    if late && !planted::has(Bug::KeepsLateAnswer) {
                         count(&self.shared.counters.leases_missed);
                         response = Response::Error(WireError::new(
                             Code::LeaderChanged,
@@ -593,6 +596,8 @@ impl Driver {
 
     fn append(&self, appends: &mut Vec<(LogSeq, LogBatch)>) {
         if !appends.is_empty() {
+            #[cfg(test)]
+            super::tests::observer::appends(self.shared.node, appends);
             self.disk.append(std::mem::take(appends));
         }
     }

@@ -27,11 +27,13 @@ mod inbox;
 mod issuing;
 mod join;
 mod link;
+mod machine;
 mod memory;
 mod notify;
 mod pace;
 mod peers;
 mod places;
+mod planted;
 mod queue;
 mod quic;
 mod read_ahead;
@@ -71,6 +73,7 @@ use self::driver::Driver;
 use self::health::Health;
 use self::inbox::{Inbox, Report};
 use self::join::Joins;
+use self::machine::{Machine, RealMachine};
 use self::notify::Notifier;
 use self::pace::CopyPace;
 use self::peers::Peers;
@@ -80,8 +83,8 @@ use self::telemetry::Counters;
 use self::wire::Close;
 use super::config::Config;
 use isx_core::limits::{
-    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX,
-    UNSEAL_AFTER, VERIFY_EVERY,
+    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX, UNSEAL_AFTER,
+    VERIFY_EVERY,
 };
 use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
 use isx_core::state::StateError;
@@ -357,7 +360,7 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
         }
     };
     let reason = runtime.block_on(async {
-        let node = match start(config, surroundings) {
+        let node = match start(config, surroundings, &RealMachine) {
             Ok(node) => node,
             Err(error) => {
                 let _ = started.send(Err(error));
@@ -392,7 +395,11 @@ fn runtime(io_threads: usize) -> io::Result<Runtime> {
     builder.enable_all().thread_name("isx-io").build()
 }
 
-fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Driver, Keeper), StartError> {
+fn start(
+    config: &Config,
+    surroundings: Surroundings,
+    machine: &impl Machine,
+) -> Result<(Arc<Shared>, Driver, Keeper), StartError> {
     let began = std::time::Instant::now();
     let notifier = Arc::new(if surroundings.is_service {
         Notifier::from_environment()
@@ -411,7 +418,7 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
     let seed = key_pem.clone();
     let (loaded, server) = Loaded::new(ca_pem, certificate_pem, key_pem, &transport, config)?;
     let counters = Arc::new(Counters::default());
-    let bound = quic::bind(config.listen, &seed, config.mtu_max, server, counters.clone());
+    let bound = quic::bind(machine, config.listen, &seed, config.mtu_max, server, counters.clone());
     let (endpoint, door) = bound.map_err(|source| StartError::Bind {
         listen: config.listen,
         source,
@@ -438,8 +445,9 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
         source,
     })?;
     let memory = memory::of(config.memory);
-    let opened =
-        isx_store::open_telling(&config.data_dir, check, memory, tell).map_err(|source| StartError::Store {
+    let opened = machine
+        .open(&config.data_dir, check, memory, tell)
+        .map_err(|source| StartError::Store {
             path: config.data_dir.clone(),
             source: Box::new(source),
         })?;
@@ -463,7 +471,7 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
             requests_max: PENDING_REQUESTS_MAX,
             memory,
             turn_bytes: TURN_BYTES_MAX,
-            log_tail_entries: LOG_TAIL_ENTRIES_MAX,
+            log_tail_entries: machine.log_tail_entries(),
             checkpoint_every: CHECKPOINT_EVERY,
             hibernation: Hibernation::USUAL,
             close_sessions_after: CLOSE_SESSIONS_AFTER,
@@ -488,9 +496,16 @@ fn start(config: &Config, surroundings: Surroundings) -> Result<(Arc<Shared>, Dr
 
     let system = |what| move |source| StartError::System { what, source };
     let inbox = Arc::new(Inbox::default());
-    let read_ahead = ReadAhead::start(store.reader());
-    let disk = Disk::start(opened.log, opened.writer, read_ahead.clone(), &inbox, &counters)
-        .map_err(system("the disk threads"))?;
+    let read_ahead = ReadAhead::start(store.reader(), machine.cold_reads());
+    let disk = Disk::start(
+        machine,
+        opened.log,
+        opened.writer,
+        read_ahead.clone(),
+        &inbox,
+        &counters,
+    )
+    .map_err(system("the disk threads"))?;
     if surroundings.is_service {
         let signals = Signals::listen().map_err(system("signals"))?;
         tokio::spawn(signals.forward(inbox.clone()));

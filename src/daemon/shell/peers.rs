@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::admission::{Standing, check_versions, judge_member};
 use super::inbox::Report;
 use super::link::Link;
+use super::planted::{self, Bug};
 use super::wire::{Close, GREETING_TIMEOUT, Wire};
 use super::{Shared, credentials, snapshots};
 use isx_protocol::codec::{self, CodecError};
@@ -458,7 +459,7 @@ async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream
         }
         let mut frame = BytesMut::new();
         // Read behind the messages: what they acknowledge was synced before they were made.
-        let persisted = shared.persisted.load(Ordering::Acquire);
+        let persisted = shared.persisted.load(Ordering::Acquire) + u64::from(planted::has(Bug::ClaimsNextWrite));
         if let Err(error) = encode(PeerFrame { persisted, messages }, &mut frame) {
             // The core's limits keep messages below a frame; one that is not is lost, as any message may be.
             if !too_long.swap(true, Ordering::Relaxed) {

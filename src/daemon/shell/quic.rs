@@ -1,6 +1,6 @@
 //! The endpoint: sockets, transport settings, who is let in, and the hello that opens each connection.
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::admission::{self, Admitted, Here};
 use super::door::{Door, DoorRuntime, Pending, Welcome};
 use super::inbox::Report;
+use super::machine::Machine;
 use super::places::Place;
 use super::telemetry::{Counters, count, limited};
 use super::transport::admit;
@@ -30,12 +31,11 @@ const PASSING_MAX: usize = 512;
 const CONNECTIONS_UNPROVEN: usize = 256;
 /// A caller without a certificate is sent away after this long; joining takes a second or two.
 const STRANGER_STAYS: Duration = Duration::from_secs(15);
-/// Socket buffers asked for; the kernel may give less. Unit: bytes.
-const SOCKET_BUFFER: usize = 4 << 20;
 
 /// Binds the node's one socket. `key_pem` seeds what must survive a restart: with it, a peer that still believes in the
 /// connection to our last life is told at once that it is gone.
 pub(super) fn bind(
+    machine: &impl Machine,
     listen: SocketAddr,
     key_pem: &str,
     mtu_max: u16,
@@ -51,17 +51,12 @@ pub(super) fn bind(
     config
         .max_udp_payload_size(mtu_max.max(1472))
         .map_err(io::Error::other)?;
-    let socket = UdpSocket::bind(listen)?;
-    let buffers = quinn::udp::UdpSockRef::from(&socket);
-    if let Ok(state) = quinn::udp::UdpSocketState::new(buffers) {
-        // Less than asked for is fine: the default is.
-        let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER);
-        let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER);
-    }
+    let socket = machine.bind(listen)?;
     let ids = quinn_proto::HashedConnectionIdGenerator::from_key(cid_key);
     let door = Door::new(ids, counters)?;
     let runtime = Arc::new(DoorRuntime(door.clone()));
-    Ok((Endpoint::new(config, Some(server), socket, runtime)?, door))
+    let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), runtime.guard(socket), runtime)?;
+    Ok((endpoint, door))
 }
 
 /// Lets callers in for as long as the endpoint is open.

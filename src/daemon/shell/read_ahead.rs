@@ -26,7 +26,7 @@ const ROWS_PER_THREAD_MIN: usize = 4;
 /// How often the store is asked how many reads have waited.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Fewer between two looks cost the core less than loading ahead would. Unit: reads.
-const COLD_READS: u64 = 20;
+pub(super) const COLD_READS: u64 = 20;
 /// Rows are loaded ahead for so long after the last such reads. Unit: looks.
 const COLD_FOR: u32 = 4;
 
@@ -35,20 +35,20 @@ pub(super) struct ReadAhead {
     reader: FileReader,
     is_cold: AtomicBool,
     /// Callers share these; the log never waits for them.
-    threads: Arc<Semaphore>,
+    pub(super) threads: Arc<Semaphore>,
     runtime: Handle,
 }
 
 impl ReadAhead {
     /// Starts to watch the store's reads, for as long as the result lives.
-    pub(super) fn start(reader: FileReader) -> Arc<Self> {
+    pub(super) fn start(reader: FileReader, cold_reads: u64) -> Arc<Self> {
         let this = Arc::new(Self {
             reader,
             is_cold: AtomicBool::new(false),
             threads: Arc::new(Semaphore::new(THREADS)),
             runtime: Handle::current(),
         });
-        tokio::spawn(watch(Arc::downgrade(&this)));
+        tokio::spawn(watch(Arc::downgrade(&this), cold_reads));
         this
     }
 
@@ -99,10 +99,10 @@ impl ReadAhead {
     }
 }
 
-async fn watch(ahead: Weak<ReadAhead>) {
+async fn watch(ahead: Weak<ReadAhead>, cold_reads: u64) {
     let mut cold_for = 0_u32;
     while let Some(ahead) = ahead.upgrade() {
-        cold_for = match ahead.reader.take_waits() >= COLD_READS {
+        cold_for = match ahead.reader.take_waits() >= cold_reads {
             true => COLD_FOR,
             false => cold_for.saturating_sub(1),
         };

@@ -1,5 +1,9 @@
 //! Shells against each other and against callers that they should not trust: real QUIC on loopback, real files.
 mod certificates;
+mod conformance;
+mod fake;
+pub(super) mod observer;
+mod rig;
 
 use std::net::UdpSocket;
 use std::path::Path;
@@ -46,13 +50,16 @@ struct Cluster {
 
 impl Cluster {
     fn of(nodes: u64) -> Self {
+        Self::at(free_addresses(nodes))
+    }
+
+    fn at(addresses: Vec<String>) -> Self {
         let authority = Authority::create("test").expect("made");
         let dir = tempfile::tempdir().expect("temp dir");
         write_certificate(&dir.path().join("ca.pem"), authority.certificate_pem()).expect("written");
         write_key(&dir.path().join("ca.key"), &authority.key_pem()).expect("written");
-        let addresses = free_addresses(nodes);
         let id = ClusterId::random();
-        for n in 1..=nodes {
+        for n in 1..=addresses.len() as u64 {
             let identity = authority.issue_node(NodeId(n), &format!("n{n}")).expect("issued");
             write_identity(dir.path(), &format!("n{n}"), &identity);
             write_mark(&dir.path().join(format!("data{n}")), id, NodeId(n)).expect("a mark");

@@ -1,0 +1,70 @@
+//! The socket and the disk of a node. The conformance tests replace them; calls are dispatched statically.
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::Path;
+use std::sync::Arc;
+
+use quinn::{AsyncUdpSocket, Runtime as _, TokioRuntime};
+
+use super::read_ahead::COLD_READS;
+use isx_core::limits::LOG_TAIL_ENTRIES_MAX;
+use isx_core::memory::Memory;
+use isx_core::state::{LogBatch, LogSeq};
+use isx_store::{
+    CheckpointJob, InstallJob, LogWriter, OpenError, Opened, StateWriter, StoreIdentityCheck, Trim, WriteError,
+};
+
+/// Socket buffers asked for; the kernel may give less. Unit: bytes.
+const SOCKET_BUFFER: usize = 4 << 20;
+
+/// UDP and files.
+#[derive(Clone)]
+pub(super) struct RealMachine;
+
+impl Machine for RealMachine {}
+
+/// What a node runs on. The provided methods are those of [`RealMachine`].
+pub(super) trait Machine: Clone + Send + 'static {
+    fn bind(&self, listen: SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        let socket = UdpSocket::bind(listen)?;
+        let buffers = quinn::udp::UdpSockRef::from(&socket);
+        if let Ok(state) = quinn::udp::UdpSocketState::new(buffers) {
+            // Less than asked for is fine: the default is.
+            let _ = state.set_recv_buffer_size((&socket).into(), SOCKET_BUFFER);
+            let _ = state.set_send_buffer_size((&socket).into(), SOCKET_BUFFER);
+        }
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn open(
+        &self,
+        dir: &Path,
+        check: StoreIdentityCheck,
+        memory: Memory,
+        progress: impl Fn(&'static str, f64) + 'static,
+    ) -> Result<Opened, OpenError> {
+        isx_store::open_telling(dir, check, memory, progress)
+    }
+
+    fn append(&self, log: &mut LogWriter, batches: &[(LogSeq, LogBatch)]) -> Result<LogSeq, WriteError> {
+        log.append(batches)
+    }
+
+    fn checkpoint(&self, state: &mut StateWriter, job: CheckpointJob) -> Result<Trim, WriteError> {
+        state.checkpoint(job)
+    }
+
+    fn install(&self, state: &mut StateWriter, job: &mut InstallJob) -> Result<Option<Trim>, WriteError> {
+        state.install(job)
+    }
+
+    /// A follower that is further behind gets a snapshot.
+    fn log_tail_entries(&self) -> usize {
+        LOG_TAIL_ENTRIES_MAX
+    }
+
+    /// This many slow reads turn read-ahead on.
+    fn cold_reads(&self) -> u64 {
+        COLD_READS
+    }
+}
