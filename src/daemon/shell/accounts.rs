@@ -3,10 +3,11 @@
 //! Readers, writers and the driver count at the same time and several times for each request, so an account is a row of
 //! atomic numbers that a session keeps at hand. Two that take at the same moment may together go a little over a share.
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::sync::AtomicUsize;
 use super::turns::{Spent, Turns, fill_up};
 use isx_core::shares::{Held, KINDS, over, share_left};
 use isx_protocol::error::WireError;

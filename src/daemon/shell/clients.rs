@@ -188,7 +188,7 @@ pub(super) fn hand_in(
                 response,
                 hint: None,
             };
-            session.answer(shared, &frame);
+            session.answer(&shared.counters, &frame);
         }
         session.flush();
     }

@@ -670,7 +670,7 @@ impl Driver {
             response = self.ends(timed, response);
         }
         let frame = ResponseFrame { tag, response, hint };
-        if session.answer(&self.shared, &frame) == Appended::First {
+        if session.answer(&self.shared.counters, &frame) == Appended::First {
             self.answered.push(session);
         }
     }

@@ -2,12 +2,12 @@
 //!
 //! The queue itself has no bound; each source does. A connection stops being read while too much of what it sent waits
 //! here (`Unread`), and the disk reports once per job it was given.
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-use tokio::sync::Notify;
+use std::sync::{Arc, PoisonError};
 
 use super::link::Link;
+use super::planted::{self, Bug};
 use super::session::Session;
+use super::sync::{Mutex, MutexGuard, Notify};
 use isx_core::input::{Input, SessionId};
 use isx_core::state::LogSeq;
 use isx_protocol::id::ShardId;
@@ -94,6 +94,9 @@ impl Inbox {
         reports.push(report);
         let was_empty = reports.len() == 1;
         drop(reports);
+        if planted::has(Bug::CountsAfterUnlock) && self.lock().len() != 1 {
+            return;
+        }
         // The driver takes everything at once, so only the first report after that has to wake it.
         if was_empty {
             self.waiting.notify_one();

@@ -1,11 +1,10 @@
 //! One connection to a peer: what waits to be sent over it, within a bound.
 use std::collections::VecDeque;
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-use tokio::sync::Notify;
 
 use super::end::End;
+use super::sync::{Mutex, MutexGuard, Notify};
 use super::telemetry::{Counters, count};
 use super::unread::Unread;
 use super::wire::Close;

@@ -43,6 +43,7 @@ mod shutdown;
 mod snapshots;
 mod steady;
 mod strain;
+mod sync;
 mod telemetry;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,10 @@ pub(super) enum Bug {
     KeepsLateAnswer,
     /// Requests over a share get no answer.
     ShedsSilently,
+    /// The inbox decides on a wake-up after it has released its lock.
+    CountsAfterUnlock,
+    /// A session's writer ends without resuming stalled requests.
+    StaysStalled,
 }
 
 #[cfg(not(test))]

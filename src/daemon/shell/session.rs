@@ -1,15 +1,15 @@
 //! One stream of a client: what it has in hand, and the answers that wait to be sent.
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
 use bytes::BytesMut;
-use tokio::sync::Notify;
 
-use super::Shared;
 use super::accounts::Account;
 use super::link::response_bytes;
-use super::telemetry::{count, limited};
+use super::planted::{self, Bug};
+use super::sync::{AtomicUsize, Mutex, MutexGuard, Notify};
+use super::telemetry::{Counters, count, limited};
 use super::unread::Unread;
 use super::wire::Close;
 use isx_core::input::SessionId;
@@ -121,7 +121,7 @@ impl Session {
     }
 
     /// Adds an answer to what is sent next.
-    pub(super) fn answer(&self, shared: &Shared, frame: &ResponseFrame) -> Appended {
+    pub(super) fn answer(&self, counters: &Counters, frame: &ResponseFrame) -> Appended {
         self.in_hand.sub(1);
         self.account.give(Held::Requests, 1);
         if matches!(&frame.response, Response::Error(error) if error.code == Code::Busy) {
@@ -159,7 +159,7 @@ impl Session {
         let is_large = answers.buffer.len() - before > SMALL_ANSWER_BYTES;
         if is_large && can_be_asked_again(&frame.response) && self.account.is_over(Held::AnswerBytes) {
             // It can be asked again, and no caller reads at the moment.
-            count(&shared.counters.answers_dropped);
+            count(&counters.answers_dropped);
             answers.buffer.truncate(before);
             self.refused.fetch_add(1, Ordering::Relaxed);
             let instead = ResponseFrame {
@@ -177,7 +177,7 @@ impl Session {
             answers.buffer = BytesMut::new();
             self.read_on(&mut answers, usize::MAX);
             drop(answers);
-            count(&shared.counters.readers_shed);
+            count(&counters.readers_shed);
             limited!(
                 warn,
                 session = self.id.0,
@@ -256,7 +256,7 @@ impl Session {
         answers.closed = true;
         answers.buffer = BytesMut::new();
         self.read_on(&mut answers, usize::MAX);
-        std::mem::take(&mut answers.stalled)
+        std::mem::take(&mut answers.stalled) && !planted::has(Bug::StaysStalled)
     }
 
     /// No request comes any more: the writer sends what has gathered, and ends.

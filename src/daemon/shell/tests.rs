@@ -2,7 +2,9 @@
 mod certificates;
 mod conformance;
 mod fake;
+mod interleavings;
 pub(super) mod observer;
+pub(super) mod primitives;
 mod rig;
 
 use std::net::UdpSocket;

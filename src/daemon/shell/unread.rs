@@ -1,7 +1,7 @@
 //! How much waits between the reader of a connection and the driver.
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
-use tokio::sync::Notify;
+use super::sync::{AtomicUsize, Notify};
 
 /// How much of what a connection sent waits for the driver. Its reader stops while that is too much.
 #[derive(Debug)]
