@@ -1,9 +1,8 @@
 //! The cluster's authority: makes certificates and signs those of joining hosts.
 use std::fmt;
-use std::fs::{File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -17,6 +16,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use super::certificate::{CLUSTER_NAME, CertificateFacts, client_name, key_hash, node_name};
+use super::durable;
 use super::lives::{Lives, Validity, drawn};
 use super::token::token_hash;
 use isx_protocol::id::{KeyHash, NodeId, base32};
@@ -431,26 +431,7 @@ pub fn write_certificate(path: &Path, pem: &str) -> Result<(), FileError> {
 
 /// Puts a certificate in the place of another one: whole or not at all, and on disk before this returns.
 pub fn replace_certificate(path: &Path, pem: &str) -> Result<(), FileError> {
-    let mut draft = path.as_os_str().to_owned();
-    draft.push(".new");
-    let draft = PathBuf::from(draft);
-    let replace = || -> io::Result<()> {
-        // Of an earlier attempt that a crash has cut short.
-        match std::fs::remove_file(&draft) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o644)
-            .open(&draft)?;
-        file.write_all(pem.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&draft, path)?;
-        sync_directory_of(path)
-    };
-    replace().map_err(|source| FileError::Write {
+    durable::replace(path, pem, 0o644).map_err(|source| FileError::Write {
         path: path.to_owned(),
         source,
     })
@@ -474,20 +455,13 @@ pub fn read_key(path: &Path) -> Result<String, FileError> {
 
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
     let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        sync_directory_of(path)
+        durable::create(path, text, mode)?;
+        durable::sync_directory(durable::parent(path))
     };
     write().map_err(|source| FileError::Write {
         path: path.to_owned(),
         source,
     })
-}
-
-fn sync_directory_of(path: &Path) -> io::Result<()> {
-    let parent = path.parent().filter(|p| !p.as_os_str().is_empty());
-    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn certificate_of(pem: &str) -> Result<CertificateDer<'static>, CaError> {

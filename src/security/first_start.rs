@@ -11,12 +11,12 @@
 //!
 //! A mark that comes back with a copy of the original files looks like the first one. So it says when it was made and holds
 //! for [`HOLDS_FOR`]: founders that have lost their disks later than that do not found an empty cluster from those files.
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs;
+use std::io;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::durable;
 use isx_protocol::id::{ClusterId, NodeId};
 
 /// Its name in the data directory.
@@ -32,25 +32,14 @@ pub fn write_mark(data_dir: &Path, cluster: ClusterId, node: NodeId) -> io::Resu
 
 /// The same for a mark that was made at another time.
 pub fn write_mark_of(data_dir: &Path, cluster: ClusterId, node: NodeId, made: SystemTime) -> io::Result<()> {
-    if !data_dir.is_dir() {
-        DirBuilder::new().recursive(true).mode(0o700).create(data_dir)?;
-        let parent = data_dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-        sync(parent.unwrap_or(Path::new(".")))?;
-    }
+    durable::make_directory(data_dir, 0o700)?;
     let path = data_dir.join(MARK);
     if find_mark(data_dir, cluster, node)? == Found::Other {
         return Err(io::Error::other("it holds the mark of another node"));
     }
     let made_s = made.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let whole = format!("{}{MADE}{made_s}\n", text(cluster, node));
-    let new = path.with_extension("new");
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&new)?;
-    file.write_all(whole.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, &path)?;
-    sync(data_dir)
+    durable::replace(&path, &whole, 0o600)
 }
 
 /// What a data directory has of a mark.
@@ -87,7 +76,7 @@ pub fn find_mark(data_dir: &Path, cluster: ClusterId, node: NodeId) -> io::Resul
 /// Uses the mark up; on disk when it returns. The store must be on disk before.
 pub fn consume_mark(data_dir: &Path) -> io::Result<()> {
     match fs::remove_file(data_dir.join(MARK)) {
-        Ok(()) => sync(data_dir),
+        Ok(()) => durable::sync_directory(data_dir),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
@@ -100,10 +89,6 @@ fn text(cluster: ClusterId, node: NodeId) -> String {
     format!(
         "The first start of {node} of cluster {cluster} removes this file; without it {node} does not make new data.\n"
     )
-}
-
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -6,8 +6,12 @@
 //! name. There is no other way to authenticate: no passwords, no plaintext mode.
 pub mod ca;
 mod certificate;
+#[cfg(test)]
+mod crash_tests;
+mod durable;
 pub mod files;
 pub mod first_start;
+pub mod joining;
 pub mod lives;
 pub mod tls;
 pub mod token;

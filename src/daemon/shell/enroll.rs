@@ -1,7 +1,7 @@
 //! A host becomes a node: it makes a key, shows a token, and gets an id, a certificate and its cluster's members.
 //!
 //! The private key never leaves the host, and it is written before any member is asked: a host whose answer got lost asks
-//! again with the same key and gets the same id.
+//! again with the same key and gets the same id. So does a host that crashed: [`isx_security::joining`] writes the files.
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -22,15 +22,10 @@ use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::member::{Identity, check_address, check_label, check_name, id_in};
 use isx_protocol::request::{Joined, Request, RequestFrame, Response, ResponseFrame};
 use isx_protocol::shard_map::NodeInfo;
-use isx_security::ca::{
-    CaError, CertificateRequest, FileError, JoinLine, ParseJoinLineError, Pin, certificate_request,
-    certificate_request_for, read_key, write_certificate, write_key,
-};
-use isx_security::first_start::write_mark;
+use isx_security::ca::{CaError, CertificateRequest, FileError, JoinLine, ParseJoinLineError, Pin};
+use isx_security::joining::{CONFIG, DATA_DIR, JoinFilesError, Joining, NodeFiles};
 use isx_security::tls::{CLUSTER_NAME, TlsError, joining_config, node_name, server_config};
 
-/// The data directory of a node that joins, beside its configuration.
-const DATA_DIR: &str = "data";
 /// How long one member may take to answer: it asks the directory for an id.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a host goes on asking members that are there and cannot do it just now: several elections of the directory.
@@ -128,13 +123,24 @@ pub enum EnrollError {
     System(#[from] io::Error),
 }
 
+impl From<JoinFilesError> for EnrollError {
+    fn from(error: JoinFilesError) -> Self {
+        match error {
+            JoinFilesError::Exists(path) => Self::Exists { path },
+            JoinFilesError::File(error) => Self::File(error),
+            JoinFilesError::Key(error) => Self::Certificate(error),
+            JoinFilesError::System(error) => Self::System(error),
+        }
+    }
+}
+
 /// Looks whether the configuration that this host would get is one that `isxd` accepts. No member has been asked yet, and no
 /// file has been written.
 fn check(enrolment: &Enrolment) -> Result<(), EnrollError> {
     // The id is the cluster's to give; a name that is spelt like one gets that one.
     let id = id_in(&enrolment.name).unwrap_or(NodeId(1));
     let text = config_text(enrolment, ClusterId(1), (id, &enrolment.name), &[]);
-    let Err(error) = Config::parse(&enrolment.dir.join("isxd.toml"), &text, &|_| None) else {
+    let Err(error) = Config::parse(&enrolment.dir.join(CONFIG), &text, &|_| None) else {
         return Ok(());
     };
     let ConfigError::Value { key, why, .. } = &error else {
@@ -156,29 +162,15 @@ fn check(enrolment: &Enrolment) -> Result<(), EnrollError> {
 pub fn enroll(line: &str, enrolment: &Enrolment, waits: &mut dyn FnMut(&str)) -> Result<Enrolled, EnrollError> {
     let line: JoinLine = line.parse()?;
     check(enrolment)?;
-    let dir = &enrolment.dir;
-    let config = dir.join("isxd.toml");
-    let (ca, certificate) = (dir.join("ca.pem"), dir.join("node.pem"));
-    let key = dir.join("node.key");
-    for path in [&config, &ca, &certificate] {
-        if path.exists() {
-            return Err(EnrollError::Exists { path: path.clone() });
-        }
-    }
-    std::fs::create_dir_all(dir)?;
-    let request = if key.exists() {
-        certificate_request_for(&enrolment.name, &read_key(&key)?)?
-    } else {
-        let request = certificate_request(&enrolment.name)?;
-        write_key(&key, &request.key_pem)?;
-        request
-    };
+    let config = enrolment.dir.join(CONFIG);
+    let joining = Joining::begin(&enrolment.dir, &enrolment.name, line.pin)?;
+    let request = joining.request();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let joined = runtime.block_on(async {
         let mut is_told = false;
         let began = Instant::now();
         loop {
-            match ask_all(&line, enrolment, &request).await {
+            match ask_all(&line, enrolment, request).await {
                 // As with an approval: it takes as long as it takes until a node with the key is back.
                 Err(EnrollError::Unreachable {
                     waits_for_signer: Some(why),
@@ -211,11 +203,13 @@ pub fn enroll(line: &str, enrolment: &Enrolment, waits: &mut dyn FnMut(&str)) ->
     let own = (joined.node.id, joined.node.name.as_str());
     let text = config_text(enrolment, joined.cluster, own, &joined.seeds);
     Config::parse(&config, &text, &|_| None).map_err(Box::new)?;
-    write_certificate(&ca, &joined.ca_pem)?;
-    write_certificate(&certificate, &joined.certificate_pem)?;
-    write_mark(&dir.join(DATA_DIR), joined.cluster, joined.node.id)?;
-    // Last: its presence says that the rest is whole.
-    write_certificate(&config, &text)?;
+    joining.finish(&NodeFiles {
+        cluster: joined.cluster,
+        node: joined.node.id,
+        ca_pem: &joined.ca_pem,
+        certificate_pem: &joined.certificate_pem,
+        config: &text,
+    })?;
     Ok(Enrolled { joined, config })
 }
 
