@@ -67,7 +67,11 @@ impl Past {
 
     /// Notes what is new of a shard, for those that it has taken over too.
     pub(super) fn learn_shard(&mut self, news: &News<'_>, ledger: &Ledger, wall_ms: u64, state: &mut dyn State) {
-        let is_known = self.events.values().any(|event| event.shard == news.now.id);
+        // An order about a new shard may come before the news of its birth.
+        let is_known = self
+            .events
+            .values()
+            .any(|event| event.shard == news.now.id && !event.is_order);
         for (mut kind, mut text) in facts(news, wall_ms) {
             // The map forgets a shard when it hears of a part of it first.
             if kind == ShardEventKind::Create
