@@ -39,11 +39,9 @@ fn kind_of(slip: Slip) -> Kind {
         ClosesUncounted
         | OrphanLogsAreDropped
         | VotesAreNotRecovered
-        | EmptyReplicaForgetsTerm
         | SnapshotBeforeSplitIsSaved
-        | MergeSkipsUnbornShard
         | MergeDoesNotProveSeal
-        | ParcelsIgnoreSplit => Kind::Windows,
+        | BirthForgetsTerm => Kind::Windows,
         TurnsNeverEnd | FullEntryAcknowledges | SleepersWantSpareVoter => Kind::Swarm,
         SleeperCampaignsAtOnce => Kind::Sleepers,
         VotesAtOnce => Kind::Blinks,
@@ -74,7 +72,8 @@ fn kind_of(slip: Slip) -> Kind {
         | RegistersOverOrders
         | UsersStayAfterRemoval
         | EndedOperationsVanish
-        | AuditForgetsUnreported => Kind::Laggards,
+        | AuditForgetsUnreported
+        | ParcelsIgnoreSplit => Kind::Laggards,
     }
 }
 

@@ -80,6 +80,8 @@ all_slips! {
     FrozenRowsAreNotRead,
     /// Rows that a snapshot does not have stay when it is installed.
     InstallKeepsOldRows,
+    /// The first replica of a new service forgets the term that it had before a restart.
+    BirthForgetsTerm,
     /// An answer may leave a second after the lease under which it was read.
     AnswersOutliveLease,
     /// A leader answers reads before it has applied what earlier leaders committed.
@@ -142,8 +144,6 @@ all_slips! {
     OrphanLogsAreDropped,
     /// A start finds the term in the log, and not the vote.
     VotesAreNotRecovered,
-    /// A replica that is made again for a snapshot forgets the term that it had before the restart.
-    EmptyReplicaForgetsTerm,
     /// A snapshot is installed before the checkpoint of a split.
     SnapshotBeforeSplitIsSaved,
     /// After a restart a merge does not wait for the split that makes its right shard.

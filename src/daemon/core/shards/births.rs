@@ -7,6 +7,7 @@ use crate::effect::Effect;
 use crate::event::Event;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
+use crate::slips::{Slip, slips};
 use crate::state::{Install, ReplicaMeta};
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
@@ -64,6 +65,16 @@ impl Shards {
             }
             let mut meta = replica::first_meta(shard, Default::default());
             meta.replica = id;
+            // Before a restart a leader's message may have made this replica, and it may have voted. The meta takes the place of that log.
+            if let Some(promised) = self
+                .orphans
+                .get(&meta.shard.id)
+                .and_then(|orphan| orphan.hard_state.as_ref())
+                && promised.term > meta.hard_state.term
+                && !slips(Slip::BirthForgetsTerm)
+            {
+                (meta.hard_state.term, meta.hard_state.vote) = (promised.term, promised.vote);
+            }
             turn.effects.push(Effect::Install(Box::new(Install {
                 meta: meta.clone(),
                 also: Vec::new(),
