@@ -134,6 +134,8 @@ pub struct Replica {
     held: VecDeque<Held>,
     /// A ready with this number changed term or vote; until it is synced nothing leaves.
     hold: u64,
+    /// See [`Self::sync_first`].
+    must_sync_first: bool,
     synced: u64,
     /// Readies up to this one have their term and vote on disk with a snapshot, whatever of the log is still on its way there.
     overtaken: u64,
@@ -269,6 +271,7 @@ impl Replica {
             last_read: Time(0),
             held: VecDeque::new(),
             hold: 0,
+            must_sync_first: false,
             synced: 0,
             overtaken: 0,
             last_collected: 0,

@@ -77,7 +77,12 @@ impl Replica {
         if let Some(hard_state) = ready.hs() {
             self.take_hard_state(hard_state.clone(), number);
         }
-        let must_sync = ready.must_sync();
+        let is_inherited = std::mem::take(&mut self.must_sync_first);
+        if is_inherited {
+            self.hold = number;
+            self.unsaved_commit = Some(self.log().hard_state.clone());
+        }
+        let must_sync = ready.must_sync() || is_inherited;
         self.take_read_states(ready.take_read_states());
         let mut now_messages = ready.take_messages();
         let mut late = ready.take_persisted_messages();
@@ -187,6 +192,11 @@ impl Replica {
             self.raft.on_persist_ready(held.number);
             self.send(held.messages, out);
         }
+    }
+
+    /// Term and vote come from a replica whose log write is still under way: nothing leaves before they are written again.
+    pub(crate) fn sync_first(&mut self) {
+        self.must_sync_first = true;
     }
 
     /// This turn's log write must say what is committed, see `must_keep_commit`.
