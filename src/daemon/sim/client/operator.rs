@@ -240,6 +240,27 @@ fn choose_merge(rng: &mut fastrand::Rng, shards: &[&ShardDescriptor], id: Reques
         return Some((step, Request::AllocateIds { count: 1, id }));
     }
     let &&(left, right) = &fitting[rng.usize(..fitting.len())];
+    if rng.u32(..4) == 0 {
+        let (goal, because) = (
+            Goal::Merge {
+                left: left.id,
+                right: right.id,
+            },
+            String::new(),
+        );
+        return Some((
+            Step::Last,
+            Request::StartOp {
+                goal,
+                pace: None,
+                protect_p99_us: None,
+                because,
+                at: None,
+                undoes: None,
+                id,
+            },
+        ));
+    }
     let step = Step::Seal {
         left: left.clone(),
         gives_up: rng.u32(..4) == 0,
