@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! cluster 3 [cuts=h,p]          a cluster of one service, `campaign`; its nodes are started
+//! cluster 3 sleeps              ... and idle shards sleep
 //! show s-1                      tell about this shard only (the default)
 //! elapse n1 until TEXT          n1's clock goes on until n1 says TEXT; the others' stand still
 //! elapse n1 250                 ... by 250 ms
@@ -15,6 +16,9 @@
 //! disk n2 hold | flow           n2's disk does no write | does all it has taken
 //! space n2 full | free          n2's disk has less room than its reserve | enough
 //! crash n2    restart n2
+//! upgrade n2                    n2 has another version at its next start
+//! disconnect n2 n1              n2 hears that its connection to n1 has broken
+//! ask n1 service NAME | user NAME | users | label n2 NAME | history s-9
 //! ask n1 get KEY | put KEY JSON | split s-1 KEY s-9 | transfer s-1 n2
 //! ask n1 add s-1 n4 r1000 | promote s-1 r1000 [for r1] | remove s-1 r1
 //! ask n1 seal s-2 into s-1 | merge s-1 s-2 | bump s-1 | unseal s-2
@@ -36,6 +40,9 @@ use bytes::Bytes;
 use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::message::Role;
+use isx_protocol::op::NodeChange;
+use isx_protocol::operator::{Order, Question};
 use isx_protocol::request::{Change, Condition, ReplicaChange, Request, Write};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::shard_map::ShardDescriptor;
@@ -109,6 +116,8 @@ impl Runner {
             ["disk", at, "flow"] => self.world.hold_disk(node(at)?, false),
             ["space", at, "full"] => self.world.fill_disk(node(at)?, true),
             ["space", at, "free"] => self.world.fill_disk(node(at)?, false),
+            ["upgrade", at] => self.world.upgrade(node(at)?),
+            ["disconnect", at, peer] => self.world.disconnect(node(at)?, node(peer)?),
             ["crash", at] => self.world.crash_by_hand(node(at)?),
             ["restart", at] => self.world.start_by_hand(node(at)?),
             ["answer", among, ms, ..] => {
@@ -270,15 +279,42 @@ impl Runner {
                 shard: shard.parse().map_err(|error| format!("{error}"))?,
                 to: to.parse().map_err(|error| format!("{error}"))?,
             },
-            _ => return Err(format!("`{line}` asks for nothing that is known")),
+            _ => to_directory(words, id).ok_or_else(|| format!("`{line}` asks for nothing that is known"))?,
         })
     }
+}
+
+fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
+    Some(match *words {
+        ["user", name] => Request::Order {
+            order: Order::CreateUser {
+                name: name.to_owned(),
+                role: Role::Viewer,
+            },
+            id,
+        },
+        ["service", name] => Request::CreateService {
+            name: name.to_owned(),
+            replicas: 3,
+            cuts: Vec::new(),
+            dry_run: false,
+            id,
+        },
+        ["users"] => Request::Question(Question::Users { name: None }),
+        ["label", node, name] => Request::ChangeNode {
+            node: node.parse().ok()?,
+            change: NodeChange::Label([(name.to_owned(), Some("yes".to_owned()))].into()),
+            id,
+        },
+        ["history", shard] => Request::Question(Question::ShardHistory(shard.parse().ok()?)),
+        _ => return None,
+    })
 }
 
 fn begin(line: &str) -> Result<Runner, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let (count, cuts) = match words[..] {
-        ["cluster", count] => (count, ""),
+        ["cluster", count] | ["cluster", count, "sleeps"] => (count, ""),
         ["cluster", count, cuts] => (
             count,
             cuts.strip_prefix("cuts=").ok_or("what follows the count is cuts=..")?,
@@ -292,6 +328,9 @@ fn begin(line: &str) -> Result<Runner, String> {
         shard: ShardId(1),
         tag: 0,
     };
+    if words.ends_with(&["sleeps"]) {
+        runner.world.allow_sleep();
+    }
     for node in runner.world.nodes().to_vec() {
         runner.world.start_by_hand(node).map_err(|error| error.to_string())?;
     }

@@ -8,6 +8,7 @@ use isx_core::state::{LogBatch, LogSeq};
 use isx_core::time::Time;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Message, RaftMessage};
+use isx_protocol::operator::Told;
 use isx_protocol::request::{ReplicaChange, Request, Response};
 
 /// A hash over everything that happened, and the lines if they are requested.
@@ -407,6 +408,20 @@ impl fmt::Display for BriefResponse<'_> {
             }
             Response::Shard(shard) => write!(f, "{} is at {} {}", shard.id, shard.epoch, shard.range),
             Response::Asked => f.write_str("asked"),
+            Response::Registered(node) => write!(
+                f,
+                "{} has version {} and the labels {:?}",
+                node.id,
+                node.version,
+                node.overlay.labels.keys()
+            ),
+            Response::Told(told) => match &**told {
+                Told::Users(users) => write!(f, "users {:?}", users.iter().map(|user| &user.name).collect::<Vec<_>>()),
+                Told::ShardHistory { events, .. } => {
+                    write!(f, "{:?}", events.iter().map(|event| &event.text).collect::<Vec<_>>())
+                }
+                other => write!(f, "{other:?}"),
+            },
             Response::Status(_) => f.write_str("status"),
             other => write!(f, "{other:?}"),
         }

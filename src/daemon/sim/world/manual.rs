@@ -9,6 +9,7 @@ use crate::network::Weather;
 use crate::trace::{Trace, speaks_of_another};
 use isx_core::input::{Input, SessionId};
 use isx_core::limits::DISK_RESERVE_BYTES;
+use isx_core::node::Hibernation;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Principal, Role};
@@ -37,6 +38,26 @@ impl World {
     pub fn start_by_hand(&mut self, node: NodeId) -> Result<(), Violation> {
         let machine = self.machine_of(node)?;
         self.start(machine)?;
+        self.pump()
+    }
+
+    /// From their next start on, all nodes let idle shards sleep.
+    pub fn allow_sleep(&mut self) {
+        for machine in &mut self.machines {
+            machine.config.hibernation = Hibernation::USUAL;
+        }
+    }
+
+    /// From its next start on, a node has another version.
+    pub fn upgrade(&mut self, node: NodeId) -> Result<(), Violation> {
+        let machine = self.machine_of(node)?;
+        self.machines[machine].config.version.push('+');
+        Ok(())
+    }
+
+    /// A node hears that its connection to a peer has broken.
+    pub fn disconnect(&mut self, node: NodeId, peer: NodeId) -> Result<(), Violation> {
+        self.input(self.machine_of(node)?, Input::Connected { peer, up: false });
         self.pump()
     }
 
