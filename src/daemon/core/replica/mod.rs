@@ -134,7 +134,7 @@ pub struct Replica {
     held: VecDeque<Held>,
     /// A ready with this number changed term or vote; until it is synced nothing leaves.
     hold: u64,
-    /// See [`Self::sync_first`].
+    /// See [`Self::keep_promises_of`].
     must_sync_first: bool,
     synced: u64,
     /// Readies up to this one have their term and vote on disk with a snapshot, whatever of the log is still on its way there.

@@ -194,9 +194,13 @@ impl Replica {
         }
     }
 
-    /// Term and vote come from a replica whose log write is still under way: nothing leaves before they are written again.
-    pub(crate) fn sync_first(&mut self) {
-        self.must_sync_first = true;
+    /// This replica takes the place of an empty one. If that one's term and vote are not on disk yet, nothing leaves before they are
+    /// written again. If it followed a leader, a lease may rest on it: no other gets a vote before an election timeout.
+    pub(crate) fn keep_promises_of(&mut self, empty: &Self) {
+        self.must_sync_first = !empty.is_idle();
+        if empty.term() == self.term() {
+            self.raft.raft.leader_id = empty.raft.raft.leader_id;
+        }
     }
 
     /// This turn's log write must say what is committed, see `must_keep_commit`.

@@ -116,8 +116,7 @@ impl Shards {
             known => known,
         };
         let mut orphan = self.orphans.remove(&child).unwrap_or_default();
-        let is_unsynced = known.as_ref().is_some_and(|known| !known.is_idle());
-        if let Some(known) = known {
+        if let Some(known) = &known {
             reached(Mark::SplitFillsEmptyReplica);
             // It was made by a peer's message and may have voted.
             orphan.hard_state = Some(known.log().hard_state.clone());
@@ -128,10 +127,9 @@ impl Shards {
             parent.pin_commit();
         }
         let here = self.replicas.get_mut(&child)?;
-        if is_unsynced {
-            here.sync_first();
-        }
-        if parent.is_leader() {
+        if let Some(known) = known {
+            here.keep_promises_of(&known);
+        } else if parent.is_leader() {
             here.campaign();
         }
         Some(here)
