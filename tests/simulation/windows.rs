@@ -61,10 +61,10 @@ fn every_crash_window_is_met_and_survived() {
 }
 
 /// A planted bug: after a split the left half does not see to it that the split is on disk as committed, before the right half begins to
-/// write. Only a crash between the two shows it, once the split has been written.
+/// write. Its first acknowledgement shows it.
 #[test]
 fn finds_a_split_that_is_forgotten_before_its_half() {
-    let properties = [Property::Log, Property::Lead, Property::CatchUp];
+    let properties = [Property::Told];
     search(PlantedBug::SplitIsNotPinned, 40, &properties, |seed| {
         let phase = [Phase::Synced, Phase::Told][seed as usize % 2];
         let step = Step::Split;

@@ -84,7 +84,7 @@ all_slips! {
     BirthForgetsTerm,
     /// An answer may leave a second after the lease under which it was read.
     AnswersOutliveLease,
-    /// A leader answers reads before it has applied what earlier leaders committed.
+    /// A leader answers reads before it has applied a split, or what earlier leaders committed.
     NewLeaderReadsEarly,
     /// The directory is told of new replicas before their commit is on disk.
     NewsLeaveUnsynced,
@@ -146,8 +146,6 @@ all_slips! {
     VotesAreNotRecovered,
     /// A snapshot is installed before the checkpoint of a split.
     SnapshotBeforeSplitIsSaved,
-    /// After a restart a merge does not wait for the split that makes its right shard.
-    MergeSkipsUnbornShard,
     /// After a restart a merge does not bring its right shard up to the seal.
     MergeDoesNotProveSeal,
     /// A merged shard counts its changes on from those of its left part.

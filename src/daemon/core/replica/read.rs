@@ -41,7 +41,7 @@ impl Replica {
             self.last_read = now;
         }
         let lease = self.lease().filter(|&until| lease_allowed && now < until);
-        if let Some(until) = lease.filter(|_| self.reads_from() <= self.applied()) {
+        if let Some(until) = lease.filter(|_| self.is_readable()) {
             return Some((
                 read,
                 if slips(Slip::AnswersOutliveLease) {
@@ -53,6 +53,11 @@ impl Replica {
         }
         self.reads.push(read);
         None
+    }
+
+    /// Whether a leader has applied enough to answer reads under its lease.
+    pub fn is_readable(&self) -> bool {
+        self.reads_from() <= self.applied()
     }
 
     /// What must be applied before a leader answers reads, once a majority has confirmed that it leads.

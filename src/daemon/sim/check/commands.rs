@@ -2,7 +2,7 @@
 //!
 //! S11 CMD: a command changes its shard only at the epoch that it names (slip `SplitIgnoresEpoch`). S12 REPL: only a learner that has
 //! acknowledged nearly the whole log gets a vote (`PromotesLaggards`). S19 TOLD: the directory hears of new replicas only when their commit
-//! is on disk (`NewsLeaveUnsynced`).
+//! is on disk (`NewsLeaveUnsynced`), and so it is before a split's right half acknowledges an entry (planted `SplitIsNotPinned`).
 use std::collections::BTreeMap;
 
 use raft::eraftpb::{EntryType, MessageType};
@@ -11,6 +11,7 @@ use super::{Log, Property, Violation};
 use isx_core::command::{Command, Payload};
 use isx_core::limits::CAUGHT_UP_WITHIN;
 use isx_core::node::Node;
+use isx_core::replica::LOG_BASE;
 use isx_core::state::LogBatch;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::Message;
@@ -26,6 +27,8 @@ pub struct Commands {
     acknowledged: BTreeMap<(ShardId, ReplicaId), u64>,
     /// The entry that gave a shard other replicas, by the epoch that it made.
     changes: BTreeMap<(ShardId, Epoch), u64>,
+    /// Parent and entry of each right half that has acknowledged nothing yet.
+    births: BTreeMap<(NodeId, ShardId), (ShardId, u64)>,
     /// Epoch and applied index of a node's replicas before its round.
     before: Vec<(ShardId, Epoch, u64)>,
 }
@@ -43,6 +46,15 @@ impl Commands {
     fn before(&self, shard: ShardId) -> Option<(Epoch, u64)> {
         let (_, epoch, applied) = self.before[self.before.binary_search_by_key(&shard, |before| before.0).ok()?];
         Some((epoch, applied))
+    }
+
+    fn has(&self, shard: ShardId) -> bool {
+        self.before(shard).is_some_and(|(epoch, _)| epoch > Epoch(0))
+    }
+
+    /// A node begins anew.
+    pub fn restarted(&mut self, id: NodeId) {
+        self.births.retain(|&(node, _), _| node != id);
     }
 
     /// A log write. A leader's comes first, in the round in which it proposes.
@@ -101,6 +113,19 @@ impl Commands {
             Message::Raft(raft) if raft.message.msg_type == MessageType::MsgAppendResponse && !raft.message.reject => {
                 let known = self.acknowledged.entry((raft.shard, raft.from)).or_default();
                 *known = raft.message.index.max(*known);
+                if raft.message.index > LOG_BASE.0
+                    && let Some((parent, index)) = self.births.remove(&(node, raft.shard))
+                    && self.has(parent)
+                    && log.durable_commit(node, parent) < index
+                {
+                    return Err(Violation::new(
+                        Property::Told,
+                        format!(
+                            "{node} acknowledges entries of {}; the commit of its split is not on disk",
+                            raft.shard
+                        ),
+                    ));
+                }
             }
             Message::Report(report) => {
                 for shard in &report.news {
@@ -139,6 +164,11 @@ impl Commands {
             let [(index, command)] = entries.collect::<Vec<_>>()[..] else {
                 continue;
             };
+            if let Command::Split { child, .. } = *command
+                && !self.has(child)
+            {
+                self.births.insert((id, child), (shard, index));
+            }
             if command.conf_change().is_some() {
                 self.changes.insert((shard, replica.shard.epoch), index);
             }

@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Property, Same, Still, Turns,
+    Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Promises, Property, Same, Still, Turns,
     Violation, Voters, replicas,
 };
 use isx_core::node::Node;
@@ -37,6 +37,8 @@ pub struct Judges {
     pub still: Still,
     /// L6 TURN.
     pub turns: Turns,
+    /// S18 LEASE, from the side of followers.
+    pub promises: Promises,
     /// Commands about a shard's shape.
     pub commands: Commands,
     /// S21 FRESH, and S11 CMD of answers.
@@ -61,6 +63,7 @@ impl Judges {
     pub fn restarted(&mut self, id: NodeId) {
         self.last.remove(&id);
         self.still.restarted(id);
+        self.commands.restarted(id);
     }
 
     /// Copies are about to be written off.

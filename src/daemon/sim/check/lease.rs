@@ -1,19 +1,40 @@
 //! S18 LEASE: while a leader may answer reads by its lease, no replica leads its shard in a later term. It breaks if a leader keeps its
 //! lease when it asks another copy to take over (planted `TransfersUnderLease`), whether or not any client reads in that moment.
-use isx_core::limits::{ELECTION_TICKS, TICK};
+use std::collections::BTreeMap;
+
+use raft::eraftpb::MessageType;
+
+use isx_core::effect::{Effect, Effects};
+use isx_core::input::Input;
+use isx_core::limits::{ELECTION_TICKS, LEASE, TICK};
 use isx_core::node::Node;
 use isx_core::time::Time;
-use isx_protocol::id::NodeId;
+use isx_protocol::id::{NodeId, ReplicaId, ShardId};
+use isx_protocol::message::Message;
+use isx_protocol::shard_map::ShardDescriptor;
 
-use super::{Lead, Property, Violation};
+use super::{Cover, Lead, Property, Violation};
 
 /// Judges a node's leases by the elections that were seen anywhere. `now` is what its clock shows.
-pub fn judge_leases(lead: &Lead, id: NodeId, node: &Node, now: Time) -> Result<(), Violation> {
+pub fn judge_leases(lead: &Lead, cover: &Cover, id: NodeId, node: &Node, now: Time) -> Result<(), Violation> {
     for replica in node.replicas() {
         let Some(until) = replica.lease().filter(|&until| now < until) else {
             continue;
         };
         let (shard, term) = (replica.shard.id, replica.term());
+        let is_outdated =
+            |newest: &&ShardDescriptor| newest.epoch > replica.shard.epoch && newest.range != replica.shard.range;
+        if let Some(newest) = cover.shard(shard).filter(is_outdated)
+            && replica.is_readable()
+        {
+            return Err(Violation::new(
+                Property::Lease,
+                format!(
+                    "{id} may answer reads of {}, and others have applied {newest:?}",
+                    replica.shard.range
+                ),
+            ));
+        }
         if let Some((newest, leader)) = lead.newest(shard).filter(|(newest, _)| *newest > term) {
             let text = format!(
                 "{id} may answer reads of {shard} for {} more by its lease of term {term}, and {leader} leads in term {newest}",
@@ -33,5 +54,83 @@ pub fn judge_answer(id: NodeId, valid_until: Option<Time>, now: Time) -> Result<
             format!("{id} lets an answer leave for {span} after it was read"),
         )),
         _ => Ok(()),
+    }
+}
+
+/// A replica that answers a heartbeat promises not to help another leader for as long as a lease lasts, whether or not it sleeps or restarts
+/// meanwhile (slips `SleeperCampaignsAtOnce`, `VotesAtOnce`). No election has to succeed for this to break.
+#[derive(Debug, Default)]
+pub struct Promises {
+    /// Shards whose heartbeats have arrived in this round.
+    heard: Vec<ShardId>,
+    /// A write has ended in this round.
+    is_synced: bool,
+    /// Term and time of each replica's last promise.
+    made: BTreeMap<(ShardId, ReplicaId), (u64, Time)>,
+}
+
+impl Promises {
+    /// An input of the round.
+    pub fn hears(&mut self, input: &Input) {
+        self.is_synced |= matches!(input, Input::Persisted { .. } | Input::Installed { .. });
+        let Input::Received { messages, .. } = input else {
+            return;
+        };
+        for message in messages {
+            if let Message::Raft(raft) = message
+                && raft.message.msg_type == MessageType::MsgHeartbeat
+            {
+                self.heard.push(raft.shard);
+            }
+        }
+    }
+
+    /// The effects of the round. `now` is the world's time.
+    pub fn judge(&mut self, node: &Node, effects: &Effects, now: Time) -> Result<(), Violation> {
+        let sent = effects.iter().filter_map(|effect| match effect {
+            Effect::Send {
+                message: Message::Raft(raft),
+                ..
+            } => Some(raft),
+            _ => None,
+        });
+        // What else a round says may come from before its heartbeats.
+        for raft in sent.clone() {
+            let helps = matches!(
+                raft.message.msg_type,
+                MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse
+            ) && !raft.message.reject;
+            // What waited for a disk may be older than the promise.
+            let is_bound = |term| {
+                node.replicas()
+                    .any(|replica| replica.shard.id == raft.shard && replica.term() == term)
+                    && !self.is_synced
+            };
+            if helps
+                && let Some(&(term, at)) = self.made.get(&(raft.shard, raft.from))
+                && now < at + LEASE
+                && raft.message.term > term
+                && is_bound(term)
+            {
+                let text = format!(
+                    "{} of {} sends {:?} {} after it answered its leader of term {term}",
+                    raft.from,
+                    raft.shard,
+                    raft.message.msg_type,
+                    now.since(at)
+                );
+                return Err(Violation::new(Property::Lease, text));
+            }
+        }
+        for raft in sent.filter(|raft| {
+            raft.message.msg_type == MessageType::MsgHeartbeatResponse
+                && self.heard.contains(&raft.shard)
+                && !self.is_synced
+        }) {
+            self.made.insert((raft.shard, raft.from), (raft.message.term, now));
+        }
+        self.heard.clear();
+        self.is_synced = false;
+        Ok(())
     }
 }

@@ -80,7 +80,7 @@ pub use history::{Asked, Outcome, Record, judge_history};
 pub(crate) use indexes::index_entries;
 pub use judges::Judges;
 pub use lead::Lead;
-pub use lease::{judge_answer, judge_leases};
+pub use lease::{Promises, judge_answer, judge_leases};
 pub use ledger::Ledger;
 pub use lin::{Moment, What};
 pub use log::Log;

@@ -65,6 +65,7 @@ impl World {
             if matches!(input, Input::Asked { .. } | Input::SnapshotReceived { .. }) {
                 self.trace.line(now, || format!("{} {}", owner.id, brief_input(&input)));
             }
+            self.judges.promises.hears(&input);
             process.node.step(clock, input, &mut process.store, &mut effects);
         }
         self.judges.turns.begins(&process.node);
@@ -73,6 +74,10 @@ impl World {
             .turns
             .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
         self.judges.commands.judge(owner.id, &process.node)?;
+        // In a scenario the world's time stands still.
+        if !self.is_manual {
+            self.judges.promises.judge(&process.node, &effects, now)?;
+        }
         if self.dies_unseen(machine, &mut effects) {
             return Ok(());
         }

@@ -46,7 +46,7 @@ impl World {
         let owner = &self.machines[machine];
         let now = owner.clock.read(self.schedule.now()).now;
         match &owner.process {
-            Some(process) => judge_leases(&self.judges.lead, owner.id, &process.node, now),
+            Some(process) => judge_leases(&self.judges.lead, &self.judges.cover, owner.id, &process.node, now),
             None => Ok(()),
         }
     }
