@@ -129,10 +129,13 @@ impl Conductor {
             let said = self.loads.get(&shard.id);
             let load = said.filter(|(node, _)| up.contains(node));
             let behind = |replica: &ReplicaId| load.is_some_and(|(_, load)| load.behind.contains(replica));
-            let leader = load.map(|(node, _)| *node).or_else(|| {
-                let (_, node) = see.map.leader(shard.id)?;
-                see.is_up(node).then_some(node)
-            });
+            // A new leader tells its term at once, and its load only when it knows how far its followers are.
+            let leader = see
+                .map
+                .leader(shard.id)
+                .map(|(_, node)| node)
+                .filter(|&node| see.is_up(node));
+            let leader = leader.or(load.map(|(node, _)| *node));
             view.shards.push(ShardView {
                 id: shard.id,
                 epoch: shard.epoch,
