@@ -147,6 +147,10 @@ impl Conductor {
                     begins.extend(left.into_iter().map(|shard| swap(shard, Some(new), Some(old))));
                 }
                 Goal::Merge { left, right } => match (see.map.shard(left), see.map.shard(right)) {
+                    (Some(l), Some(r)) if l.range.end < r.range.start => fails.push((
+                        op.id,
+                        format!("{left} was split, and is no neighbour of {right} any more"),
+                    )),
                     // What is being changed for another reason is settled first.
                     (Some(l), Some(r))
                         if ledger.tasks.contains_key(&l.id)
