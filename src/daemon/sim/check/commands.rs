@@ -28,7 +28,7 @@ pub struct Commands {
     /// The entry that gave a shard other replicas, by the epoch that it made.
     changes: BTreeMap<(ShardId, Epoch), u64>,
     /// Parent and entry of each right half that has acknowledged nothing yet.
-    births: BTreeMap<(NodeId, ShardId), (ShardId, u64)>,
+    births: BTreeMap<(NodeId, ShardId, ReplicaId), (ShardId, u64)>,
     /// Epoch and applied index of a node's replicas before its round.
     before: Vec<(ShardId, Epoch, u64)>,
 }
@@ -52,9 +52,15 @@ impl Commands {
         self.before(shard).is_some_and(|(epoch, _)| epoch > Epoch(0))
     }
 
+    /// Terms behind `synced` may be used again.
+    pub fn forget_terms(&mut self, shard: ShardId, synced: u64) {
+        self.logged.retain(|&(of, _, term), _| of != shard || term <= synced);
+        self.read.insert(shard, (synced, u64::MAX));
+    }
+
     /// A node begins anew.
     pub fn restarted(&mut self, id: NodeId) {
-        self.births.retain(|&(node, _), _| node != id);
+        self.births.retain(|&(node, ..), _| node != id);
     }
 
     /// A log write. A leader's comes first, in the round in which it proposes.
@@ -114,7 +120,7 @@ impl Commands {
                 let known = self.acknowledged.entry((raft.shard, raft.from)).or_default();
                 *known = raft.message.index.max(*known);
                 if raft.message.index > LOG_BASE.0
-                    && let Some((parent, index)) = self.births.remove(&(node, raft.shard))
+                    && let Some((parent, index)) = self.births.remove(&(node, raft.shard, raft.from))
                     && self.has(parent)
                     && log.durable_commit(node, parent) < index
                 {
@@ -167,7 +173,7 @@ impl Commands {
             if let Command::Split { child, .. } = *command
                 && !self.has(child)
             {
-                self.births.insert((id, child), (shard, index));
+                self.births.insert((id, child, replica.id), (shard, index));
             }
             if command.conf_change().is_some() {
                 self.changes.insert((shard, replica.shard.epoch), index);

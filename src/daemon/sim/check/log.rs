@@ -39,6 +39,7 @@ struct Progress {
     compared: u64,
     /// Synced by earlier copies on this node: a new one may go on from there.
     older_term: u64,
+    leads: bool,
     /// The committed index at its last start, which may come from a write that was under way.
     found_commit: u64,
     /// The same as of what is synced: where a restart may fall back to, and not further.
@@ -112,6 +113,25 @@ impl Log {
         if progress.id == meta.replica {
             progress.durable.last_index = progress.durable.last_index.min(meta.applied);
         }
+    }
+
+    /// A node went down. A sole voter leads before its term is synced, says nothing meanwhile (S19 TOLD), and may use the term again.
+    /// Forgets the entries of such terms, and returns their shards with the last term that counts.
+    pub fn forget_unsynced_terms(&mut self, node: NodeId) -> Vec<(ShardId, u64)> {
+        let unsynced = self
+            .of(node)
+            .filter(|(_, progress)| progress.leads && progress.term > progress.durable.term);
+        let unsynced: Vec<_> = unsynced
+            .map(|(&(_, shard), progress)| (shard, progress.durable.term))
+            .collect();
+        for &(shard, synced) in &unsynced {
+            self.shards
+                .entry(shard)
+                .or_default()
+                .contents
+                .retain(|&(_, term), _| term <= synced);
+        }
+        unsynced
     }
 
     /// A node went down: what was not synced does not count any more. What was `under_way` may have been written.
@@ -227,6 +247,7 @@ impl Log {
             return Err(Violation::new(Property::Log, text));
         }
         (progress.term, progress.vote) = (replica.term, replica.vote);
+        progress.leads = replica.is_leader;
         (progress.committed, progress.applied) = (replica.committed, replica.applied);
         let from = progress.compared.max(replica.first_index.saturating_sub(1));
         progress.compared = replica.committed;

@@ -135,6 +135,9 @@ impl World {
             }
             None => {}
         }
+        for (shard, synced) in self.judges.log.forget_unsynced_terms(id) {
+            self.judges.commands.forget_terms(shard, synced);
+        }
         self.judges.log.crashed(id, &process.log_writing);
         drop(process);
         owner.media.crash(chance);

@@ -13,8 +13,14 @@ impl World {
         };
         let visitors = self.visitors.start..operator;
         visitors.clone().for_each(|client| self.tell(client, Mode::VisitOut));
-        self.tell(operator, Mode::DropOut);
         let is_busy = |world: &World| !world.clients[operator].is_quiet();
+        // A map that has not heard of the last creation would pass for one behind the drop.
+        self.tell(operator, Mode::Quiet);
+        self.run_until(Property::Back, BACK, |world| {
+            is_busy(world).then(|| String::from("the operator is busy"))
+        })?;
+        self.run_to(self.schedule.now() + Span::secs(1))?;
+        self.tell(operator, Mode::DropOut);
         self.run_until(Property::CatchUp, DROPPED, |world| {
             is_busy(world).then(|| format!("{VISITED} is not dropped: {}", world.clients[operator].in_the_way()))
         })?;
