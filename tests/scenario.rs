@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! cluster 3 [cuts=h,p]          a cluster of one service, `campaign`; its nodes are started
-//! cluster 3 sleeps              ... and idle shards sleep
+//! cluster 3 sleeps conducts     ... idle shards sleep; the directory's leader carries out operations
 //! show s-1                      tell about this shard only (the default)
 //! elapse n1 until TEXT          n1's clock goes on until n1 says TEXT; the others' stand still
 //! elapse n1 250                 ... by 250 ms
@@ -18,7 +18,7 @@
 //! crash n2    restart n2
 //! upgrade n2                    n2 has another version at its next start
 //! disconnect n2 n1              n2 hears that its connection to n1 has broken
-//! ask n1 service NAME | user NAME | users | label n2 NAME | history s-9
+//! ask n1 service NAME | user NAME | users | label n2 NAME | history s-9 | join s-1 s-2 | leave n2 | ops
 //! ask n1 get KEY | put KEY JSON | split s-1 KEY s-9 | transfer s-1 n2
 //! ask n1 add s-1 n4 r1000 | promote s-1 r1000 [for r1] | remove s-1 r1
 //! ask n1 seal s-2 into s-1 | merge s-1 s-2 | bump s-1 | unseal s-2
@@ -41,7 +41,7 @@ use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::Role;
-use isx_protocol::op::NodeChange;
+use isx_protocol::op::{Goal, NodeChange};
 use isx_protocol::operator::{Order, Question};
 use isx_protocol::request::{Change, Condition, ReplicaChange, Request, Write};
 use isx_protocol::schema::bundle::NewSchema;
@@ -285,6 +285,15 @@ impl Runner {
 }
 
 fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
+    let start = |goal| Request::StartOp {
+        goal,
+        pace: None,
+        protect_p99_us: None,
+        because: String::new(),
+        at: None,
+        undoes: None,
+        id,
+    };
     Some(match *words {
         ["user", name] => Request::Order {
             order: Order::CreateUser {
@@ -300,6 +309,14 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
             dry_run: false,
             id,
         },
+        ["ops"] => Request::ListOps { all: true },
+        ["join", left, right] => start(Goal::Merge {
+            left: left.parse().ok()?,
+            right: right.parse().ok()?,
+        }),
+        ["leave", node] => start(Goal::Leave {
+            node: node.parse().ok()?,
+        }),
         ["users"] => Request::Question(Question::Users { name: None }),
         ["label", node, name] => Request::ChangeNode {
             node: node.parse().ok()?,
@@ -313,8 +330,9 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
 
 fn begin(line: &str) -> Result<Runner, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
+    let (habits, words): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| ["sleeps", "conducts"].contains(word));
     let (count, cuts) = match words[..] {
-        ["cluster", count] | ["cluster", count, "sleeps"] => (count, ""),
+        ["cluster", count] => (count, ""),
         ["cluster", count, cuts] => (
             count,
             cuts.strip_prefix("cuts=").ok_or("what follows the count is cuts=..")?,
@@ -328,7 +346,10 @@ fn begin(line: &str) -> Result<Runner, String> {
         shard: ShardId(1),
         tag: 0,
     };
-    if words.ends_with(&["sleeps"]) {
+    if habits.contains(&"conducts") {
+        runner.world.allow_conductor();
+    }
+    if habits.contains(&"sleeps") {
         runner.world.allow_sleep();
     }
     for node in runner.world.nodes().to_vec() {

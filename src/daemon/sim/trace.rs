@@ -408,6 +408,10 @@ impl fmt::Display for BriefResponse<'_> {
             }
             Response::Shard(shard) => write!(f, "{} is at {} {}", shard.id, shard.epoch, shard.range),
             Response::Asked => f.write_str("asked"),
+            Response::Op(op) => write!(f, "{} is {}", op.goal, op.state),
+            Response::Ops(views) => views
+                .iter()
+                .try_for_each(|view| write!(f, "[{} is {}: {}]", view.op.goal, view.op.state, view.op.result)),
             Response::Registered(node) => write!(
                 f,
                 "{} has version {} and the labels {:?}",

@@ -48,6 +48,13 @@ impl World {
         }
     }
 
+    /// From their next start on, all nodes carry out operations while they lead the directory.
+    pub fn allow_conductor(&mut self) {
+        for machine in &mut self.machines {
+            machine.config.conducts = true;
+        }
+    }
+
     /// From its next start on, a node has another version.
     pub fn upgrade(&mut self, node: NodeId) -> Result<(), Violation> {
         let machine = self.machine_of(node)?;
