@@ -14,6 +14,7 @@
 //! deliver all | n1 n3           everything among all nodes | those nodes, until no node has more to say
 //! drop n1 n2 | all              forget what n1 has sent n2 | everything that is under way
 //! disk n2 hold | flow           n2's disk does no write | does all it has taken
+//! disk n2 step                  n2's held disk does its oldest log write
 //! space n2 full | free          n2's disk has less room than its reserve | enough
 //! crash n2    restart n2
 //! upgrade n2                    n2 has another version at its next start
@@ -113,6 +114,7 @@ impl Runner {
             }
             ["drop", from, to] => self.world.drop_frames(node(from)?, node(to)?),
             ["disk", at, "hold"] => self.world.hold_disk(node(at)?, true),
+            ["disk", at, "step"] => self.world.step_disk(node(at)?),
             ["disk", at, "flow"] => self.world.hold_disk(node(at)?, false),
             ["space", at, "full"] => self.world.fill_disk(node(at)?, true),
             ["space", at, "free"] => self.world.fill_disk(node(at)?, false),

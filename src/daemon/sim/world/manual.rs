@@ -88,6 +88,20 @@ impl World {
         self.pump()
     }
 
+    /// A held disk does its oldest log write.
+    pub fn step_disk(&mut self, node: NodeId) -> Result<(), Violation> {
+        let machine = self.machine_of(node)?;
+        if let Some(process) = self.machines[machine]
+            .process
+            .as_mut()
+            .filter(|process| !process.log_queue.is_empty())
+        {
+            process.log_writing = vec![process.log_queue.remove(0)];
+            self.log_done(machine)?;
+        }
+        self.pump()
+    }
+
     /// A node's disk is nearly full, or has room again.
     pub fn fill_disk(&mut self, node: NodeId, is_full: bool) -> Result<(), Violation> {
         let machine = self.machine_of(node)?;
