@@ -158,7 +158,8 @@ impl Shards {
             return false;
         };
         if here.shard.sealed == shard.sealed {
-            return true;
+            // Where no merge can come any more it must catch up: the unseal may need its acknowledgement.
+            return seal.into != DIRECTORY_SHARD && self.may_be_absorbed(shard, &|left| left.epoch > seal.left_epoch);
         }
         let has_it = here.is_initialized()
             && here.reached() < seal.index
