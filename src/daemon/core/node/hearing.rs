@@ -359,6 +359,12 @@ impl Node {
         }
     }
 
+    /// A turn that begins with this shard, so that its bound can't leave the shard out.
+    fn settle_first(&mut self, shard: ShardId, state: &mut dyn State, effects: &mut Effects) {
+        (self.shards.applied_bytes, self.shards.left_at) = (0, shard);
+        self.settle_replicas(state, effects);
+    }
+
     /// Asks Raft about a snapshot: see [`crate::shards::snapshots`]. The error says why it is dropped.
     fn offer_snapshot(
         &mut self,
@@ -371,7 +377,11 @@ impl Node {
         let manifest = manifest_of(&raft, self.config.node)?;
         let start = self.shards.expect_snapshot(&raft)?;
         // What is ready is taken first: Raft must have nothing else in hand when it takes a snapshot.
-        self.settle_replicas(state, effects);
+        let shard = raft.shard;
+        self.settle_first(shard, state, effects);
+        if self.shards.replicas.get(&shard).is_some_and(Replica::has_work) {
+            return Err("a snapshot while the log is still being applied");
+        }
         if !self.shards.unsaved_births.is_empty() && !slips(Slip::SnapshotBeforeSplitIsSaved) {
             reached(Mark::SnapshotBeforeBirthIsSaved);
             // This may be their parent: its snapshot takes the place of the log entries that make them. Or one of them: its
@@ -399,7 +409,7 @@ impl Node {
         };
         let offer = self.shards.offer_snapshot(from, raft, incoming, &taken_over, start);
         let Some(offer) = offer else { return Ok(()) };
-        self.settle_replicas(state, effects);
+        self.settle_first(shard, state, effects);
         if let Some((shard, dead)) = self.shards.end_offer(offer) {
             for dead in dead {
                 reached(Mark::SnapshotOverMerge);
