@@ -42,7 +42,7 @@ fn kind_of(slip: Slip) -> Kind {
         | SnapshotBeforeSplitIsSaved
         | MergeDoesNotProveSeal
         | BirthForgetsTerm => Kind::Windows,
-        TurnsNeverEnd | FullEntryAcknowledges | SleepersWantSpareVoter => Kind::Swarm,
+        TurnsNeverEnd | FullEntryAcknowledges => Kind::Swarm,
         SleeperCampaignsAtOnce => Kind::Sleepers,
         VotesAtOnce => Kind::Blinks,
         NumbersAreUsedAgain

@@ -158,8 +158,6 @@ all_slips! {
     ParcelsIgnoreSplit,
     /// Messages that no longer fit their entry are acknowledged.
     FullEntryAcknowledges,
-    /// Sleeping replicas of a shard with five voters wait for a fourth before they hold an election.
-    SleepersWantSpareVoter,
 }
 
 #[cfg(any(test, feature = "planted"))]

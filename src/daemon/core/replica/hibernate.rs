@@ -22,7 +22,6 @@ use std::collections::BTreeSet;
 
 use super::Replica;
 use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, LOG_TAIL_BYTES_MAX};
-use crate::slips::{Slip, slips};
 use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SleepOffer;
@@ -295,7 +294,7 @@ impl Replica {
             (yes + usize::from(voter.id == self.id || able(voter.node)), of + 1)
         });
         // Between two configurations there are two majorities; that is short, and not worth being wrong.
-        of == 0 || self.shard.is_joint() || yes * 2 > of + usize::from(of > 3 && slips(Slip::SleepersWantSpareVoter))
+        of == 0 || self.shard.is_joint() || yes * 2 > of
     }
 }
 
