@@ -135,6 +135,15 @@ impl World {
         {
             counts.entry((entry.node, &entry.who, &entry.call)).or_default()[1] += 1;
         }
+        // After a burst the trail says itself how many entries are in a node's log only.
+        for gap in entries
+            .iter()
+            .filter(|entry| entry.who == "isx" && entry.call == "NoteAudit")
+        {
+            for (_, [least, ..]) in counts.iter_mut().filter(|((node, ..), _)| *node == gap.node) {
+                *least = least.saturating_sub(gap.times as usize);
+            }
+        }
         counts
             .into_iter()
             .try_for_each(|(what, [least, shown, most])| shows(&("audit", what), shown, shown.clamp(least, most)))
