@@ -98,7 +98,7 @@ impl Shards {
                 PlantedBug::GivesUpRounds => replica.give_up_round(now),
                 _ => {
                     let sync = disks.sync_of_majority(&replica.shard, now);
-                    replica.set_pace(peers.distances.pace(&replica.shard, sync));
+                    replica.set_pace(peers.distances.pace(&replica.shard, peers.silent(), sync));
                 }
             }
             replica.set_reluctant(is_reluctant);

@@ -4,7 +4,7 @@
 //! by a lost packet or a busy machine says nothing of the distance. Raft's elections and quorum checks are counted in ticks; a
 //! copy whose furthest peer is so far that they would end before an answer can come counts every second, third ... tick only.
 //! Counting fewer ticks is always safe: a replica that counts them refuses its vote for longer, never shorter, than leases assume.
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::limits::{ELECTION_TICKS, PEER_SILENT_AFTER, TICK};
 use crate::time::{Span, Time};
@@ -88,9 +88,15 @@ impl Distances {
     }
 
     /// Every how many ticks Raft's clock moves for a shard's copy: see [`Replica::set_pace`](crate::replica::Replica::set_pace). The
-    /// furthest of the others counts, and `sync`, which a majority takes to write a vote to disk.
-    pub(crate) fn pace(&self, shard: &ShardDescriptor, sync: Span) -> u32 {
-        let far = |node: NodeId| self.peers.get(&node).map_or(1, |peer| peer.pace);
+    /// furthest of the others counts, and `sync`, which a majority takes to write a vote to disk. A silent peer does not count: its last round
+    /// trips were often long, and no new one would correct them.
+    pub(crate) fn pace(&self, shard: &ShardDescriptor, silent: &BTreeSet<NodeId>, sync: Span) -> u32 {
+        let far = |node: NodeId| {
+            self.peers
+                .get(&node)
+                .filter(|_| !silent.contains(&node))
+                .map_or(1, |peer| peer.pace)
+        };
         let furthest = match self.any_is_far {
             true => shard.replicas.iter().map(|copy| far(copy.node)).max().unwrap_or(1),
             false => 1,

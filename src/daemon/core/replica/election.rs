@@ -98,8 +98,13 @@ impl Replica {
     /// not come forward too. Among far copies it nearly always would, and no candidate would win.
     pub(super) fn give_way(&mut self) {
         let answer = self.raft.raft.msgs.last();
-        if answer.is_some_and(|answer| answer.msg_type == MessageType::MsgRequestPreVoteResponse && !answer.reject) {
-            self.way_given = VOTE_TICKS;
+        match answer.filter(|answer| answer.msg_type == MessageType::MsgRequestPreVoteResponse) {
+            Some(answer) if !answer.reject => self.way_given = VOTE_TICKS,
+            // The candidate lacks entries. If it keeps asking, no other voter has elected it either, and to hold back is in vain.
+            Some(_) if self.held_back > 0 => {
+                self.held_back = QUARANTINED_WAITS.min(self.held_back + QUARANTINED_WAITS / 2)
+            }
+            _ => {}
         }
     }
 
