@@ -24,6 +24,7 @@ pub(super) struct Offer {
 impl Replica {
     /// Raft's clock moves.
     pub fn tick(&mut self, now: Time) {
+        self.probed.clear();
         if !self.rest_tick() {
             return;
         }

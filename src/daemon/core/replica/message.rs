@@ -53,14 +53,29 @@ impl Replica {
             // The sender was elected: from here on its silence counts in full.
             self.way_given = 0;
         }
-        let asks_for_votes = message.msg_type == MessageType::MsgRequestPreVote;
+        let (kind, said) = (message.msg_type, self.raft.raft.msgs.len());
         let result = self.raft.step(message);
-        if asks_for_votes {
-            self.give_way();
+        match kind {
+            MessageType::MsgRequestPreVote => self.give_way(),
+            MessageType::MsgHeartbeatResponse => self.drop_repeated_probe(said),
+            _ => {}
         }
         self.draw_election_timeout();
         // Errors here are late messages to a candidate or proposals without a leader: nothing to do about them.
         result.map_err(|_| "raft refused it")
+    }
+
+    /// Raft sends a follower that it probes the same entries again for each answer to a heartbeat. After a stall a hundred answers come at
+    /// once, and each costs up to a MiB. `at`: the place among Raft's messages of what the answer has caused.
+    fn drop_repeated_probe(&mut self, at: usize) {
+        let messages = &mut self.raft.raft.msgs;
+        if let Some(append) = messages
+            .get(at)
+            .filter(|message| message.msg_type == MessageType::MsgAppend && !message.entries.is_empty())
+            && self.probed.insert(ReplicaId(append.to), append.index) == Some(append.index)
+        {
+            messages.remove(at);
+        }
     }
 
     pub(super) fn send(&mut self, messages: Vec<raft::eraftpb::Message>, out: &mut Effects) {

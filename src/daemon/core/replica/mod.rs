@@ -208,6 +208,8 @@ pub struct Replica {
     way_given: u32,
     /// Ticks so far.
     beat: u32,
+    /// Followers whose answer to a heartbeat has caused an append in this tick, and the index that it follows.
+    probed: BTreeMap<ReplicaId, u64>,
     /// The disk is slow: others should lead.
     is_reluctant: bool,
 }
@@ -307,6 +309,7 @@ impl Replica {
             rest: Rest::default(),
             pace: 1,
             way_given: 0,
+            probed: BTreeMap::new(),
             beat: 0,
             is_reluctant: false,
         };
