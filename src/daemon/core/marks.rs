@@ -46,8 +46,6 @@ marks! {
     SplitOfDamaged,
     /// After a restart a merge brings its right shard up to the seal.
     SealProvedByMerge,
-    /// After a restart a merge comes before the split that makes its right shard.
-    MergeBeforeBirth,
     /// A connection breaks while a request is handed on.
     ForwardLostWithPeer,
     /// A forwarded request arrives twice.

@@ -525,14 +525,7 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<Option<Box<Replica>>, StateError> {
-        if !self.shards.replicas.contains_key(&right.id) {
-            reached(Mark::MergeBeforeBirth);
-            // After a restart: another shard's log may have to give birth to it first.
-            let waiting: Vec<ShardId> = self.shards.replicas.keys().copied().collect();
-            for shard in waiting {
-                self.settle_inside(shard, seq, batch, state, effects)?;
-            }
-        }
+        // No other log can still have its birth: that parent would hold the keys before it, which the left shard has.
         if !slips(Slip::MergeDoesNotProveSeal) && self.shards.prove_seal(right) {
             reached(Mark::SealProvedByMerge);
             self.settle_inside(right.id, seq, batch, state, effects)?;
