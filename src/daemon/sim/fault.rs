@@ -147,7 +147,7 @@ pub struct Plan {
     pub close_sessions_after: Span,
     /// A shard that stands still for a merge ends that by itself after so long.
     pub unseal_after: Span,
-    /// The directory's leader dies when a shard was sealed: its conductor abandons the merge. Unit: per mille.
+    /// A node dies when a shard was sealed, most often the directory's leader, whose conductor abandons the merge. Unit: per mille.
     pub forsaken: u32,
     /// Messages between entities that come again long after they were sent. Unit: per mille.
     pub late_copies: u32,

@@ -127,7 +127,7 @@ impl World {
         let is_first = self.counts.operations[what].insert(shard);
         if is_first && what == 1 && self.plan.forsaken > 0 && self.fault_rng.u32(..1000) < self.plan.forsaken {
             // Before the next step, or some steps later.
-            let pause = Span::micros(self.fault_rng.u64(..20_000));
+            let pause = Span::micros(self.fault_rng.u64(..20_000) * self.fault_rng.u64(..2));
             self.schedule.after(pause, Event::Forsake);
         }
     }

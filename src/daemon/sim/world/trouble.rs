@@ -63,12 +63,13 @@ impl World {
         self.inflict(kind, machine, length);
     }
 
-    /// The directory's leader dies, with all that it was about to ask for.
+    /// The directory's leader dies, with all that it was about to ask for; or another node, which may have yet to confirm the seal.
     pub(super) fn forsake(&mut self) {
         if self.is_healed {
             return;
         }
-        if let Some(machine) = self.directory_leader() {
+        let any = self.fault_rng.usize(..2 * self.machines.len());
+        if let Some(machine) = (any < self.machines.len()).then_some(any).or(self.directory_leader()) {
             let length = Span(self.fault_rng.u64(20_000_000..=self.plan.length_max.0.max(30_000_000)));
             self.counts.faults += 1;
             let (now, id) = (self.schedule.now(), self.machines[machine].id);
