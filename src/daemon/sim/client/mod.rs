@@ -462,6 +462,11 @@ impl Client {
                     }
                     return Ok(Next::Retry(task, pause));
                 }
+                // The last reads name shards that the checkers know. A node has until the bound of L1 BACK to hear of their service.
+                Class::Refused if error.code == Code::NoService && matches!(self.mode, Mode::Read(_)) => {
+                    task.waits_for = None;
+                    return Ok(Next::Retry(task, Span::millis(50)));
+                }
                 Class::Refused => {}
             }
         }

@@ -135,13 +135,16 @@ impl World {
         {
             counts.entry((entry.node, &entry.who, &entry.call)).or_default()[1] += 1;
         }
-        // After a burst the trail says itself how many entries are in a node's log only.
+        // After a burst the trail says itself how many entries are in a node's log only. Each of them excuses one that is missing.
         for gap in entries
             .iter()
             .filter(|entry| entry.who == "isx" && entry.call == "NoteAudit")
         {
-            for (_, [least, ..]) in counts.iter_mut().filter(|((node, ..), _)| *node == gap.node) {
-                *least = least.saturating_sub(gap.times as usize);
+            let mut left = gap.times as usize;
+            for (_, [least, shown, _]) in counts.iter_mut().filter(|((node, ..), _)| *node == gap.node) {
+                let excused = least.saturating_sub(*shown).min(left);
+                *least -= excused;
+                left -= excused;
             }
         }
         counts
