@@ -6,6 +6,7 @@
 //! ```text
 //! cluster 3 [cuts=h,p]          a cluster of one service, `campaign`; its nodes are started
 //! cluster 3 sleeps conducts     ... idle shards sleep; the directory's leader carries out operations
+//! cluster 3 short-turns         ... one entry fills a turn
 //! show s-1                      tell about this shard only (the default)
 //! elapse n1 until TEXT          n1's clock goes on until n1 says TEXT; the others' stand still
 //! elapse n1 250                 ... by 250 ms
@@ -332,7 +333,9 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
 
 fn begin(line: &str) -> Result<Runner, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
-    let (habits, words): (Vec<&str>, Vec<&str>) = words.iter().partition(|word| ["sleeps", "conducts"].contains(word));
+    let (habits, words): (Vec<&str>, Vec<&str>) = words
+        .iter()
+        .partition(|word| ["sleeps", "conducts", "short-turns"].contains(word));
     let (count, cuts) = match words[..] {
         ["cluster", count] => (count, ""),
         ["cluster", count, cuts] => (
@@ -350,6 +353,9 @@ fn begin(line: &str) -> Result<Runner, String> {
     };
     if habits.contains(&"conducts") {
         runner.world.allow_conductor();
+    }
+    if habits.contains(&"short-turns") {
+        runner.world.shorten_turns();
     }
     if habits.contains(&"sleeps") {
         runner.world.allow_sleep();

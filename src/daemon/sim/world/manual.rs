@@ -55,6 +55,13 @@ impl World {
         }
     }
 
+    /// From their next start on, one entry fills a turn of any node.
+    pub fn shorten_turns(&mut self) {
+        for machine in &mut self.machines {
+            machine.config.turn_bytes = 1;
+        }
+    }
+
     /// From its next start on, a node has another version.
     pub fn upgrade(&mut self, node: NodeId) -> Result<(), Violation> {
         let machine = self.machine_of(node)?;
