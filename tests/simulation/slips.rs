@@ -6,9 +6,11 @@ use isx_client_machine::slips::Slip as ClientSlip;
 use isx_core::slips::Slip;
 
 /// The runs in which a slip is searched for.
-fn kind_of(slip: Slip) -> Kind {
+fn kind_of(slip: Slip) -> Option<Kind> {
     use Slip::*;
-    match slip {
+    Some(match slip {
+        // The model has no pages: the store's `rot_tests` find it.
+        PagesAreNotChecked => return None,
         LeaseTooLong => Kind::Years,
         SyncsCountEarly
         | FollowersAreForgotten
@@ -74,7 +76,7 @@ fn kind_of(slip: Slip) -> Kind {
         | EndedOperationsVanish
         | AuditForgetsUnreported
         | ParcelsIgnoreSplit => Kind::Laggards,
-    }
+    })
 }
 
 /// Whether 40 runs of this kind all pass with the slip.
@@ -94,7 +96,9 @@ fn is_missed(name: &str, kind: Kind, plant: impl Fn(&mut Options)) -> bool {
 #[test]
 fn finds_every_slip() {
     let mut missed = Slip::ALL.to_vec();
-    missed.retain(|&slip| is_missed(&format!("{slip:?}"), kind_of(slip), |run| run.slip = Some(slip)));
+    missed.retain(|&slip| {
+        kind_of(slip).is_some_and(|kind| is_missed(&format!("{slip:?}"), kind, |run| run.slip = Some(slip)))
+    });
     assert!(missed.is_empty(), "{missed:?} were not found");
 }
 

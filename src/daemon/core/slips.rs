@@ -158,6 +158,8 @@ all_slips! {
     ParcelsIgnoreSplit,
     /// Messages that no longer fit their entry are acknowledged.
     FullEntryAcknowledges,
+    /// redb gets the pages of the state file unchecked.
+    PagesAreNotChecked,
 }
 
 #[cfg(any(test, feature = "planted"))]

@@ -18,6 +18,7 @@ use redb::{StorageBackend, TableHandle};
 
 use super::layout::Table;
 use super::page::{self, HEADER_BYTES, Header, Link, Widths};
+use isx_core::slips::{Slip, slips};
 
 /// What a page must hold.
 #[derive(Debug, Clone, Copy)]
@@ -79,7 +80,9 @@ impl Verifier {
             (Some(Expected::Branch(..)), _) => false,
             (None, header) => offset == 0 || header.is_none() || page::is_sound_leaf(page),
         };
-        is_right.then_some(()).ok_or_else(|| damaged(offset))
+        (is_right || slips(Slip::PagesAreNotChecked))
+            .then_some(())
+            .ok_or_else(|| damaged(offset))
     }
 
     /// Notes what redb has written.
