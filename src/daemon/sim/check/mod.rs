@@ -13,17 +13,17 @@
 //! | S7 LOG | `log.rs` |
 //! | S8 SAME | `same.rs` |
 //! | S9 VER | `versions.rs` |
+//! | S11 CMD | `operators.rs`, `commands.rs` |
 //! | S12 REPL | `voters.rs` |
 //! | S13 STOP | `world/storage.rs`, where disks fail |
 //! | S14 TRUE | `rot.rs` |
+//! | S15 AUTH | `world/forgery.rs` |
 //! | S16 CALM | `client/`: an answer does not fit its request |
 //! | S17 WATCH | `watch.rs` |
 //! | S18 LEASE | `lease.rs` |
 //! | S19 TOLD | `told.rs` |
 //! | S20 STILL | `still.rs` |
 //! | S21 FRESH | `operators.rs` |
-//! | S11 CMD | `operators.rs`, `commands.rs` |
-//! | S15 AUTH | `world/forgery.rs` |
 //! | S22 SHOWN | `world/views.rs`, `world/cluster_views.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
