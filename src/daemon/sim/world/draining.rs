@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{Event, World};
 use crate::check::{Ledger, Property, Violation, rows_left};
 use crate::client::{CHILDREN, Client, Hedged, Mode, RARE_CHILDREN, about};
-use crate::machine::Machine;
+
 use isx_core::entity::machine::read;
 use isx_core::state::State;
 use isx_core::time::Span;
@@ -146,17 +146,28 @@ impl World {
         read(entity, self.store_of(entity)?).ok()?.map(|entity| entity.document)
     }
 
-    /// The rows of the node that leads the entity's shard.
+    /// The rows of the node that leads the entity's shard. While the leadership moves: of the whole replica that is furthest along.
     pub(super) fn store_of(&self, entity: &Position) -> Option<&Store> {
-        let holds = |machine: &&Machine| {
-            let process = machine.process.as_ref();
-            process.is_some_and(|process| {
-                let mut replicas = process.node.replicas();
-                replicas.any(|replica| replica.is_leader() && replica.shard.range.contains(entity))
-            })
-        };
-        let process = self.machines.iter().find(holds)?.process.as_ref()?;
-        Some(&process.store)
+        let holders = self
+            .machines
+            .iter()
+            .flat_map(|machine| &machine.process)
+            .filter_map(|process| {
+                let replica = process
+                    .node
+                    .replicas()
+                    .find(|replica| replica.shard.range.contains(entity))?;
+                Some((
+                    (
+                        replica.is_leader(),
+                        !replica.is_written_off(),
+                        replica.shard.epoch,
+                        replica.applied(),
+                    ),
+                    &process.store,
+                ))
+            });
+        holders.max_by_key(|(rank, _)| *rank).map(|(_, store)| store)
     }
 
     pub(super) fn all_hedged(&self) -> impl Iterator<Item = &Hedged> {
