@@ -10,6 +10,7 @@
 //! show s-1                      tell about this shard only (the default)
 //! elapse n1 until TEXT          n1's clock goes on until n1 says TEXT; the others' stand still
 //! elapse n1 250                 ... by 250 ms
+//! pause n1                      n1 stands still for 100 ms
 //! run 6000 n1 n2                time passes for these nodes as if they saw no other node
 //! deliver n1 n2                 what n1 has sent n2 so far arrives
 //! deliver all | n1 n3           everything among all nodes | those nodes, until no node has more to say
@@ -20,7 +21,7 @@
 //! crash n2    restart n2
 //! upgrade n2                    n2 has another version at its next start
 //! disconnect n2 n1              n2 hears that its connection to n1 has broken
-//! ask n1 service NAME | user NAME | users | label n2 NAME | history s-9 | join s-1 s-2 | leave n2 | ops
+//! ask n1 service NAME | drop NAME | user NAME | users | label n2 NAME | history s-9 | join s-1 s-2 | leave n2 | replicas 5 | ops
 //! ask n1 get KEY | put KEY JSON | split s-1 KEY s-9 | transfer s-1 n2
 //! ask n1 add s-1 n4 r1000 | promote s-1 r1000 [for r1] | remove s-1 r1
 //! ask n1 seal s-2 into s-1 | merge s-1 s-2 | bump s-1 | unseal s-2
@@ -43,7 +44,7 @@ use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::Role;
-use isx_protocol::op::{Goal, NodeChange};
+use isx_protocol::op::{Goal, NodeChange, Scope};
 use isx_protocol::operator::{Order, Question};
 use isx_protocol::request::{Change, Condition, ReplicaChange, Request, Write};
 use isx_protocol::schema::bundle::NewSchema;
@@ -94,6 +95,7 @@ impl Runner {
                 let ms = ms.parse().map_err(|_| format!("`{ms}` is no number of milliseconds"))?;
                 self.world.elapse(node(at)?, Span::millis(ms))
             }
+            ["pause", at] => self.world.pause(node(at)?, Span::millis(100)),
             ["run", ms, ..] => {
                 let ms = ms.parse().map_err(|_| format!("`{ms}` is no number of milliseconds"))?;
                 let among = words[2..]
@@ -312,10 +314,20 @@ fn to_directory(words: &[&str], id: RequestId) -> Option<Request> {
             dry_run: false,
             id,
         },
+        ["drop", name] => Request::DropService {
+            name: name.to_owned(),
+            number: 0,
+            dry_run: false,
+            id,
+        },
         ["ops"] => Request::ListOps { all: true },
         ["join", left, right] => start(Goal::Merge {
             left: left.parse().ok()?,
             right: right.parse().ok()?,
+        }),
+        ["replicas", count] => start(Goal::SetReplicas {
+            of: Scope::Service(SERVICE.to_owned()),
+            replicas: Some(count.parse().ok()?),
         }),
         ["leave", node] => start(Goal::Leave {
             node: node.parse().ok()?,

@@ -120,10 +120,11 @@ impl World {
     /// A node's clock goes on by a number of milliseconds, the others' stand still.
     pub fn elapse(&mut self, node: NodeId, span: Span) -> Result<(), Violation> {
         let machine = self.machine_of(node)?;
-        let until = self.machines[machine].clock.read(Time(0)).now + span;
+        let from = self.machines[machine].clock.read(Time(0)).now;
+        let until = from + span;
         loop {
             let deadline = match &self.machines[machine].process {
-                Some(process) => process.node.next_deadline().min(until),
+                Some(process) => process.node.next_deadline().clamp(from, until),
                 None => until,
             };
             self.machines[machine].clock.reboot(Time(0), deadline);
@@ -133,6 +134,14 @@ impl World {
                 return Ok(());
             }
         }
+    }
+
+    /// A node's process stands still for so long.
+    pub fn pause(&mut self, node: NodeId, span: Span) -> Result<(), Violation> {
+        let machine = self.machine_of(node)?;
+        let clock = &mut self.machines[machine].clock;
+        clock.reboot(Time(0), clock.read(Time(0)).now + span);
+        Ok(())
     }
 
     /// A node's clock goes on until it says something about the shard that contains `text`; false if not in 3 s.
