@@ -159,6 +159,9 @@ impl Commands {
         for replica in node.replicas() {
             let shard = replica.shard.id;
             let Some((epoch, applied)) = self.before(shard) else {
+                // An earlier replica of this shard is gone, and its children were in a checkpoint before it went.
+                self.births
+                    .retain(|&(node, ..), (parent, _)| (node, *parent) != (id, shard));
                 continue;
             };
             // A birth or a snapshot has changed it, where the log does not reach back.
