@@ -35,7 +35,7 @@ impl Replica {
     /// What a checkpoint keeps of this replica.
     pub fn meta(&self) -> ReplicaMeta {
         let log = self.log();
-        let mut hard_state = self.raft.raft.hard_state();
+        let mut hard_state = log.hard_state.clone();
         // The state file may be synced before the log: it must not call committed what the log may still replace. After
         // a crash an older entry could lie at that index.
         let persisted = self.raft.raft.raft_log.persisted;

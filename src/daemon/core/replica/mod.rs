@@ -411,6 +411,11 @@ impl Replica {
         self.raft.raft.raft_log.last_index()
     }
 
+    /// Term of an entry, also of one that Raft has taken and that has yet to reach [`Self::log`].
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.raft.raft.raft_log.term(index).ok().filter(|&term| term > 0)
+    }
+
     /// Index up to which this copy has applied.
     pub fn applied(&self) -> u64 {
         self.log().applied.0

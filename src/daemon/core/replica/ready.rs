@@ -230,7 +230,8 @@ impl Replica {
         let entries = self.log().entries_behind(self.applied());
         (!entries.is_empty()).then(|| ShardWrite {
             shard: self.shard.id,
-            hard_state: Some(self.raft.raft.hard_state()),
+            // Not Raft's own: if the turn ended before this replica, that may commit entries which replace these.
+            hard_state: Some(self.log().hard_state.clone()),
             entries,
             complete: true,
         })

@@ -7,6 +7,8 @@ use super::log_view::LogView;
 use super::{LOG_BASE, Replica, Sending, empty_meta, first_meta};
 use crate::effect::Effects;
 use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MIN};
+use crate::planted::PlantedBug;
+use crate::state::LogSeq;
 use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::KeyRange;
@@ -184,4 +186,35 @@ fn an_offer_can_be_taken_back_until_it_is_out() {
     assert_eq!((leader.open_offer(), leader.raft.raft.election_elapsed), (None, 0));
     leader.take_back_offer();
     assert!(leader.is_handing_over(), "it can't be called back");
+}
+
+/// A new leader replaces entry 2 and commits its own. The turn is full, so a checkpoint comes before the replica is collected. A restart
+/// would apply the replaced entry if the checkpoint's log write called it committed.
+#[test]
+fn a_checkpoint_in_a_full_turn_commits_no_replaced_entry() {
+    let append = |from, term, commit| raft::eraftpb::Message {
+        msg_type: MessageType::MsgAppend,
+        from,
+        to: 3,
+        term,
+        commit,
+        index: LOG_BASE.0,
+        log_term: LOG_BASE.1,
+        entries: vec![raft::eraftpb::Entry {
+            index: 2,
+            term,
+            ..Default::default()
+        }],
+        ..Default::default()
+    };
+    let mut follower = copy(&[1, 2, 3]);
+    follower.receive(NodeId(1), append(1, 2, 1)).expect("it is taken");
+    follower.collect(LogSeq(1), &mut None, PlantedBug::None, &mut Effects::new());
+    follower.receive(NodeId(2), append(2, 3, 2)).expect("it is taken");
+    assert_eq!(follower.committed(), 2);
+    let write = follower.unapplied().expect("entry 2 is not applied");
+    assert_eq!(
+        (write.entries[0].term, write.hard_state.map(|hard| hard.commit)),
+        (2, Some(1))
+    );
 }

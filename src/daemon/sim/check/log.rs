@@ -47,11 +47,22 @@ struct Progress {
 }
 
 impl Log {
-    /// A log write that is about to be made: the same index and term always hold the same command.
+    /// A log write that is about to be made: the same index and term always hold the same command, and what it calls committed is.
     pub fn written(&mut self, node: NodeId, batch: &LogBatch) -> Result<(), Violation> {
         for write in &batch.shards {
-            let contents = &mut self.shards.entry(write.shard).or_default().contents;
+            let ShardLog { contents, committed } = self.shards.entry(write.shard).or_default();
+            let commit = write.hard_state.as_ref().map_or(0, |hard| hard.commit);
             for entry in &write.entries {
+                if entry.index <= commit
+                    && let Some(&(term, _)) = committed.get(entry.index as usize)
+                    && ![0, entry.term].contains(&term)
+                {
+                    let text = format!(
+                        "{node} writes {}@{} of {} as committed, and it is of term {term}",
+                        entry.index, entry.term, write.shard
+                    );
+                    return Err(Violation::new(Property::Log, text));
+                }
                 let checksum = checksum(entry);
                 let known = *contents.entry((entry.index, entry.term)).or_insert(checksum);
                 if known != checksum {

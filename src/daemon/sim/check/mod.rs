@@ -272,7 +272,7 @@ pub(crate) fn replicas(node: &Node, mut see: impl FnMut(&Replica<'_>)) {
             applied: replica.applied(),
             first_index: replica.log().first(),
             last_index: replica.last_index(),
-            term_at: &|index| replica.log().term_at(index),
+            term_at: &|index| replica.term_at(index),
         });
     }
 }
