@@ -263,6 +263,8 @@ impl Conductor {
         let ask = |request| Next::Ask(Box::new(request));
         match right.sealed {
             Some(sealed) if sealed.into != left.id => Next::Wait,
+            // A sealed shard can neither merge nor move on. To ask it without a pause would keep it from being opened.
+            Some(sealed) if sealed.left_epoch >= left.epoch && left.sealed.is_some() => Next::Wait,
             Some(sealed) if sealed.left_epoch == left.epoch && !is_off => ask(Request::MergeShards {
                 left: left.id,
                 left_epoch: left.epoch,
