@@ -202,6 +202,12 @@ impl Conductor {
                 {
                     ends.push((op.id, OpState::Done, "as asked".to_owned()));
                 }
+                Goal::SetReplicas { ref of, replicas } => {
+                    let overrules = |goal: &Goal| matches!(goal, Goal::SetReplicas { of: same, replicas: other } if same == of && *other != replicas);
+                    if let Some((later, _)) = ledger.ops.range(op.id..).find(|(_, later)| overrules(&later.goal)) {
+                        ends.push((op.id, OpState::Cancelled, format!("{later} asks for another number")));
+                    }
+                }
                 _ => {}
             }
         }
