@@ -102,9 +102,7 @@ impl Shards {
                 }
             }
             replica.set_reluctant(is_reluctant);
-            for _ in 0..ticks {
-                replica.tick(now);
-            }
+            replica.tick_times(ticks, now);
             if replica.has_work() {
                 self.touched.insert(shard);
             }

@@ -22,6 +22,19 @@ pub(super) struct Offer {
 }
 
 impl Replica {
+    /// Raft's clock makes up for these ticks. A follower that has heard its leader since the last one counts one of them: the others may lie
+    /// before that heartbeat, and it would vote while a lease rests on its answer.
+    pub fn tick_times(&mut self, ticks: u64, now: Time) {
+        let has_just_heard = self.has_leader() && !self.is_leader() && self.raft.raft.election_elapsed == 0;
+        for _ in 0..ticks {
+            self.tick(now);
+        }
+        if has_just_heard {
+            let elapsed = &mut self.raft.raft.election_elapsed;
+            *elapsed = (*elapsed).min(1);
+        }
+    }
+
     /// Raft's clock moves.
     pub fn tick(&mut self, now: Time) {
         self.probed.clear();
@@ -138,6 +151,11 @@ impl Replica {
         self.raft
             .raft
             .set_randomized_election_timeout(ticks + self.rest.patience);
+    }
+
+    /// Whether it leads or follows. Unlike [`Self::leader`], this counts a leader that its descriptor does not name yet.
+    pub fn has_leader(&self) -> bool {
+        self.raft.raft.leader_id != raft::INVALID_ID
     }
 
     /// Role, term and leader.

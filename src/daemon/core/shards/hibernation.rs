@@ -88,10 +88,7 @@ impl Shards {
             let after = after + (shard.0 % u64::from(1 + after / 4)) as u32;
             if replica.is_idle_for(after) {
                 self.sleep_queue.idle.push(shard);
-            } else if !replica.is_leader()
-                && replica.leader().is_none()
-                && !replica.may_be_elected(|n| alive.contains(&n))
-            {
+            } else if !replica.has_leader() && !replica.may_be_elected(|n| alive.contains(&n)) {
                 hopeless.push(shard);
             }
         }
