@@ -770,6 +770,7 @@ impl Node {
         let (told, started) = (self.registry.told(), self.life.started());
         self.shards
             .find_condemned(told, &self.map, started, &turn!(self, effects));
+        self.shards.unload_abandoned(told);
         self.bury_condemned(effects);
         self.integrity.begin_passes(&self.shards, &turn!(self, effects));
         self.tend_ailing(effects);

@@ -158,6 +158,15 @@ impl Replica {
         self.raft.raft.leader_id != raft::INVALID_ID
     }
 
+    /// Whether it is empty, no leader has spoken to it for long, and a checkpoint has its term and vote.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        !self.is_initialized()
+            && self.raft.raft.election_elapsed > ABANDONED_TICKS
+            && !self.dirty
+            && self.is_idle()
+            && !self.has_work()
+    }
+
     /// Role, term and leader.
     fn standing_now(&self) -> (StateRole, u64, u64) {
         let raft = &self.raft.raft;
@@ -281,3 +290,5 @@ pub fn role_name(role: StateRole) -> &'static str {
 pub(super) const VOTE_TICKS: u32 = ELECTION_TICKS as u32 / 2;
 /// Unit: ticks.
 const QUARANTINED_WAITS: u32 = 80;
+/// Far longer than any lease that may rest on a replica. Unit: ticks.
+const ABANDONED_TICKS: usize = 40 * ELECTION_TICKS;

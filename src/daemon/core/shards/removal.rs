@@ -15,7 +15,7 @@ use crate::slips::{Slip, slips};
 use crate::state::{Install, LogSeq, ReplicaMeta};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
-use isx_protocol::id::{Epoch, ShardId};
+use isx_protocol::id::{Epoch, ReplicaId, ShardId};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 impl Shards {
@@ -47,6 +47,24 @@ impl Shards {
             }
         }
         self.condemned.extend(found);
+    }
+
+    /// Unloads abandoned replicas of shards that the directory does not name. Such a shard may have come and gone while this node was cut
+    /// off, and then no proof ever comes. Term and vote stay, as after a restart, so a later message can make the replica again.
+    pub(crate) fn unload_abandoned(&mut self, told: &ShardMap) {
+        let is_due = |shard: &ShardId| {
+            self.replicas.get(shard).is_some_and(Replica::is_abandoned)
+                && told.shard(*shard).is_none()
+                && !self.condemned.contains_key(shard)
+        };
+        for shard in self.watch.awake.iter().copied().filter(is_due).collect::<Vec<_>>() {
+            let Some(replica) = self.replicas.remove(&shard) else {
+                continue;
+            };
+            self.watch.forget(shard);
+            self.floors.insert(shard, ReplicaId(replica.id.0.saturating_sub(1)));
+            self.orphans.entry(shard).or_default().hard_state = Some(replica.log().hard_state.clone());
+        }
     }
 
     fn proof_against(&self, replica: &Replica, told: &ShardMap) -> Option<&'static str> {
