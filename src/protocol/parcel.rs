@@ -57,6 +57,8 @@ pub enum Receipt {
     Elsewhere(Option<Box<RouteHint>>),
     /// Not now: no leader, a merge, too much at once.
     Later,
+    /// Other parcels have filled the log entry. The receiver is well, so the sender does not wait long.
+    Crowded,
 }
 
 impl Parcel {

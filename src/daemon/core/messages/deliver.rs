@@ -102,7 +102,7 @@ pub(crate) fn deliver(
                 Content::Letters { first, .. } if slips(Slip::FullEntryAcknowledges) => {
                     Receipt::Applied { last: first }
                 }
-                _ => Receipt::Later,
+                _ => Receipt::Crowded,
             };
             receipts.push((parcel.slot, receipt));
             continue;

@@ -445,6 +445,10 @@ impl Sender {
                 // Should the entry get lost, it is asked again.
                 self.put_off(pair, now);
             }
+            Receipt::Crowded => {
+                standing.attempts = standing.attempts.min(CROWDED_DOUBLINGS_MAX);
+                self.put_off(pair, now);
+            }
             _ => self.put_off(pair, now),
         }
     }
@@ -467,5 +471,31 @@ const CONFIRM_WITHIN: Span = Span::millis(2_000);
 const BACKOFF_FIRST: Span = Span::millis(50);
 /// 50 ms doubled nine times is 26 s.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
+/// Pairs that crowd each other out come back together, and one of them gets through each time: every 400 ms.
+const CROWDED_DOUBLINGS_MAX: u32 = 3;
 /// An acknowledgement that is not in the rows by then is proposed again.
 const ACKNOWLEDGE_AGAIN_AFTER: Span = Span::secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isx_protocol::key::Position;
+
+    /// A pair with one message gets the same receipt twenty times.
+    fn pause_after(receipt: Receipt) -> Option<Time> {
+        let mut sender = Sender::new(1, &KeyRange::all_of("campaign"), Span::secs(5));
+        let pair = (Position::new("campaign", "c"), Position::new("profile", "p"));
+        for batch in 0..20 {
+            let standing = sender.pairs.entry(pair.clone()).or_insert_with(|| Standing::new(1));
+            (standing.partner.next, standing.stage, standing.alarm) = (2, Stage::Sent(batch), None);
+            sender.take_receipt(batch, pair.clone(), receipt.clone(), Time(0));
+        }
+        sender.pairs[&pair].alarm
+    }
+
+    #[test]
+    fn a_pair_that_is_crowded_out_comes_back_soon() {
+        assert_eq!(pause_after(Receipt::Crowded), Some(Time(0) + Span::millis(400)));
+        assert_eq!(pause_after(Receipt::Later), Some(Time(0) + Span::millis(25_600)));
+    }
+}
