@@ -13,7 +13,7 @@ use isx_protocol::settings::TOOL_VARIABLES;
 use isx_protocol::units;
 
 /// What arguments may be, until one fits.
-const VALUES: [&str; 15] = [
+const VALUES: [&str; 16] = [
     "campaign/c-1",
     "1",
     "10s",
@@ -22,6 +22,7 @@ const VALUES: [&str; 15] = [
     "op-1",
     "r-00000000000000000000000004",
     "t-00000000",
+    "python",
     "on",
     "gentle",
     "true",

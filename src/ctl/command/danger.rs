@@ -16,6 +16,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("bench", Mild, false),
     ("cert issue", Mild, false), ("cert issue-admin", Mild, true), ("cert issue-node", Mild, true),
     ("cert renew", Mild, false), ("cert status", Read, true),
+    ("client generate", Read, true),
     ("cluster init", Mild, true), ("cluster set", Moderate, true), ("cluster show", Read, true),
     ("completion", Read, true),
     ("context add", Mild, true), ("context list", Read, true), ("context refresh", Severe, true),

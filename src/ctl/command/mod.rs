@@ -3,6 +3,7 @@ mod activity;
 mod audit;
 mod bench;
 mod cert;
+mod client;
 mod cluster;
 mod context;
 pub(crate) mod danger;
@@ -48,6 +49,7 @@ use activity::{ActivityCommand, MessageCommand};
 use audit::AuditArgs;
 use bench::load::BenchArgs;
 use cert::CertCommand;
+use client::ClientCommand;
 use cluster::ClusterCommand;
 use context::ContextCommand;
 use dev::DevCommand;
@@ -208,6 +210,12 @@ pub enum Command {
     /// What nodes measure: requests, disks, shards, messages
     #[command(before_help = "Examples:\n  isxctl metrics --match requests\n  isxctl metrics n1 --text")]
     Metrics(MetricsArgs),
+    /// Clients in other languages
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl client generate --lang typescript > isx.ts"
+    )]
+    Client(ClientCommand),
     /// What became of a write
     #[command(
         subcommand,
@@ -365,6 +373,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Entity { service, command } => entity::run(env, &service, command).await,
         Command::Activity(command) => activity::run(env, command).await,
         Command::Audit(args) => audit::run(env, args).await,
+        Command::Client(command) => client::run(env, command).await,
         Command::Metrics(args) => metrics::run(env, args).await,
         Command::Request(RequestCommand::Show { id, of }) => request::show(env, id, of.as_deref()).await,
         Command::Node(command) => node::run(env, command).await,

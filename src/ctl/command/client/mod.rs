@@ -1,0 +1,48 @@
+//! `isxctl client generate`: one source file for the HTTP gateway, with the cluster's schemas as types. `runtime.py` and `runtime.ts` are the
+//! part that is always the same; `source.rs` writes the rest.
+mod source;
+
+use clap::Subcommand;
+use isx_protocol::schema::{Schema, index};
+use serde_json::json;
+
+use super::schema::records;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use source::{Language, Services};
+
+/// What to do about clients in other languages.
+#[derive(Debug, Clone, Subcommand)]
+pub enum ClientCommand {
+    /// Print a typed client for the cluster's services
+    #[command(before_help = "Examples:\n  isxctl client generate --lang python > isx.py")]
+    Generate {
+        /// The language
+        #[arg(long, value_enum)]
+        lang: Language,
+    },
+}
+
+pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang }: ClientCommand) -> Ended {
+    let client = env.connect().await?;
+    let (known, map) = (records(&client, None).await, client.cached_map());
+    client.close().await;
+    let mut services: Services = map.services.into_iter().map(|service| (service.name, None)).collect();
+    for record in known? {
+        let schema = Schema::parse(&record.schema.text).map_err(|_| {
+            let text = format!(
+                "this isxctl can't read the schema of {}; use one of the cluster's version",
+                record.schema.service
+            );
+            CtlError::new(exit::UNEXPECTED, text).next("isxctl version")
+        })?;
+        services.insert(record.schema.service, Some(schema));
+    }
+    services.retain(|name, _| index::parts(name).is_none());
+    let source = lang.source(&services);
+    if env.wants_document() {
+        return env.print_json(&json!({"schema": "isx.client/1", "source": source}));
+    }
+    env.print_document(&source)
+}
