@@ -89,6 +89,11 @@ fn order_text(order: &Order) -> String {
             }
             text
         }
+        Order::CreateHttpToken { hash, role, ttl_s } => format!(
+            "CreateHttpToken {}: {}, {ttl_s} s",
+            hash.id(),
+            format!("{role:?}").to_lowercase()
+        ),
         Order::RevokeToken(token) => format!("RevokeToken {token}"),
         Order::IndexBuilt { index } => format!("IndexBuilt {index}"),
     }
@@ -137,6 +142,9 @@ mod tests {
                     Order::SkipEntry(entry) => vec![entry.shard.to_string(), entry.index.to_string()],
                     Order::CreateUser { name, role } => vec![name.clone(), format!("{role:?}").to_lowercase()],
                     Order::CreateToken(new) => vec![new.hash.id().to_string(), new.allowed.uses.to_string()],
+                    Order::CreateHttpToken { hash, role, .. } => {
+                        vec![hash.id().to_string(), format!("{role:?}").to_lowercase()]
+                    }
                     Order::RevokeToken(token) => vec![token.to_string()],
                     Order::IndexBuilt { index } => vec![index.clone()],
                 };

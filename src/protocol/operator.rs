@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::id::{NodeId, OpId, ShardId};
 use super::op::{Goal, OpBlocker, Pace};
-use super::token::{NewToken, TokenId, TokenView};
+use super::token::{HttpToken, NewToken, TokenHash, TokenId, TokenView};
 
 pub use super::policy::{Pin, PlacementRule, Policy, RouterSettings, SKIPS_MAX, ShardMarks, SkippedEntry, scope};
 
@@ -55,6 +55,8 @@ pub enum Question {
     Tokens,
     /// What happened to a shard, one that is gone too; answered with [`Told::ShardHistory`].
     ShardHistory(ShardId),
+    /// All bearer tokens; answered with [`Told::HttpTokens`].
+    HttpTokens,
 }
 
 /// What is told and changes the directory.
@@ -107,6 +109,15 @@ pub enum Order {
     IndexBuilt {
         /// Its name, as in `campaign.by-channel`.
         index: String,
+    },
+    /// A bearer token for HTTP; answered with [`Told::HttpTokens`].
+    CreateHttpToken {
+        /// Of the secret.
+        hash: TokenHash,
+        /// What its holder may do.
+        role: super::principal::Role,
+        /// How long it is valid. Unit: s.
+        ttl_s: u64,
     },
 }
 
@@ -276,4 +287,6 @@ pub enum Told {
         /// Whether they go back to the shard's beginning.
         is_whole: bool,
     },
+    /// To `HttpTokens` and `CreateHttpToken`.
+    HttpTokens(Vec<(TokenId, HttpToken)>),
 }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::id::{NodeId, ShardId};
 use super::shard::ShardDescriptor;
+use super::token::{HttpToken, TokenHash};
 use super::units::{MAP_REFRESH, ROUTER_RETRY};
 
 /// What the operator has laid down; replicated, part of every map.
@@ -21,6 +22,8 @@ pub struct Policy {
     pub skips: BTreeSet<SkippedEntry>,
     /// Indexes that may lack entities: those older than the index have no entry until it is built.
     pub unbuilt: BTreeSet<String>,
+    /// Bearer tokens that gateways accept.
+    pub http_tokens: BTreeMap<TokenHash, HttpToken>,
 }
 
 /// An entry that no copy could apply, and that an operator had skipped. It stays skipped for ever: a copy may meet it again

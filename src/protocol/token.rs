@@ -1,4 +1,4 @@
-//! Join tokens: what an operator allows hosts, as the directory keeps it.
+//! Tokens for hosts that join and for callers over HTTP, as the directory keeps them.
 //!
 //! The secret is made where the operator is and shown by the host; the directory keeps its hash. So neither the
 //! directory's rows nor its log let any host in.
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::id::{ParseIdError, base32};
 use super::member::check_label;
+use super::principal::Role;
 use super::units::TOKEN_TTL;
 
 /// Hosts that one token lets in at most. Unit: hosts.
@@ -105,6 +106,19 @@ impl NewToken {
         ttl.map_err(|why| format!("ttl: {why}"))?;
         self.allowed.check()
     }
+}
+
+/// A bearer token for HTTP. It travels with the map under its hash, so that each node judges callers without a quorum.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HttpToken {
+    /// Viewer, writer or admin.
+    pub role: Role,
+    /// Who made it: the name in a certificate.
+    pub by: String,
+    /// When, by the clock of the directory's leader. Unit: ms since 1970.
+    pub made_ms: u64,
+    /// When it ends. Unit: ms since 1970.
+    pub ends_ms: u64,
 }
 
 /// A token as the directory keeps it, and as operators see it: without its hash.

@@ -43,6 +43,7 @@ impl Conductor {
                 .map(Told::Batches)
                 .map_err(|blockers| refused("the nodes can't be restarted one after another now", &blockers)),
             Question::ShardHistory(shard) => see.directory.past.of_shard(shard, see.map),
+            Question::HttpTokens => Ok(Told::HttpTokens(see.directory.http_tokens(see.clock.wall_ms))),
             Question::Tokens => Ok(Told::Tokens(see.directory.token_views(see.clock.wall_ms))),
         };
         told.map_or_else(Response::Error, |told| Response::Told(Box::new(told)))
@@ -92,7 +93,10 @@ impl Conductor {
                 Err(WireError::new(Code::Exists, format!("{text}; nothing was changed")))
             }
             // Judged where they are applied.
-            Order::CreateUser { .. } | Order::RemoveUser { .. } | Order::IndexBuilt { .. } => Ok(()),
+            Order::CreateUser { .. }
+            | Order::RemoveUser { .. }
+            | Order::IndexBuilt { .. }
+            | Order::CreateHttpToken { .. } => Ok(()),
         }
     }
 

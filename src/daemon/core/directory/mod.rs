@@ -9,6 +9,7 @@ mod check;
 mod command;
 pub(crate) mod dropping;
 pub mod history;
+mod http_tokens;
 pub mod ledger;
 mod nodes;
 mod operations;

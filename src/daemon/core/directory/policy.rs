@@ -27,6 +27,10 @@ pub(super) fn load(policy: &mut Policy, table: u8, value: &[u8]) -> Result<bool,
         b'k' => {
             policy.skips.insert(codec::decode(value)?);
         }
+        b'b' => {
+            let (hash, token) = codec::decode(value)?;
+            policy.http_tokens.insert(hash, token);
+        }
         b'p' => policy.router = codec::decode(value)?,
         b'i' => {
             policy.unbuilt.insert(codec::decode(value)?);
@@ -103,6 +107,7 @@ impl Directory {
             Order::CreateUser { name, role } => self.create_user(name, *role, by, state),
             Order::RemoveUser { name } => self.remove_user(name, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),
+            Order::CreateHttpToken { hash, role, ttl_s } => self.create_http_token(*hash, *role, *ttl_s, by, state),
             Order::RevokeToken(id) => self.revoke_token(*id, state),
             Order::IndexBuilt { index } => {
                 if self.index_is_complete(index, state) {

@@ -36,6 +36,12 @@ impl Directory {
     /// Whether a token waits to be removed.
     pub fn has_ended_tokens(&self, wall_ms: u64) -> bool {
         self.tokens.values().any(|token| token.ends_ms <= wall_ms)
+            || self
+                .map
+                .policy
+                .http_tokens
+                .values()
+                .any(|token| token.ends_ms <= wall_ms)
     }
 
     pub(super) fn create_token(&mut self, new: &NewToken, by: &str, state: &mut dyn State) -> Response {
@@ -54,7 +60,7 @@ impl Directory {
             // The same order a second time.
             return Response::Told(Box::new(Told::Tokens(vec![known.clone()])));
         }
-        if self.tokens.values().any(|token| token.id == id) {
+        if self.has_token(id) {
             return bad(format!("there is a token {id} already; make another one"));
         }
         if self.tokens.len() >= TOKENS_MAX {
@@ -76,6 +82,7 @@ impl Directory {
 
     /// A token that is not there is revoked already.
     pub(super) fn revoke_token(&mut self, id: TokenId, state: &mut dyn State) -> Response {
+        self.remove_http_tokens(|hash, _| hash.id() == id, state);
         let found = self
             .tokens
             .iter()
@@ -89,6 +96,7 @@ impl Directory {
 
     pub(super) fn expire_tokens(&mut self, state: &mut dyn State) {
         let wall_ms = self.wall_ms;
+        self.remove_http_tokens(|_, token| token.ends_ms <= wall_ms, state);
         let ended = self.tokens.iter().filter(|(_, token)| token.ends_ms <= wall_ms);
         let ended: Vec<TokenHash> = ended.map(|(&hash, _)| hash).collect();
         for hash in ended {
