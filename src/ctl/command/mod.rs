@@ -282,7 +282,7 @@ pub enum Command {
         before_help = "Examples:\n  isxctl cluster init --name prod --nodes n1=10.0.0.1:7401@a,n2=10.0.0.2:7401@b,n3=10.0.0.3:7401@c --out ./prod\n  isxctl cluster init --name one --nodes n1=127.0.0.1:7401 --out ./one"
     )]
     Cluster(ClusterCommand),
-    /// Tokens with which hosts join
+    /// Tokens for hosts that join, and for HTTP
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl token create --name n4 --out join-line\n  isxctl token create --ttl 10m --uses 3 --zone b\n  isxctl token list"

@@ -25,8 +25,8 @@ pub(crate) async fn add(env: &Environment, client: &Client, ttl: Duration, allow
                 "schema": "isx.node.add/1", "token": token.id.to_string(), "line": line.to_string(), "command": command,
                 "needsApproval": token.allowed.needs_approval, "validForSeconds": ttl.as_secs(), "next": [then],
             }))
-            .map_err(|error| unread(error, &token));
+            .map_err(|error| unread(error, token.id));
     }
     say_how(env, ttl, &token, None);
-    env.print(&format!("{line}\n")).map_err(|error| unread(error, &token))
+    env.print(&format!("{line}\n")).map_err(|error| unread(error, token.id))
 }

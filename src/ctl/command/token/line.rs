@@ -13,7 +13,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::operator::{Order, Told};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::Membership;
-use isx_protocol::token::{Allowed, NewToken, TokenView};
+use isx_protocol::token::{Allowed, NewToken, TokenId, TokenView};
 use isx_security::ca::{JoinLine, Pin};
 use isx_security::token::{new_token, token_hash};
 
@@ -98,10 +98,10 @@ pub(crate) fn say_how(env: &Environment, ttl: Duration, token: &TokenView, out: 
 }
 
 /// The line could not be shown, so its token is useless.
-pub(crate) fn unread(error: CtlError, token: &TokenView) -> CtlError {
+pub(crate) fn unread(error: CtlError, token: TokenId) -> CtlError {
     error.next(command!(
         "isxctl token revoke {}   since its line was not written",
-        token.id
+        token
     ))
 }
 

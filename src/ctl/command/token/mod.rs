@@ -1,4 +1,5 @@
-//! Join tokens: made, listed, revoked.
+//! Tokens: made, listed, revoked.
+mod http;
 pub(crate) mod line;
 
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use clap::Subcommand;
 use serde_json::Value;
 
 use crate::args::within;
+use crate::command::user::{UserRole, word};
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
@@ -16,9 +18,10 @@ use crate::render::table::Listing;
 use crate::render::text::timestamp;
 use isx_client::Client;
 use isx_protocol::id::RequestId;
+use isx_protocol::message::Role;
 use isx_protocol::operator::{Order, Question, Told};
 use isx_protocol::request::{Request, Response};
-use isx_protocol::token::{Allowed, TokenId, TokenView};
+use isx_protocol::token::{Allowed, HttpToken, TokenId, TokenView};
 use isx_protocol::units::TOKEN_TTL;
 use isx_security::ca::write_key;
 use line::{authority, join_line, say_how, unexpected, unread};
@@ -26,7 +29,7 @@ use line::{authority, join_line, say_how, unexpected, unread};
 /// Verbs on tokens.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokenCommand {
-    /// Print a line with which a host may join; it is secret
+    /// Print a line with which a host may join, or a token for HTTP; both are secret
     Create {
         /// How long it is valid, at most 30 days
         #[arg(long, value_parser = within(TOKEN_TTL), default_value = "1h", value_name = "SPAN")]
@@ -46,6 +49,12 @@ pub enum TokenCommand {
         /// Write the line into a new file that only its owner can read
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+        /// Make a bearer token for the HTTP gateway
+        #[arg(long, requires = "role", conflicts_with_all = ["uses", "name", "zone", "no_approval"])]
+        http: bool,
+        /// What the holder of an HTTP token may do
+        #[arg(long, value_enum, requires = "http")]
+        role: Option<UserRole>,
     },
     /// List the tokens that have not ended
     List,
@@ -58,6 +67,16 @@ pub enum TokenCommand {
 
 pub(crate) async fn run(env: &Environment, command: TokenCommand) -> Ended {
     match command {
+        TokenCommand::Create { out: Some(path), .. } if path.exists() => {
+            let text = format!("`{}` is there already; name a new file", path.display());
+            Err(CtlError::new(exit::USAGE, text))
+        }
+        TokenCommand::Create {
+            role: Some(role),
+            ttl,
+            out,
+            ..
+        } => create_http(env, ttl, role.into(), out.as_deref()).await,
         TokenCommand::Create {
             ttl,
             uses,
@@ -65,6 +84,7 @@ pub(crate) async fn run(env: &Environment, command: TokenCommand) -> Ended {
             zone,
             no_approval,
             out,
+            ..
         } => {
             let allowed = Allowed {
                 uses,
@@ -80,54 +100,120 @@ pub(crate) async fn run(env: &Environment, command: TokenCommand) -> Ended {
 }
 
 async fn create(env: &Environment, ttl: Duration, allowed: Allowed, out: Option<&Path>) -> Ended {
-    if let Some(path) = out.filter(|path| path.exists()) {
-        let text = format!("`{}` is there already; name a new file", path.display());
-        return Err(CtlError::new(exit::USAGE, text));
-    }
     let client = env.connect().await?;
     let (line, token) = join_line(&client, &authority(env)?, ttl, allowed).await?;
-    // Of a token that was only tried, a line would let no host in.
+    hand_out(env, &token.clone().into(), &line.to_string(), out, || {
+        say_how(env, ttl, &token, out)
+    })
+}
+
+async fn create_http(env: &Environment, ttl: Duration, role: Role, out: Option<&Path>) -> Ended {
+    let client = env.connect().await?;
+    let (secret, id, token) = http::create(env, &client, role, ttl).await?;
+    let how = format!(
+        "{id} has the role {} until {}. Send the secret as `Authorization: Bearer SECRET`",
+        word(role),
+        timestamp(token.ends_ms)
+    );
+    hand_out(env, &(id, token).into(), &secret, out, || env.say(&how))
+}
+
+/// Prints a new token's secret, or writes it to `out`.
+fn hand_out(env: &Environment, token: &Row, secret: &str, out: Option<&Path>, explain: impl FnOnce()) -> Ended {
+    // The secret of a token that was only tried is of no use.
     let is_dry = env.global.dry_run;
     if let Some(path) = out.filter(|_| !is_dry) {
-        write_key(path, &format!("{line}\n")).map_err(|error| {
+        write_key(path, &format!("{secret}\n")).map_err(|error| {
             let error = CtlError::from_error(exit::UNEXPECTED, &error).with_committed(Committed::Yes);
             error.next(command!("isxctl token revoke {}", token.id))
         })?;
     }
     if env.wants_document() {
-        let mut value = listing().item(&token);
+        let mut value = listing().item(token);
         value["schema"] = "isx.token/1".into();
-        value["line"] = match out {
-            _ if is_dry => Value::Null,
-            Some(_) => Value::Null,
-            None => line.to_string().into(),
+        value["line"] = if is_dry || out.is_some() {
+            Value::Null
+        } else {
+            secret.into()
         };
-        value["validForSeconds"] = ttl.as_secs().into();
-        return env.print_json(&value).map_err(|error| unread(error, &token));
+        value["validForSeconds"] = (token.ends_ms.saturating_sub(token.made_ms) / 1_000).into();
+        return env.print_json(&value).map_err(|error| unread(error, token.id));
     }
     if is_dry {
         return env.print("a token can be made\n");
     }
-    say_how(env, ttl, &token, out);
+    explain();
     match out {
         Some(_) => Ok(0),
         None => env
-            .print_document(&format!("{line}\n"))
-            .map_err(|error| unread(error, &token)),
+            .print_document(&format!("{secret}\n"))
+            .map_err(|error| unread(error, token.id)),
     }
 }
 
-fn listing() -> Listing<'static, TokenView> {
-    let any = |text: &Option<String>| (text.clone().unwrap_or_else(|| "any".to_owned()), text.clone());
+/// A token of either kind.
+struct Row {
+    id: TokenId,
+    /// Of a join token.
+    allowed: Option<Allowed>,
+    /// Of an HTTP token.
+    role: Option<Role>,
+    by: String,
+    made_ms: u64,
+    ends_ms: u64,
+}
+
+impl From<TokenView> for Row {
+    fn from(token: TokenView) -> Self {
+        Self {
+            id: token.id,
+            allowed: Some(token.allowed),
+            role: None,
+            by: token.by,
+            made_ms: token.made_ms,
+            ends_ms: token.ends_ms,
+        }
+    }
+}
+
+impl From<(TokenId, HttpToken)> for Row {
+    fn from((id, token): (TokenId, HttpToken)) -> Self {
+        Self {
+            id,
+            allowed: None,
+            role: Some(token.role),
+            by: token.by,
+            made_ms: token.made_ms,
+            ends_ms: token.ends_ms,
+        }
+    }
+}
+
+fn listing() -> Listing<'static, Row> {
+    let of_join = |cell: fn(&Allowed) -> (String, Value)| {
+        move |token: &Row| token.allowed.as_ref().map_or(("-".to_owned(), Value::Null), cell)
+    };
+    fn any(text: Option<&str>) -> (String, Value) {
+        (text.unwrap_or("any").to_owned(), text.into())
+    }
     Listing::new("isx.token.list/1")
-        .column("TOKEN", "token", |token: &TokenView| token.id.to_string())
-        .column("USES", "usesLeft", |token| token.allowed.uses)
-        .column("NAME", "name", move |token| any(&token.allowed.name))
-        .column("ZONE", "zone", move |token| any(&token.allowed.zone))
-        .column("APPROVAL", "needsApproval", |token| {
-            let needs = token.allowed.needs_approval;
-            (if needs { "needed" } else { "no" }.to_owned(), needs)
-        })
+        .column("TOKEN", "token", |token: &Row| token.id.to_string())
+        .column("ROLE", "role", |token| token.role.map_or("join".to_owned(), word))
+        .column(
+            "USES",
+            "usesLeft",
+            of_join(|allowed| (allowed.uses.to_string(), allowed.uses.into())),
+        )
+        .column("NAME", "name", of_join(|allowed| any(allowed.name.as_deref())))
+        .column("ZONE", "zone", of_join(|allowed| any(allowed.zone.as_deref())))
+        .column(
+            "APPROVAL",
+            "needsApproval",
+            of_join(|allowed| {
+                let needs = allowed.needs_approval;
+                (if needs { "needed" } else { "no" }.to_owned(), needs.into())
+            }),
+        )
         .column("BY", "by", |token| token.by.clone())
         .column("MADE", "made", |token| timestamp(token.made_ms))
         .column("ENDS", "ends", |token| timestamp(token.ends_ms))
@@ -135,7 +221,8 @@ fn listing() -> Listing<'static, TokenView> {
 
 async fn list(env: &Environment) -> Ended {
     let client = env.connect().await?;
-    let mut tokens = tokens(&client).await?;
+    let mut tokens: Vec<Row> = tokens(&client).await?.into_iter().map(Row::from).collect();
+    tokens.extend(http::list(&client).await?.into_iter().map(Row::from));
     // By their end: ids are random, and what ends next is what an operator looks for.
     tokens.sort_by_key(|token| (token.ends_ms, token.id));
     env.print_listing(&listing().with(tokens))
@@ -143,13 +230,18 @@ async fn list(env: &Environment) -> Ended {
 
 async fn revoke(env: &Environment, token: TokenId) -> Ended {
     let client = env.connect().await?;
-    if !tokens(&client).await?.iter().any(|known| known.id == token) {
+    let is_http = http::list(&client).await?.iter().any(|(id, _)| *id == token);
+    if !is_http && !tokens(&client).await?.iter().any(|known| known.id == token) {
         let text =
             format!("there is no token {token}: it was used up or revoked, or it has ended; nothing was changed");
         return Err(CtlError::new(exit::NOT_FOUND, text).next("isxctl token list"));
     }
     let (order, id) = (Order::RevokeToken(token), RequestId::random());
     client.request(Request::Order { order, id }).await?;
+    if is_http {
+        http::wait_for_nodes(env, &client, token, false).await;
+        return env.print(&format!("{token} is revoked\n"));
+    }
     env.print(&format!(
         "{token} lets nobody join any more; nodes that joined with it stay\n"
     ))
