@@ -339,7 +339,7 @@ const NEVER: &[(&str, &str)] = &[
     ("core/directory/users.rs", OPERATORS),
     ("daemon/http/entity.rs", "answers a read, which changes nothing"),
     ("daemon/http/problem.rs", "gives each code its status"),
-    ("daemon/shell/gateway.rs", "judges the length of a body alone"),
+    ("daemon/shell/gateway/caller.rs", "judges the length of a body alone"),
 ];
 const OPERATORS: &str =
     "answers operators, whose requests are not remembered: a refusal counts for its own attempt only";

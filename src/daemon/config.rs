@@ -23,10 +23,12 @@ use isx_protocol::units::{SpanRange, parse_size};
 use isx_security::lives::{LIFE, Lives};
 
 mod file;
+mod http;
 mod log_filter;
 mod reference;
 mod resolver;
 
+pub use self::http::PlainHttp;
 pub(crate) use log_filter::log_filter;
 pub use reference::reference;
 
@@ -80,6 +82,8 @@ pub struct Config {
     pub stop_timeout: Duration,
     /// Where the HTTP gateway listens, if there is one: TCP.
     pub http: Option<SocketAddr>,
+    /// Where it listens without TLS.
+    pub http_plain: Option<PlainHttp>,
     /// Members of a new cluster; to a node that joined, members to begin with.
     pub founders: Vec<NodeInfo>,
     /// Services of a new cluster.
@@ -254,6 +258,8 @@ impl Config {
             true => None,
             false => Some(r.checked("http.listen", member::check_listen(&http))?),
         };
+        let http_plain = r.optional("http.plain", raw.http.plain, String::new())?;
+        let http_plain = r.checked("http.plain", PlainHttp::parse(&http_plain))?;
 
         let base = path.parent().unwrap_or(Path::new("."));
         let founders = founders(&r, raw.bootstrap.nodes)?;
@@ -299,6 +305,7 @@ impl Config {
             idle_timeout,
             stop_timeout,
             http,
+            http_plain,
             founders,
             services,
             effective: r.effective,

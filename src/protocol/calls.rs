@@ -132,6 +132,7 @@ calls! {
     TryChange(_): Operator, Admin, DIRECTORY, None, "dry_run";
     TryShard { shard, .. }: Shard, Admin, Target::Shard(*shard), None, "dry_run";
     Metrics { .. }: Local, Viewer, Target::Any, None, "metrics";
+    Gateway { .. }: Local, Viewer, Target::Any, None, "status";
 }
 
 impl Request {

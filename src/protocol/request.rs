@@ -458,6 +458,8 @@ pub enum Request {
     },
     /// What a node measures, as text that Prometheus reads. Answered by any node without a quorum.
     Metrics,
+    /// Where a node's HTTP gateway is, and a login to its console. Answered by any node without a quorum.
+    Gateway,
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -580,6 +582,15 @@ pub enum Response {
     },
     /// To `Metrics`.
     Metrics(String),
+    /// To `Gateway`.
+    Gateway {
+        /// Base addresses, the one with TLS first; empty where the gateway is off.
+        urls: Vec<String>,
+        /// The secret for `/console?login=`.
+        login: String,
+        /// When that ends. Unit: ms since 1970.
+        login_ends_ms: u64,
+    },
 }
 
 /// What a joining host gets.

@@ -2,7 +2,7 @@
 use super::spelling::nearest;
 
 /// Keys of `isxd`'s configuration that a variable overrides, in the order of the file.
-pub const DAEMON_KEYS: [&str; 22] = [
+pub const DAEMON_KEYS: [&str; 23] = [
     "cluster.id",
     "cluster.name",
     "node.id",
@@ -25,6 +25,7 @@ pub const DAEMON_KEYS: [&str; 22] = [
     "network.mtu_max",
     "network.idle_timeout_ms",
     "http.listen",
+    "http.plain",
 ];
 
 /// Variables that `isxctl` reads.

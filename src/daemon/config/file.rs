@@ -84,6 +84,7 @@ pub(super) struct RawNetwork {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawHttp {
     pub(super) listen: Option<String>,
+    pub(super) plain: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

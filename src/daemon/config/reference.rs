@@ -5,7 +5,7 @@ use super::{Config, Source};
 use isx_protocol::settings::{DAEMON_KEYS, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 22] = [
+pub(super) const KEYS: [(&str, &str); 23] = [
     (
         "cluster.id",
         "The cluster's id: 26 characters, the same on every node. `isxctl cluster init` makes it.",
@@ -81,6 +81,10 @@ pub(super) const KEYS: [(&str, &str); 22] = [
     (
         "http.listen",
         "The address and port of the HTTP gateway, TCP, such as `127.0.0.1:8401`. Empty: there is none. [HTTP](../http.md)",
+    ),
+    (
+        "http.plain",
+        "Where the gateway listens without TLS, for callers with a token: a loopback address with a port, or the absolute path of a Unix socket. Empty: nowhere.",
     ),
 ];
 

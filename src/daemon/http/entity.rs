@@ -189,7 +189,7 @@ fn etag(version: u64) -> HeaderValue {
     text(&format!("\"{version}\""))
 }
 
-fn text(text: &str) -> HeaderValue {
+pub(super) fn text(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).expect("ASCII without control characters")
 }
 

@@ -24,11 +24,11 @@ mod problem;
 mod target;
 
 use bytes::Bytes;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
+use hyper::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode};
 
-use isx_protocol::id::ClusterId;
+use isx_protocol::id::{ClusterId, RequestId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request as Asked, Response};
 
@@ -56,7 +56,7 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, Problem>) -> HttpResponse<Body> {
     let mut call = match Call::new(node, head) {
         Ok(call) => call,
-        Err(problem) => return problem.answer(None),
+        Err(problem) => return refuse(&head.method, &head.headers, problem),
     };
     let answered = async {
         let (target, body) = (Target::parse(&head.uri)?, body?);
@@ -74,6 +74,21 @@ pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, P
     });
     response.headers_mut().insert(REQUEST_ID, call.id_header());
     response.body_mut().hold(call.take_held());
+    response
+}
+
+/// Refuses a request before its caller is known.
+pub(crate) fn refuse(method: &Method, headers: &HeaderMap, problem: Problem) -> HttpResponse<Body> {
+    let key = headers.get("idempotency-key");
+    // The id of any other key depends on the caller.
+    let id = key.map_or(Some(RequestId::random()), |key| key.to_str().ok()?.parse().ok());
+    let mut response = match key.is_some() && !method.is_safe() {
+        true => problem.may_be_done().answer(id),
+        false => problem.answer(id),
+    };
+    if let Some(id) = id {
+        response.headers_mut().insert(REQUEST_ID, entity::text(&id.to_string()));
+    }
     response
 }
 

@@ -43,6 +43,7 @@ use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame, Rout
 use isx_protocol::shard_map::Membership;
 use isx_store::Store;
 
+mod logins;
 mod measuring;
 mod serving;
 mod starting;
@@ -116,6 +117,8 @@ pub(super) struct Driver {
     measured: Measured,
     /// Whether the core was told of a new member since; see `learn_members`.
     map_version: u64,
+    /// Version of the map whose tokens the gateway has.
+    tokens_version: u64,
     stop_deadline: Option<Instant>,
     ended: Option<StopReason>,
 }
@@ -151,6 +154,7 @@ impl Driver {
             strain: Strain::new(clock::monotonic()),
             measured: Measured::default(),
             map_version: u64::MAX,
+            tokens_version: u64::MAX,
             stop_deadline: None,
             ended: None,
         }
@@ -217,6 +221,10 @@ impl Driver {
             self.shared.copy_pace.set(self.node.copy_rate());
             self.drain();
             replay.take_if(|replay| replay.ends_with(now.elapsed(), &self.node, &self.notifier));
+            // Until the log is replayed, the map may have tokens that were revoked.
+            if replay.is_none() {
+                self.learn_tokens();
+            }
             // A node that halts leaves its last entry as it is.
             debug_assert!(
                 self.ended.is_some() || self.store.check() == Ok(()),
@@ -400,6 +408,7 @@ impl Driver {
         }
         let call = request.call().name;
         let intercepted = match request {
+            Request::Gateway => Intercepted::Answer(self.gateway(session, clock)),
             Request::Certificates => Intercepted::Answer(certificates(&self.shared)),
             // Its status is a part of what a node measures; `send` adds the rest.
             Request::Metrics => self.joins.intercept(session, tag, Request::Status),

@@ -11,6 +11,7 @@
 //!
 //! Start: bind, open the store, recover, say READY, let callers in. Stop: hand over leaderships, let the disk finish,
 //! close connections.
+mod access;
 mod accounts;
 mod admission;
 mod clients;
@@ -182,10 +183,12 @@ pub enum StartError {
         source: io::Error,
     },
     /// The HTTP gateway's socket.
-    #[error("cannot listen on {listen} (TCP) for HTTP; `http.listen` names another address, or none")]
+    #[error("cannot listen on {listen} for HTTP; name another address in `{key}`, or none")]
     BindHttp {
+        /// The setting.
+        key: &'static str,
         /// Where.
-        listen: SocketAddr,
+        listen: String,
         /// Why not.
         #[source]
         source: io::Error,
@@ -339,6 +342,9 @@ pub(crate) struct Shared {
     signs_joins: bool,
     counters: Arc<Counters>,
     health: Health,
+    access: access::Access,
+    /// Base addresses of the HTTP gateway.
+    urls: Vec<String>,
     /// What callers hold of this node's memory.
     accounts: Accounts,
     sending: Semaphore,
@@ -424,7 +430,7 @@ fn start(
         listen: config.listen,
         source,
     })?;
-    let http = config.http.map(gateway::bind).transpose()?;
+    let http = gateway::bind(config)?;
     let (credentials, keeper) = Credentials::new(config, loaded, transport);
     let authority = authority.map(|authority| Arc::new(authority.with_lives(config.lives)));
 
@@ -531,6 +537,11 @@ fn start(
         signs_joins: authority.is_some(),
         counters,
         health: Health::default(),
+        access: access::Access::new(),
+        urls: http
+            .iter()
+            .filter_map(|listener| listener.url(&config.advertise))
+            .collect(),
         accounts: Accounts::default(),
         sending: Semaphore::new(snapshots::SENDING_MAX),
         receiving: Semaphore::new(snapshots::RECEIVING_MAX),
@@ -550,8 +561,8 @@ fn start(
         config.cluster_name,
         began.elapsed().as_millis()
     );
-    if let Some(http) = http {
-        tokio::spawn(gateway::accept(shared.clone(), http));
+    for listener in http {
+        tokio::spawn(listener.accept(shared.clone()));
     }
     notifier.ready(&format!("serving on {address}"));
     let joins = Joins::new(config.cluster, authority);

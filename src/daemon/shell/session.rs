@@ -57,10 +57,7 @@ pub(super) enum Line {
     /// A stream of a QUIC connection.
     Quic(quinn::Connection),
     /// A connection of the HTTP gateway.
-    Http {
-        /// What its holder has shown.
-        certificate: CertificateFacts,
-    },
+    Http,
 }
 
 #[derive(Default)]
@@ -190,7 +187,7 @@ impl Session {
                     b"answers are not read; nothing more is kept for you",
                 ),
                 // The task that matches its answers to its requests finds it closed.
-                Line::Http { .. } => self.flush(),
+                Line::Http => self.flush(),
             }
             return Appended::Dropped;
         }
@@ -274,7 +271,8 @@ impl Session {
     pub(super) fn certificate(&self) -> Option<CertificateFacts> {
         match &self.line {
             Line::Quic(connection) => facts_of_peer(connection),
-            Line::Http { certificate } => Some(certificate.clone()),
+            // Nothing that is asked over HTTP depends on it.
+            Line::Http => None,
         }
     }
 

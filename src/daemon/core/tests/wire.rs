@@ -379,6 +379,7 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Receipts" => 5_000 * (SHARD / 2),
         "Verified" => COPIES * 500 + 2 * SHARD,
         "Changed" => CHANGES_BYTES_MAX + DOCUMENT_BYTES_MAX + 5 * ENTITY,
+        "Gateway" => 8 * WORD_BYTES_MAX + FEW,
         "Signed" => 2 * PEM_BYTES_MAX + FEW,
         "Certificates" => CERTIFICATES_TOLD_MAX * (2 * WORD_BYTES_MAX + 100),
         // 256 kinds of requests with five outcomes, and a line for each of their buckets.

@@ -22,11 +22,8 @@ use isx_core::input::SessionId;
 use isx_core::shares::Held;
 use isx_core::state::LogSeq;
 use isx_protocol::codec;
-use isx_protocol::id::KeyHash;
 use isx_protocol::message::{Message, Principal};
 use isx_protocol::request::{Response, ResponseFrame};
-use isx_security::lives::Validity;
-use isx_security::tls::CertificateFacts;
 
 /// How often one run interrupts a thread that could continue. `LOOM_MAX_PREEMPTIONS` overrides it.
 const PREEMPTIONS_MAX: usize = 3;
@@ -207,16 +204,8 @@ fn finds_requests_that_stay_stalled() {
 
 /// A session with two requests in hand.
 fn session() -> Arc<Session> {
-    let certificate = CertificateFacts {
-        subject: String::new(),
-        validity: Validity {
-            begins_ms: 0,
-            ends_ms: 0,
-        },
-        key_hash: KeyHash(Default::default()),
-    };
     let account = Accounts::default().of("Writer/ada");
-    let session = Session::new(SessionId(1), Principal::isx(), account, 2, Line::Http { certificate });
+    let session = Session::new(SessionId(1), Principal::isx(), account, 2, Line::Http);
     session.in_hand.add(2);
     session.account.add(Held::Requests, 2);
     Arc::new(session)

@@ -1,0 +1,248 @@
+//! The requests of one session over HTTP. Its answers are frames in the session's buffer, and [`deliver`] takes them to the requests that wait.
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+use hyper::header::{CONNECTION, HeaderValue};
+use hyper::{Request as HttpRequest, Response as HttpResponse, StatusCode};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::http::{self, Body, Held as Kept, Node, Problem};
+use crate::shell::Shared;
+use crate::shell::accounts::Holding;
+use crate::shell::clients::hand_in;
+use crate::shell::inbox::Report;
+use crate::shell::session::Session;
+use crate::shell::telemetry::{chain, limited};
+use isx_core::shares::Held;
+use isx_protocol::codec::{self, CodecError, DOCUMENT_BYTES_MAX};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::ClusterId;
+use isx_protocol::message::Principal;
+use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame};
+
+/// A body has to arrive within this.
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// What is still taken of a body that was refused. Unit: bytes.
+const UNWANTED_BYTES_MAX: usize = 8 << 20;
+/// ... and for how long.
+const UNWANTED_TIMEOUT: Duration = Duration::from_secs(2);
+/// The node answers within the time of a request. If it should not, no caller waits for ever.
+const GRACE: Duration = Duration::from_secs(5);
+/// What a request takes beside its document, about. Unit: bytes.
+const REQUEST_BYTES: usize = 128;
+
+/// Nothing more is read from this connection behind the answer.
+pub(super) fn last(mut answer: HttpResponse<Body>) -> HttpResponse<Body> {
+    let close = HeaderValue::from_static("close");
+    answer.headers_mut().insert(CONNECTION, close);
+    answer
+}
+
+/// A principal on one connection.
+pub(super) struct Caller {
+    shared: Arc<Shared>,
+    session: Arc<Session>,
+    /// Who waits for which answer.
+    waiting: Mutex<HashMap<u64, oneshot::Sender<(Response, Kept)>>>,
+    next: AtomicU64,
+}
+
+impl Caller {
+    /// Tells the driver of a new session.
+    pub(super) fn open(shared: Arc<Shared>, session: Arc<Session>) -> Arc<Self> {
+        shared.inbox.push(Report::SessionOpened(session.clone()));
+        Arc::new(Self {
+            shared,
+            session,
+            waiting: Mutex::default(),
+            next: AtomicU64::new(1),
+        })
+    }
+
+    /// Ends the session, which removes its stalled requests too.
+    pub(super) fn close(&self) {
+        let _ = self.session.drop_answers();
+        self.shared.inbox.push(Report::SessionClosed(self.session.id));
+    }
+
+    pub(super) async fn answer(self: Arc<Self>, request: HttpRequest<Incoming>) -> HttpResponse<Body> {
+        let (head, mut body) = request.into_parts();
+        let mut holding = Holding::new(&self.session.account, Held::Frames);
+        let read = read(&mut body, &mut holding).await;
+        let is_whole = read.is_ok();
+        if !is_whole {
+            // Many clients read no answer before all that they send is taken.
+            let _ = timeout(UNWANTED_TIMEOUT, discard(&mut body)).await;
+        }
+        let answer = http::answer(&self, &head, read).await;
+        if is_whole { answer } else { last(answer) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<(Response, Kept)>>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Node for Arc<Caller> {
+    fn cluster(&self) -> ClusterId {
+        self.shared.cluster
+    }
+
+    fn principal(&self) -> &Principal {
+        &self.session.principal
+    }
+
+    async fn ask(&self, request: Request, timeout_ms: u32) -> (Response, Kept) {
+        let tag = self.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, answer) = oneshot::channel();
+        self.lock().insert(tag, sender);
+        let _waits = Waits { caller: self, tag };
+        let bytes = match &request {
+            Request::Write(write) => write.change.size() + REQUEST_BYTES,
+            _ => REQUEST_BYTES,
+        };
+        let frame = RequestFrame {
+            tag,
+            timeout_ms,
+            request,
+        };
+        // As over QUIC: a caller that was refused a moment ago is not heard at once.
+        self.session.pause_for_refusals().await;
+        let ahead = &self.shared.read_ahead;
+        ahead
+            .load(&self.session.account, ahead.rows_of([&frame.request].into_iter()))
+            .await;
+        hand_in(&self.shared, &self.session, vec![(frame, bytes as u32)], bytes);
+        let limit = Duration::from_millis(timeout_ms.into()) + GRACE;
+        match timeout(limit, answer).await {
+            Ok(Ok(answer)) => answer,
+            _ => {
+                let error = WireError::new(Code::OutcomeUnknown, "the node has not answered in time");
+                (Response::Error(error), None)
+            }
+        }
+    }
+}
+
+/// A place among those who wait, until it is dropped.
+struct Waits<'a> {
+    caller: &'a Caller,
+    tag: u64,
+}
+
+impl Drop for Waits<'_> {
+    fn drop(&mut self) {
+        self.caller.lock().remove(&self.tag);
+    }
+}
+
+/// An answer that has not left yet counts as its caller's.
+struct Unsent {
+    shared: Arc<Shared>,
+    session: Arc<Session>,
+    bytes: usize,
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        if self.session.sent(self.bytes) {
+            self.shared.inbox.push(Report::Reads(self.session.clone()));
+        }
+    }
+}
+
+/// Takes the session's answers to the requests that wait for them.
+pub(super) async fn deliver(caller: &Caller) {
+    let Caller { shared, session, .. } = caller;
+    loop {
+        let (mut chunk, closed) = session.take_answers();
+        if chunk.is_empty() {
+            if closed {
+                return;
+            }
+            session.filled().await;
+            continue;
+        }
+        loop {
+            let (frame, bytes) = match next_answer(&mut chunk) {
+                Ok(Some(answer)) => answer,
+                Ok(None) => break,
+                Err(error) => {
+                    // One caller's connection ends, and the node goes on.
+                    limited!(error, session = session.id.0, "an answer can't be read: {error}");
+                    return;
+                }
+            };
+            let unsent = Unsent {
+                shared: shared.clone(),
+                session: session.clone(),
+                bytes,
+            };
+            // No caller waits any more where the caller has gone on.
+            if let Some(waits) = caller.lock().remove(&frame.tag) {
+                let _ = waits.send((frame.response, Some(Box::new(unsent))));
+            }
+        }
+    }
+}
+
+/// The next answer, and what it counts for in its session.
+fn next_answer(chunk: &mut BytesMut) -> Result<Option<(ResponseFrame, usize)>, CodecError> {
+    let before = chunk.len();
+    let Some(frame) = codec::take_frame(chunk)? else {
+        return Ok(None);
+    };
+    Ok(Some((codec::decode(&frame)?, before - chunk.len())))
+}
+
+/// The body of a request. What has arrived counts as the caller's until the request is handed in.
+async fn read(body: &mut Incoming, holding: &mut Holding) -> Result<Bytes, Problem> {
+    let too_large = || {
+        let text = format!("a document has at most {DOCUMENT_BYTES_MAX} bytes, and this one has more");
+        Problem::refused(WireError::new(Code::TooLarge, text))
+    };
+    if body.size_hint().lower() > DOCUMENT_BYTES_MAX as u64 {
+        return Err(too_large());
+    }
+    let mut whole = BytesMut::new();
+    let reading = async {
+        while let Some(frame) = body.frame().await {
+            let frame = frame.map_err(|error| {
+                let text = format!("the body ended before its time: {}", chain(&error));
+                Problem::request(StatusCode::BAD_REQUEST, text)
+            })?;
+            let Ok(data) = frame.into_data() else { continue };
+            if whole.len() + data.len() > DOCUMENT_BYTES_MAX {
+                return Err(too_large());
+            }
+            holding.set(whole.len() + data.len()).map_err(Problem::refused)?;
+            whole.extend_from_slice(&data);
+        }
+        Ok(())
+    };
+    match timeout(BODY_TIMEOUT, reading).await {
+        Ok(read) => read.map(|()| whole.freeze()),
+        Err(_) => {
+            let text = format!("the body has not arrived within {} s", BODY_TIMEOUT.as_secs());
+            Err(Problem::request(StatusCode::REQUEST_TIMEOUT, text))
+        }
+    }
+}
+
+/// Takes the rest of a body that is not wanted, as far as that is little.
+async fn discard(body: &mut Incoming) {
+    let mut left = UNWANTED_BYTES_MAX;
+    while let Some(Ok(frame)) = body.frame().await {
+        let taken = frame.into_data().map_or(0, |data| data.len());
+        match left.checked_sub(taken) {
+            Some(rest) => left = rest,
+            None => return,
+        }
+    }
+}
