@@ -398,7 +398,7 @@ pub(super) async fn look_out(shared: Weak<Shared>, wake: Arc<Notify>) {
         loop {
             sleep(WATCH_EVERY).await;
             let Some(shared) = shared.upgrade() else { return };
-            let client = Client { shared };
+            let client = Client { trace: None, shared };
             if client.look_after() {
                 continue;
             }

@@ -73,6 +73,7 @@ use isx_protocol::error::WireError;
 use isx_protocol::id::{ClusterId, NodeId, RequestId};
 use isx_protocol::request::{Change, Condition, Entity, NodeStatus, Request, Response, Write, Written};
 use isx_protocol::shard_map::{MapView, NodeInfo};
+use isx_protocol::trace::TraceParent;
 
 /// A request that has waited for this long, and for three round trips to its node beside that, makes the client ask who should answer it.
 pub const SILENT_AFTER: Duration = Duration::from_millis(200);
@@ -83,6 +84,7 @@ pub const STATUS_LIMIT: Duration = Duration::from_millis(2_800);
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    trace: Option<TraceParent>,
 }
 
 /// What the client itself did, since it was made.
@@ -174,11 +176,20 @@ impl Client {
         };
         shared.state().links.insert(first.node, link);
         tokio::spawn(look_out(Arc::downgrade(&shared), shared.watch.clone()));
-        let client = Self { shared };
+        let client = Self { shared, trace: None };
         // Any node answers this from what it knows; without it the first requests would only take a hop more.
         let deadline = deadline.max(Instant::now() + Duration::from_millis(500));
         let _ = client.ask_on(&first, &Request::Map, deadline).await;
         Ok(client)
+    }
+
+    /// A clone whose writes are part of the trace that a W3C `traceparent` names. A value that is invalid or not sampled gives a clone
+    /// without a trace.
+    pub fn traced(&self, traceparent: &str) -> Self {
+        Self {
+            shared: self.shared.clone(),
+            trace: TraceParent::parse(traceparent),
+        }
     }
 
     /// The cluster at the other end.
@@ -211,7 +222,7 @@ impl Client {
     /// Changes one entity. The write's id makes it safe to repeat, here or later. An id that was sent before belongs into
     /// [`Client::repeat`].
     pub async fn write(&self, write: Write) -> Result<Written, ClientError> {
-        match self.request(Request::Write(write)).await? {
+        match self.request(Request::write(write, self.trace)).await? {
             Response::Written(written) => Ok(written),
             _ => Err(unexpected("write")),
         }
@@ -225,7 +236,10 @@ impl Client {
     /// no refusal rules out that the write was done, and each ends as unknown.
     pub async fn repeat(&self, write: Write, first_sent: Option<SystemTime>) -> Result<Written, ClientError> {
         let earlier = Earlier::Sent(first_sent);
-        match self.ask_after(Request::Write(write), earlier, self.timeout()).await? {
+        match self
+            .ask_after(Request::write(write, self.trace), earlier, self.timeout())
+            .await?
+        {
             Response::Written(written) => Ok(written),
             _ => Err(unexpected("write")),
         }

@@ -277,7 +277,7 @@ fn clock(monotonic: Duration) -> Clock {
 /// The error of a request that may have been done.
 fn unknown(request: &Request, last: String) -> ClientError {
     match request {
-        Request::Write(write) => ClientError::Unknown {
+        Request::Write(write) | Request::TracedWrite(write, _) => ClientError::Unknown {
             id: write.id,
             service: write.service.clone(),
             key: write.entity_key(),

@@ -8,7 +8,7 @@ use super::token::NewToken;
 /// What a request is about, for a reader of the trail. Requests that carry a secret or a document give nothing away here.
 pub fn about(request: &Request) -> String {
     match request {
-        Request::Write(write) => format!("{}/{}", write.service, write.key),
+        Request::Write(write) | Request::TracedWrite(write, _) => format!("{}/{}", write.service, write.key),
         Request::TryWrite(write) => format!("{}/{}{}", write.service, write.key, dry(true)),
         Request::TryChange(trial) => format!("{}{}", about(&trial.clone().request()), dry(true)),
         Request::StartOp { goal, because, .. } => match because.is_empty() {

@@ -79,6 +79,7 @@ macro_rules! calls {
     (@pattern $name:ident ( $($field:tt)* )) => { Request::$name ( $($field)* ) };
 }
 
+use super::trace::TraceParent;
 use Role::{Admin, Nobody, Node, Viewer};
 
 calls! {
@@ -133,9 +134,18 @@ calls! {
     TryShard { shard, .. }: Shard, Admin, Target::Shard(*shard), None, "dry_run";
     Metrics { .. }: Local, Viewer, Target::Any, None, "metrics";
     Gateway { .. }: Local, Viewer, Target::Any, None, "status";
+    TracedWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
 }
 
 impl Request {
+    /// A write, as part of a trace if there is one.
+    pub fn write(write: Write, trace: Option<TraceParent>) -> Self {
+        match trace {
+            Some(parent) => Request::TracedWrite(write, parent),
+            None => Request::Write(write),
+        }
+    }
+
     /// Whether a node may ask it by itself, with a node's rights: the steps of operations, and what the conductor looks at
     /// for them. Everything else a node only hands on for its client, with the client's rights.
     pub fn is_made_by_nodes(&self) -> bool {
@@ -173,7 +183,9 @@ impl Request {
     pub fn is_traffic(&self) -> bool {
         match self {
             Request::Get { .. } | Request::List { .. } | Request::Children { .. } | Request::History { .. } => true,
-            Request::Write(write) => !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. }),
+            Request::Write(write) | Request::TracedWrite(write, _) => {
+                !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. })
+            }
             _ => false,
         }
     }

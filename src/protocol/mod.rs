@@ -42,6 +42,7 @@ pub mod tentative;
 mod tests;
 pub mod text;
 pub mod token;
+pub mod trace;
 pub mod trial;
 pub mod units;
 pub mod user;

@@ -15,6 +15,7 @@ use super::shard::ShardDescriptor;
 use super::shard_map::{MapView, NodeInfo, ShardSizes};
 use super::tentative::{LedgerPage, Operation};
 use super::token::TokenHash;
+use super::trace::TraceParent;
 use super::trial::{ShardTrial, Trial};
 
 pub use super::codec::DOCUMENT_BYTES_MAX;
@@ -460,6 +461,8 @@ pub enum Request {
     Metrics,
     /// Where a node's HTTP gateway is, and a login to its console. Answered by any node without a quorum.
     Gateway,
+    /// A `Write` that is part of a trace. The trace follows the messages that it causes.
+    TracedWrite(Write, TraceParent),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.

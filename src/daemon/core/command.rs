@@ -13,6 +13,7 @@ use isx_protocol::parcel::Parcel;
 use isx_protocol::request::{ReplicaChange, Write};
 use isx_protocol::schema::bundle::Bundle;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_protocol::trace::TraceParent;
 
 /// Content of a normal log entry. An entry without data is a new leader's no-op.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +120,8 @@ pub enum Command {
     Acknowledge(Vec<Acknowledgement>),
     /// Timers whose time has come by the shard's clock; none at all only moves the clock.
     Due(Vec<Timer>),
+    /// A `Write` that is part of a trace.
+    TracedWrite(Write, TraceParent),
 }
 
 impl Payload {
@@ -138,6 +141,7 @@ impl Command {
     pub fn keeps_who_serves(&self) -> bool {
         match self {
             Command::Write(_)
+            | Command::TracedWrite(..)
             | Command::Deliver(_)
             | Command::Acknowledge(_)
             | Command::Due(_)
@@ -201,6 +205,7 @@ impl Command {
             | Command::Quarantine { .. }
             | Command::Schema(_) => true,
             Command::Write(_)
+            | Command::TracedWrite(..)
             | Command::Verify { .. }
             | Command::Directory(_)
             | Command::Deliver(_)
@@ -213,6 +218,7 @@ impl Command {
     pub fn size(&self) -> usize {
         match self {
             Command::Write(write) => write.change.size() + write.key.len() + write.service.len() + 40,
+            Command::TracedWrite(write, _) => write.change.size() + write.key.len() + write.service.len() + 70,
             Command::Split { .. } => 600,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

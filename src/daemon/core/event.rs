@@ -9,6 +9,7 @@ use isx_protocol::audit::AuditEntry;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
+use isx_protocol::trace::TraceSpan;
 
 /// What changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,6 +222,8 @@ pub enum Event {
         /// Whether writes are refused.
         refusing: bool,
     },
+    /// A leader here has applied a traced write or message.
+    Traced(Box<TraceSpan>),
 }
 
 impl Event {
@@ -286,6 +289,7 @@ impl fmt::Display for Event {
                     "BACK_AND_FORTH a copy of {shard} went from {from} to {to} and back: it rests"
                 )
             }
+            Event::Traced(span) => write!(f, "{} {:?}", span.name, span.attributes),
             Event::Unsealed { shard } => write!(f, "{shard} serves again"),
             Event::Merged { left, right } => write!(f, "{} took over {right}: {} {}", left.id, left.epoch, left.range),
             Event::Destroyed { shard, replica, why } => write!(f, "{shard} {replica} destroyed: {why}"),

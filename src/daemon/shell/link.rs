@@ -158,7 +158,7 @@ pub(super) fn size_of(message: &Message) -> usize {
 fn request_bytes(request: &isx_protocol::request::Request) -> usize {
     use isx_protocol::request::Request;
     match request {
-        Request::Write(write) => write.change.size(),
+        Request::Write(write) | Request::TracedWrite(write, _) => write.change.size(),
         _ => 0,
     }
 }

@@ -120,7 +120,7 @@ fn row_of_request(request: &Request) -> Option<Bytes> {
     match request {
         Request::Get { service, key } => Some(head_row(&Position::new(service, key))),
         // A leader reads the document to estimate what a patch will write.
-        Request::Write(write) if matches!(write.change, Change::Patch(_)) => {
+        Request::Write(write) | Request::TracedWrite(write, _) if matches!(write.change, Change::Patch(_)) => {
             Some(head_row(&Position::new(&write.service, &write.key)))
         }
         _ => None,
@@ -136,7 +136,9 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Bytes> {
     let mut rows = Vec::new();
     for command in payloads.flat_map(|payload| payload.commands) {
         match command {
-            Command::Write(write) => rows.push(head_row(&Position::new(&write.service, &write.key))),
+            Command::Write(write) | Command::TracedWrite(write, _) => {
+                rows.push(head_row(&Position::new(&write.service, &write.key)))
+            }
             Command::Deliver(parcels) => rows.extend(parcels.iter().map(|parcel| head_row(&parcel.to))),
             Command::Due(timers) => rows.extend(timers.iter().map(|timer| head_row(&timer.entity))),
             _ => {}

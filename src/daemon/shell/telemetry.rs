@@ -218,6 +218,22 @@ pub(super) fn tell(event: &Event) {
         Event::BackAndForth { shard, from, to } => {
             tracing::warn!(event = "back_and_forth", %shard, %from, %to, "{event}")
         }
+        Event::Traced(span) => {
+            let [trace, id, parent] = [
+                format!("{:032x}", span.parent.trace),
+                format!("{:016x}", span.id),
+                format!("{:016x}", span.parent.span),
+            ];
+            limited!(
+                info,
+                event = "span",
+                trace,
+                id,
+                parent,
+                failed = span.is_error,
+                "{event}"
+            );
+        }
         Event::Unsealed { shard } => tracing::info!(event = "thawed", %shard, "{event}"),
         Event::Merged { left, right } => tracing::info!(event = "merged", left = %left.id, %right, "{event}"),
         Event::Destroyed { shard, replica, why } => {

@@ -2,6 +2,7 @@
 use bytes::Bytes;
 
 use super::message::{PairNews, ParkNews};
+use super::spans::Spans;
 use crate::changes::Noted;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::Position;
@@ -36,6 +37,8 @@ pub struct Delta {
     pub timers: Vec<TimerNews>,
     /// Entities that keep more or less for messages now, and how much. Unit: bytes.
     pub kept: Vec<(Position, u64)>,
+    /// Steps of traces.
+    pub spans: Spans,
 }
 
 /// A timer's row has changed: for the leader's list.

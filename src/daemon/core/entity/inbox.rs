@@ -91,6 +91,7 @@ pub fn deliver(
     let skip = (last + 1 - first) as usize;
     let (mut number, mut refused, mut lags_ms) = (last, Vec::new(), Vec::new());
     for letter in &letters[skip..] {
+        let (trace, letter) = split_trace(letter);
         let letter: Option<Letter> = codec::decode(letter).ok();
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
@@ -105,7 +106,10 @@ pub fn deliver(
                 .as_ref()
                 .map(|letter| context.wall_ms.saturating_sub(letter.wall_ms)),
         );
-        if !take(&mut subject, parcel, number, letter, context, rules, state, delta)? {
+        delta.spans.begin_message(trace, parcel, number, letter.as_ref());
+        let is_taken = take(&mut subject, parcel, number, letter, context, rules, state, delta)?;
+        delta.spans.end(is_taken);
+        if !is_taken {
             refused.push(number);
         }
     }

@@ -10,6 +10,7 @@ use isx_protocol::activity::{Body, Rejection};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, message_rest, partner_rest, row_key, work_key};
+use isx_protocol::trace::TraceParent;
 
 /// A message as it lies in its sender's rows and travels: no node between the two ends reads it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,6 +225,14 @@ impl Filed {
         Self { head, body }
     }
 
+    /// The same as part of a trace, if there is one: see [`split_trace`].
+    pub fn traced(mut self, trace: Option<TraceParent>) -> Self {
+        if let Some(parent) = trace {
+            self.head = [&codec::encode(&(TRACED, parent))[..], &self.head].concat().into();
+        }
+        self
+    }
+
     /// The value of its row; `shared` is the number of the body, if that is not in it.
     pub fn row(&self, shared: Option<u64>) -> Bytes {
         match shared {
@@ -254,6 +263,15 @@ pub fn shared_body(value: &Bytes) -> Option<(u64, Bytes)> {
 }
 
 pub(super) const SHARES: u8 = 0xff;
+pub(super) const TRACED: u8 = 0xfe;
+
+/// The trace in front of a letter or of its head, and the rest. A letter without a trace spends no byte on it.
+pub fn split_trace(letter: &[u8]) -> (Option<TraceParent>, &[u8]) {
+    match letter.strip_prefix(&[TRACED]).map(postcard::take_from_bytes) {
+        Some(Ok((parent, rest))) => (Some(parent), rest),
+        _ => (None, letter),
+    }
+}
 
 /// A message outstanding.
 pub fn read_filed(from: &Position, to: &Position, number: u64, state: &dyn State) -> Result<Option<Filed>, StateError> {
@@ -291,7 +309,7 @@ pub fn read_letter(
     let Some(filed) = read_filed(from, to, number, state)? else {
         return Ok(None);
     };
-    let letter = codec::decode(&filed.letter());
+    let letter = codec::decode(split_trace(&filed.letter()).1);
     letter
         .map(Some)
         .map_err(|error| StateError::Malformed(format!("message {number} of {from} to {to}: {error}")))
@@ -308,7 +326,7 @@ pub fn read_recorded(
         return Ok(None);
     };
     let head = shared_body(&value).map_or(value, |(_, head)| head);
-    match postcard::take_from_bytes::<(u8, u64)>(&head) {
+    match postcard::take_from_bytes::<(u8, u64)>(split_trace(&head).1) {
         Ok(((_, wall_ms), _)) => Ok(Some(wall_ms)),
         Err(error) => Err(StateError::Malformed(format!(
             "message {number} of {from} to {to}: {error}"

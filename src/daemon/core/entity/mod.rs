@@ -13,6 +13,7 @@ pub mod outbox;
 pub mod pair;
 pub mod pool;
 pub mod schema;
+pub mod spans;
 pub(super) mod subject;
 pub mod tentative;
 pub mod timer;

@@ -193,6 +193,7 @@ pub(super) fn send(
                 (Filed::alone(&letter), None)
             }
         };
+        let letter = letter.traced(delta.spans.current());
         keep(
             outbox_row(&from, &to, number),
             letter.row(body_number),
@@ -583,7 +584,7 @@ pub fn acknowledge(known: &Acknowledgement, state: &mut dyn State, delta: &mut D
 
 /// The depth of a message is written up to this, far above `MESSAGE_DEPTH_MAX`: greater first bytes of its row mean something else.
 const DEPTH_WRITTEN_MAX: u8 = 100;
-const _: () = assert!(MESSAGE_DEPTH_MAX < DEPTH_WRITTEN_MAX && DEPTH_WRITTEN_MAX < SHARES);
+const _: () = assert!(MESSAGE_DEPTH_MAX < DEPTH_WRITTEN_MAX && DEPTH_WRITTEN_MAX < TRACED && TRACED < SHARES);
 /// What a row of a message takes beside the names in it and its body, at the most. Unit: bytes.
 const ROW_BYTES: usize = 96;
 /// A shorter body is written with each message that brings it. Unit: bytes.

@@ -133,10 +133,10 @@ enum Told {
 /// When a message was recorded, and what it does.
 fn body_of(entity: &Position, value: &Bytes) -> Result<(u64, Told), StateError> {
     if let Some((number, head)) = shared_body(value) {
-        let (_, wall_ms, _) = decode::<(u8, u64, bool)>(entity, &head)?;
+        let (_, wall_ms, _) = decode::<(u8, u64, bool)>(entity, split_trace(&head).1)?;
         return Ok((wall_ms, Told::Shared(number)));
     }
-    let letter: Letter = decode(entity, value)?;
+    let letter: Letter = decode(entity, split_trace(value).1)?;
     Ok((letter.wall_ms, Told::Here(letter.body.action().to_owned())))
 }
 

@@ -22,6 +22,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Change, Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_protocol::trace::TraceParent;
 
 impl Node {
     /// Where a row that is needed fails its checksum the copy's rows are written off, and from there on only what the log says
@@ -181,7 +182,10 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<Answer, StateError> {
         let response = match command {
-            Command::Write(write) => return self.apply_write(replica, entry, write, wall_ms, state, effects),
+            Command::Write(write) => return self.apply_write(replica, entry, (write, None), wall_ms, state, effects),
+            Command::TracedWrite(write, parent) => {
+                return self.apply_write(replica, entry, (write, Some(*parent)), wall_ms, state, effects);
+            }
             Command::Split { .. }
             | Command::Seal { .. }
             | Command::Freeze { .. }
@@ -220,7 +224,7 @@ impl Node {
         &mut self,
         replica: &mut Replica,
         entry: &Committed,
-        write: &Write,
+        (write, trace): (&Write, Option<TraceParent>),
         wall_ms: u64,
         state: &mut dyn State,
         effects: &mut Effects,
@@ -264,7 +268,9 @@ impl Node {
         let mut delta = Delta::default();
         let rules = self.schemas.judge(replica, &self.config)?;
         let is_answered = |id| replica.clients.has_answer(id) || planted == PlantedBug::ForgetsUnanswered;
+        delta.spans.begin_write(trace, write, wall_ms);
         let outcome = machine::apply_among(write, context, &rules, &is_answered, state, &mut delta)?;
+        delta.spans.end(outcome.is_ok());
         self.take_delta(replica, entry, delta, effects);
         Ok((outcome.map_or_else(Response::Error, Response::Written), None))
     }

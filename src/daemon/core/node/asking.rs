@@ -28,6 +28,7 @@ use isx_protocol::message::{Principal, Role};
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Change, NodeStatus, Request, Response, Write};
 use isx_protocol::target::Target;
+use isx_protocol::trace::TraceParent;
 use isx_protocol::trial::Trial;
 
 impl Node {
@@ -50,7 +51,7 @@ impl Node {
         if let Some(id) = request.id() {
             waiting.id = id;
         }
-        if let Request::Write(write) = &mut request
+        if let Request::Write(write) | Request::TracedWrite(write, _) = &mut request
             && let Change::Activity { by, .. } = &mut write.change
             && hops == 0
         {
@@ -199,7 +200,8 @@ impl Node {
             intake::note_sample(replica, &request);
         }
         match request {
-            Request::Write(write) => self.write_here(shard, waiting, write, state, effects),
+            Request::Write(write) => self.write_here(shard, waiting, write, None, state, effects),
+            Request::TracedWrite(write, parent) => self.write_here(shard, waiting, write, Some(parent), state, effects),
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::VerifyShard { .. } => self.integrity.verify(shard, waiting, &self.shards, self.clock.now),
             Request::TransferLeader { to, .. } => self.transfer_here(shard, to, waiting, effects),
@@ -330,6 +332,7 @@ impl Node {
         shard: ShardId,
         waiting: Waiting,
         write: Write,
+        trace: Option<TraceParent>,
         state: &mut dyn State,
         effects: &mut Effects,
     ) {
@@ -349,7 +352,11 @@ impl Node {
             error.retry_after_ms = 100;
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
-        replica.propose_making(made, Command::Write(write), waiting);
+        let command = match trace {
+            Some(parent) => Command::TracedWrite(write, parent),
+            None => Command::Write(write),
+        };
+        replica.propose_making(made, command, waiting);
         self.touch(shard);
     }
 

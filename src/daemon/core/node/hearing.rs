@@ -641,6 +641,14 @@ impl Node {
         }
         replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
+        if replica.is_leader() {
+            effects.extend(
+                delta
+                    .spans
+                    .take()
+                    .map(|span| Effect::Event(Event::Traced(Box::new(span)))),
+            );
+        }
         self.messages
             .learn(replica, entry.index, delta, &mut turn!(self, effects));
     }

@@ -54,7 +54,10 @@ pub(crate) fn takes_no(
 /// Notes which keys of a shard are asked for, now and then.
 pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
     if replica.wants_sample()
-        && matches!(request, Request::Get { .. } | Request::Write(_))
+        && matches!(
+            request,
+            Request::Get { .. } | Request::Write(_) | Request::TracedWrite(..)
+        )
         && let Target::Position(position) = request.target()
     {
         replica.note_sample(position);

@@ -90,7 +90,7 @@ fn span(from: Time, to: Time) -> Duration {
 fn service_of(request: &Request) -> &str {
     match request {
         Request::Get { service, .. } | Request::Children { service, .. } | Request::History { service, .. } => service,
-        Request::Write(write) | Request::TryWrite(write) => &write.service,
+        Request::Write(write) | Request::TracedWrite(write, _) | Request::TryWrite(write) => &write.service,
         Request::List { from, .. } => from.parts().0,
         Request::Changes { ranges, .. } => ranges.first().map_or("", |first| first.range.service()),
         _ => "",

@@ -104,7 +104,7 @@ impl Node for Arc<Caller> {
         self.lock().insert(tag, sender);
         let _waits = Waits { caller: self, tag };
         let bytes = match &request {
-            Request::Write(write) => write.change.size() + REQUEST_BYTES,
+            Request::Write(write) | Request::TracedWrite(write, _) => write.change.size() + REQUEST_BYTES,
             _ => REQUEST_BYTES,
         };
         let frame = RequestFrame {
