@@ -84,6 +84,8 @@ pub struct Config {
     pub http: Option<SocketAddr>,
     /// Where it listens without TLS.
     pub http_plain: Option<PlainHttp>,
+    /// The collector for traces.
+    pub otlp: Option<SocketAddr>,
     /// Members of a new cluster; to a node that joined, members to begin with.
     pub founders: Vec<NodeInfo>,
     /// Services of a new cluster.
@@ -260,6 +262,8 @@ impl Config {
         };
         let http_plain = r.optional("http.plain", raw.http.plain, String::new())?;
         let http_plain = r.checked("http.plain", PlainHttp::parse(&http_plain))?;
+        let otlp = r.optional("telemetry.otlp", raw.telemetry.otlp, String::new())?;
+        let otlp = r.checked("telemetry.otlp", http::collector(&otlp))?;
 
         let base = path.parent().unwrap_or(Path::new("."));
         let founders = founders(&r, raw.bootstrap.nodes)?;
@@ -306,6 +310,7 @@ impl Config {
             stop_timeout,
             http,
             http_plain,
+            otlp,
             founders,
             services,
             effective: r.effective,

@@ -2,7 +2,7 @@
 use super::spelling::nearest;
 
 /// Keys of `isxd`'s configuration that a variable overrides, in the order of the file.
-pub const DAEMON_KEYS: [&str; 23] = [
+pub const DAEMON_KEYS: [&str; 24] = [
     "cluster.id",
     "cluster.name",
     "node.id",
@@ -26,6 +26,7 @@ pub const DAEMON_KEYS: [&str; 23] = [
     "network.idle_timeout_ms",
     "http.listen",
     "http.plain",
+    "telemetry.otlp",
 ];
 
 /// Variables that `isxctl` reads.

@@ -26,6 +26,8 @@ pub(super) struct Raw {
     #[serde(default)]
     pub(super) http: RawHttp,
     #[serde(default)]
+    pub(super) telemetry: RawTelemetry,
+    #[serde(default)]
     pub(super) bootstrap: RawBootstrap,
 }
 
@@ -85,6 +87,12 @@ pub(super) struct RawNetwork {
 pub(super) struct RawHttp {
     pub(super) listen: Option<String>,
     pub(super) plain: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawTelemetry {
+    pub(super) otlp: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

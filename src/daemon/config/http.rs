@@ -21,6 +21,14 @@ impl PlainHttp {
     }
 }
 
+/// The address of the collector for traces; `None` for an empty text.
+pub(super) fn collector(text: &str) -> Result<Option<SocketAddr>, String> {
+    match text.is_empty() || cfg!(feature = "otlp") {
+        true => loopback(text),
+        false => Err("this isxd cannot export traces; build it with `--features otlp`".to_owned()),
+    }
+}
+
 /// `None` for an empty text.
 fn loopback(text: &str) -> Result<Option<SocketAddr>, String> {
     match text.parse::<SocketAddr>() {

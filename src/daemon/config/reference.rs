@@ -5,7 +5,7 @@ use super::{Config, Source};
 use isx_protocol::settings::{DAEMON_KEYS, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 23] = [
+pub(super) const KEYS: [(&str, &str); 24] = [
     (
         "cluster.id",
         "The cluster's id: 26 characters, the same on every node. `isxctl cluster init` makes it.",
@@ -85,6 +85,10 @@ pub(super) const KEYS: [(&str, &str); 23] = [
     (
         "http.plain",
         "Where the gateway listens without TLS, for callers with a token: a loopback address with a port, or the absolute path of a Unix socket. Empty: nowhere.",
+    ),
+    (
+        "telemetry.otlp",
+        "The OTLP/HTTP port of an OpenTelemetry collector on this machine, such as `127.0.0.1:4318`. Needs a build with the feature `otlp`. Empty: spans are only logged.",
     ),
 ];
 

@@ -1,9 +1,9 @@
 //! One request on its way: its id, how long it may take, and its attempts.
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Response as HttpResponse, StatusCode};
+use hyper::{Method, Response as HttpResponse, StatusCode};
 use ring::digest;
 
 use super::body::{Body, Held};
@@ -12,6 +12,7 @@ use super::{Node, target};
 use isx_protocol::error::{Class, Code, Knowledge};
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Request, Response};
+use isx_protocol::trace::{TraceParent, TraceSpan};
 
 /// How long a request may take that does not say.
 const LIMIT: Duration = Duration::from_secs(10);
@@ -33,6 +34,8 @@ pub(super) struct Call<'a, N> {
     began: Instant,
     limit: Duration,
     held: Vec<Held>,
+    /// The caller's span, and the id of this request's own.
+    trace: Option<(TraceParent, u64)>,
 }
 
 impl<'a, N: Node> Call<'a, N> {
@@ -42,8 +45,12 @@ impl<'a, N: Node> Call<'a, N> {
             Some(prefer) => wait_of(prefer),
             None => LIMIT,
         };
+        let parent = text_of(&head.headers, "traceparent")
+            .unwrap_or_default()
+            .and_then(TraceParent::parse);
         Ok(Self {
             node,
+            trace: parent.map(|parent| (parent, fastrand::u64(1..))),
             headers: &head.headers,
             id: match key {
                 Some(key) => id_of(&node.principal().name, key)?,
@@ -88,6 +95,26 @@ impl<'a, N: Node> Call<'a, N> {
             }
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// The span of this request, if its caller traces it.
+    pub(super) fn span(&self) -> Option<TraceParent> {
+        self.trace.map(|(parent, span)| TraceParent { span, ..parent })
+    }
+
+    pub(super) fn end_span(&self, method: &Method, status: StatusCode) {
+        let Some((parent, id)) = self.trace else { return };
+        self.node.record(TraceSpan {
+            parent,
+            id,
+            name: format!("HTTP {:.16}", method.as_str()),
+            began_ms: wall_ms().saturating_sub(self.began.elapsed().as_millis() as u64),
+            attributes: vec![
+                ("isx.request", self.id.to_string()),
+                ("isx.status", status.as_str().to_owned()),
+            ],
+            is_error: status.is_server_error(),
+        });
     }
 
     /// What a header says, if it is there.
@@ -165,6 +192,11 @@ fn id_of(who: &str, key: &str) -> Result<RequestId, Problem> {
     );
     let half = digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
     Ok(RequestId::unnumbered(u128::from_be_bytes(*half)))
+}
+
+/// Now. Unit: ms since 1970.
+pub(super) fn wall_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// An answer in JSON.

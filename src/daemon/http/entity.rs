@@ -90,14 +90,14 @@ async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &str, change:
         let text = "the address has no key: /v1/SERVICE/KEY";
         return Err(Problem::request(StatusCode::BAD_REQUEST, text));
     }
-    let request = Request::Write(Write {
+    let write = Write {
         service: service.to_owned(),
         key: key.to_owned(),
         id: call.id,
         condition,
         change,
-    });
-    let written = match call.ask(request).await? {
+    };
+    let written = match call.ask(Request::write(write, call.span())).await? {
         Response::Written(written) => written,
         other => return Err(unexpected(&other).may_be_done()),
     };

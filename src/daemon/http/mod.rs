@@ -36,6 +36,7 @@ pub(crate) use self::body::{Body, Held};
 use self::call::Call;
 pub(crate) use self::problem::Problem;
 use self::target::Target;
+use isx_protocol::trace::TraceSpan;
 
 /// The header that names a request in every answer.
 pub(crate) const REQUEST_ID: &str = "isx-request-id";
@@ -47,6 +48,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// Who asks.
     fn principal(&self) -> &Principal;
+
+    /// Records a span that ends now.
+    fn record(&self, span: TraceSpan);
 
     /// Asks the node. The answer counts against the caller until what comes with it is dropped.
     fn ask(&self, request: Asked, timeout_ms: u32) -> impl Future<Output = (Response, Held)> + Send;
@@ -73,6 +77,7 @@ pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, P
         problem.answer(Some(call.id))
     });
     response.headers_mut().insert(REQUEST_ID, call.id_header());
+    call.end_span(&head.method, response.status());
     response.body_mut().hold(call.take_held());
     response
 }

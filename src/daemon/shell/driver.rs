@@ -48,6 +48,7 @@ mod measuring;
 mod serving;
 mod starting;
 
+use isx_core::event::Event;
 use measuring::{Measured, Timed};
 use serving::{Ask, Asker, HandedOn, lane};
 
@@ -568,6 +569,7 @@ impl Driver {
                             .close(super::wire::Close::OtherLife.code(), error.text.as_bytes());
                     }
                 }
+                Effect::Event(Event::Traced(span)) => self.shared.spans.record(*span),
                 Effect::Event(event) => {
                     if event.is_candidacy() {
                         count(&self.shared.counters.elections);

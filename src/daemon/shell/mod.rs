@@ -42,6 +42,7 @@ mod room;
 mod session;
 mod shutdown;
 mod snapshots;
+mod spans;
 mod steady;
 mod strain;
 mod sync;
@@ -343,6 +344,7 @@ pub(crate) struct Shared {
     counters: Arc<Counters>,
     health: Health,
     access: access::Access,
+    spans: spans::Spans,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
     /// What callers hold of this node's memory.
@@ -535,6 +537,7 @@ fn start(
         peers: Peers::new(config.node),
         places: Arc::default(),
         signs_joins: authority.is_some(),
+        spans: spans::Spans::start(config, &counters),
         counters,
         health: Health::default(),
         access: access::Access::new(),

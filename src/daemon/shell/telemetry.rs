@@ -86,6 +86,8 @@ counters! {
     snapshots_failed,
     /// Times that a copy here stood for election.
     elections,
+    /// Spans that did not reach the collector.
+    spans_dropped,
 }
 
 /// Sends log lines of this process to standard error. Only the first call counts. `level` was checked with the

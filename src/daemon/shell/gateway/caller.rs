@@ -25,6 +25,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ClusterId;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame};
+use isx_protocol::trace::TraceSpan;
 
 /// A body has to arrive within this.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,6 +97,10 @@ impl Node for Arc<Caller> {
 
     fn principal(&self) -> &Principal {
         &self.session.principal
+    }
+
+    fn record(&self, span: TraceSpan) {
+        self.shared.spans.record(span);
     }
 
     async fn ask(&self, request: Request, timeout_ms: u32) -> (Response, Kept) {
