@@ -86,6 +86,8 @@ pub struct Config {
     pub http_plain: Option<PlainHttp>,
     /// The collector for traces.
     pub otlp: Option<SocketAddr>,
+    /// Whether requests are counted and timed by service and outcome.
+    pub request_metrics: bool,
     /// Members of a new cluster; to a node that joined, members to begin with.
     pub founders: Vec<NodeInfo>,
     /// Services of a new cluster.
@@ -264,6 +266,7 @@ impl Config {
         let http_plain = r.checked("http.plain", PlainHttp::parse(&http_plain))?;
         let otlp = r.optional("telemetry.otlp", raw.telemetry.otlp, String::new())?;
         let otlp = r.checked("telemetry.otlp", http::collector(&otlp))?;
+        let request_metrics = r.switch("telemetry.request_metrics", raw.telemetry.request_metrics, true)?;
 
         let base = path.parent().unwrap_or(Path::new("."));
         let founders = founders(&r, raw.bootstrap.nodes)?;
@@ -311,6 +314,7 @@ impl Config {
             http,
             http_plain,
             otlp,
+            request_metrics,
             founders,
             services,
             effective: r.effective,

@@ -135,6 +135,7 @@ calls! {
     Metrics { .. }: Local, Viewer, Target::Any, None, "metrics";
     Gateway { .. }: Local, Viewer, Target::Any, None, "status";
     TracedWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
+    MetricsProtobuf { .. }: Local, Viewer, Target::Any, None, "metrics";
 }
 
 impl Request {

@@ -463,6 +463,8 @@ pub enum Request {
     Gateway,
     /// A `Write` that is part of a trace. The trace follows the messages that it causes.
     TracedWrite(Write, TraceParent),
+    /// `Metrics` in the protobuf format of Prometheus.
+    MetricsProtobuf,
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -594,6 +596,8 @@ pub enum Response {
         /// When that ends. Unit: ms since 1970.
         login_ends_ms: u64,
     },
+    /// To `MetricsProtobuf`.
+    MetricsProtobuf(Bytes),
 }
 
 /// What a joining host gets.

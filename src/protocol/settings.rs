@@ -2,7 +2,7 @@
 use super::spelling::nearest;
 
 /// Keys of `isxd`'s configuration that a variable overrides, in the order of the file.
-pub const DAEMON_KEYS: [&str; 24] = [
+pub const DAEMON_KEYS: [&str; 25] = [
     "cluster.id",
     "cluster.name",
     "node.id",
@@ -27,6 +27,7 @@ pub const DAEMON_KEYS: [&str; 24] = [
     "http.listen",
     "http.plain",
     "telemetry.otlp",
+    "telemetry.request_metrics",
 ];
 
 /// Variables that `isxctl` reads.

@@ -93,6 +93,7 @@ pub(super) struct RawHttp {
 #[serde(deny_unknown_fields)]
 pub(super) struct RawTelemetry {
     pub(super) otlp: Option<String>,
+    pub(super) request_metrics: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]

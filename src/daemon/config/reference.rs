@@ -5,7 +5,7 @@ use super::{Config, Source};
 use isx_protocol::settings::{DAEMON_KEYS, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 24] = [
+pub(super) const KEYS: [(&str, &str); 25] = [
     (
         "cluster.id",
         "The cluster's id: 26 characters, the same on every node. `isxctl cluster init` makes it.",
@@ -89,6 +89,10 @@ pub(super) const KEYS: [(&str, &str); 24] = [
     (
         "telemetry.otlp",
         "The OTLP/HTTP port of an OpenTelemetry collector on this machine, such as `127.0.0.1:4318`. Needs a build with the feature `otlp`. Empty: spans are only logged.",
+    ),
+    (
+        "telemetry.request_metrics",
+        "Whether requests are counted and timed by service, verb and outcome.",
     ),
 ];
 

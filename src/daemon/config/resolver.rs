@@ -150,6 +150,13 @@ impl Resolver<'_> {
         value.map_err(|why| self.wrong(key, why))
     }
 
+    /// `true` or `false`, which the file has without quotes.
+    pub(super) fn switch(&mut self, key: &'static str, file: Option<bool>, default: bool) -> Result<bool, ConfigError> {
+        let is_on = self.optional(key, file.map(|is_on| is_on.to_string()), default)?;
+        self.effective.last_mut().expect("noted above").value = is_on.to_string();
+        Ok(is_on)
+    }
+
     pub(super) fn wrong(&self, key: impl Into<String>, why: impl Into<String>) -> ConfigError {
         let key = key.into();
         let source_of = self

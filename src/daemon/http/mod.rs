@@ -133,15 +133,23 @@ async fn dispatch(
 
 /// What the node measures.
 async fn metrics(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
-    match call.ask(Asked::Metrics).await? {
-        Response::Metrics(text) => {
-            let mut response = HttpResponse::new(Body::from(text));
-            let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-            response.headers_mut().insert(CONTENT_TYPE, kind);
-            Ok(response)
-        }
-        other => Err(entity::unexpected(&other)),
-    }
+    let request = match call.accepts("io.prometheus.client.MetricFamily") {
+        true => Asked::MetricsProtobuf,
+        false => Asked::Metrics,
+    };
+    let (body, kind) = match call.ask(request).await? {
+        Response::Metrics(text) => (Body::from(text), "text/plain; version=0.0.4; charset=utf-8"),
+        Response::MetricsProtobuf(bytes) => (
+            Body::from(bytes),
+            "application/vnd.google.protobuf; proto=io.prometheus.client.MetricFamily; encoding=delimited",
+        ),
+        other => return Err(entity::unexpected(&other)),
+    };
+    let mut response = HttpResponse::new(body);
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    Ok(response)
 }
 
 fn not_allowed(methods: &'static str) -> Problem {

@@ -1,9 +1,10 @@
 //! Everything that a node tells to who monitors it.
 use std::collections::BTreeMap;
 
-use super::text::{Text, seconds};
+use super::text::{Format, Text, seconds};
 use super::{Histogram, OUTCOMES, Requests, process};
-use isx_protocol::request::{NodeStatus, ReplicaStatus};
+use isx_protocol::hello::PROTOCOL_NEWEST;
+use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
 
 /// The status has them among its counters.
 const ELECTIONS: &str = "shell.elections";
@@ -20,16 +21,27 @@ pub(crate) struct Sources<'a> {
     pub(crate) authority_ends_ms: u64,
     /// Connections of callers with a certificate.
     pub(crate) clients: usize,
+    pub(crate) snapshot_bytes: u64,
     /// What callers hold of the node, each with its name and what it is.
     pub(crate) held: &'a [(&'static str, &'static str, usize)],
 }
 
-/// The text for `/metrics`.
-pub(crate) fn exposition(sources: &Sources<'_>) -> String {
+/// The answer for `/metrics`.
+pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     let status = sources.status;
-    let mut text = Text::new(status.name.clone());
+    let mut text = Text::new(status.name.clone(), format);
     text.family("isx_build_info", "gauge", "1; the label says which isxd runs.");
     text.sample("isx_build_info", &[("version", &status.version)], 1);
+    text.gauge(
+        "isx_protocol_version",
+        "The newest protocol that it speaks.",
+        PROTOCOL_NEWEST,
+    );
+    text.counter(
+        "isx_snapshot_sent_bytes_total",
+        "Snapshots sent to other nodes.",
+        sources.snapshot_bytes,
+    );
     requests(&mut text, sources);
     for (name, help, held) in sources.held {
         text.gauge(name, help, held);
@@ -69,16 +81,16 @@ pub(crate) fn exposition(sources: &Sources<'_>) -> String {
 }
 
 fn requests(text: &mut Text, sources: &Sources<'_>) {
-    let all = sources.requests.by_service.iter().collect::<BTreeMap<_, _>>();
+    let Requests { by_service, by_outcome } = sources.requests;
     let all = || {
-        let of_service = all
+        let of_service = by_service
             .iter()
             .flat_map(|(service, known)| known.iter().map(move |series| (service, series)));
-        of_service.flat_map(|(service, series)| {
-            let outcomes = OUTCOMES.iter().zip(&series.by_outcome);
+        of_service.flat_map(|(service, &(verb, series))| {
+            let outcomes = OUTCOMES.iter().zip(&by_outcome[series.0]);
             let outcomes = outcomes.filter(|(_, histogram)| histogram.count() > 0);
             outcomes.map(move |(outcome, histogram)| {
-                let labels = [("service", &***service), ("verb", series.verb), ("outcome", *outcome)];
+                let labels = [("service", &**service), ("verb", verb), ("outcome", *outcome)];
                 (labels, histogram)
             })
         })

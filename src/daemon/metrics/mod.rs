@@ -1,13 +1,13 @@
-//! What a node measures, and how it tells: as text that Prometheus reads.
+//! What a node measures, and how it tells: in the formats that Prometheus reads.
 //!
-//! Counting takes a few atomic additions, no lock and, once a service is known, no memory. Everything else is read from the node's status
+//! Counting takes a few additions, no lock and, once a service is known, no memory. Everything else is read from the node's status
 //! at each request. No name of a shard or key becomes a label: their number has no bound.
 mod exposition;
 mod process;
+mod protobuf;
 mod text;
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use isx_protocol::error::Class;
 use isx_protocol::request::Response;
 
 pub(crate) use self::exposition::{Sources, exposition};
+pub(crate) use self::text::Format;
 
 /// Upper ends of a histogram's buckets. Unit: us.
 const BOUNDS_US: [u64; 16] = [
@@ -28,20 +29,66 @@ const SERIES_MAX: usize = 200;
 /// The name under which that is.
 const OTHERS: &str = "(others)";
 
-/// How long something took, in counts by size.
-#[derive(Debug, Default)]
+/// Native histograms have 2^this buckets for each doubling.
+const NATIVE_SCHEMA: i64 = 2;
+/// Prometheus' index of the first native bucket, which ends at 2^-20 s and takes all that is shorter.
+const NATIVE_FIRST: i64 = -80;
+/// The last native bucket ends at about an hour, and takes all that is longer.
+const NATIVE_BUCKETS: usize = 128;
+
+/// How long something took, in counts by size. Any thread may read it, and only one may add to it.
+#[derive(Debug)]
 pub(crate) struct Histogram {
     /// The last one: longer than all bounds.
     counts: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
+    native: [AtomicU64; NATIVE_BUCKETS],
+}
+
+impl Default for Histogram {
+    fn default() -> Self {
+        Self {
+            counts: Default::default(),
+            sum_us: AtomicU64::new(0),
+            native: [const { AtomicU64::new(0) }; NATIVE_BUCKETS],
+        }
+    }
+}
+
+/// The place of `ceil(4 * log2(seconds))` among the native buckets, read from the bits of the number.
+fn native_bucket(us: u64) -> usize {
+    const FRACTION: u64 = (1 << 52) - 1;
+    const STEPS: [f64; 4] = [
+        1.0,
+        1.189_207_115_002_721,
+        std::f64::consts::SQRT_2,
+        1.681_792_830_507_429,
+    ];
+    let bits = (us as f64 / 1e6).to_bits();
+    let steps = STEPS
+        .iter()
+        .filter(|step| step.to_bits() & FRACTION < bits & FRACTION)
+        .count();
+    let index = (((bits >> 52) as i64 - 1023) << NATIVE_SCHEMA) + steps as i64;
+    (index - NATIVE_FIRST).clamp(0, NATIVE_BUCKETS as i64 - 1) as usize
 }
 
 impl Histogram {
     pub(crate) fn add(&self, took: Duration) {
+        // With one writer no locked instruction is needed.
+        let add = |count: &AtomicU64, more| count.store(count.load(Ordering::Relaxed) + more, Ordering::Relaxed);
         let us = took.as_micros() as u64;
-        let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
-        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(us, Ordering::Relaxed);
+        add(&self.counts[BOUNDS_US.partition_point(|bound| *bound < us)], 1);
+        add(&self.native[native_bucket(us)], 1);
+        add(&self.sum_us, us);
+    }
+
+    /// For each bound and for infinity, how many took at most so long.
+    fn cumulative(&self) -> impl Iterator<Item = u64> {
+        self.counts.iter().scan(0, |below, count| {
+            *below += count.load(Ordering::Relaxed);
+            Some(*below)
+        })
     }
 
     fn count(&self) -> u64 {
@@ -64,47 +111,46 @@ fn outcome_of(response: &Response) -> usize {
     }
 }
 
-/// Requests of one kind to one service.
-#[derive(Debug, Default)]
-pub(crate) struct Series {
-    verb: &'static str,
-    by_outcome: [Histogram; OUTCOMES.len()],
-}
-
-impl Series {
-    /// Counts a request that was answered.
-    pub(crate) fn add(&self, took: Duration, response: &Response) {
-        self.by_outcome[outcome_of(response)].add(took);
-    }
-}
+/// Names the requests of one kind to one service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Series(usize);
 
 /// All requests of callers, by service and kind. The empty name has what is for no service.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    by_service: HashMap<Box<str>, Vec<Arc<Series>>>,
-    /// Series of all services.
-    count: usize,
+    by_service: BTreeMap<Box<str>, Vec<(&'static str, Series)>>,
+    by_outcome: Vec<[Histogram; OUTCOMES.len()]>,
 }
 
 impl Requests {
-    /// Where requests of this kind are counted.
-    pub(crate) fn series(&mut self, service: &str, verb: &'static str) -> Arc<Series> {
-        let is_full = self.count >= SERIES_MAX && !self.by_service.contains_key(service);
-        let service = if is_full { OTHERS } else { service };
-        if !self.by_service.contains_key(service) {
-            self.by_service.insert(service.into(), Vec::new());
+    /// Where requests of this kind are counted. A service gets figures of its own only if it `exists`: callers can make names up.
+    pub(crate) fn series(&mut self, service: &str, verb: &'static str, exists: impl FnOnce() -> bool) -> Series {
+        let find = |service: &str| {
+            Some(
+                self.by_service
+                    .get(service)?
+                    .iter()
+                    .find(|(known, _)| *known == verb)?
+                    .1,
+            )
+        };
+        if let Some(series) = find(service) {
+            return series;
         }
-        let known = self.by_service.get_mut(service).expect("it is there by now");
-        if let Some(series) = known.iter().find(|series| series.verb == verb) {
-            return series.clone();
+        let is_own = self.by_outcome.len() < SERIES_MAX && (service.is_empty() || exists());
+        let service = if is_own { service } else { OTHERS };
+        if let Some(series) = find(service) {
+            return series;
         }
-        let series = Arc::new(Series {
-            verb,
-            ..Series::default()
-        });
-        known.push(series.clone());
-        self.count += 1;
+        let series = Series(self.by_outcome.len());
+        self.by_outcome.push(Default::default());
+        self.by_service.entry(service.into()).or_default().push((verb, series));
         series
+    }
+
+    /// Counts a request that was answered.
+    pub(crate) fn add(&self, series: Series, took: Duration, response: &Response) {
+        self.by_outcome[series.0][outcome_of(response)].add(took);
     }
 }
 
@@ -128,14 +174,25 @@ mod tests {
     }
 
     #[test]
-    fn made_up_services_take_no_more_than_their_share() {
-        let mut requests = Requests::default();
-        for n in 0..1_000 {
-            requests.series(&format!("s{n}"), "get");
+    fn native_buckets_are_those_of_prometheus() {
+        for us in (1..100_000).chain([250_000, 1_000_000, 1_000_001, 3_000_000_000]) {
+            let index = (4.0 * (us as f64 / 1e6).log2()).ceil() as i64;
+            assert_eq!(native_bucket(us) as i64 + NATIVE_FIRST, index, "{us} us");
         }
-        assert!(requests.count <= SERIES_MAX + 1);
-        let (first, again) = (requests.series("s0", "get"), requests.series("s0", "get"));
-        assert!(Arc::ptr_eq(&first, &again));
-        assert!(!Arc::ptr_eq(&first, &requests.series("s0", "put")));
+        assert_eq!((native_bucket(0), native_bucket(u64::MAX)), (0, NATIVE_BUCKETS - 1));
+    }
+
+    #[test]
+    fn services_take_no_more_than_their_share() {
+        let mut requests = Requests::default();
+        for (exists, series) in [(false, 1), (true, SERIES_MAX)] {
+            for n in 0..1_000 {
+                requests.series(&format!("s{n}"), "get", || exists);
+            }
+            assert_eq!(requests.by_outcome.len(), series);
+        }
+        let first = requests.series("s0", "get", || true);
+        assert_eq!(first, requests.series("s0", "get", || true));
+        assert_ne!(first, requests.series("s0", "put", || true));
     }
 }

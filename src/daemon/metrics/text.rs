@@ -1,20 +1,32 @@
-//! The text format of Prometheus, version 0.0.4.
+//! The text format of Prometheus, version 0.0.4, and the switch to its protobuf format.
 use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 use std::sync::atomic::Ordering;
 
+use super::protobuf::Protobuf;
 use super::{BOUNDS_US, Histogram};
+use isx_protocol::request::Response;
+
+/// How metrics are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Text,
+    Protobuf,
+}
 
 /// Families of samples, each with what it is.
 pub(super) struct Text {
     text: String,
+    /// Takes everything in place of `text`.
+    protobuf: Option<Protobuf>,
     /// The label that all samples have.
     node: String,
 }
 
 impl Text {
-    pub(super) fn new(node: String) -> Self {
+    pub(super) fn new(node: String, format: Format) -> Self {
         Self {
+            protobuf: (format == Format::Protobuf).then(Protobuf::default),
             text: String::new(),
             node,
         }
@@ -22,10 +34,17 @@ impl Text {
 
     /// Begins a family; its samples follow.
     pub(super) fn family(&mut self, name: &str, kind: &str, help: &str) {
+        if let Some(protobuf) = &mut self.protobuf {
+            return protobuf.family(name, kind, help);
+        }
         let _ = write!(self.text, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
     }
 
     pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
+        if let Some(protobuf) = &mut self.protobuf {
+            let value = value.to_string().parse().unwrap_or(f64::NAN);
+            return protobuf.sample(&[&[("node", &*self.node)], labels].concat(), value);
+        }
         let _ = write!(self.text, "{name}{{node=\"{}\"", escape(&self.node));
         for (label, text) in labels {
             let _ = write!(self.text, ",{label}=\"{}\"", escape(text));
@@ -47,11 +66,14 @@ impl Text {
 
     /// The samples of one histogram.
     pub(super) fn histogram(&mut self, name: &str, labels: &[(&str, &str)], histogram: &Histogram) {
+        if let Some(protobuf) = &mut self.protobuf {
+            return protobuf.histogram(&[&[("node", &*self.node)], labels].concat(), histogram);
+        }
         let mut below = 0;
         let bucket = format!("{name}_bucket");
         let bounds = BOUNDS_US.iter().map(|us| seconds(*us)).chain(["+Inf".to_owned()]);
-        for (count, bound) in histogram.counts.iter().zip(bounds) {
-            below += count.load(Ordering::Relaxed);
+        for (count, bound) in histogram.cumulative().zip(bounds) {
+            below = count;
             self.sample(&bucket, &[labels, &[("le", &bound)]].concat(), below);
         }
         let sum = seconds(histogram.sum_us.load(Ordering::Relaxed));
@@ -60,8 +82,11 @@ impl Text {
         self.sample(&format!("{name}_count"), labels, below);
     }
 
-    pub(super) fn finish(self) -> String {
-        self.text
+    pub(super) fn finish(self) -> Response {
+        match self.protobuf {
+            Some(protobuf) => Response::MetricsProtobuf(protobuf.finish().into()),
+            None => Response::Metrics(self.text),
+        }
     }
 }
 

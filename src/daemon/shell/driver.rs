@@ -52,8 +52,6 @@ use isx_core::event::Event;
 use measuring::{Measured, Timed};
 use serving::{Ask, Asker, HandedOn, lane};
 
-/// Places for requests that are timed, kept by a session without any.
-const TIMED_KEPT: usize = 64;
 /// The core is told of disk space this often.
 const DISK_SPACE_EVERY: Duration = Duration::from_secs(2);
 /// The members that the core knows are looked through this often.
@@ -73,7 +71,7 @@ struct Open {
     /// ... and what they hold of their principal's share. Unit: bytes.
     bytes: usize,
     /// Its requests whose turn has come, by their tags.
-    timed: HashMap<u64, Timed>,
+    timed: BTreeMap<u64, Timed>,
 }
 
 impl Open {
@@ -83,7 +81,7 @@ impl Open {
             party: None,
             in_core: 0,
             bytes: 0,
-            timed: HashMap::new(),
+            timed: BTreeMap::new(),
         }
     }
 }
@@ -97,7 +95,7 @@ pub(super) struct Driver {
     notifier: Arc<Notifier>,
     joins: Joins,
     issuing: Issuing,
-    sessions: HashMap<SessionId, Open>,
+    sessions: BTreeMap<SessionId, Open>,
     /// What requests in the core hold whose sessions are closed: they wait there all the same. Unit: bytes.
     gone: HashMap<SessionId, (Arc<Account>, usize)>,
     /// Requests that wait for their turn.
@@ -142,7 +140,7 @@ impl Driver {
             notifier,
             joins,
             issuing: Issuing::default(),
-            sessions: HashMap::new(),
+            sessions: BTreeMap::new(),
             gone: HashMap::new(),
             queue: FairQueue::new(clock::monotonic()),
             heavy: HashMap::new(),
@@ -412,7 +410,7 @@ impl Driver {
             Request::Gateway => Intercepted::Answer(self.gateway(session, clock)),
             Request::Certificates => Intercepted::Answer(certificates(&self.shared)),
             // Its status is a part of what a node measures; `send` adds the rest.
-            Request::Metrics => self.joins.intercept(session, tag, Request::Status),
+            Request::Metrics | Request::MetricsProtobuf => self.joins.intercept(session, tag, Request::Status),
             Request::SignCertificate { csr_pem, user, ttl_s } => {
                 self.issuing.ask(&self.shared, session, tag, (csr_pem, user, ttl_s))
             }
@@ -489,6 +487,7 @@ impl Driver {
     fn drain(&mut self) {
         let mut appends = Vec::new();
         let mut read_clock = None;
+        self.measured.now = clock::monotonic();
         for effect in std::mem::take(&mut self.effects) {
             match effect {
                 Effect::Send { to, message } => {
@@ -664,10 +663,6 @@ impl Driver {
             return;
         };
         let ended = timed.remove(&tag);
-        if timed.is_empty() {
-            // A burst on each of thousands of streams, one after the other, would stay in memory.
-            timed.shrink_to(TIMED_KEPT);
-        }
         let (timed, session) = (ended, session.clone());
         if let Response::Status(status) = &mut response {
             status.counters.extend(self.shared.counters.list());

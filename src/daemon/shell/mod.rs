@@ -345,6 +345,7 @@ pub(crate) struct Shared {
     health: Health,
     access: access::Access,
     spans: spans::Spans,
+    times_requests: bool,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
     /// What callers hold of this node's memory.
@@ -540,6 +541,7 @@ fn start(
         spans: spans::Spans::start(config, &counters),
         counters,
         health: Health::default(),
+        times_requests: config.request_metrics,
         access: access::Access::new(),
         urls: http
             .iter()

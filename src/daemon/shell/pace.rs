@@ -10,6 +10,8 @@ const BURST: u64 = 8;
 pub(super) struct CopyPace {
     /// Unit: bytes per second.
     rate: AtomicU64,
+    /// Since the start. Unit: bytes.
+    pub(super) taken: AtomicU64,
     bucket: Mutex<Bucket>,
 }
 
@@ -23,6 +25,7 @@ impl CopyPace {
     pub(super) fn new(rate: u64) -> Self {
         Self {
             rate: AtomicU64::new(rate),
+            taken: AtomicU64::new(0),
             bucket: Mutex::new(Bucket {
                 level: 0,
                 filled: Instant::now(),
@@ -38,6 +41,7 @@ impl CopyPace {
     /// Until so many bytes may leave. A caller that comes next waits for what is taken here, too: the rate is kept however many
     /// ask.
     pub(super) async fn take(&self, bytes: u64) {
+        self.taken.fetch_add(bytes, Ordering::Relaxed);
         let wait = self.wait_for(bytes, Instant::now());
         if wait > Duration::ZERO {
             tokio::time::sleep(wait).await;

@@ -383,7 +383,7 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Signed" => 2 * PEM_BYTES_MAX + FEW,
         "Certificates" => CERTIFICATES_TOLD_MAX * (2 * WORD_BYTES_MAX + 100),
         // 256 kinds of requests with five outcomes, and a line for each of their buckets.
-        "Metrics" => 256 * 5 * 20 * 200 + MAP_BASE_BYTES_MAX / 2,
+        "Metrics" | "MetricsProtobuf" => 256 * 5 * 20 * 200 + MAP_BASE_BYTES_MAX / 2,
         "History" => {
             // The versions may each tell of a message, too. Only of what was refused is there a reason.
             let refused = (TRACES_MAX + REJECTIONS_KEPT) * REASON_BYTES_MAX;

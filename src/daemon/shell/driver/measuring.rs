@@ -1,13 +1,15 @@
 //! How long requests of callers take, and what is told of it.
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Driver;
-use crate::metrics::{Histogram, Requests, Series, Sources, exposition};
-use crate::shell::clock;
+use crate::metrics::{Format, Histogram, Requests, Series, Sources, exposition};
+
 use crate::shell::session::Session;
 use isx_core::shares::Held;
 use isx_core::time::{Clock, Time};
+use isx_protocol::key::Position;
 use isx_protocol::request::{Request, RequestFrame, Response};
 
 /// What only the driver counts.
@@ -16,13 +18,15 @@ pub(super) struct Measured {
     requests: Requests,
     /// How long requests waited for their turn.
     queue: Histogram,
+    /// The latest look at the clock: one serves for all answers that leave together.
+    pub(super) now: Time,
 }
 
 /// A request that has no answer yet.
 pub(super) struct Timed {
-    series: Arc<Series>,
+    series: Series,
     arrived: Time,
-    wants_metrics: bool,
+    wants_metrics: Option<Format>,
 }
 
 /// What callers hold of a node, under the names that it has for who monitors it.
@@ -44,32 +48,40 @@ const HELD: [(Held, &str, &str); 4] = [
 impl Driver {
     /// A request's turn has come.
     pub(super) fn begins(&mut self, session: &Arc<Session>, frame: &RequestFrame, arrived: Time, clock: Clock) {
+        let wants_metrics = match frame.request {
+            Request::Metrics => Some(Format::Text),
+            Request::MetricsProtobuf => Some(Format::Protobuf),
+            _ if self.shared.times_requests => None,
+            _ => return,
+        };
+        self.measured.now = clock.now;
         self.measured.queue.add(span(arrived, clock.now));
         let Some(open) = self.sessions.get_mut(&session.id) else {
             return;
         };
         let request = &frame.request;
-        let series = self.measured.requests.series(service_of(request), request.counter());
+        let service = service_of(request);
+        let exists = || self.node.map().find(&Position::new(service, "")).is_some();
+        let series = self.measured.requests.series(service, request.counter(), exists);
         let timed = Timed {
             series,
             arrived,
-            wants_metrics: matches!(request, Request::Metrics),
+            wants_metrics,
         };
         open.timed.insert(frame.tag, timed);
     }
 
     /// A request is answered.
     pub(super) fn ends(&mut self, timed: Timed, response: Response) -> Response {
-        timed.series.add(span(timed.arrived, clock::monotonic()), &response);
-        let Response::Status(status) = &response else {
+        self.measured
+            .requests
+            .add(timed.series, span(timed.arrived, self.measured.now), &response);
+        let (Response::Status(status), Some(format)) = (&response, timed.wants_metrics) else {
             return response;
         };
-        if !timed.wants_metrics {
-            return response;
-        }
         let counters = &self.shared.counters;
         let held = HELD.map(|(what, name, help)| (name, help, self.shared.accounts.total(what)));
-        Response::Metrics(exposition(&Sources {
+        let sources = Sources {
             status,
             requests: &self.measured.requests,
             queue: &self.measured.queue,
@@ -78,7 +90,9 @@ impl Driver {
             authority_ends_ms: self.shared.credentials.current().authority.validity.ends_ms,
             clients: self.shared.places.clients(),
             held: &held,
-        }))
+            snapshot_bytes: self.shared.copy_pace.taken.load(Ordering::Relaxed),
+        };
+        exposition(&sources, format)
     }
 }
 
