@@ -136,6 +136,7 @@ calls! {
     Gateway { .. }: Local, Viewer, Target::Any, None, "status";
     TracedWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
     MetricsProtobuf { .. }: Local, Viewer, Target::Any, None, "metrics";
+    StatusOf(_): Local, Viewer, Target::Any, None, "status";
 }
 
 impl Request {

@@ -465,6 +465,8 @@ pub enum Request {
     TracedWrite(Write, TraceParent),
     /// `Metrics` in the protobuf format of Prometheus.
     MetricsProtobuf,
+    /// `Status` of any node, by way of the one that is asked.
+    StatusOf(NodeId),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.

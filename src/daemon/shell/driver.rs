@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until};
 
 use super::accounts::Account;
@@ -222,7 +221,7 @@ impl Driver {
             replay.take_if(|replay| replay.ends_with(now.elapsed(), &self.node, &self.notifier));
             // Until the log is replayed, the map may have tokens that were revoked.
             if replay.is_none() {
-                self.learn_tokens();
+                self.learn_tokens(now >= members_due);
             }
             // A node that halts leaves its last entry as it is.
             debug_assert!(
@@ -490,10 +489,11 @@ impl Driver {
         self.measured.now = clock::monotonic();
         for effect in std::mem::take(&mut self.effects) {
             match effect {
-                Effect::Send { to, message } => {
-                    if let Message::ForwardReply { id, .. } = &message
+                Effect::Send { to, mut message } => {
+                    if let Message::ForwardReply { id, response, .. } = &mut message
                         && let Some(handed) = self.handed_on.remove(&(to, *id))
                     {
+                        self.complete_status(response);
                         self.left_peer(handed);
                     }
                     self.sends.entry(to).or_default().push(message);
@@ -664,14 +664,7 @@ impl Driver {
         };
         let ended = timed.remove(&tag);
         let (timed, session) = (ended, session.clone());
-        if let Response::Status(status) = &mut response {
-            status.counters.extend(self.shared.counters.list());
-            // A number that only grows is a connection that is not let go.
-            let tasks = Handle::current().metrics().num_alive_tasks();
-            status.counters.push(("shell.tasks".to_owned(), tasks as u64));
-            status.certificate_ends_ms = self.shared.credentials.current().facts.validity.ends_ms;
-            status.findings.extend(self.shared.credentials.findings());
-        }
+        self.complete_status(&mut response);
         if let Some(timed) = timed {
             response = self.ends(timed, response);
         }

@@ -78,6 +78,7 @@ impl Node {
             Request::Map => Response::Map(self.map.part(None)),
             Request::MapFrom { from } => Response::Map(self.map.part(Some(from))),
             Request::Status => Response::Status(Box::new(self.status())),
+            Request::StatusOf(node) if *node == self.config.node => Response::Status(Box::new(self.status())),
             _ => {
                 let asked = Asked {
                     waiting,
@@ -94,7 +95,13 @@ impl Node {
     /// A request that was found fit to be asked; perhaps it has waited since.
     fn asked_again(&mut self, asked: Asked, state: &mut dyn State, effects: &mut Effects) {
         let waiting = asked.waiting;
-        let route = self.router().route(&asked.request);
+        let route = match asked.request {
+            Request::StatusOf(node) if self.peers.is_connected(node) => Route::There(node),
+            Request::StatusOf(node) => {
+                Route::Nowhere(WireError::new(Code::NotServing, format!("{node} is not connected")))
+            }
+            _ => self.router().route(&asked.request),
+        };
         let taken = match route {
             Route::Here(_) if asked.request.call().kind == Kind::Operator => self.confirm_directory(asked),
             Route::Here(shard) => match self.must_wait(shard, &asked.request) {

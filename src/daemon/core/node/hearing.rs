@@ -30,7 +30,7 @@ use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{CopyRules, Message, RaftMessage, Report, SliceSum};
 use isx_protocol::parcel::Parcel;
-use isx_protocol::request::{Response, RouteHint};
+use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::{MapView, ReplicaDescriptor, ReplicaRole};
 
 impl Node {
@@ -134,7 +134,8 @@ impl Node {
                 request,
             } => {
                 // Each node that hands it on counts one more, and answers by itself what needs no shard.
-                if hops == 0 || request.call().kind == Kind::Local {
+                let is_local = request.call().kind == Kind::Local && request != Request::StatusOf(self.config.node);
+                if hops == 0 || is_local {
                     return self.drop_message(from, "a request that no node hands on like that", effects);
                 }
                 if !self.requests.is_new_from(from, id) {
@@ -641,7 +642,8 @@ impl Node {
         }
         replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
-        if replica.is_leader() {
+        // A later leader may apply the entry again after a restart.
+        if replica.is_leader() && entry.term == replica.term() {
             effects.extend(
                 delta
                     .spans

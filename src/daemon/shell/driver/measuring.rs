@@ -71,6 +71,20 @@ impl Driver {
         open.timed.insert(frame.tag, timed);
     }
 
+    /// Adds what only the shell knows to this node's status.
+    pub(super) fn complete_status(&self, response: &mut Response) {
+        if let Response::Status(status) = response
+            && status.node == self.shared.node
+        {
+            status.counters.extend(self.shared.counters.list());
+            // A number that only grows is a connection that is not let go.
+            let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+            status.counters.push(("shell.tasks".to_owned(), tasks as u64));
+            status.certificate_ends_ms = self.shared.credentials.current().facts.validity.ends_ms;
+            status.findings.extend(self.shared.credentials.findings());
+        }
+    }
+
     /// A request is answered.
     pub(super) fn ends(&mut self, timed: Timed, response: Response) -> Response {
         self.measured
