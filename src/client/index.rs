@@ -5,19 +5,16 @@
 //! be behind is said beforehand: what was committed before [`Client::index_lag`] asked, and is not on its way then, is found.
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::{Client, ClientError, ListQuery, unexpected};
 use isx_protocol::activity::ActivityFilter;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
-use isx_protocol::json;
 use isx_protocol::key::Position;
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, LIST_ITEMS_MAX, ListItem, Request, Response};
-use isx_protocol::schema::document::{Document, Raw, same};
-use isx_protocol::schema::validate::{check_value, tell};
-use isx_protocol::schema::{Field, FieldType, Schema, index};
+use isx_protocol::schema::wanted::Wanted;
+use isx_protocol::schema::{Field, Schema, index};
 
 /// Entities that have a value.
 #[derive(Debug, Clone, Default)]
@@ -95,13 +92,10 @@ impl Client {
     pub async fn find(&self, query: &FindQuery) -> Result<FindPage, ClientError> {
         let (_, field) = self.indexed_field(&query.service, &query.field).await?;
         let refused = |text: String| ClientError::Refused(WireError::new(Code::BadRequest, text));
-        let wanted = value_of(&field, &query.value).map_err(refused)?;
-        let Some(written) = field.written(&wanted.0) else {
-            return Err(refused(format!("{wanted} is no value of `{}`", field.name)));
-        };
+        let wanted = Wanted::new(&field, &query.value).map_err(refused)?;
         let mut entries = ListQuery {
             service: index::service_of(&query.service, &field.name),
-            prefix: index::prefix(&written),
+            prefix: index::prefix(&wanted.written),
             resume: query.resume.clone(),
             ..ListQuery::default()
         };
@@ -124,7 +118,7 @@ impl Client {
             entities.sort_by_key(|(at, ..)| *at);
             for (_, key, entity) in entities {
                 match entity? {
-                    Some(entity) if has(&entity.document, &field.name, &wanted) => found.items.push(ListItem {
+                    Some(entity) if wanted.is_in(&entity.document) => found.items.push(ListItem {
                         key,
                         version: entity.version,
                         updated_ms: entity.updated_ms,
@@ -208,42 +202,3 @@ const LAG_ITEMS: u32 = 1_000;
 const _: () = assert!(LAG_ITEMS <= ACTIVITY_ITEMS_MAX && AT_ONCE <= LIST_ITEMS_MAX);
 /// Answers looked through to say how far an index is behind.
 const LAG_PAGES_MAX: usize = 500;
-
-/// A value as a person writes it, as the field has it.
-fn value_of(field: &Field, text: &str) -> Result<Raw, String> {
-    let raw = match field.kind {
-        FieldType::String { .. } | FieldType::Enum(_) | FieldType::Timestamp => Raw::text(text),
-        _ => Raw(text.into()),
-    };
-    if json::value(&raw.0).is_err() {
-        return Err(format!("`{text}` is no value of `{}`", field.name));
-    }
-    let found = check_value(&field.name, &field.kind, &raw.0);
-    if found.is_empty() { Ok(raw) } else { Err(tell(&found)) }
-}
-
-fn has(document: &Bytes, field: &str, wanted: &Raw) -> bool {
-    let document = Document::parse(document);
-    document.is_ok_and(|document| document.field(field).is_some_and(|value| same(value, &wanted.0)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_read_as_their_field_has_them() {
-        let schema = Schema::parse(
-            "service = 'x'\nfields.a = { type = 'string', index = true }\nfields.n = { type = 'integer', min = 1, index = true }",
-        )
-        .expect("good");
-        let (text, number) = (schema.field("a").expect("there"), schema.field("n").expect("there"));
-        assert_eq!(value_of(text, "12").map(|raw| raw.0), Ok(r#""12""#.into()));
-        assert_eq!(value_of(number, "12").map(|raw| raw.0), Ok("12".into()));
-        assert!(value_of(number, "0").is_err_and(|why| why.contains("minimum")));
-        assert!(value_of(number, "twelve").is_err());
-        let document = Bytes::from(r#"{"n":12,"a":"\u0074v"}"#);
-        assert!(has(&document, "a", &Raw::text("tv")));
-        assert!(!has(&document, "n", &Raw("13".into())));
-    }
-}

@@ -35,6 +35,7 @@ pub mod number;
 pub mod parse;
 mod source;
 pub mod validate;
+pub mod wanted;
 
 pub use document::{Document, Raw};
 pub use parse::SchemaError;
