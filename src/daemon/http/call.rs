@@ -97,6 +97,21 @@ impl<'a, N: Node> Call<'a, N> {
         }
     }
 
+    /// The same for an answer that does not go to the caller. It is not held: a session with many unsent bytes gets no further answers.
+    pub(super) async fn look(&mut self, request: Request) -> Result<Response, Problem> {
+        self.ask(request).await.inspect(|_| self.drop_latest())
+    }
+
+    /// The latest answer no longer counts against the caller.
+    pub(super) fn drop_latest(&mut self) {
+        self.held.pop();
+    }
+
+    /// Whether half of its time limit has passed.
+    pub(super) fn is_half_over(&self) -> bool {
+        self.began.elapsed() >= self.limit / 2
+    }
+
     /// The span of this request, if its caller traces it.
     pub(super) fn span(&self) -> Option<TraceParent> {
         self.trace.map(|(parent, span)| TraceParent { span, ..parent })

@@ -1,7 +1,8 @@
 //! Entities of a service in key order: `GET /v1/{service}`.
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
-use bytes::{BufMut as _, BytesMut};
+use bytes::{BufMut as _, Bytes, BytesMut};
 use hyper::header::{CONTENT_TYPE, HeaderValue, LINK};
 use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::json;
@@ -10,37 +11,51 @@ use super::Node;
 use super::body::Body;
 use super::call::{Call, json};
 use super::entity::unexpected;
+use super::find::Find;
 use super::problem::Problem;
 use super::target::{Target, encode};
 use isx_protocol::change::prefix_range;
 use isx_protocol::id::base32;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Request, Response};
+use isx_protocol::schema::document::Document;
 use isx_protocol::units::instant_text;
 
 /// Items in an answer to a request that does not say how many.
 const ITEMS: u32 = 100;
 /// No further shard is asked behind so many bytes of documents: its answer may have twice as many. Unit: bytes.
 const BYTES_ENOUGH: usize = 256 << 10;
+/// What an item takes beside its key and document. Unit: bytes.
+const ITEM_BYTES: usize = 80;
 
 const LINES: &str = "application/jsonl";
 
 /// Which entities are wanted.
-struct Wanted {
+struct Wanted<'t> {
+    /// Of the service, or of the index of `find`.
     range: KeyRange,
     limit: u32,
+    find: Option<Find>,
+    fields: Option<BTreeSet<&'t str>>,
 }
 
-impl Wanted {
-    fn read(service: &str, target: &Target) -> Result<Self, Problem> {
+impl<'t> Wanted<'t> {
+    async fn read(call: &mut Call<'_, impl Node>, service: &str, target: &'t Target) -> Result<Self, Problem> {
         let wrong = |text: String| Problem::request(StatusCode::BAD_REQUEST, text);
-        let [prefix, from, to, limit, next] = target.parameters(["prefix", "from", "to", "limit", "continue"])?;
-        let mut range = prefix_range(service, prefix.unwrap_or_default());
+        let [prefix, from, to, limit, next, condition, fields] =
+            target.parameters(["prefix", "from", "to", "limit", "continue", "where", "fields"])?;
+        let find = match condition {
+            Some(condition) => Some(Find::new(call, service, condition).await?),
+            None => None,
+        };
+        let service = find.as_ref().map_or(service, |find| &find.index);
+        let key = |key: &str| find.as_ref().map_or_else(|| key.to_owned(), |find| find.entry(key));
+        let mut range = prefix_range(service, &key(prefix.unwrap_or_default()));
         if let Some(from) = from {
-            range.start = range.start.max(Position::new(service, from));
+            range.start = range.start.max(Position::new(service, &key(from)));
         }
         if let Some(to) = to {
-            range.end = range.end.min(Position::new(service, to));
+            range.end = range.end.min(Position::new(service, &key(to)));
         }
         if let Some(next) = next {
             let at = base32().decode(next.as_bytes()).map(|at| Position(at.into()));
@@ -54,7 +69,44 @@ impl Wanted {
                 number.ok_or_else(|| wrong(format!("limit is 1 to {LIST_ITEMS_MAX}, and not `{text}`")))?
             }
         };
-        Ok(Self { range, limit })
+        let fields = fields.map(|fields| fields.split(',').collect());
+        Ok(Self {
+            range,
+            limit,
+            find,
+            fields,
+        })
+    }
+
+    /// The items of one answer, and where the next one begins.
+    async fn page(&self, call: &mut Call<'_, impl Node>) -> Result<(Vec<ListItem>, Option<Position>), Problem> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut next = Some(self.range.start.clone()).filter(|start| *start < self.range.end);
+        while let Some(from) = next.take_if(|_| found.len() < self.limit as usize && bytes < BYTES_ENOUGH) {
+            let request = Request::List {
+                from,
+                to: self.range.end.clone(),
+                limit: self.limit - found.len() as u32,
+                documents: self.find.is_none(),
+            };
+            let (items, behind) = match call.ask(request).await? {
+                Response::Listed { items, next } => (items, next),
+                other => return Err(unexpected(&other)),
+            };
+            for item in items {
+                let item = match &self.find {
+                    Some(find) if bytes >= BYTES_ENOUGH || bytes > 0 && call.is_half_over() => {
+                        return Ok((found, Some(Position::new(&find.index, &item.key))));
+                    }
+                    Some(find) => find.entity(call, &item.key).await?,
+                    None => Some(item),
+                };
+                bytes += ITEM_BYTES + item.as_ref().map_or(0, |item| item.key.len() + item.document.len());
+                found.extend(item);
+            }
+            next = behind.filter(|behind| *behind < self.range.end);
+        }
+        Ok((found, next))
     }
 }
 
@@ -63,30 +115,20 @@ pub(super) async fn list(
     service: &str,
     target: &Target,
 ) -> Result<HttpResponse<Body>, Problem> {
-    let Wanted { range, mut limit } = Wanted::read(service, target)?;
+    let wanted = Wanted::read(call, service, target).await?;
+
+    let (items, next) = wanted.page(call).await?;
     let has_lines = call.accepts(LINES);
     let mut text = BytesMut::new();
-    let mut next = Some(range.start).filter(|start| *start < range.end);
-    while let Some(from) = next.take_if(|_| limit > 0 && text.len() < BYTES_ENOUGH) {
-        let request = Request::List {
-            from,
-            to: range.end.clone(),
-            limit,
-            documents: true,
-        };
-        let (items, behind) = match call.ask(request).await? {
-            Response::Listed { items, next } => (items, next),
-            other => return Err(unexpected(&other)),
-        };
-        for item in &items {
-            if !has_lines && !text.is_empty() {
-                text.put_u8(b',');
-            }
-            write_item(item, &mut text);
-            text.put_u8(b'\n');
+    for mut item in items {
+        if !has_lines && !text.is_empty() {
+            text.put_u8(b',');
         }
-        limit = limit.saturating_sub(items.len() as u32);
-        next = behind.filter(|behind| *behind < range.end);
+        if let Some(fields) = &wanted.fields {
+            item.document = only(fields, &item.document);
+        }
+        write_item(&item, &mut text);
+        text.put_u8(b'\n');
     }
     let next = next.map(|next| base32().encode(&next.0));
     let mut response = match has_lines {
@@ -108,6 +150,16 @@ pub(super) async fn list(
         response.headers_mut().insert(LINK, link);
     }
     Ok(response)
+}
+
+/// A document with these fields only, each spelt as it was put.
+fn only(fields: &BTreeSet<&str>, document: &[u8]) -> Bytes {
+    let whole = Document::parse(document).unwrap_or_else(|_| Document::empty());
+    let mut part = Document::empty();
+    for (name, value) in whole.fields().filter(|(name, _)| fields.contains(name)) {
+        part.set(name, value);
+    }
+    part.encode()
 }
 
 /// Where the rest of a listing is.

@@ -9,6 +9,7 @@
 //! | `call.rs` | one request on its way: its id, its time limit, further attempts |
 //! | `entity.rs` | `/v1/{service}/{key}`, `POST /v1/{service}`, `.../history` |
 //! | `list.rs` | `GET /v1/{service}` |
+//! | `find.rs` | the same with `where`: by way of an index |
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
 //! | `openapi.rs` | `/openapi.json`, made from the services' schemas |
 //! | `/metrics` | the text that `crate::metrics` makes |
@@ -18,6 +19,7 @@ mod body;
 mod call;
 mod entity;
 mod events;
+mod find;
 mod list;
 mod openapi;
 mod problem;

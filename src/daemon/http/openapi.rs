@@ -13,7 +13,7 @@ use isx_protocol::request::{LIST_ITEMS_MAX, Request, Response};
 use isx_protocol::schema::{FieldType, Raw, Schema};
 
 pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
-    let map = match call.ask(Request::Map).await? {
+    let map = match call.look(Request::Map).await? {
         Response::Map(map) => map,
         other => return Err(unexpected(&other)),
     };
