@@ -123,7 +123,7 @@ impl Problem {
     /// Of a request under whose id there may have been others: a refusal that speaks for itself only does not say what became of
     /// them.
     pub(super) fn after_others(self) -> Self {
-        let speaks_for_all = self.error.code.proof() == Proof::Never;
+        let speaks_for_all = self.error.code.proof() == Proof::Never && self.status != StatusCode::REQUEST_TIMEOUT;
         Self {
             may_be_done: self.may_be_done || !speaks_for_all,
             ..self
