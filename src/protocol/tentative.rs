@@ -64,6 +64,19 @@ pub enum Stage {
     Ended(OperationState),
 }
 
+impl Stage {
+    /// Its name, and until when a tentative operation holds. Unit: ms since 1970.
+    pub fn word(self) -> (String, Option<u64>) {
+        match self {
+            Stage::Asked => ("asked".to_owned(), None),
+            Stage::Tentative { until_ms } => ("tentative".to_owned(), Some(until_ms)),
+            Stage::Confirming => ("confirming".to_owned(), None),
+            Stage::Cancelling => ("cancelling".to_owned(), None),
+            Stage::Ended(state) => (state.to_string(), None),
+        }
+    }
+}
+
 /// An operation as its requester knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {

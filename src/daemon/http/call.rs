@@ -11,6 +11,7 @@ use super::problem::Problem;
 use super::{Node, target};
 use isx_protocol::error::{Class, Code, Knowledge};
 use isx_protocol::id::RequestId;
+use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::trace::{TraceParent, TraceSpan};
 
@@ -21,7 +22,7 @@ const LIMIT_S_MAX: u64 = 60;
 /// Pause before another attempt, where the node does not say how long.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Longest `Idempotency-Key`. Unit: bytes.
-const KEY_BYTES_MAX: usize = 255;
+pub(super) const KEY_BYTES_MAX: usize = 255;
 
 /// A request over HTTP, and what it has taken so far.
 pub(super) struct Call<'a, N> {
@@ -33,6 +34,8 @@ pub(super) struct Call<'a, N> {
     pub(super) is_given: bool,
     began: Instant,
     limit: Duration,
+    /// The caller has set the limit.
+    waits: bool,
     held: Vec<Held>,
     /// The caller's span, and the id of this request's own.
     trace: Option<(TraceParent, u64)>,
@@ -41,10 +44,7 @@ pub(super) struct Call<'a, N> {
 impl<'a, N: Node> Call<'a, N> {
     pub(super) fn new(node: &'a N, head: &'a Parts) -> Result<Self, Problem> {
         let key = text_of(&head.headers, "idempotency-key")?;
-        let limit = match text_of(&head.headers, "prefer")? {
-            Some(prefer) => wait_of(prefer),
-            None => LIMIT,
-        };
+        let wait = text_of(&head.headers, "prefer")?.and_then(wait_of);
         let parent = text_of(&head.headers, "traceparent")
             .unwrap_or_default()
             .and_then(TraceParent::parse);
@@ -58,7 +58,8 @@ impl<'a, N: Node> Call<'a, N> {
             },
             is_given: key.is_some(),
             began: Instant::now(),
-            limit,
+            limit: wait.unwrap_or(LIMIT),
+            waits: wait.is_some(),
             held: Vec::new(),
         })
     }
@@ -105,6 +106,11 @@ impl<'a, N: Node> Call<'a, N> {
     /// The latest answer no longer counts against the caller.
     pub(super) fn drop_latest(&mut self) {
         self.held.pop();
+    }
+
+    /// Until when the caller waits for the messages of its write, if it does.
+    pub(super) fn waits_until(&self) -> Option<Instant> {
+        self.waits.then(|| self.began + self.limit)
     }
 
     /// Whether half of its time limit has passed.
@@ -180,12 +186,12 @@ fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Pr
 }
 
 /// `Prefer: wait=N` (RFC 7240), in seconds. What can't be read is no preference.
-fn wait_of(prefer: &str) -> Duration {
+fn wait_of(prefer: &str) -> Option<Duration> {
     let wait = prefer
         .split([',', ';'])
         .find_map(|one| one.trim().strip_prefix("wait="));
     let seconds = wait.and_then(|seconds| seconds.trim_matches('"').parse::<u64>().ok());
-    seconds.map_or(LIMIT, |seconds| Duration::from_secs(seconds.clamp(1, LIMIT_S_MAX)))
+    seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, LIMIT_S_MAX)))
 }
 
 /// The request id that an `Idempotency-Key` stands for: itself where it is one, else one that only the same caller's same key gives.
@@ -223,6 +229,12 @@ pub(super) fn json(status: StatusCode, body: impl Into<Body>) -> HttpResponse<Bo
     response
 }
 
+/// An entity in a body: `SERVICE/KEY`, not encoded.
+pub(super) fn name_of(entity: &Position) -> String {
+    let (service, key) = entity.parts();
+    format!("{service}/{}", key.unwrap_or_default())
+}
+
 /// Where an entity is.
 pub(super) fn address_of(service: &str, key: &str) -> String {
     format!("/v1/{}/{}", target::encode(service), target::encode(key))
@@ -246,8 +258,14 @@ mod tests {
 
     #[test]
     fn a_caller_says_how_long_it_waits() {
-        assert_eq!(wait_of("respond-async, wait=3"), Duration::from_secs(3));
-        assert_eq!(wait_of("wait=100000"), Duration::from_secs(LIMIT_S_MAX));
-        assert_eq!(wait_of("handling=lenient"), LIMIT);
+        assert_eq!(
+            wait_of("respond-async, wait=3").unwrap_or(LIMIT),
+            Duration::from_secs(3)
+        );
+        assert_eq!(
+            wait_of("wait=100000").unwrap_or(LIMIT),
+            Duration::from_secs(LIMIT_S_MAX)
+        );
+        assert_eq!(wait_of("handling=lenient").unwrap_or(LIMIT), LIMIT);
     }
 }

@@ -4,12 +4,13 @@ use hyper::header::{ETAG, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCA
 use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::{Value, json};
 
-use super::Node;
 use super::body::Body;
 use super::call::{Call, address_of, json};
 use super::problem::Problem;
+use super::{Node, delivery};
 use isx_protocol::change::{Trace, Version};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition, Request, Response, Write, Written};
 use isx_protocol::units::instant_text;
 
@@ -18,7 +19,7 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 /// When an entity was last written, by its leader's clock.
 const UPDATED: HeaderName = HeaderName::from_static("isx-updated");
 
-type Answer = Result<HttpResponse<Body>, Problem>;
+pub(super) type Answer = Result<HttpResponse<Body>, Problem>;
 
 pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {
     let known = call.header(IF_NONE_MATCH.as_str())?;
@@ -80,7 +81,7 @@ pub(super) async fn delete(call: &mut Call<'_, impl Node>, service: &str, key: &
     write(call, service, key, Change::Delete).await
 }
 
-async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &str, change: Change) -> Answer {
+pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &str, change: Change) -> Answer {
     let condition = condition(call)?;
     let is_post = matches!(change, Change::Post(_));
     let is_put = matches!(change, Change::Put(_));
@@ -104,7 +105,14 @@ async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &str, change:
     // A later first version, behind a delete, can't be told from an overwrite.
     let is_new = is_post || is_put && (condition == Condition::IfAbsent || written.version == 1);
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
-    let mut response = json(status, format!("{}\n", told(service, &written)));
+    let mut body = told(service, &written);
+    if let Some(number) = written.sent.iter().find_map(|sent| sent.operation) {
+        body["reservation"] = number.into();
+    }
+    if let Some(deadline) = call.waits_until() {
+        body["deliveries"] = delivery::wait(call, &Position::new(service, &written.key), &written, deadline).await;
+    }
+    let mut response = json(status, format!("{body}\n"));
     if !is_delete {
         response.headers_mut().insert(ETAG, etag(written.version));
     }

@@ -8,6 +8,8 @@
 //! | `target.rs` | paths and queries: what is percent-encoded, and which words there are |
 //! | `call.rs` | one request on its way: its id, its time limit, further attempts |
 //! | `entity.rs` | `/v1/{service}/{key}`, `POST /v1/{service}`, `.../history` |
+//! | `activity.rs` | `.../messages`, `.../reservations` |
+//! | `delivery.rs` | `Prefer: wait=N`: what became of the messages of a write |
 //! | `list.rs` | `GET /v1/{service}` |
 //! | `find.rs` | the same with `where`: by way of an index |
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
@@ -15,8 +17,10 @@
 //! | `/metrics` | the text that `crate::metrics` makes |
 //! | `problem.rs` | errors: one status for each code, and what is known of the outcome |
 //! | `body.rs` | bodies of answers, which count against their caller until they are sent |
+mod activity;
 mod body;
 mod call;
+mod delivery;
 mod entity;
 mod events;
 mod find;
@@ -118,19 +122,47 @@ async fn dispatch(
             Method::DELETE => entity::delete(call, service, key).await,
             _ => Err(not_allowed("GET, HEAD, PUT, PATCH, DELETE")),
         },
-        (["v1", service, key, "history"], &Method::GET | &Method::HEAD) => entity::history(call, service, key).await,
-        (["v1", _, _, "history"], _) => Err(not_allowed("GET, HEAD")),
+        (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
         (["openapi.json"], &Method::GET | &Method::HEAD) => openapi::describe(call).await,
         (["metrics"], &Method::GET | &Method::HEAD) => metrics(call).await,
         (["openapi.json" | "metrics"], _) => Err(not_allowed("GET, HEAD")),
-        _ => Err(Problem::request(
-            StatusCode::NOT_FOUND,
-            format!(
-                "there is nothing at `{}`. Entities are at /v1/SERVICE/KEY; a `/` in a key is written %2F",
-                target.path
-            ),
-        )),
+        _ => Err(not_found(&target)),
     }
+}
+
+/// The addresses below an entity's.
+async fn below(
+    call: &mut Call<'_, impl Node>,
+    method: &Method,
+    (service, key): (&str, &str),
+    rest: &[&str],
+    target: &Target,
+    body: &[u8],
+) -> entity::Answer {
+    let change = match (rest, method) {
+        (["history"], &Method::GET | &Method::HEAD) => return entity::history(call, service, key).await,
+        (["messages"], &Method::GET | &Method::HEAD) => return activity::messages(call, service, key, target).await,
+        (["reservations"], &Method::GET | &Method::HEAD) => return activity::reservations(call, service, key).await,
+        (["messages"], &Method::POST) => activity::send(body),
+        (["reservations"], &Method::POST) => activity::reserve(body),
+        (["reservations", number, verb @ ("confirm" | "cancel")], &Method::POST) => {
+            activity::decide(number, verb, body)
+        }
+        (["history"], _) => return Err(not_allowed("GET, HEAD")),
+        (["messages" | "reservations"], _) => return Err(not_allowed("GET, HEAD, POST")),
+        (["reservations", _, "confirm" | "cancel"], _) => return Err(not_allowed("POST")),
+        _ => return Err(not_found(target)),
+    };
+    call.expects("application/json")?;
+    entity::write(call, service, key, change?).await
+}
+
+fn not_found(target: &Target) -> Problem {
+    let text = format!(
+        "there is nothing at `{}`. Entities are at /v1/SERVICE/KEY; a `/` in a key is written %2F",
+        target.path
+    );
+    Problem::request(StatusCode::NOT_FOUND, text)
 }
 
 /// What the node measures.

@@ -319,16 +319,6 @@ async fn operations(client: &Client, entity: &Named) -> Result<Vec<Operation>, C
     }
 }
 
-fn state_of(stage: Stage) -> (String, Option<u64>) {
-    match stage {
-        Stage::Asked => ("asked".to_owned(), None),
-        Stage::Tentative { until_ms } => ("tentative".to_owned(), Some(until_ms)),
-        Stage::Confirming => ("confirming".to_owned(), None),
-        Stage::Cancelling => ("cancelling".to_owned(), None),
-        Stage::Ended(state) => (state.to_string(), None),
-    }
-}
-
 fn listing() -> Listing<'static, Operation> {
     Listing::new("isx.operation.list/1")
         // Numbers of operations are names: a name is a string.
@@ -338,8 +328,8 @@ fn listing() -> Listing<'static, Operation> {
         .column("HOLDER", "holder", |known| named(&known.holder))
         .column("RESOURCE", "resource", |known| known.resource.clone())
         .column("AMOUNT", "amount", |known| known.amount)
-        .column("STATE", "state", |known| state_of(known.stage).0)
-        .column("UNTIL", "until", |known| state_of(known.stage).1.map(timestamp))
+        .column("STATE", "state", |known| known.stage.word().0)
+        .column("UNTIL", "until", |known| known.stage.word().1.map(timestamp))
         .column("SINCE", "since", |known| timestamp(known.wall_ms))
         .column("REASON", "reason", |known| Cell::or_dash(&known.reason))
 }
@@ -355,7 +345,7 @@ fn print_operation(env: &Environment, entity: &Named, known: &Operation, id: Req
         }
         Format::Name => env.print_name(&known.operation.to_string()),
         _ => {
-            let (mut state, until) = state_of(known.stage);
+            let (mut state, until) = known.stage.word();
             if let Some(until) = until {
                 state += &format!(" until {}", timestamp(until));
             }
