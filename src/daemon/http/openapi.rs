@@ -1,4 +1,7 @@
 //! `/openapi.json`: the cluster's services as they are now, each with the documents that its schema allows.
+mod bodies;
+mod paths;
+
 use std::collections::BTreeMap;
 
 use hyper::{Response as HttpResponse, StatusCode};
@@ -9,8 +12,9 @@ use super::body::Body;
 use super::call::{Call, json};
 use super::entity::unexpected;
 use super::problem::Problem;
-use isx_protocol::request::{LIST_ITEMS_MAX, Request, Response};
-use isx_protocol::schema::{FieldType, Raw, Schema};
+use isx_protocol::request::{Request, Response};
+use isx_protocol::schema::validate::check_value;
+use isx_protocol::schema::{FieldType, Raw, Schema, index};
 
 pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
     let map = match call.look(Request::Map).await? {
@@ -35,141 +39,26 @@ pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpRespo
 
 /// The description of services with their schemas.
 fn document<'a>(services: impl Iterator<Item = (&'a str, Option<&'a Schema>)>) -> Value {
-    let mut paths = Map::new();
-    let mut schemas = Map::new();
-    schemas.insert("Problem".to_owned(), problem());
-    schemas.insert("Written".to_owned(), written());
-    for (name, schema) in services {
-        let (whole, patch) = (format!("{name}.document"), format!("{name}.patch"));
-        schemas.insert(whole.clone(), documents(schema));
-        schemas.insert(patch.clone(), patches(schema));
-        let (whole, patch) = (reference(&whole), reference(&patch));
-        let write = |verb: &str, says: &str, kind: &str, body: &Value| {
-            let mut operation = operation(name, verb, says, &[written_answer("200"), written_answer("201")]);
-            operation["requestBody"] = json!({"required": true, "content": {kind: {"schema": body}}});
-            operation
-        };
-        let mut listing = operation(
-            name,
-            "list",
-            "Lists entities in the order of their keys",
-            &[list_answer(&whole)],
-        );
-        listing["parameters"] = list_parameters();
-        paths.insert(
-            format!("/v1/{name}"),
-            json!({"get": listing, "post": write("post", "Creates an entity; the answer has its key", "application/json", &whole)}),
-        );
-        let one = ("200".to_owned(), answer("The document", "application/json", &whole));
-        let gone = [written_answer("200")];
-        paths.insert(
-            format!("/v1/{name}/{{key}}"),
-            json!({
-                "parameters": [{"name": "key", "in": "path", "required": true, "schema": {"type": "string", "minLength": 1},
-                                "description": "Percent-encoded as one segment, whatever it holds"}],
-                "get": operation(name, "get", "Reads an entity; its ETag is its version", &[one]),
-                "put": write("put", "Replaces an entity, or creates it", "application/json", &whole),
-                "patch": write("patch", "Changes fields of an entity", "application/merge-patch+json", &patch),
-                "delete": operation(name, "delete", "Deletes an entity", &gone),
-            }),
-        );
+    let (mut all, mut schemas) = (Map::new(), bodies::all());
+    // An index is read with `where`.
+    for (name, schema) in services.filter(|(name, _)| index::parts(name).is_none()) {
+        let mut stored = documents(schema);
+        schemas[format!("{name}.document")] = stored.clone();
+        schemas[format!("{name}.patch")] = patches(schema);
+        // `fields` may leave any out, and a document may be older than the schema.
+        (stored["required"], stored["additionalProperties"]) = (json!([]), json!(true));
+        schemas[format!("{name}.stored")] = stored;
+        all.extend(paths::of(name, schema));
     }
     json!({
         "openapi": "3.1.0",
-        "info": {"title": "isx", "version": env!("CARGO_PKG_VERSION"),
-                 "description": "Entities of this cluster. Callers prove themselves by a client certificate."},
-        "paths": paths,
-        "components": {"schemas": schemas, "securitySchemes": {"certificate": {"type": "mutualTLS"}}},
-        "security": [{"certificate": []}],
-    })
-}
-
-fn reference(name: &str) -> Value {
-    json!({"$ref": format!("#/components/schemas/{name}")})
-}
-
-fn answer(says: &str, kind: &str, schema: &Value) -> Value {
-    json!({"description": says, "content": {kind: {"schema": schema}}})
-}
-
-fn written_answer(status: &str) -> (String, Value) {
-    let says = if status == "201" {
-        "It was created"
-    } else {
-        "It was done"
-    };
-    (
-        status.to_owned(),
-        answer(says, "application/json", &reference("Written")),
-    )
-}
-
-fn operation(service: &str, verb: &str, says: &str, answers: &[(String, Value)]) -> Value {
-    let mut responses: Map<String, Value> = answers.iter().cloned().collect();
-    responses.insert(
-        "default".to_owned(),
-        answer(
-            "An error; `outcome` says what is known",
-            "application/problem+json",
-            &reference("Problem"),
-        ),
-    );
-    json!({"operationId": format!("{service}.{verb}"), "summary": says, "tags": [service], "responses": responses})
-}
-
-fn list_parameters() -> Value {
-    let texts = [
-        ("prefix", "Only keys that begin with this"),
-        ("from", "Only keys from this one on"),
-        ("to", "Only keys before this one"),
-        ("continue", "Where the answer before ended"),
-    ];
-    let texts = texts
-        .map(|(name, says)| json!({"name": name, "in": "query", "schema": {"type": "string"}, "description": says}));
-    let limit = json!({"name": "limit", "in": "query", "description": "Entities in one answer at most",
-                       "schema": {"type": "integer", "minimum": 1, "maximum": LIST_ITEMS_MAX, "default": 100}});
-    texts.into_iter().chain([limit]).collect()
-}
-
-fn list_answer(document: &Value) -> (String, Value) {
-    let item = json!({
-        "type": "object",
-        "required": ["key", "version", "updated", "document"],
-        "properties": {"key": {"type": "string"}, "version": {"type": "integer"},
-                       "updated": {"type": "string", "format": "date-time"}, "document": document},
-    });
-    let page = json!({
-        "type": "object",
-        "required": ["service", "items", "continue"],
-        "properties": {"service": {"type": "string"}, "items": {"type": "array", "items": item},
-                       "continue": {"type": ["string", "null"], "description": "For the parameter `continue`; null at the end"}},
-    });
-    ("200".to_owned(), answer("One page", "application/json", &page))
-}
-
-fn problem() -> Value {
-    json!({
-        "type": "object",
-        "required": ["type", "title", "status", "detail", "code", "outcome"],
-        "properties": {
-            "type": {"type": "string", "format": "uri"}, "title": {"type": "string"}, "status": {"type": "integer"},
-            "detail": {"type": "string"}, "code": {"type": "string", "pattern": "^ISX-[0-9]{4}$"},
-            "requestId": {"type": "string"}, "version": {"type": "integer", "description": "The entity's current one"},
-            "outcome": {"enum": ["not-applied", "unknown"],
-                        "description": "`unknown`: repeat the request with its id in Idempotency-Key"},
+        "info": {"title": "isx", "version": env!("CARGO_PKG_VERSION"), "description": "Entities of this cluster."},
+        "paths": all,
+        "components": {
+            "schemas": schemas,
+            "securitySchemes": {"certificate": {"type": "mutualTLS"}, "token": {"type": "http", "scheme": "bearer"}},
         },
-    })
-}
-
-fn written() -> Value {
-    json!({
-        "type": "object",
-        "required": ["service", "key", "version", "committed", "repeated", "messages"],
-        "properties": {
-            "service": {"type": "string"}, "key": {"type": "string"}, "version": {"type": "integer"},
-            "committed": {"type": "string", "format": "date-time"}, "messages": {"type": "integer"},
-            "repeated": {"type": "boolean", "description": "The answer to an earlier request with the same id"},
-        },
+        "security": [{"token": []}, {"certificate": []}],
     })
 }
 
@@ -191,7 +80,33 @@ fn documents(schema: Option<&Schema>) -> Value {
         }
         value
     });
-    json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false})
+    let mut told =
+        json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false});
+    let needed = schema.fields.iter().filter(|field| field.required);
+    let example: Option<Map<_, _>> = needed
+        .map(|field| Some((field.name.clone(), example(&field.kind)?)))
+        .collect();
+    if let Some(example) = example {
+        told["examples"] = json!([example]);
+    }
+    told
+}
+
+/// A simple value that the type allows, if there is one among the usual ones.
+fn example(kind: &FieldType) -> Option<Value> {
+    let bounds = value(kind);
+    let own = [&bounds["enum"][0], &bounds["minimum"], &bounds["maximum"]].map(Value::to_string);
+    let usual = [
+        r#""example""#,
+        r#""a""#,
+        r#""2026-01-01T00:00:00Z""#,
+        "1",
+        "true",
+        "[]",
+        "{}",
+    ];
+    let mut all = usual.into_iter().chain(own.iter().map(String::as_str));
+    serde_json::from_str(all.find(|text| *text != "null" && check_value("", kind, text).is_empty())?).ok()
 }
 
 /// What a merge patch of them may be: any of the fields, and null takes one away.
@@ -202,9 +117,13 @@ fn patches(schema: Option<&Schema>) -> Value {
     let properties = properties(schema, |kind, _| match kind {
         // Null is among anything.
         FieldType::Json => json!({}),
+        // It is merged too, so its size is that of the result.
+        FieldType::Map { items, .. } => {
+            json!({"type": ["object", "null"], "additionalProperties": {"anyOf": [value(items), {"type": "null"}]}})
+        }
         kind => json!({"anyOf": [value(kind), {"type": "null"}]}),
     });
-    json!({"type": "object", "properties": properties, "additionalProperties": false})
+    json!({"type": "object", "properties": properties, "additionalProperties": {"type": "null"}})
 }
 
 fn properties(schema: &Schema, of: impl Fn(&FieldType, Option<&Raw>) -> Value) -> Map<String, Value> {
