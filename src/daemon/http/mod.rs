@@ -14,12 +14,14 @@
 //! | `find.rs` | the same with `where`: by way of an index |
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
 //! | `openapi.rs` | `/openapi.json`, made from the services' schemas |
+//! | `console/` | `/console`: a page for operators, and its figures |
 //! | `/metrics` | the text that `crate::metrics` makes |
 //! | `problem.rs` | errors: one status for each code, and what is known of the outcome |
 //! | `body.rs` | bodies of answers, which count against their caller until they are sent |
 mod activity;
 mod body;
 mod call;
+mod console;
 mod delivery;
 mod entity;
 mod events;
@@ -40,6 +42,7 @@ use isx_protocol::request::{Request as Asked, Response};
 
 pub(crate) use self::body::{Body, Held};
 use self::call::Call;
+pub(crate) use self::console::Overview;
 pub(crate) use self::problem::Problem;
 use self::target::Target;
 use isx_protocol::trace::TraceSpan;
@@ -54,6 +57,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// Who asks.
     fn principal(&self) -> &Principal;
+
+    /// What all consoles of this node are shown.
+    fn overview(&self) -> &Overview;
 
     /// Records a span that ends now.
     fn record(&self, span: TraceSpan);
@@ -125,7 +131,9 @@ async fn dispatch(
         (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
         (["openapi.json"], &Method::GET | &Method::HEAD) => openapi::describe(call).await,
         (["metrics"], &Method::GET | &Method::HEAD) => metrics(call).await,
-        (["openapi.json" | "metrics"], _) => Err(not_allowed("GET, HEAD")),
+        (["console", "overview"], &Method::GET | &Method::HEAD) => console::overview(call.node()).await,
+        (["console", file @ ..], &Method::GET | &Method::HEAD) => console::file(file).ok_or_else(|| not_found(&target)),
+        (["openapi.json" | "metrics"] | ["console", ..], _) => Err(not_allowed("GET, HEAD")),
         _ => Err(not_found(&target)),
     }
 }

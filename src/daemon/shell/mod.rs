@@ -346,6 +346,7 @@ pub(crate) struct Shared {
     access: access::Access,
     spans: spans::Spans,
     times_requests: bool,
+    overview: crate::http::Overview,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
     /// What callers hold of this node's memory.
@@ -541,6 +542,7 @@ fn start(
         spans: spans::Spans::start(config, &counters),
         counters,
         health: Health::default(),
+        overview: Default::default(),
         times_requests: config.request_metrics,
         access: access::Access::new(),
         urls: http

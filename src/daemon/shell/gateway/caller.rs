@@ -99,6 +99,10 @@ impl Node for Arc<Caller> {
         &self.session.principal
     }
 
+    fn overview(&self) -> &http::Overview {
+        &self.shared.overview
+    }
+
     fn record(&self, span: TraceSpan) {
         self.shared.spans.record(span);
     }

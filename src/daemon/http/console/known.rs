@@ -1,0 +1,165 @@
+//! The last that each node has said, and when. A silent node keeps its old figures.
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use crate::http::call::name_of;
+use isx_protocol::activity::ActivityItem;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::key::KeyRange;
+use isx_protocol::op::OpView;
+use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
+use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ShardDescriptor};
+
+/// Beyond so many, only the shards in trouble and the busiest are shown.
+const SHARDS_MAX: usize = 1_000;
+
+/// Answers, each with the time of its round. Unit: ms since 1970.
+#[derive(Clone, Default)]
+pub(super) struct Known {
+    asked_ms: u64,
+    statuses: BTreeMap<NodeId, (u64, Arc<NodeStatus>)>,
+    ops: Option<(u64, Vec<OpView>)>,
+}
+
+fn counter(status: &NodeStatus, name: &str) -> u64 {
+    status
+        .counters
+        .iter()
+        .find(|(known, _)| known == name)
+        .map_or(0, |&(_, count)| count)
+}
+
+impl Known {
+    /// Takes in the answers of one round of questions.
+    pub(super) fn learn(&mut self, map: &MapView, answers: Vec<Response>, now_ms: u64) {
+        self.asked_ms = now_ms;
+        self.statuses.retain(|id, _| {
+            map.nodes
+                .iter()
+                .any(|node| node.id == *id && node.membership.is_member())
+        });
+        for answer in answers {
+            match answer {
+                Response::Status(status) => drop(self.statuses.insert(status.node, (now_ms, status.into()))),
+                Response::Ops(ops) => self.ops = Some((now_ms, ops)),
+                _ => {}
+            }
+        }
+    }
+
+    /// The ranges of shards whose leaders count parked pairs.
+    pub(super) fn may_have_parked(&self) -> Vec<KeyRange> {
+        let statuses = self.statuses.values().map(|(_, status)| status);
+        let replicas = statuses
+            .filter(|status| self.answers(status.node) && counter(status, "messages_parked_pairs") > 0)
+            .flat_map(|status| &status.replicas);
+        replicas
+            .filter(|replica| replica.state == "leader" && replica.shard.id != DIRECTORY_SHARD)
+            .map(|replica| replica.shard.range.clone())
+            .collect()
+    }
+
+    fn answers(&self, node: NodeId) -> bool {
+        self.statuses
+            .get(&node)
+            .is_some_and(|&(at_ms, _)| at_ms == self.asked_ms)
+    }
+
+    /// What `script.js` reads.
+    pub(super) fn json(&self, map: &MapView, parked: &[ActivityItem]) -> Value {
+        let nodes = map.nodes.iter().filter(|node| node.membership != Membership::Gone);
+        json!({
+            "at": self.asked_ms,
+            "services": map.services.iter().map(|service| &*service.name).collect::<Value>(),
+            "nodes": nodes.map(|node| self.node(node)).collect::<Value>(),
+            "shardCount": map.shards.len(),
+            "shards": self.shards(map),
+            "opsAt": self.ops.as_ref().map(|(at_ms, _)| at_ms),
+            "ops": self.ops.iter().flat_map(|(_, ops)| ops).map(op).collect::<Value>(),
+            "parked": parked.iter().map(pair).collect::<Value>(),
+        })
+    }
+
+    fn node(&self, node: &NodeInfo) -> Value {
+        let status = self.statuses.get(&node.id).map(|(at_ms, status)| {
+            json!({
+                "at": at_ms, "version": status.version, "uptimeMs": status.uptime_ms, "findings": status.findings,
+                "replicas": status.replicas.len(),
+                "leads": status.replicas.iter().filter(|replica| replica.state == "leader").count(),
+                "storeBytes": status.store_bytes, "freeBytes": status.disk_free_bytes, "syncUs": status.log_sync_us,
+                "pending": counter(status, "messages_outstanding"), "oldestMs": counter(status, "messages_oldest_ms"),
+                "parked": counter(status, "messages_parked_pairs"), "tentative": counter(status, "messages_tentative"),
+            })
+        });
+        json!({
+            "id": node.id.0, "name": node.name, "zone": node.zone, "membership": node.membership,
+            "answers": self.answers(node.id), "status": status,
+        })
+    }
+
+    fn shards(&self, map: &MapView) -> Value {
+        // Each shard as the replica sees it that answered last, in the latest term, the leader before others.
+        let mut best: BTreeMap<ShardId, ((u64, u64, bool), &ReplicaStatus)> = BTreeMap::new();
+        for (at_ms, status) in self.statuses.values() {
+            for replica in &status.replicas {
+                let rank = (*at_ms, replica.term, replica.state == "leader");
+                if best.get(&replica.shard.id).is_none_or(|(known, _)| rank > *known) {
+                    best.insert(replica.shard.id, (rank, replica));
+                }
+            }
+        }
+        let shown = map.shards.iter().map(|shard| {
+            let seen = best.get(&shard.id).map(|&(_, replica)| replica);
+            let leader = seen.filter(|seen| seen.state == "leader").map(|seen| seen.replica.node);
+            (shard, seen, leader.filter(|&node| self.answers(node)))
+        });
+        let mut shown: Vec<_> = shown.collect();
+        shown.sort_by_key(|(_, seen, leader)| {
+            (
+                leader.is_some(),
+                Reverse(seen.map(|seen| (seen.requests_per_s, seen.bytes))),
+            )
+        });
+        shown.truncate(SHARDS_MAX);
+        shown.sort_by(|one, other| one.0.range.cmp(&other.0.range));
+        shown.into_iter().map(shard).collect()
+    }
+}
+
+fn shard((shard, seen, leader): (&ShardDescriptor, Option<&ReplicaStatus>, Option<NodeId>)) -> Value {
+    let voters = shard.replicas.iter().filter(|replica| replica.role.votes());
+    json!({
+        "id": shard.id.to_string(),
+        "service": if shard.id == DIRECTORY_SHARD { "directory" } else { shard.range.service() },
+        "from": shard.range.start.parts().1,
+        "voters": voters.map(|replica| replica.node.0).collect::<Value>(),
+        "leader": leader.map(|node| node.0),
+        "frozen": shard.frozen.is_some() || shard.sealed.is_some(),
+        "bytes": seen.map_or(0, |seen| seen.bytes),
+        "entities": seen.map_or(0, |seen| seen.entities),
+        "rate": leader.and(seen).map_or(0, |seen| seen.requests_per_s),
+    })
+}
+
+fn op(view: &OpView) -> Value {
+    let blocked = view
+        .blocked
+        .iter()
+        .take(3)
+        .map(|blocker| json!({"why": blocker.text, "next": blocker.next}));
+    json!({
+        "id": view.op.id.to_string(), "goal": view.op.goal.to_string(), "state": view.op.state.to_string(), "by": view.op.by,
+        "done": view.done, "total": view.total, "limitedBy": view.limited_by, "blocked": blocked.collect::<Value>(),
+    })
+}
+
+fn pair(item: &ActivityItem) -> Value {
+    let cause = item.sends.held.as_ref().or(item.sends.refused.as_ref());
+    json!({
+        "from": name_of(&item.from), "to": name_of(&item.to),
+        "cause": cause.map(|(why, _)| why), "since": cause.map(|(_, since_ms)| since_ms),
+    })
+}

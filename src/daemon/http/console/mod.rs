@@ -1,0 +1,163 @@
+//! The console: three static files, and one overview of the cluster that all browsers share.
+//!
+//! The caller that finds the overview too old asks the cluster, with its own rights and share. So twenty consoles cost the cluster as much as
+//! one, and a node without a console does nothing.
+mod known;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::Response as HttpResponse;
+use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use tokio::sync::Mutex;
+use tokio::task::{JoinSet, spawn_blocking};
+
+use self::known::Known;
+use super::Node;
+use super::body::Body;
+use super::call::wall_ms;
+use super::entity::{Answer, unexpected};
+use super::problem::Problem;
+use isx_protocol::activity::{ActivityFilter, ActivityItem};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::key::KeyRange;
+use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_map::MapView;
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const PAGE: &str = include_str!("page.html");
+const SCRIPT: &str = include_str!("script.js");
+const STYLE: &str = include_str!("style.css");
+const _: () = assert!(PAGE.len() + SCRIPT.len() + STYLE.len() < 100_000);
+
+/// An overview is shown for so long, and a millisecond longer for each shard: statuses grow with them.
+const FRESH_FOR: Duration = Duration::from_secs(2);
+/// A node that takes longer is shown as silent.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Questions to other nodes at a time.
+const ASKED_AT_ONCE: usize = 64;
+/// Parked pairs that are shown.
+const PARKED_MAX: u32 = 100;
+/// Questions that look for them.
+const PARKED_QUESTIONS_MAX: usize = 64;
+
+/// What the consoles of one node share.
+#[derive(Default)]
+pub(crate) struct Overview(Mutex<Cached>);
+
+#[derive(Default)]
+struct Cached {
+    known: Known,
+    text: Bytes,
+    fresh_until: Option<Instant>,
+}
+
+/// A static file by its path below `/console`.
+pub(super) fn file(path: &[&str]) -> Option<HttpResponse<Body>> {
+    Some(match path {
+        [] | [""] => answer("text/html; charset=utf-8", PAGE.into()),
+        ["script.js"] => answer("text/javascript; charset=utf-8", SCRIPT.into()),
+        ["style.css"] => answer("text/css; charset=utf-8", STYLE.into()),
+        _ => return None,
+    })
+}
+
+fn answer(kind: &'static str, body: Bytes) -> HttpResponse<Body> {
+    let answer = HttpResponse::builder()
+        .header(CONTENT_TYPE, kind)
+        .header(CONTENT_SECURITY_POLICY, POLICY)
+        .header(X_CONTENT_TYPE_OPTIONS, "nosniff")
+        .header(CACHE_CONTROL, "no-store")
+        // Ages are counted from this, because a browser's clock may be wrong.
+        .header("isx-now", wall_ms());
+    answer.body(body.into()).expect("the headers are ASCII")
+}
+
+pub(super) async fn overview(node: &impl Node) -> Answer {
+    let mut cached = node.overview().0.lock().await;
+    if cached.fresh_until.is_none_or(|until| until <= Instant::now()) {
+        let map = map(node).await?;
+        let fresh_for = FRESH_FOR + Duration::from_millis(map.shards.len() as u64);
+        let members = map.nodes.iter().filter(|member| member.membership.is_member());
+        let questions: Vec<_> = members
+            .map(|member| Request::StatusOf(member.id))
+            .chain([Request::ListOps { all: false }])
+            .collect();
+        let answers = ask_all(node, &questions).await;
+        cached.known.learn(&map, answers, wall_ms());
+        let mut parked = Vec::new();
+        let _ = tokio::time::timeout(
+            ASK_TIMEOUT,
+            find_parked(node, cached.known.may_have_parked(), &mut parked),
+        )
+        .await;
+        // This may be the core's thread.
+        let known = cached.known.clone();
+        let text = spawn_blocking(move || known.json(&map, &parked).to_string()).await;
+        cached.text = text
+            .map_err(|error| Problem::refused(WireError::new(Code::Internal, error.to_string())))?
+            .into();
+        cached.fresh_until = Some(Instant::now() + fresh_for);
+    }
+    Ok(answer("application/json", cached.text.clone()))
+}
+
+/// One attempt. Other consoles wait meanwhile, so it ends in time even if this caller's session stands still.
+async fn ask(node: &impl Node, request: Request) -> Response {
+    let asked = tokio::time::timeout(ASK_TIMEOUT, node.ask(request, ASK_TIMEOUT.as_millis() as u32)).await;
+    asked.map_or_else(
+        |_| Response::Error(WireError::new(Code::NotServing, "no answer within a second")),
+        |(response, _)| response,
+    )
+}
+
+async fn ask_all(node: &impl Node, questions: &[Request]) -> Vec<Response> {
+    let mut answers = Vec::new();
+    for part in questions.chunks(ASKED_AT_ONCE) {
+        let mut asked = JoinSet::new();
+        for question in part {
+            let (node, question) = (node.clone(), question.clone());
+            asked.spawn(async move { ask(&node, question).await });
+        }
+        while let Some(answer) = asked.join_next().await {
+            answers.extend(answer);
+        }
+    }
+    answers
+}
+
+async fn map(node: &impl Node) -> Result<MapView, Problem> {
+    let (mut request, mut shards) = (Request::Map, Vec::new());
+    loop {
+        let mut part = match ask(node, request).await {
+            Response::Map(part) => part,
+            Response::Error(error) => return Err(Problem::refused(error)),
+            other => return Err(unexpected(&other)),
+        };
+        shards.append(&mut part.shards);
+        match part.next.take() {
+            Some(from) => request = Request::MapFrom { from },
+            None => return Ok(MapView { shards, ..part }),
+        }
+    }
+}
+
+/// Adds the first parked pairs of the first shards. The page says how many more there are.
+async fn find_parked(node: &impl Node, ranges: Vec<KeyRange>, found: &mut Vec<ActivityItem>) {
+    for range in ranges.into_iter().take(PARKED_QUESTIONS_MAX) {
+        let limit @ 1.. = PARKED_MAX.saturating_sub(found.len() as u32) else {
+            return;
+        };
+        let request = Request::ListActivities {
+            from: range.start,
+            to: range.end,
+            after: None,
+            filter: ActivityFilter::Parked,
+            limit,
+        };
+        if let Response::ActivitiesListed { items, .. } = ask(node, request).await {
+            found.extend(items);
+        }
+    }
+}
