@@ -1,5 +1,6 @@
 //! What commands ask a cluster: every node directly, so that whatever answers is shown.
 pub(crate) mod amount;
+pub(crate) mod gateway;
 #[cfg(test)]
 pub(crate) mod sample;
 pub(crate) mod shard;

@@ -36,7 +36,9 @@ pub struct Place {
 
 impl Place {
     pub fn new() -> Self {
-        let cluster = Cluster::start();
+        let mut cluster = Cluster::prepare();
+        cluster.open_gateways();
+        (0..3).for_each(|n| cluster.run(n));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()

@@ -1,5 +1,6 @@
 //! Known clusters.
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::json;
@@ -7,6 +8,7 @@ use serde_json::json;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use crate::link::gateway;
 use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use isx_client::context::{Context, Contexts};
@@ -89,9 +91,12 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
             if env.format() == Format::Name {
                 return env.print_name(&name);
             }
+            let http = tokio::time::timeout(GATEWAY_TIMEOUT, gateway_of(&context))
+                .await
+                .unwrap_or_default();
             let value = json!({
                 "schema": "isx.context/1", "name": name, "file": path, "endpoints": context.endpoints,
-                "cluster": context.cluster.map(|id| id.to_string()), "ca": context.ca,
+                "cluster": context.cluster.map(|id| id.to_string()), "http": http, "ca": context.ca,
                 "certificate": context.certificate, "key": context.key,
                 "protected": contexts.protected.contains(&name),
             });
@@ -192,6 +197,16 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
             env.print(&format!("{name} is removed\n"))
         }
     }
+}
+
+/// A context is shown also while its cluster is down.
+const GATEWAY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The base address of a gateway that is up now.
+async fn gateway_of(context: &Context) -> Option<String> {
+    let client = Client::connect(ConnectOptions::from(context.clone())).await.ok()?;
+    let found = gateway::find(&client, client.cached_map().nodes).await.ok()??;
+    found.urls.into_iter().next()
 }
 
 /// The context with what its cluster says: which one it is, and where its nodes are.

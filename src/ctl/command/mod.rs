@@ -5,6 +5,7 @@ mod bench;
 mod cert;
 mod client;
 mod cluster;
+mod console;
 mod context;
 pub(crate) mod danger;
 mod dev;
@@ -210,6 +211,12 @@ pub enum Command {
     /// What nodes measure: requests, disks, shards, messages
     #[command(before_help = "Examples:\n  isxctl metrics --match requests\n  isxctl metrics n1 --text")]
     Metrics(MetricsArgs),
+    /// Print a login link to the web console
+    #[command(before_help = "Examples:\n  isxctl console\n  isxctl console n2")]
+    Console {
+        /// The node that serves it; the first that answers if not given
+        node: Option<String>,
+    },
     /// Clients in other languages
     #[command(
         subcommand,
@@ -373,6 +380,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Entity { service, command } => entity::run(env, &service, command).await,
         Command::Activity(command) => activity::run(env, command).await,
         Command::Audit(args) => audit::run(env, args).await,
+        Command::Console { node } => console::run(env, node.as_deref()).await,
         Command::Client(command) => client::run(env, command).await,
         Command::Metrics(args) => metrics::run(env, args).await,
         Command::Request(RequestCommand::Show { id, of }) => request::show(env, id, of.as_deref()).await,

@@ -1,0 +1,56 @@
+//! Finds an HTTP gateway of the cluster, without a quorum.
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use isx_client::{Client, ClientError};
+use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_map::NodeInfo;
+
+/// Each node is asked so much later than the one before. So the same node is found each time, and a dead one costs little.
+const HEAD_START: Duration = Duration::from_millis(250);
+
+/// What a node has said of its gateway.
+pub(crate) struct Gateway {
+    pub(crate) node: String,
+    /// At least one.
+    pub(crate) urls: Vec<String>,
+    pub(crate) login: String,
+    pub(crate) login_ends_ms: u64,
+}
+
+/// The gateway of the first of these nodes that has one. It fails only if no node answers.
+pub(crate) async fn find(client: &Client, nodes: Vec<NodeInfo>) -> Result<Option<Gateway>, ClientError> {
+    let mut asked = JoinSet::new();
+    for (node, place) in nodes
+        .into_iter()
+        .filter(|node| node.membership.is_member())
+        .zip(0_u32..)
+    {
+        let client = client.clone();
+        asked.spawn(async move {
+            tokio::time::sleep(HEAD_START * place.min(2)).await;
+            (client.ask(node.id, Request::Gateway).await, node.name)
+        });
+    }
+    let (mut has_answer, mut failure) = (false, None);
+    while let Some(Ok((answer, node))) = asked.join_next().await {
+        match answer {
+            Ok(Response::Gateway {
+                urls,
+                login,
+                login_ends_ms,
+            }) if !urls.is_empty() => {
+                return Ok(Some(Gateway {
+                    node,
+                    urls,
+                    login,
+                    login_ends_ms,
+                }));
+            }
+            Ok(_) => has_answer = true,
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.filter(|_| !has_answer).map_or(Ok(None), Err)
+}
