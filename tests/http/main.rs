@@ -14,7 +14,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 mod clients;
 #[path = "../common/mod.rs"]
 mod common;
+mod doors;
+mod families;
 mod metrics;
+mod site;
+mod tokens;
+mod traces;
 mod web;
 
 use common::{Cluster, test};

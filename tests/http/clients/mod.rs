@@ -3,14 +3,10 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
-use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
 
-use isx::client::context::Contexts;
-
-use crate::common::{Cluster, test};
-use crate::web::Web;
+use crate::common::test;
+use crate::site::{Site, until};
 
 /// More than a handshake and some small requests. Unit: bytes.
 const LARGE: usize = 20_000;
@@ -48,43 +44,17 @@ fn proxy(gateway: SocketAddr, cut: PathBuf) -> SocketAddr {
 /// Runs `script` in the cluster's folder, after the example schemas are in effect. `$@` are the arguments for `use.*`.
 fn resolves_a_lost_write(script: &str) {
     test(async {
-        let mut cluster = Cluster::prepare();
-        let gateway = cluster.open_gateways()[0];
-        (0..3).for_each(|n| cluster.run(n));
-        cluster.client().await;
-        let setup = r#"
-            isxctl() { "$ISXCTL" "$@"; }
-            isxctl service create advertiser
-            isxctl service create class
-            (cd "$REPO/examples/schemas" && isxctl schema apply --yes -f advertiser.toml -f campaign.toml -f profile.toml)
-            cp "$REPO"/tests/http/clients/use.* .
-            touch cut
-        "#;
-        let (dir, context) = (cluster.dir.path(), &cluster.context);
-        let contexts = Contexts {
-            current: Some("test".to_owned()),
-            contexts: [("test".to_owned(), context.clone())].into(),
-            ..Contexts::default()
-        };
-        contexts.write(&dir.join("contexts.toml")).expect("written");
-        let address = format!("https://{}", proxy(gateway, dir.join("cut")));
-        let status = Command::new("bash")
-            .args(["-ec", &[setup, script].concat(), "use", &address])
-            .args([&context.ca, &context.certificate, &context.key])
-            .envs([
-                ("ISXCTL", env!("CARGO_BIN_EXE_isxctl")),
-                ("REPO", env!("CARGO_MANIFEST_DIR")),
-            ])
-            .env("ISX_CONFIG", dir.join("contexts.toml"))
-            .env("HOME", dir)
-            .current_dir(dir)
-            .status();
-        assert!(status.expect("bash runs").success());
-        let (web, began) = (Web::admin(&cluster, gateway), Instant::now());
-        while !web.get("/v1/profile/p-1").await.status.is_success() {
-            assert!(began.elapsed() < Duration::from_secs(30), "the profile does not arrive");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        let site = Site::start("").await;
+        let address = proxy(site.gateways[0], site.cluster.dir.path().join("cut"));
+        site.sh(&format!(
+            r#"isxctl service create class; cp "$REPO"/tests/http/clients/use.* .; touch cut
+               set -- https://{address} c/ca.pem c/admin.pem c/admin.key; {script}"#
+        ));
+        let web = &site.web;
+        until("the profile arrives", async || {
+            web.get("/v1/profile/p-1").await.status.is_success()
+        })
+        .await;
         let profile = web.get("/v1/profile/p-1").await;
         assert_eq!(
             (profile.header("etag"), profile.json()["reach"].as_u64()),
