@@ -25,10 +25,10 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 "Get List Children ShowPair Activities ListActivities ShowRequest Operations Ledger Changes History",
             ) || is_among(
                 "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
-            ) || is_among("Join Certificates")
+            ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf")
                 || matches!(request, Request::SignCertificate { user: None, .. })
         }
-        Role::Writer => is_among("Write TryWrite") || may_ask(Role::Viewer, request),
+        Role::Writer => is_among("Write TryWrite TracedWrite") || may_ask(Role::Viewer, request),
         Role::Admin => !is_step,
         Role::Node => is_step || is_among("List Samples TransferLeader"),
     }
