@@ -1,6 +1,6 @@
 //! The virtual clock and what is due on it. Time moves only when an event is taken; of two events at one time the one
 //! that was put in first comes first.
-use std::cmp::Ordering;
+use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use isx_core::time::{Span, Time};
@@ -10,14 +10,17 @@ use isx_core::time::{Span, Time};
 pub struct Schedule<E> {
     now: Time,
     next_number: u64,
-    heap: BinaryHeap<Due<E>>,
+    heap: BinaryHeap<Reverse<Due>>,
+    /// Events are large, and the heap moves its items at each step. So they lie here.
+    slots: Vec<Option<E>>,
+    free: Vec<usize>,
 }
 
-#[derive(Debug)]
-struct Due<E> {
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Due {
     at: Time,
     number: u64,
-    event: E,
+    slot: usize,
 }
 
 impl<E> Schedule<E> {
@@ -27,6 +30,8 @@ impl<E> Schedule<E> {
             now: Time(0),
             next_number: 0,
             heap: BinaryHeap::new(),
+            slots: Vec::new(),
+            free: Vec::new(),
         }
     }
 
@@ -39,11 +44,13 @@ impl<E> Schedule<E> {
     pub fn at(&mut self, at: Time, event: E) {
         let number = self.next_number;
         self.next_number += 1;
-        self.heap.push(Due {
-            at: at.max(self.now),
-            number,
-            event,
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
         });
+        self.slots[slot] = Some(event);
+        let at = at.max(self.now);
+        self.heap.push(Reverse(Due { at, number, slot }));
     }
 
     /// Puts in an event that happens `span` from now.
@@ -53,14 +60,15 @@ impl<E> Schedule<E> {
 
     /// When the next event is due.
     pub fn next_at(&self) -> Option<Time> {
-        self.heap.peek().map(|due| due.at)
+        self.heap.peek().map(|Reverse(due)| due.at)
     }
 
     /// Takes the next event and moves the clock to it.
     pub fn take(&mut self) -> Option<E> {
-        let due = self.heap.pop()?;
+        let Reverse(due) = self.heap.pop()?;
         self.now = due.at;
-        Some(due.event)
+        self.free.push(due.slot);
+        self.slots[due.slot].take()
     }
 
     /// Moves the clock forward to `to`, but never past an event.
@@ -72,12 +80,13 @@ impl<E> Schedule<E> {
     /// Nothing happens for `span`: everything that is due, and that `keeps` keeps, is due that much later.
     pub fn leap(&mut self, span: Span, keeps: impl Fn(&E) -> bool) {
         self.now = self.now + span;
-        let due = std::mem::take(&mut self.heap).into_iter();
-        let later = due.filter(|due| keeps(&due.event)).map(|due| Due {
-            at: due.at + span,
-            ..due
-        });
-        self.heap = later.collect();
+        for Reverse(mut due) in std::mem::take(&mut self.heap) {
+            due.at = due.at + span;
+            match self.slots[due.slot].take_if(|event| !keeps(event)) {
+                Some(_) => self.free.push(due.slot),
+                None => self.heap.push(Reverse(due)),
+            }
+        }
     }
 
     /// How many events are waiting.
@@ -96,27 +105,6 @@ impl<E> Default for Schedule<E> {
         Self::new()
     }
 }
-
-// `BinaryHeap` gives out the greatest: the order is turned round.
-impl<E> Ord for Due<E> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.number).cmp(&(self.at, self.number))
-    }
-}
-
-impl<E> PartialOrd for Due<E> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<E> PartialEq for Due<E> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl<E> Eq for Due<E> {}
 
 #[cfg(test)]
 mod tests {
