@@ -1,0 +1,47 @@
+//! What the driver looks at now and then beside the core: the disk's free space, the members, and faults of a local cluster.
+use super::Driver;
+use crate::shell::{StopReason, snapshots};
+use isx_core::input::Input;
+use isx_core::time::Clock;
+use isx_protocol::shard_map::Membership;
+
+impl Driver {
+    pub(super) fn tell_disk_space(&mut self, clock: Clock) {
+        let staging = self.shared.staging.clone();
+        tokio::task::spawn_blocking(move || staging.sweep(snapshots::STAGED_FOR));
+        match rustix::fs::statvfs(&self.shared.config.data_dir) {
+            Ok(stat) => {
+                let input = Input::DiskSpace {
+                    total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
+                    free_bytes: stat
+                        .f_bavail
+                        .saturating_mul(stat.f_frsize)
+                        .min(self.faults.now.free_bytes.unwrap_or(u64::MAX)),
+                    store_bytes: self.store.bytes(),
+                };
+                self.step(clock, input);
+            }
+            Err(error) => tracing::warn!("free disk space is not known: {error}"),
+        }
+    }
+
+    pub(super) fn learn_members(&mut self) {
+        let map = self.node.map();
+        if map.version != self.map_version {
+            self.map_version = map.version;
+            let me = map.nodes.get(&self.shared.node);
+            if me.is_some_and(|me| me.membership == Membership::Gone) {
+                tracing::error!("{} has left the cluster for good", self.shared.node);
+                self.ended = Some(StopReason::Removed);
+            }
+            self.shared.peers.learn(&self.shared, map.nodes.values());
+        }
+    }
+
+    pub(super) fn learn_faults(&mut self, clock: Clock) {
+        for shard in self.faults.read() {
+            let row = "(damaged on purpose)".to_owned();
+            self.step(clock, Input::Damaged { shard, row });
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! What the driver keeps an eye on for operators: what waits, how busy the node is, and which findings come and go.
+use std::collections::BTreeMap;
+
+use rustix::time::{ClockId, clock_gettime};
+
+use super::Driver;
+use crate::metrics::resident_bytes;
+use crate::shell::{host, telemetry};
+use isx_core::input::Input;
+use isx_core::time::{Clock, Span, Time};
+use isx_core::waits::Ages;
+use isx_protocol::events::FINDING;
+use isx_protocol::id::NodeId;
+use isx_protocol::inspection::{Inspected, NodeLoad, Topic};
+use isx_protocol::message::Principal;
+use isx_protocol::request::Response;
+use isx_protocol::units::span_text;
+use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
+
+/// What earlier looks have seen.
+#[derive(Default)]
+pub(super) struct Watched {
+    ages: Ages,
+    /// Findings that were recorded and have not ended: since when, and what they are about.
+    findings: BTreeMap<(WaitCode, Option<NodeId>), (Time, String)>,
+    /// At the last look: its time, the thread's CPU time and the log's sync time. Unit: us.
+    used: (Time, u64, u64),
+    load: NodeLoad,
+}
+
+impl Driver {
+    /// Everything that waits, and whether this node records what all nodes see.
+    pub(super) fn waits(&mut self) -> (Vec<Wait>, bool) {
+        let mut reasons = self.node.reasons();
+        for (name, why) in self.shared.accounts.throttled() {
+            reasons.add(WaitCode::Throttled, Object::Caller(name)).detail(why);
+        }
+        let is_first = reasons.is_first();
+        (self.watched.ages.of(reasons), is_first)
+    }
+
+    /// How busy the node is.
+    pub(super) fn load(&self) -> NodeLoad {
+        let p99_us = |of_writes| self.measured.samples.as_ref()?.p99_us(of_writes, self.measured.now);
+        NodeLoad {
+            memory_bytes: resident_bytes().unwrap_or(0),
+            read_p99_us: p99_us(false),
+            write_p99_us: p99_us(true),
+            ..self.watched.load
+        }
+    }
+
+    /// Every few seconds.
+    pub(super) fn look_around(&mut self, clock: Clock) {
+        if let Some(samples) = &mut self.measured.samples {
+            samples.turn(clock.now);
+        }
+        let cpu = clock_gettime(ClockId::ThreadCPUTime);
+        let cpu_us = cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1_000;
+        let sync_us = self.shared.counters.log_sync.sum_us();
+        let (then, cpu_before, sync_before) = std::mem::replace(&mut self.watched.used, (clock.now, cpu_us, sync_us));
+        let percent = |us: u64| (us * 100_000 / clock.now.since(then).0.max(1)).min(100) as u32;
+        self.watched.load.core_percent = percent(cpu_us.saturating_sub(cpu_before));
+        self.watched.load.disk_percent = percent(sync_us - sync_before);
+        for about in self.changed_findings(clock.now) {
+            let principal = Principal::isx();
+            self.step(
+                clock,
+                Input::Noted {
+                    principal,
+                    call: FINDING,
+                    about,
+                    error: None,
+                },
+            );
+        }
+    }
+
+    /// A line for each finding that has begun or ended. Shards with the same reason share one.
+    fn changed_findings(&mut self, now: Time) -> Vec<String> {
+        use WaitCode::{Election, LeaderSilent, NoQuorum, NodeRefused, NodeSilent};
+        let (waits, is_first) = self.waits();
+        let mut overdue: BTreeMap<(WaitCode, Option<NodeId>), Vec<&Wait>> = BTreeMap::new();
+        for wait in waits.iter().filter(|wait| wait.is_overdue()) {
+            let node = if let Object::Node(node) = wait.of {
+                Some(node)
+            } else {
+                None
+            };
+            overdue.entry((wait.code, node)).or_default().push(wait);
+        }
+        let known = &mut self.watched.findings;
+        let ended = known.extract_if(.., |key, _| !overdue.contains_key(key));
+        let mut lines: Vec<String> = ended
+            .map(|((code, _), (since, of))| {
+                let lasted = span_text(now.since(since).as_millis().div_ceil(1_000) * 1_000);
+                format!("{code} ended after {lasted}: {of}")
+            })
+            .collect();
+        for (key @ (code, _), waits) in overdue {
+            let all_see_it = matches!(code, NodeSilent | NodeRefused | NoQuorum | LeaderSilent | Election);
+            if !known.contains_key(&key) && (is_first || !all_see_it) {
+                let of = some_of(waits.iter().map(|wait| &wait.of));
+                lines.push(format!("{code} began: {of} {}", code.what()));
+                known.insert(key, (now - Span::millis(waits[0].for_ms), of));
+            }
+        }
+        lines
+    }
+
+    /// The answer to `Request::Inspect`.
+    pub(super) fn inspect(&self, topic: Topic, clock: Clock) -> Response {
+        let samples = self.measured.samples.as_ref();
+        let shard_of = |position: &_| self.node.map().find(position).map(|shard| shard.id);
+        Response::Inspected(Box::new(match topic {
+            Topic::Traffic { last_s } => Inspected::Traffic(
+                samples.map(|samples| samples.traffic(Span::secs(last_s.into()), clock.now, shard_of)),
+            ),
+            Topic::Slow => Inspected::Slow(samples.map(|_| self.measured.slow.all())),
+            Topic::Host => Inspected::Host(host::report(&self.shared)),
+            Topic::Config => Inspected::Config(self.shared.config.settings()),
+            Topic::Log => Inspected::Log(telemetry::latest_lines()),
+        }))
+    }
+}
