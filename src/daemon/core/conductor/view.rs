@@ -1,15 +1,15 @@
 //! The cluster as the planner is told of it.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Conductor, DOWN_AFTER, Seen};
 use crate::placement::plan::Goals;
-use crate::placement::rules::Rule;
-use crate::placement::view::{ClusterView, Health, NodeView, ReplicaView, ServiceView, ShardView};
+use crate::placement::rulebook::Rulebook;
+use crate::placement::view::{ClusterView, Health, NodeView, ReplicaView, ShardView};
 use crate::planted::PlantedBug;
 use crate::time::{Span, Time};
-use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
+use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::{Goal, Intent, Settings};
-use isx_protocol::operator::{Policy, ShardMarks};
+use isx_protocol::operator::Policy;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 
 /// What a view is made with instead of what is so.
@@ -64,9 +64,9 @@ impl Conductor {
             nodes: members.map(|info| self.view_node(see, info)).collect(),
             ..ClusterView::default()
         };
-        add_directory(&mut view, assumed.emptied);
-        let services = add_services(&mut view, see, assumed);
-        self.add_shards(&mut view, see, assumed, &services);
+        let services = directory.map.services.values();
+        let rulebook = Rulebook::begin(&mut view, services, assumed.emptied, assumed.replicas);
+        self.add_shards(&mut view, see, assumed, rulebook);
         view
     }
 
@@ -112,20 +112,21 @@ impl Conductor {
         }
     }
 
-    fn add_shards(&self, view: &mut ClusterView, see: &Seen<'_>, assumed: &Assumed<'_>, services: &Services<'_>) {
+    fn add_shards<'a>(
+        &self,
+        view: &mut ClusterView,
+        see: &Seen<'a>,
+        assumed: &Assumed<'a>,
+        mut rulebook: Rulebook<'a>,
+    ) {
         let up = view.nodes.iter().filter(|node| node.health == Health::Up);
         let up: BTreeSet<NodeId> = up.map(|node| node.id).collect();
         let policy = assumed.policy.unwrap_or(&see.directory.map.policy);
-        let mut laid_down = LaidDown::new();
         let right_of_merges = see.right_of_merges();
         for shard in see.map.shards() {
-            let service = match shard.id == DIRECTORY_SHARD {
-                true => 0,
-                false => services.get(shard.range.start.parts().0).copied().unwrap_or(0),
-            };
             let marks = policy.marks.get(&shard.id).map(|marks| marks.at(see.clock.wall_ms));
             let marks = marks.unwrap_or_default();
-            let rule = rule_for(&mut view.rules, &mut laid_down, policy, shard, (service, &marks));
+            let (service, rule) = rulebook.find(view, policy, shard, &marks);
             let said = self.loads.get(&shard.id);
             let load = said.filter(|(node, _)| up.contains(node));
             let behind = |replica: &ReplicaId| load.is_some_and(|(_, load)| load.behind.contains(replica));
@@ -172,94 +173,6 @@ impl Conductor {
             || shard.sealed.is_some()
             || self.splitting.contains_key(&shard.id)
     }
-}
-
-/// Each service's number in a view.
-type Services<'a> = BTreeMap<&'a str, u16>;
-
-/// The numbers of rules that operators laid down, by their name, the service, and the replicas that the shard's marks ask for.
-type LaidDown<'a> = BTreeMap<(Option<&'a str>, u16, Option<u32>), u16>;
-
-/// The directory is the first service, with a rule of its own.
-fn add_directory(view: &mut ClusterView, emptied: Option<NodeId>) {
-    view.services.push(ServiceView {
-        name: "directory".to_owned(),
-        split_bytes: u64::MAX,
-        split_load: 0,
-        merge_bytes: 0,
-        min_shards: 1,
-    });
-    // Five copies of the directory where there are five nodes that stay, and three while one of the five is lost: there
-    // is no other node for its copy.
-    let stays = |node: &&NodeView| {
-        // A node that is drained for a restart keeps its copies.
-        node.membership == Membership::Active && node.intent != Intent::DrainAll && Some(node.id) != emptied
-    };
-    let members = view.nodes.iter().filter(stays).count();
-    let is_there = |node: &&NodeView| stays(node) && !node.is_lost(&view.settings);
-    let has_five = view.nodes.iter().filter(is_there).count() >= 5;
-    view.rules.push(Rule {
-        name: "directory".to_owned(),
-        replicas: if has_five { 5 } else { 3.min(members.max(1) as u32) },
-        ..Rule::default()
-    });
-}
-
-/// The services, each with the rule that it has by itself.
-fn add_services<'a>(view: &mut ClusterView, see: &Seen<'a>, assumed: &Assumed<'_>) -> Services<'a> {
-    let mut numbers = Services::new();
-    for service in see.directory.map.services.values() {
-        numbers.insert(service.name.as_str(), view.services.len() as u16);
-        view.services.push(ServiceView {
-            name: service.name.clone(),
-            split_bytes: service.sizes.split_bytes,
-            split_load: service.sizes.split_load,
-            merge_bytes: service.sizes.merge_bytes,
-            min_shards: service.sizes.min_shards.max(1),
-        });
-        view.rules.push(Rule {
-            name: service.name.clone(),
-            service: Some(service.name.clone()),
-            replicas: match assumed.replicas {
-                Some((name, replicas)) if name == service.name => replicas,
-                _ => service.replicas,
-            },
-            ..Rule::default()
-        });
-    }
-    numbers
-}
-
-/// The number of the rule that a shard follows. What operators laid down comes before what a service says; each of its own
-/// where it differs by service.
-fn rule_for<'a>(
-    rules: &mut Vec<Rule>,
-    laid_down: &mut LaidDown<'a>,
-    policy: &'a Policy,
-    shard: &ShardDescriptor,
-    (service, marks): (u16, &ShardMarks),
-) -> u16 {
-    let ruled = policy.rule_of(shard).filter(|_| shard.id != DIRECTORY_SHARD);
-    if ruled.is_none() && marks.replicas.is_none() {
-        return service;
-    }
-    let key = (ruled.map(|rule| rule.name.as_str()), service, marks.replicas);
-    *laid_down.entry(key).or_insert_with(|| {
-        let base = &rules[usize::from(service)];
-        let rule = Rule {
-            name: ruled.map_or_else(|| base.name.clone(), |rule| rule.name.clone()),
-            service: match ruled {
-                Some(rule) => rule.service.clone(),
-                None => base.service.clone(),
-            },
-            prefix: ruled.and_then(|rule| rule.prefix.clone()),
-            replicas: marks.replicas.or_else(|| ruled?.replicas).unwrap_or(base.replicas),
-            zones: ruled.map_or(1, |rule| rule.zones.max(1)),
-            leader_zone: ruled.and_then(|rule| rule.leader_zone.clone()),
-        };
-        rules.push(rule);
-        (rules.len() - 1) as u16
-    })
 }
 
 /// What the planner is asked for a scatter: the service's shards alone, evened out among themselves.

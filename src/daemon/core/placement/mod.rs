@@ -24,6 +24,7 @@ pub mod price;
 mod quorum;
 mod repair;
 pub mod restart;
+pub mod rulebook;
 pub mod rules;
 mod shape;
 mod spread;
