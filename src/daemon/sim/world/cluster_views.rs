@@ -42,6 +42,10 @@ impl World {
     }
 
     fn soon(&mut self, judge: impl Fn(&mut World) -> Result<(), Violation>) -> Result<(), Violation> {
+        self.while_replicas_move(Property::Shown, |world| world.within_a_moment(&judge))
+    }
+
+    fn within_a_moment(&mut self, judge: impl Fn(&mut World) -> Result<(), Violation>) -> Result<(), Violation> {
         let until = self.schedule.now() + BACK;
         loop {
             match judge(self) {

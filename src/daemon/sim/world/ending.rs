@@ -111,6 +111,25 @@ impl World {
         Ok(())
     }
 
+    /// Waits anew if shards have changed during a wait that broke `property`: evening out sixty shards takes longer than one wait, and
+    /// each move leaves a replica behind for a few seconds. Changes that never end break it all the same.
+    pub(super) fn while_replicas_move(
+        &mut self,
+        property: Property,
+        wait: impl Fn(&mut World) -> Result<(), Violation>,
+    ) -> Result<(), Violation> {
+        let epochs = |world: &World| world.judges.cover.shards().map(|shard| shard.epoch.0).sum::<u64>();
+        let until = self.schedule.now() + HEALED;
+        loop {
+            let before = epochs(self);
+            match wait(self) {
+                Err(broken) if broken.property == property && epochs(self) != before && self.schedule.now() < until => {
+                }
+                ended => return ended,
+            }
+        }
+    }
+
     /// L3 DONE, L2 DRAIN and S14 TRUE: operations end, messages arrive, copies are whole and equally far.
     fn end_what_is_left(&mut self) -> Result<(), Violation> {
         let janitor = self.janitor;
@@ -120,8 +139,10 @@ impl World {
             self.tell(janitor, Mode::Quiet);
         }
         self.end_visits()?;
-        self.run_until(Property::CatchUp, Span::secs(20), |world| {
-            half_done(world.living(), &world.judges.cover)
+        self.while_replicas_move(Property::CatchUp, |world| {
+            world.run_until(Property::CatchUp, Span::secs(20), |world| {
+                half_done(world.living(), &world.judges.cover)
+            })
         })?;
         self.mend_parked(prober)?;
         self.drain_mail()?;
