@@ -88,6 +88,12 @@ pub struct Config {
     pub otlp: Option<SocketAddr>,
     /// Whether requests are counted and timed by service and outcome.
     pub request_metrics: bool,
+    /// Whether some of the timed requests are kept, for `isxctl top`, `heat` and `slow`.
+    pub sampling: bool,
+    /// Reads and writes of entities that one principal may ask of this node; 0: any number. Unit: requests per second.
+    pub caller_rate: u32,
+    /// The file through which `isxctl dev` causes faults.
+    pub faults: Option<PathBuf>,
     /// Members of a new cluster; to a node that joined, members to begin with.
     pub founders: Vec<NodeInfo>,
     /// Services of a new cluster.
@@ -257,6 +263,7 @@ impl Config {
             Duration::from_secs(3),
             IDLE_TIMEOUT,
         )?;
+        let caller_rate = r.number("network.caller_rate", raw.network.caller_rate, 0, 0..=10_000_000)?;
         let http = r.optional("http.listen", raw.http.listen, String::new())?;
         let http = match http.is_empty() {
             true => None,
@@ -267,6 +274,8 @@ impl Config {
         let otlp = r.optional("telemetry.otlp", raw.telemetry.otlp, String::new())?;
         let otlp = r.checked("telemetry.otlp", http::collector(&otlp))?;
         let request_metrics = r.switch("telemetry.request_metrics", raw.telemetry.request_metrics, true)?;
+        let sampling = r.switch("telemetry.sampling", raw.telemetry.sampling, true)?;
+        let faults = r.optional("dev.faults", raw.dev.faults, String::new())?;
 
         let base = path.parent().unwrap_or(Path::new("."));
         let founders = founders(&r, raw.bootstrap.nodes)?;
@@ -315,6 +324,9 @@ impl Config {
             http_plain,
             otlp,
             request_metrics,
+            sampling: sampling && request_metrics,
+            caller_rate: caller_rate as u32,
+            faults: (!faults.is_empty()).then(|| base.join(faults)),
             founders,
             services,
             effective: r.effective,

@@ -94,6 +94,7 @@ fn order_text(order: &Order) -> String {
             hash.id(),
             format!("{role:?}").to_lowercase()
         ),
+        Order::Mute { code, for_ms } => format!("Mute {code} for {}", super::units::span_text(*for_ms)),
         Order::RevokeToken(token) => format!("RevokeToken {token}"),
         Order::IndexBuilt { index } => format!("IndexBuilt {index}"),
     }
@@ -145,6 +146,7 @@ mod tests {
                     Order::CreateHttpToken { hash, role, .. } => {
                         vec![hash.id().to_string(), format!("{role:?}").to_lowercase()]
                     }
+                    Order::Mute { code, .. } => vec![code.clone()],
                     Order::RevokeToken(token) => vec![token.to_string()],
                     Order::IndexBuilt { index } => vec![index.clone()],
                 };

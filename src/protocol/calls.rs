@@ -137,6 +137,7 @@ calls! {
     TracedWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
     MetricsProtobuf { .. }: Local, Viewer, Target::Any, None, "metrics";
     StatusOf(_): Local, Viewer, Target::Any, None, "status";
+    Inspect(_): Local, Viewer, Target::Any, None, "status";
 }
 
 impl Request {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::id::{NodeId, OpId, ReplicaId, RequestId, ShardId};
 use super::member::{ZONE, check_label};
 use super::text::VALUE_BYTES_MAX;
+use super::units::span_text;
 
 /// What an operation is to reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -512,6 +513,26 @@ pub struct Settings {
     pub auto_rebalance: bool,
     /// Split and merge shards without being asked.
     pub auto_split: bool,
+}
+
+impl Settings {
+    /// Names and values, as operators read and type them.
+    pub fn rows(&self) -> [(&'static str, String); 8] {
+        let protect_p99 = match self.protect_p99_us {
+            0 => "off".to_owned(),
+            us => format!("{} ms", us.div_ceil(1_000)),
+        };
+        [
+            ("heal-after", span_text(self.heal_after_ms)),
+            ("disk-limit", format!("{} %", self.disk_limit_percent)),
+            ("hysteresis", format!("{} %", self.hysteresis_percent)),
+            ("cooldown", span_text(self.cooldown_ms)),
+            ("pace", self.pace.to_string()),
+            ("protect-p99", protect_p99),
+            ("auto-rebalance", self.auto_rebalance.to_string()),
+            ("auto-split", self.auto_split.to_string()),
+        ]
+    }
 }
 
 impl Default for Settings {

@@ -7,7 +7,9 @@ use super::id::{NodeId, OpId, ShardId};
 use super::op::{Goal, OpBlocker, Pace};
 use super::token::{HttpToken, NewToken, TokenHash, TokenId, TokenView};
 
-pub use super::policy::{Pin, PlacementRule, Policy, RouterSettings, SKIPS_MAX, ShardMarks, SkippedEntry, scope};
+pub use super::policy::{
+    MUTES_MAX, Mute, Pin, PlacementRule, Policy, RouterSettings, SKIPS_MAX, ShardMarks, SkippedEntry, scope,
+};
 
 /// A change of a shard's marks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +59,8 @@ pub enum Question {
     ShardHistory(ShardId),
     /// All bearer tokens; answered with [`Told::HttpTokens`].
     HttpTokens,
+    /// What happened; answered with [`Told::Events`].
+    Events(super::events::EventFilter),
 }
 
 /// What is told and changes the directory.
@@ -118,6 +122,13 @@ pub enum Order {
         role: super::principal::Role,
         /// How long it is valid. Unit: s.
         ttl_s: u64,
+    },
+    /// A finding does not count for the cluster's health for a while.
+    Mute {
+        /// Its code.
+        code: String,
+        /// For how long; 0 ends it. Unit: ms.
+        for_ms: u64,
     },
 }
 
@@ -289,4 +300,6 @@ pub enum Told {
     },
     /// To `HttpTokens` and `CreateHttpToken`.
     HttpTokens(Vec<(TokenId, HttpToken)>),
+    /// To `Events`: oldest first.
+    Events(Vec<super::events::ClusterEvent>),
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::id::{NodeId, ShardId};
 use super::shard::ShardDescriptor;
 use super::token::{HttpToken, TokenHash};
-use super::units::{MAP_REFRESH, ROUTER_RETRY};
+use super::units::{MAP_REFRESH, ROUTER_RETRY, span_text};
 
 /// What the operator has laid down; replicated, part of every map.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +24,21 @@ pub struct Policy {
     pub unbuilt: BTreeSet<String>,
     /// Bearer tokens that gateways accept.
     pub http_tokens: BTreeMap<TokenHash, HttpToken>,
+    /// Findings that do not count for the cluster's health, by code. Some may have ended.
+    pub muted: BTreeMap<String, Mute>,
 }
+
+/// A finding that an operator has muted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mute {
+    /// Who did: the name in a certificate.
+    pub by: String,
+    /// When it counts again. Unit: ms since 1970.
+    pub until_ms: u64,
+}
+
+/// Findings that can be muted at a time.
+pub const MUTES_MAX: usize = 64;
 
 /// An entry that no copy could apply, and that an operator had skipped. It stays skipped for ever: a copy may meet it again
 /// after a restart.
@@ -82,6 +96,15 @@ impl Default for RouterSettings {
 }
 
 impl RouterSettings {
+    /// Names and values, as operators read and type them.
+    pub fn rows(&self) -> [(&'static str, String); 3] {
+        [
+            ("hops", self.hops.to_string()),
+            ("map-refresh", span_text(self.map_refresh_ms)),
+            ("retry", span_text(self.retry_ms)),
+        ]
+    }
+
     /// Why these settings can't be.
     pub fn check(&self) -> Result<(), String> {
         let within = |name: &str, value: u64, low: u64, high: u64| match (low..=high).contains(&value) {

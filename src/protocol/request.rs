@@ -467,6 +467,8 @@ pub enum Request {
     MetricsProtobuf,
     /// `Status` of any node, by way of the one that is asked.
     StatusOf(NodeId),
+    /// What a node knows of its traffic, its host or its configuration. Answered by any node without a quorum.
+    Inspect(super::inspection::Topic),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -600,6 +602,8 @@ pub enum Response {
     },
     /// To `MetricsProtobuf`.
     MetricsProtobuf(Bytes),
+    /// To `Inspect`.
+    Inspected(Box<super::inspection::Inspected>),
 }
 
 /// What a joining host gets.

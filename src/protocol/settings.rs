@@ -2,7 +2,7 @@
 use super::spelling::nearest;
 
 /// Keys of `isxd`'s configuration that a variable overrides, in the order of the file.
-pub const DAEMON_KEYS: [&str; 25] = [
+pub const DAEMON_KEYS: [&str; 28] = [
     "cluster.id",
     "cluster.name",
     "node.id",
@@ -24,10 +24,13 @@ pub const DAEMON_KEYS: [&str; 25] = [
     "runtime.stop_timeout_s",
     "network.mtu_max",
     "network.idle_timeout_ms",
+    "network.caller_rate",
     "http.listen",
     "http.plain",
     "telemetry.otlp",
     "telemetry.request_metrics",
+    "telemetry.sampling",
+    "dev.faults",
 ];
 
 /// Variables that `isxctl` reads.

@@ -570,6 +570,19 @@ impl ShardMap {
     }
 }
 
+impl ServiceInfo {
+    /// What an operator can set: names and values.
+    pub fn rows(&self) -> [(&'static str, String); 5] {
+        [
+            ("replicas", self.replicas.to_string()),
+            ("split-size", format!("{} B", self.sizes.split_bytes)),
+            ("split-rate", format!("{}/s", self.sizes.split_load)),
+            ("merge-size", format!("{} B", self.sizes.merge_bytes)),
+            ("min-shards", self.sizes.min_shards.to_string()),
+        ]
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

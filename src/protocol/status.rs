@@ -2,7 +2,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::id::{ClusterId, NodeId};
+use super::inspection::NodeLoad;
 use super::shard::{ReplicaDescriptor, ShardDescriptor};
+use super::waits::Wait;
 
 /// How a node sees itself and its cluster. Needs no quorum and no other node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,10 @@ pub struct NodeStatus {
     pub log_sync_us: u64,
     /// Its wall clock when it answered. Unit: ms since 1970.
     pub wall_ms: u64,
+    /// What waits on it, and for what. The driver fills this in.
+    pub waits: Vec<Wait>,
+    /// How busy it is. The driver fills this in.
+    pub load: NodeLoad,
 }
 
 /// Makes [`NodeStatus::FIGURES`]. All fields have to be named, so that a new one does not compile until it is a figure or is said
@@ -58,7 +64,7 @@ macro_rules! figures {
 
 figures! {
     figures: uptime_ms store_bytes disk_free_bytes disk_total_bytes log_sync_us,
-    others: node name cluster version replicas peers directory_leader counters certificate_ends_ms findings wall_ms
+    others: node name cluster version replicas peers directory_leader counters certificate_ends_ms findings wall_ms waits load
 }
 
 /// One copy of a shard, as its node sees it.
@@ -93,6 +99,8 @@ pub struct ReplicaStatus {
     pub matched: Vec<(NodeId, u64)>,
     /// For how long this copy has known no leader; `None` while it knows one. Unit: ms.
     pub leaderless_ms: Option<u64>,
+    /// Whether it sleeps: it sends no heartbeats until a request wakes it.
+    pub is_asleep: bool,
 }
 
 /// Another node, as heard from here.

@@ -113,6 +113,8 @@ rules! {
     "DirectoryCommand::FinishDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
     "DirectoryCommand::Order" "by": 0, REASON_BYTES_MAX, Line;
     "DirectoryCommand::SetService" "name": 1, POSITION_BYTES_MAX, Service;
+    "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
+    "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
     "Goal::scatter" "service": 1, POSITION_BYTES_MAX, Service;
     "Goal::split" "at": 0, index::ENTRY_KEY_BYTES_MAX, Key;
     "LedgerCommand::Turn" "result": 0, SCHEMA_BYTES_MAX, Any;
@@ -129,6 +131,7 @@ rules! {
     "Op" "result": 0, SCHEMA_BYTES_MAX, Any;
     "Order::CreateUser" "name": 1, USER_NAME_BYTES_MAX, Word;
     "Order::IndexBuilt" "index": 1, POSITION_BYTES_MAX, Service;
+    "Order::Mute" "code": 1, WORD_BYTES_MAX, Word;
     "Order::RemoveRule" "0": 0, WORD_BYTES_MAX, Word;
     "Order::RemoveUser" "name": 1, USER_NAME_BYTES_MAX, Word;
     "Overlay" "labels": 0, VALUE_BYTES_MAX, Line;

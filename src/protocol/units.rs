@@ -79,6 +79,8 @@ pub const ENTITY_TTL: SpanRange = SpanRange::new(1, 366 * DAY_MS);
 pub const FREEZE: SpanRange = SpanRange::new(1, 24 * HOUR_MS);
 /// How long a shard is pinned to a leader, or its parts are kept from being merged.
 pub const MARK: SpanRange = SpanRange::new(1, 30 * DAY_MS);
+/// How long a finding is muted. A cluster that stays unwell must come back to mind.
+pub const MUTE: SpanRange = SpanRange::new(1_000, 30 * DAY_MS);
 /// How long a token lets hosts join.
 pub const TOKEN_TTL: SpanRange = SpanRange::new(1_000, 30 * DAY_MS);
 /// After how long the copies of a silent node are made again.

@@ -2,7 +2,7 @@
 use super::*;
 
 /// What a run is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// All faults, as they are drawn.
     Faults,

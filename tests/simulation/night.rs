@@ -23,6 +23,7 @@ const COVERS_FROM: u64 = 10_000;
 #[derive(Default)]
 struct Coverage {
     sums: BTreeMap<&'static str, u64>,
+    kinds: BTreeMap<Kind, u64>,
     faults: BTreeMap<Fault, u64>,
     windows: BTreeMap<Window, u64>,
     pairs: BTreeSet<(Step, Step)>,
@@ -47,6 +48,7 @@ impl Coverage {
                 ("bare majorities", report.quorums),
             ],
         );
+        add(&mut self.kinds, [(run_of(report.seed).0, 1)]);
         add(&mut self.faults, report.struck);
         add(&mut self.windows, report.windows);
         add(&mut self.marks, report.marks);
@@ -55,6 +57,7 @@ impl Coverage {
 
     /// Prints the counts, and returns what was never met.
     fn tell(&self) -> Vec<String> {
+        println!("kinds of runs: {:?}", self.kinds);
         println!("faults that took effect: {:?}\nmarks: {:?}", self.faults, self.marks);
         println!(
             "{} crashes in {} of {} windows; two nodes down in {} pairs of steps",

@@ -35,6 +35,8 @@ fn kind_of(slip: Slip) -> Option<Kind> {
         | ShardHistoryLacksBirth
         | MergeForgetsPlace
         | SnapshotForgetsClock
+        | RoundsWaitUnlisted
+        | ForwardsWaitUnlisted
         | JointNeverEnds => Kind::Faults,
         SplitForgetsSchema | ChildrenLackOne => Kind::Families,
         AbsorbedNeverEnds | DoubledForwardsAreServed | LateWritesAreCalledRefused => Kind::Hedging,

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{Cluster, Services};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, ShardId};
+use isx_protocol::inspection::NodeLoad;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::operator::Policy;
 use isx_protocol::request::{NodeStatus, PeerStatus, ReplicaStatus};
@@ -45,6 +46,7 @@ pub(crate) fn cluster() -> Cluster {
         name: "test".to_owned(),
         as_of_ms: WALL_MS,
         took_ms: 1,
+        takes_stale: false,
         nodes,
     }
 }
@@ -137,6 +139,7 @@ fn copy(node: NodeId, shard: &ShardDescriptor) -> ReplicaStatus {
         applied: 90,
         matched: (1..=3).map(|node| (NodeId(node), 90)).collect(),
         leaderless_ms: None,
+        is_asleep: false,
         ..counted()
     }
 }
@@ -170,6 +173,14 @@ fn status(node: NodeId, shards: &[ShardDescriptor]) -> NodeStatus {
         counters: COUNTERS.map(|name| (name.to_owned(), 5)).into(),
         findings: Vec::new(),
         wall_ms: WALL_MS,
+        waits: Vec::new(),
+        load: NodeLoad {
+            core_percent: 20,
+            disk_percent: 10 * node.0 as u32 + 5,
+            memory_bytes: 90 << 20,
+            read_p99_us: Some(900),
+            write_p99_us: Some(4_200),
+        },
         ..counted()
     }
 }

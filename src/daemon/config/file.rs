@@ -28,6 +28,8 @@ pub(super) struct Raw {
     #[serde(default)]
     pub(super) telemetry: RawTelemetry,
     #[serde(default)]
+    pub(super) dev: RawDev,
+    #[serde(default)]
     pub(super) bootstrap: RawBootstrap,
 }
 
@@ -80,6 +82,7 @@ pub(super) struct RawRuntime {
 pub(super) struct RawNetwork {
     pub(super) mtu_max: Option<Quantity>,
     pub(super) idle_timeout_ms: Option<Quantity>,
+    pub(super) caller_rate: Option<u64>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -94,6 +97,13 @@ pub(super) struct RawHttp {
 pub(super) struct RawTelemetry {
     pub(super) otlp: Option<String>,
     pub(super) request_metrics: Option<bool>,
+    pub(super) sampling: Option<bool>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawDev {
+    pub(super) faults: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

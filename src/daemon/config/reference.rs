@@ -2,10 +2,11 @@
 use std::path::Path;
 
 use super::{Config, Source};
+use isx_protocol::inspection::Setting;
 use isx_protocol::settings::{DAEMON_KEYS, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 25] = [
+pub(super) const KEYS: [(&str, &str); 28] = [
     (
         "cluster.id",
         "The cluster's id: 26 characters, the same on every node. `isxctl cluster init` makes it.",
@@ -79,6 +80,10 @@ pub(super) const KEYS: [(&str, &str); 25] = [
         "A connection that is silent for this long is gone. Unit: ms.",
     ),
     (
+        "network.caller_rate",
+        "Reads and writes of entities that one certificate or token may ask of this node in a second, by QUIC and HTTP together. More are refused as busy. 0: no limit.",
+    ),
+    (
         "http.listen",
         "The address and port of the HTTP gateway, TCP, such as `127.0.0.1:8401`. Empty: there is none. [HTTP](../http.md)",
     ),
@@ -94,13 +99,46 @@ pub(super) const KEYS: [(&str, &str); 25] = [
         "telemetry.request_metrics",
         "Whether requests are counted and timed by service, verb and outcome.",
     ),
+    (
+        "telemetry.sampling",
+        "Whether a sample of the timed requests, and the slow ones, are kept for `isxctl top`, `heat` and `slow`.",
+    ),
+    (
+        "dev.faults",
+        "The file through which `isxctl dev chaos` causes faults in a local cluster. Leave it empty on real hosts.",
+    ),
 ];
+
+/// A configuration that sets only what must be set.
+fn least() -> Config {
+    let least = "[cluster]\nid = \"3m2nz8r5w1k7v0qhx6tdb9cf4g\"\n[node]\nid = 1\nadvertise = \"n1.example:7401\"\n\
+                 [tls]\nca = \"ca.pem\"\ncertificate = \"n1.pem\"\nkey = \"n1.key\"\n";
+    Config::parse(Path::new("isxd.toml"), least, &|_| None).expect("the least that must be set")
+}
+
+impl Config {
+    /// The settings in effect, for `isxctl config`.
+    pub(crate) fn settings(&self) -> Vec<Setting> {
+        let all = self.effective.iter().zip(least().effective).zip(KEYS);
+        let told = all.map(|((own, usual), (key, meaning))| Setting {
+            key: key.to_owned(),
+            value: own.value.clone(),
+            source: own.source.to_string(),
+            default: match (&own.source, usual.source) {
+                (Source::Default, _) => own.value.clone(),
+                (_, Source::Default) if key != "node.name" => usual.value,
+                _ => String::new(),
+            },
+            // Links are for the reference page.
+            meaning: meaning.split(" [").next().unwrap_or(meaning).to_owned(),
+        });
+        told.collect()
+    }
+}
 
 /// The reference page of the configuration, as Markdown; `tests/reference.rs` compares it with the file in docs/.
 pub fn reference() -> String {
-    let least = "[cluster]\nid = \"3m2nz8r5w1k7v0qhx6tdb9cf4g\"\n[node]\nid = 1\nadvertise = \"n1.example:7401\"\n\
-                 [tls]\nca = \"ca.pem\"\ncertificate = \"n1.pem\"\nkey = \"n1.key\"\n";
-    let config = Config::parse(Path::new("isxd.toml"), least, &|_| None).expect("the least that must be set");
+    let config = least();
     let mut text = format!(
         "<!-- Made from the code: ISX_UPDATE=1 cargo test --test reference -->\n# Configuration of isxd\n\n\
          A TOML file, `isxd run --config /etc/isx/isxd.toml`. An environment variable overrides a key: `node.listen` is `{}`. \

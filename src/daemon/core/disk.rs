@@ -20,9 +20,11 @@ use crate::replica::Replica;
 use crate::state::LogSeq;
 use crate::time::{Span, Time};
 use crate::turn::Turn;
+use crate::waits::Reasons;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::DiskHealth;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_protocol::waits::WaitCode;
 
 /// What a node knows of its own disk and of the others'.
 #[derive(Debug)]
@@ -278,7 +280,7 @@ impl Disks {
     }
 
     /// Nodes heard from lately whose disks are well.
-    fn well(&self, peers: &Peers, now: Time) -> BTreeSet<NodeId> {
+    pub(crate) fn well(&self, peers: &Peers, now: Time) -> BTreeSet<NodeId> {
         let mut alive = peers.alive(now);
         alive.retain(|&node| self.health_of(node, now).is_well());
         alive
@@ -358,6 +360,23 @@ impl Disks {
     /// Whether copies here leave elections to others for a while.
     pub(crate) fn is_reluctant(&self, peers: &Peers, now: Time) -> bool {
         self.slow_since.is_some() && !self.well(peers, now).is_empty()
+    }
+
+    /// Lists what is wrong with this node's disk.
+    pub(crate) fn list_waits(&self, reasons: &mut Reasons) {
+        let free = || format!("{} MiB are free", self.room.free >> 20);
+        if self.is_refusing() {
+            reasons
+                .add_own(WaitCode::DiskFull)
+                .since(self.refusing_since)
+                .detail(free());
+        } else if self.is_short {
+            reasons.add_own(WaitCode::DiskShort).detail(free());
+        }
+        if let Some(since) = self.slow_since {
+            let detail = format!("a sync took {} ms", self.sync_time(reasons.now).as_millis());
+            reasons.add_own(WaitCode::DiskSlow).since(since).detail(detail);
+        }
     }
 
     /// What is to be said about the disk of a node that leads so many shards.

@@ -42,3 +42,6 @@ pub mod state;
 mod tests;
 pub mod time;
 mod turn;
+pub mod waits;
+
+pub use conductor::check_settings;

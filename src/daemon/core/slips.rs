@@ -160,6 +160,10 @@ all_slips! {
     FullEntryAcknowledges,
     /// redb gets the pages of the state file unchecked.
     PagesAreNotChecked,
+    /// Reads that wait for a majority have no registered reason.
+    RoundsWaitUnlisted,
+    /// Forwarded requests have none.
+    ForwardsWaitUnlisted,
 }
 
 #[cfg(any(test, feature = "planted"))]

@@ -81,7 +81,9 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
 }
 
 fn requests(text: &mut Text, sources: &Sources<'_>) {
-    let Requests { by_service, by_outcome } = sources.requests;
+    let Requests {
+        by_service, by_outcome, ..
+    } = sources.requests;
     let all = || {
         let of_service = by_service
             .iter()

@@ -15,6 +15,7 @@ use isx_protocol::error::Class;
 use isx_protocol::request::Response;
 
 pub(crate) use self::exposition::{Sources, exposition};
+pub(crate) use self::process::resident_bytes;
 pub(crate) use self::text::Format;
 
 /// Upper ends of a histogram's buckets. Unit: us.
@@ -83,6 +84,23 @@ impl Histogram {
         add(&self.sum_us, us);
     }
 
+    /// All times together. Unit: us.
+    pub(crate) fn sum_us(&self) -> u64 {
+        self.sum_us.load(Ordering::Relaxed)
+    }
+
+    /// The time that this share of all did not exceed, up to a fifth too long; `None` without any. Unit: us.
+    pub(crate) fn quantile_us(&self, share: f64) -> Option<u64> {
+        let counts = self.native.each_ref().map(|count| count.load(Ordering::Relaxed));
+        let (wanted, mut below) = ((counts.iter().sum::<u64>() as f64 * share).max(1.0), 0);
+        let bucket = counts.iter().position(|count| {
+            below += count;
+            below as f64 >= wanted
+        })?;
+        let doublings = (bucket as i64 + NATIVE_FIRST) as f64 / f64::from(1 << NATIVE_SCHEMA);
+        Some((doublings.exp2() * 1e6) as u64)
+    }
+
     /// For each bound and for infinity, how many took at most so long.
     fn cumulative(&self) -> impl Iterator<Item = u64> {
         self.counts.iter().scan(0, |below, count| {
@@ -120,6 +138,7 @@ pub(crate) struct Series(usize);
 pub(crate) struct Requests {
     by_service: BTreeMap<Box<str>, Vec<(&'static str, Series)>>,
     by_outcome: Vec<[Histogram; OUTCOMES.len()]>,
+    verbs: Vec<&'static str>,
 }
 
 impl Requests {
@@ -144,8 +163,14 @@ impl Requests {
         }
         let series = Series(self.by_outcome.len());
         self.by_outcome.push(Default::default());
+        self.verbs.push(verb);
         self.by_service.entry(service.into()).or_default().push((verb, series));
         series
+    }
+
+    /// The kind of request that a series counts.
+    pub(crate) fn verb(&self, series: Series) -> &'static str {
+        self.verbs[series.0]
     }
 
     /// Counts a request that was answered.

@@ -23,7 +23,8 @@ pub(super) fn tell(text: &mut Text, started_ms: u64) {
     }
 }
 
-fn resident_bytes() -> Option<u64> {
+/// Memory that the process takes. Unit: bytes.
+pub(crate) fn resident_bytes() -> Option<u64> {
     let pages: u64 = std::fs::read_to_string("/proc/self/statm")
         .ok()?
         .split(' ')

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::sync::AtomicUsize;
 use super::turns::{Spent, Turns, fill_up};
 use isx_core::shares::{Held, KINDS, over, share_left};
-use isx_protocol::error::WireError;
+use isx_protocol::error::{Code, WireError};
 
 /// All principals of a node.
 #[derive(Debug, Default)]
@@ -35,12 +35,20 @@ pub(super) struct Account {
     pub(super) turns: Arc<Turns>,
     /// When all refusals so far are paid for.
     refused_until: Mutex<Option<Instant>>,
+    /// When all requests so far are paid for, at the rate that a caller may have.
+    rate_until: Mutex<Option<Instant>>,
+    /// Its latest refusal for a limit of its own, and the text.
+    throttled: Mutex<Option<(Instant, String)>>,
 }
 
 /// What a refusal costs its principal: it is read no further for so long. Unit: refusals per second.
 const REFUSALS_PER_S: u32 = 10_000;
 /// ... and at most for so long, however many it was.
 const REFUSED_MAX: Duration = Duration::from_secs(2);
+/// A caller that has rested may ask at once what its rate allows in this time.
+const BURST: Duration = Duration::from_secs(1);
+/// A caller counts as throttled for so long after a refusal.
+const THROTTLED_FOR: Duration = Duration::from_secs(10);
 
 impl Accounts {
     /// The account under this name.
@@ -50,7 +58,9 @@ impl Accounts {
             return account.clone();
         }
         // New principals are rare, so this is the time to drop the accounts that hold nothing.
-        by_name.retain(|_, account| Arc::strong_count(account) > 1 || !account.is_empty());
+        by_name.retain(|_, account| {
+            Arc::strong_count(account) > 1 || !account.is_empty() || account.is_throttled().is_some()
+        });
         let account = Arc::new(Account {
             reading: tokio::sync::Mutex::default(),
             who: who.into(),
@@ -58,9 +68,20 @@ impl Accounts {
             total: self.total.clone(),
             turns: Turns::new(&self.spent),
             refused_until: Mutex::new(None),
+            rate_until: Mutex::new(None),
+            throttled: Mutex::new(None),
         });
         by_name.insert(who.to_owned(), account.clone());
         account
+    }
+
+    /// The principals that were refused lately for a limit of their own, and what they were told.
+    pub(super) fn throttled(&self) -> Vec<(String, String)> {
+        let by_name = self.by_name.lock().unwrap_or_else(PoisonError::into_inner);
+        let told = by_name
+            .values()
+            .filter_map(|account| Some((account.name()?.to_owned(), account.is_throttled()?)));
+        told.collect()
     }
 
     /// What all of them hold.
@@ -83,6 +104,39 @@ impl Account {
         }
         self.add(what, amount);
         Ok(())
+    }
+
+    /// Counts one request against a rate, or refuses it (the generic cell rate algorithm). Unit: requests per second, above 0.
+    pub(super) fn take_at(&self, rate: u32, now: Instant) -> Result<(), WireError> {
+        let mut until = self.rate_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let paid = until.map_or(now, |until| until.max(now)) + Duration::from_secs(1) / rate;
+        if paid <= now + BURST {
+            *until = Some(paid);
+            return Ok(());
+        }
+        let name = self.name().unwrap_or_default();
+        let text = format!(
+            "`{name}` asks this node more than {rate} times a second (network.caller_rate); the request was not begun"
+        );
+        let mut error = WireError::new(Code::Busy, text);
+        error.retry_after_ms = (paid - now - BURST).as_millis() as u32 + 1;
+        Err(error)
+    }
+
+    /// It was refused for a limit of its own.
+    pub(super) fn note_throttled(&self, error: &WireError) {
+        *self.throttled.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), error.text.clone()));
+    }
+
+    fn is_throttled(&self) -> Option<String> {
+        let throttled = self.throttled.lock().unwrap_or_else(PoisonError::into_inner);
+        let (_, text) = throttled.as_ref().filter(|(at, _)| at.elapsed() < THROTTLED_FOR)?;
+        Some(text.clone())
+    }
+
+    /// `None` for callers without a certificate.
+    fn name(&self) -> Option<&str> {
+        self.who.split_once('/').map(|(_, name)| name)
     }
 
     /// Takes so much, however much it is: for what is there already and can't be refused any more.
@@ -170,6 +224,24 @@ impl Drop for Holding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_caller_gets_its_rate_and_one_burst() {
+        let (account, began) = (Accounts::default().of("Writer/ada"), Instant::now());
+        let taken = (0..10_000).filter(|&ms| account.take_at(50, began + Duration::from_millis(ms)).is_ok());
+        assert_eq!(taken.count(), 50 + 499);
+        let refused = account
+            .take_at(50, began + Duration::from_millis(9_999))
+            .expect_err("over its rate");
+        assert!(
+            account
+                .take_at(
+                    50,
+                    began + Duration::from_millis(9_999 + u64::from(refused.retry_after_ms))
+                )
+                .is_ok()
+        );
+    }
 
     /// The same as in the core, over the same table: one takes all it can get, another still gets its share.
     #[test]

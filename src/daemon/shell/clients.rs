@@ -163,14 +163,24 @@ pub(super) fn hand_in(
         taken.inspect_err(|_| account.give(Held::Requests, count))
     };
     let mut refused = Vec::new();
-    if take(requests.len(), bytes).is_err() {
+    let rate = shared.config.caller_rate;
+    if rate > 0 || take(requests.len(), bytes).is_err() {
+        let now = std::time::Instant::now();
         requests.retain(|(frame, each)| {
-            let taken = take(1, *each as usize);
+            // Operators must still see what a throttled program of theirs does.
+            let paced = match rate > 0 && frame.request.is_traffic() {
+                true => account.take_at(rate, now),
+                false => Ok(()),
+            };
+            let taken = paced.and_then(|()| take(1, *each as usize));
             taken.map_err(|error| refused.push((frame.tag, error))).is_ok()
         });
         bytes = requests.iter().map(|(_, each)| *each as usize).sum();
         // Answering counts one out.
         account.add(Held::Requests, refused.len());
+        if let Some((_, error)) = refused.last() {
+            account.note_throttled(error);
+        }
     }
     if !requests.is_empty() {
         session.unread.add(bytes);

@@ -1,5 +1,5 @@
 //! The clocks that the core is told.
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -11,10 +11,9 @@ pub(super) fn now() -> Clock {
     if let Some(clock) = super::tests::observer::clock() {
         return clock;
     }
-    let wall = clock_gettime(ClockId::Realtime);
     Clock {
         now: monotonic(),
-        wall_ms: (wall.tv_sec as u64).saturating_mul(1000) + wall.tv_nsec as u64 / 1_000_000,
+        wall_ms: now_ms(),
     }
 }
 
@@ -30,6 +29,15 @@ pub(super) fn monotonic() -> Time {
 
 /// The wall clock. Unit: ms since 1970.
 pub(super) fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    since.as_millis() as u64
+    let wall = clock_gettime(ClockId::Realtime);
+    let ms = (wall.tv_sec.max(0) as u64).saturating_mul(1000) + wall.tv_nsec as u64 / 1_000_000;
+    ms.saturating_add_signed(AHEAD_MS.load(Ordering::Relaxed))
+}
+
+/// See [`set_ahead`].
+static AHEAD_MS: AtomicI64 = AtomicI64::new(0);
+
+/// A fault for local clusters: this process reads its wall clock so much ahead. Unit: ms.
+pub(super) fn set_ahead(ms: i64) {
+    AHEAD_MS.store(ms, Ordering::Relaxed);
 }

@@ -6,6 +6,7 @@
 //! must not be tried again.
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -57,6 +58,7 @@ impl Disk {
         read_ahead: Arc<ReadAhead>,
         inbox: &Arc<Inbox>,
         counters: &Arc<Counters>,
+        sync_delay_ms: Arc<AtomicU64>,
     ) -> std::io::Result<Self> {
         let (log_sender, log_jobs) = channel();
         let (state_sender, state_jobs) = channel();
@@ -69,7 +71,17 @@ impl Disk {
         let log_thread = std::thread::Builder::new()
             .name("isx-log".to_owned())
             .spawn(planted::inherit(move || {
-                reports.run(|reports| write_log(&machine, log, &read_ahead, &log_jobs, reports, &counters))
+                reports.run(|reports| {
+                    write_log(
+                        &machine,
+                        log,
+                        &read_ahead,
+                        &log_jobs,
+                        reports,
+                        &counters,
+                        &sync_delay_ms,
+                    )
+                })
             }))?;
         let reports = Reports {
             what: "the state file",
@@ -138,6 +150,7 @@ fn write_log(
     jobs: &Receiver<LogJob>,
     reports: &Reports,
     counters: &Counters,
+    sync_delay_ms: &AtomicU64,
 ) -> Result<(), WriteError> {
     let mut batches: Vec<(LogSeq, LogBatch)> = Vec::new();
     while let Ok(first) = jobs.recv() {
@@ -163,6 +176,9 @@ fn write_log(
             }
             let loading = read_ahead.entries(&batches);
             let began = Instant::now();
+            if let ms @ 1.. = sync_delay_ms.load(Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_millis(ms));
+            }
             let seq = machine.append(&mut log, &batches)?;
             counters.log_sync.add(began.elapsed());
             if let Some(wait) = loading {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 use super::accounts::Account;
 use super::clients::forbids;
 use super::disk::Disk;
+use super::faults::FaultFile;
 use super::inbox::{DiskReport, Report};
 use super::issuing::{Issuing, certificates};
 use super::join::{INTERNAL, Intercepted, Joins};
@@ -39,13 +40,14 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
 use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame, RouteHint};
-use isx_protocol::shard_map::Membership;
 use isx_store::Store;
 
 mod logins;
 mod measuring;
 mod serving;
 mod starting;
+mod surroundings;
+mod watching;
 
 use isx_core::event::Event;
 use measuring::{Measured, Timed};
@@ -113,6 +115,8 @@ pub(super) struct Driver {
     answered: Vec<Arc<Session>>,
     strain: Strain,
     measured: Measured,
+    watched: watching::Watched,
+    faults: FaultFile,
     /// Whether the core was told of a new member since; see `learn_members`.
     map_version: u64,
     /// Version of the map whose tokens the gateway has.
@@ -128,16 +132,19 @@ impl Driver {
         store: Store,
         disk: Disk,
         notifier: Arc<Notifier>,
-        joins: Joins,
+        faults: FaultFile,
         effects: Vec<Effect>,
     ) -> Self {
         Self {
+            joins: Joins::new(shared.cluster, shared.authority.clone()),
+            measured: Measured::new(&shared.config, clock::monotonic()),
+            watched: Default::default(),
+            faults,
             shared,
             node,
             store,
             disk,
             notifier,
-            joins,
             issuing: Issuing::default(),
             sessions: BTreeMap::new(),
             gone: HashMap::new(),
@@ -150,7 +157,6 @@ impl Driver {
             sends: BTreeMap::new(),
             answered: Vec::new(),
             strain: Strain::new(clock::monotonic()),
-            measured: Measured::default(),
             map_version: u64::MAX,
             tokens_version: u64::MAX,
             stop_deadline: None,
@@ -203,6 +209,7 @@ impl Driver {
             self.shared.inbox.take(&mut reports);
             count(&self.shared.counters.rounds);
             let clock = clock::now();
+            self.measured.round = clock.now;
             if clock.now >= self.node.next_deadline() {
                 self.step(clock, Input::Ticked);
             }
@@ -213,6 +220,7 @@ impl Driver {
                 disk_space_due = now + DISK_SPACE_EVERY;
                 self.tell_disk_space(clock);
                 self.sweep_handed_on(clock.now);
+                self.look_around(clock);
             }
             self.serve(clock);
             self.node.settle(clock, &mut self.store, &mut self.effects);
@@ -232,6 +240,7 @@ impl Driver {
             if now >= members_due {
                 members_due = now + MEMBERS_EVERY;
                 self.learn_members();
+                self.learn_faults(clock);
             }
             if let Some(interval) = watchdog.filter(|_| now >= watchdog_due) {
                 watchdog_due = now + interval;
@@ -265,9 +274,10 @@ impl Driver {
             Report::Asked { session, requests } => {
                 let party = self.queue.party(clock.now, &session.account.who);
                 for (frame, bytes) in requests {
-                    let lane = lane(session.id.0, &frame.request);
+                    let target = frame.request.target();
+                    let lane = lane(session.id.0, &target);
                     let ask = Ask {
-                        from: Asker::Caller(session.clone(), frame),
+                        from: Asker::Caller(session.clone(), frame, target),
                         at: clock.now,
                         bytes: bytes as usize,
                     };
@@ -284,7 +294,9 @@ impl Driver {
                 link.unread.sub(bytes);
                 let from = link.node;
                 let current = self.links.get(&from);
-                if !current.is_some_and(|current| Arc::ptr_eq(current, &link)) {
+                if !current.is_some_and(|current| Arc::ptr_eq(current, &link))
+                    || self.faults.now.cut_from.contains(&from)
+                {
                     // Of a connection that was replaced, or of a peer that was refused.
                     return;
                 }
@@ -334,7 +346,7 @@ impl Driver {
             Report::Stop { at_once: true } => self.ended = Some(StopReason::Asked),
             Report::Stop { at_once: false } => {
                 self.shared.health.stops();
-                let limit = self.shared.stop_timeout;
+                let limit = self.shared.config.stop_timeout;
                 self.notifier.stopping("handing over leaderships", limit * 2);
                 self.stop_deadline.get_or_insert(Instant::now() + limit);
                 self.step(clock, Input::StopAsked);
@@ -350,6 +362,7 @@ impl Driver {
                 let before = persisted.fetch_max(seq.0, std::sync::atomic::Ordering::Release);
                 // Peers are told this number, and count on it after any restart.
                 assert!(before < seq.0, "log write {seq} is synced behind {before}");
+                self.measured.slow.synced(seq, clock.now);
                 self.step(clock, Input::Persisted { seq });
             }
             DiskReport::Checkpointed(trim) => {
@@ -407,6 +420,7 @@ impl Driver {
         let call = request.call().name;
         let intercepted = match request {
             Request::Gateway => Intercepted::Answer(self.gateway(session, clock)),
+            Request::Inspect(topic) => Intercepted::Answer(self.inspect(topic, clock)),
             Request::Certificates => Intercepted::Answer(certificates(&self.shared)),
             // Its status is a part of what a node measures; `send` adds the rest.
             Request::Metrics | Request::MetricsProtobuf => self.joins.intercept(session, tag, Request::Status),
@@ -450,35 +464,6 @@ impl Driver {
                 };
                 self.step(clock, input);
             }
-        }
-    }
-
-    fn tell_disk_space(&mut self, clock: Clock) {
-        let staging = self.shared.staging.clone();
-        tokio::task::spawn_blocking(move || staging.sweep(snapshots::STAGED_FOR));
-        match rustix::fs::statvfs(&self.shared.data_dir) {
-            Ok(stat) => {
-                let input = Input::DiskSpace {
-                    total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
-                    free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
-                    store_bytes: self.store.bytes(),
-                };
-                self.step(clock, input);
-            }
-            Err(error) => tracing::warn!("free disk space is not known: {error}"),
-        }
-    }
-
-    fn learn_members(&mut self) {
-        let map = self.node.map();
-        if map.version != self.map_version {
-            self.map_version = map.version;
-            let me = map.nodes.get(&self.shared.node);
-            if me.is_some_and(|me| me.membership == Membership::Gone) {
-                tracing::error!("{} has left the cluster for good", self.shared.node);
-                self.ended = Some(StopReason::Removed);
-            }
-            self.shared.peers.learn(&self.shared, map.nodes.values());
         }
     }
 
@@ -590,7 +575,7 @@ impl Driver {
             if messages.is_empty() {
                 continue;
             }
-            match self.links.get(to) {
+            match self.links.get(to).filter(|_| !self.faults.now.cut_from.contains(to)) {
                 Some(link) => link.send(messages, &self.shared.counters),
                 None => {
                     let unsent = &self.shared.counters.messages_unsent;
@@ -604,8 +589,9 @@ impl Driver {
         }
     }
 
-    fn append(&self, appends: &mut Vec<(LogSeq, LogBatch)>) {
-        if !appends.is_empty() {
+    fn append(&mut self, appends: &mut Vec<(LogSeq, LogBatch)>) {
+        if let Some(&(seq, _)) = appends.last() {
+            self.measured.slow.given(seq, self.measured.now);
             #[cfg(test)]
             super::tests::observer::appends(self.shared.node, appends);
             self.disk.append(std::mem::take(appends));
@@ -666,7 +652,7 @@ impl Driver {
         let (timed, session) = (ended, session.clone());
         self.complete_status(&mut response);
         if let Some(timed) = timed {
-            response = self.ends(timed, response);
+            response = self.ends(timed, &session, response);
         }
         let frame = ResponseFrame { tag, response, hint };
         if session.answer(&self.shared.counters, &frame) == Appended::First {

@@ -6,9 +6,19 @@ use isx_core::memory::Memory;
 
 /// The setting in bytes, or else a share of this machine.
 pub(super) fn of(setting: Option<u64>) -> Memory {
-    let bytes = setting.unwrap_or_else(|| share(machine_bytes(), cgroup_bytes()));
+    let bytes = bytes(setting);
     tracing::info!("{} MiB of memory for data (runtime.memory)", bytes >> 20);
     Memory::of(bytes)
+}
+
+/// The same as a number. Unit: bytes.
+pub(super) fn bytes(setting: Option<u64>) -> u64 {
+    setting.unwrap_or_else(|| share(machine_bytes(), cgroup_bytes()))
+}
+
+/// The most that this process can have. Unit: bytes.
+pub(super) fn limit() -> Option<u64> {
+    machine_bytes().into_iter().chain(cgroup_bytes()).min()
 }
 
 /// A hundredth of the machine: the kernel's page cache makes good use of the rest. At most a quarter of a container's limit.

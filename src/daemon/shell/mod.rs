@@ -22,8 +22,10 @@ mod door;
 mod driver;
 mod end;
 mod enroll;
+mod faults;
 mod gateway;
 mod health;
+mod host;
 mod inbox;
 mod issuing;
 mod join;
@@ -39,8 +41,10 @@ mod queue;
 mod quic;
 mod read_ahead;
 mod room;
+mod samples;
 mod session;
 mod shutdown;
+mod slow;
 mod snapshots;
 mod spans;
 mod steady;
@@ -75,7 +79,6 @@ use self::door::Door;
 use self::driver::Driver;
 use self::health::Health;
 use self::inbox::{Inbox, Report};
-use self::join::Joins;
 use self::machine::{Machine, RealMachine};
 use self::notify::Notifier;
 use self::pace::CopyPace;
@@ -329,8 +332,7 @@ pub(crate) struct Shared {
     started_at: u64,
     /// Where it is synced to by now.
     persisted: std::sync::atomic::AtomicU64,
-    data_dir: PathBuf,
-    stop_timeout: Duration,
+    config: Config,
     credentials: Credentials,
     /// Where this node holds the authority's key.
     authority: Option<Arc<Authority>>,
@@ -345,7 +347,6 @@ pub(crate) struct Shared {
     health: Health,
     access: access::Access,
     spans: spans::Spans,
-    times_requests: bool,
     overview: crate::http::Overview,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
@@ -508,6 +509,9 @@ fn start(
     let system = |what| move |source| StartError::System { what, source };
     let inbox = Arc::new(Inbox::default());
     let read_ahead = ReadAhead::start(store.reader(), machine.cold_reads());
+    let mut faults = faults::FaultFile::new(config.faults.clone());
+    // Damage that was caused before this start is in the store.
+    faults.read();
     let disk = Disk::start(
         machine,
         opened.log,
@@ -515,6 +519,7 @@ fn start(
         read_ahead.clone(),
         &inbox,
         &counters,
+        faults.sync_delay_ms.clone(),
     )
     .map_err(system("the disk threads"))?;
     if surroundings.is_service {
@@ -529,21 +534,19 @@ fn start(
         boot: random() as u64,
         started_at,
         persisted: started_at.into(),
-        data_dir: config.data_dir.clone(),
-        stop_timeout: config.stop_timeout,
+        config: config.clone(),
         credentials,
-        authority: authority.clone(),
+        signs_joins: authority.is_some(),
+        authority,
         endpoint,
         door,
         inbox,
         peers: Peers::new(config.node),
         places: Arc::default(),
-        signs_joins: authority.is_some(),
         spans: spans::Spans::start(config, &counters),
         counters,
         health: Health::default(),
         overview: Default::default(),
-        times_requests: config.request_metrics,
         access: access::Access::new(),
         urls: http
             .iter()
@@ -572,8 +575,7 @@ fn start(
         tokio::spawn(listener.accept(shared.clone()));
     }
     notifier.ready(&format!("serving on {address}"));
-    let joins = Joins::new(config.cluster, authority);
-    let driver = Driver::new(shared.clone(), node, store, disk, notifier, joins, effects);
+    let driver = Driver::new(shared.clone(), node, store, disk, notifier, faults, effects);
     Ok((shared, driver, keeper))
 }
 

@@ -313,6 +313,7 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Map(_)
             | Response::Status(_)
             | Response::Samples(_)
+            | Response::Inspected(_)
             | Response::Ops(_)
             | Response::Pair(_)
             | Response::Children(_)

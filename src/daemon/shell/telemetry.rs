@@ -1,6 +1,8 @@
 //! Transitions as log lines, and the shell's own counters.
+use std::collections::VecDeque;
 use std::io::IsTerminal as _;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -9,6 +11,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::config::{LogFormat, log_filter};
 use crate::metrics::Histogram;
 use isx_core::event::Event;
+use isx_protocol::events::FINDING;
+use isx_protocol::inspection::LOG_KEPT_BYTES;
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
@@ -95,9 +99,7 @@ counters! {
 pub fn log_to_stderr(format: LogFormat, level: &str) {
     let filter = log_filter(level).unwrap_or_else(|_| Targets::new().with_default(LevelFilter::INFO));
     let filtered = tracing_subscriber::registry().with(filter);
-    let lines = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_target(false);
+    let lines = tracing_subscriber::fmt::layer().with_writer(|| Kept).with_target(false);
     // systemd sets it when standard error is its journal.
     let in_journal = std::env::var_os("JOURNAL_STREAM").is_some() && !std::io::stderr().is_terminal();
     let is_json = match format {
@@ -112,6 +114,35 @@ pub fn log_to_stderr(format: LogFormat, level: &str) {
         let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
         filtered.with(lines.with_ansi(colours)).try_init()
     };
+}
+
+/// The latest lines of the log, for `isxctl doctor --bundle`.
+static LATEST: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
+
+/// Standard error, with a copy in [`LATEST`].
+struct Kept;
+
+impl std::io::Write for Kept {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+        latest.extend(line);
+        let over = latest.len().saturating_sub(LOG_KEPT_BYTES);
+        latest.drain(..over);
+        drop(latest);
+        std::io::stderr().write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The whole lines among those that are kept.
+pub(super) fn latest_lines() -> String {
+    let mut latest = LATEST.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_cut = latest.len() == LOG_KEPT_BYTES;
+    let text = String::from_utf8_lossy(latest.make_contiguous());
+    text.split_inclusive('\n').skip(is_cut.into()).collect()
 }
 
 /// How many lines one cause may write in [`QUIET_MS`]. Unit: lines.
@@ -183,6 +214,7 @@ pub(super) fn tell(event: &Event) {
         Event::Role { shard, term, role, .. } => {
             tracing::info!(event = "role", %shard, term, role, "{event}");
         }
+        Event::Audited(entry) if entry.call == FINDING => tracing::info!(event = "finding", "{}", entry.about),
         Event::Audited(entry) => {
             let from = entry.from.map(|from| from.to_string()).unwrap_or_default();
             let outcome = entry.to_string();

@@ -14,12 +14,14 @@ use crate::request::Requests;
 use crate::state::{State, StateError};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
+use crate::waits::Reasons;
 use isx_protocol::change::{Changed, Since};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
+use isx_protocol::waits::{Object, WaitCode};
 
 /// Who follows changes on this node, and how many changes are kept for them.
 #[derive(Debug)]
@@ -117,6 +119,14 @@ impl Watcher {
 }
 
 impl Watchers {
+    /// Lists the watches that wait for a change.
+    pub(crate) fn list_waits(&self, reasons: &mut Reasons) {
+        for (&shard, queue) in self.by_shard.iter().filter(|(_, queue)| !queue.watchers.is_empty()) {
+            let held = queue.watchers.iter().map(|watcher| &watcher.read.waiting);
+            reasons.add(WaitCode::Watch, Object::Shard(shard)).holding(held);
+        }
+    }
+
     // --- what is kept ------------------------------------------------------------------------------------------
 
     /// Notes changes for those who follow the shard.

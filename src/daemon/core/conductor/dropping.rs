@@ -25,11 +25,11 @@ pub(crate) struct WantedDrop {
 /// A caller who waits to hear what is in the way.
 #[derive(Debug)]
 pub(super) struct DropCheck {
-    waiting: Waiting,
+    pub(super) waiting: Waiting,
     pub(super) name: String,
     number: u64,
     dry_run: bool,
-    since: Time,
+    pub(super) since: Time,
     /// Shards that are still to be asked, and from where on: before it there is nothing.
     pub(super) wanted: BTreeMap<ShardId, Position>,
     /// Questions to shards, by token, and from where on they ask.

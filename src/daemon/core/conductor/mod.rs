@@ -373,7 +373,8 @@ fn refused(what: &str, blockers: &[Blocker]) -> WireError {
     error
 }
 
-fn check_settings(settings: &Settings) -> Result<(), String> {
+/// Why the cluster cannot have these settings.
+pub fn check_settings(settings: &Settings) -> Result<(), String> {
     let within = |name: &str, value: u64, low: u64, high: u64| {
         if (low..=high).contains(&value) {
             Ok(())

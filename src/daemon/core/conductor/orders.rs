@@ -13,7 +13,7 @@ use isx_protocol::message::Role;
 use isx_protocol::operator::{MarkChange, Order, PlacementRule, Policy, Question, RuleView, Told};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::ReplicaRole;
-use isx_protocol::units::MARK;
+use isx_protocol::units::{MARK, MUTE};
 
 impl Conductor {
     pub(super) fn answer_question(&self, see: &Seen<'_>, question: Question, by: &str) -> Response {
@@ -43,6 +43,7 @@ impl Conductor {
                 .map(Told::Batches)
                 .map_err(|blockers| refused("the nodes can't be restarted one after another now", &blockers)),
             Question::ShardHistory(shard) => see.directory.past.of_shard(shard, see.map),
+            Question::Events(filter) => Ok(Told::Events(see.directory.events(&filter))),
             Question::HttpTokens => Ok(Told::HttpTokens(see.directory.http_tokens(see.clock.wall_ms))),
             Question::Tokens => Ok(Told::Tokens(see.directory.token_views(see.clock.wall_ms))),
         };
@@ -80,6 +81,8 @@ impl Conductor {
             } if *until_ms > 0 => MARK
                 .check_until(*until_ms, see.clock.wall_ms)
                 .or_else(|why| bad(format!("sticky: {why}"))),
+            Order::Mute { for_ms: 0, .. } => Ok(()),
+            Order::Mute { for_ms, .. } => MUTE.check(*for_ms).or_else(|why| bad(format!("for: {why}"))),
             Order::CreateToken(new) => new.check().or_else(bad),
             Order::Mark { .. } | Order::RemoveRule(_) | Order::Admit { .. } | Order::RevokeToken(_) => Ok(()),
             // The node has checked that before: it knows where each replica stands.

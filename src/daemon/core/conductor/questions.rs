@@ -165,7 +165,8 @@ impl Conductor {
             }
             Request::SetSettings { settings, .. } => {
                 check_settings(&settings).map_err(|text| WireError::new(Code::BadRequest, text))?;
-                DirectoryCommand::Ledger(LedgerCommand::Set(settings))
+                let by = by.to_owned();
+                DirectoryCommand::SetSettings { settings, by }
             }
             Request::SetService {
                 name, replicas, sizes, ..

@@ -3,11 +3,16 @@ use super::progress::eta_of;
 use super::{Conductor, STEPS_SHOWN, Seen, TELL_TROUBLE_AFTER, Trouble, told};
 use crate::directory::Directory;
 use crate::placement::check;
-use crate::placement::view::ClusterView;
+use crate::placement::plan::{Blocker, Goals, plan};
+use crate::placement::view::{ClusterView, Intent, Moved};
 use crate::slips::{Slip, slips};
-use isx_protocol::id::{OpId, ShardId};
+use crate::time::{Span, Time};
+use crate::waits::Reasons;
+use isx_protocol::id::{DIRECTORY_SHARD, OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpBlocker, OpView, Task, TaskStep};
+use isx_protocol::shard_map::Membership;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
+use isx_protocol::waits::{Object, WaitCode};
 
 impl Conductor {
     /// Operations that are not over, and what shards are going through for them, with what is in the way: a line each.
@@ -22,6 +27,29 @@ impl Conductor {
             format!("{} for {}: {:?}{trouble}", task.shard, task.op, task.step)
         });
         ops.chain(tasks).collect()
+    }
+
+    /// Lists shards that rest after a move, and operators who wait to hear whether a service can be dropped.
+    pub(crate) fn list_waits(&self, directory: &Directory, reasons: &mut Reasons) {
+        let cooldown = Span::millis(directory.ledger.settings.cooldown_ms);
+        for moved in self.recent.iter().filter(|moved| moved.what == Moved::Replica) {
+            let since = Time(0) + Span::millis(moved.at_ms);
+            if reasons.now < since + cooldown {
+                let detail = format!("from {} to {}", moved.from, moved.to);
+                reasons
+                    .add(WaitCode::Cooldown, Object::Shard(moved.shard))
+                    .since(since)
+                    .detail(detail);
+            }
+        }
+        for check in &self.drop_checks {
+            let reason = reasons
+                .add(WaitCode::Order, Object::Shard(DIRECTORY_SHARD))
+                .since(check.since);
+            reason
+                .on(check.open.values().map(|(shard, _)| Object::Shard(*shard)))
+                .holding([&check.waiting]);
+        }
     }
 
     pub(super) fn op_views(&self, see: &Seen<'_>, all: bool) -> Vec<OpView> {
@@ -61,14 +89,7 @@ impl Conductor {
         }
         if !is_over && tasks == 0 && left > 0 {
             // Nothing is under way: what the planner has to say is what stands in the way.
-            let node = op.goal.node();
-            let planned = node.map(|node| match op.goal {
-                Goal::Drain { everything: false, .. } => check::check_restart(view, &[node]),
-                _ => check::check_leave(view, &[node]),
-            });
-            if let Some(Err(blockers)) = planned {
-                blocked.extend(blockers.iter().map(told));
-            }
+            blocked.extend(obstacles(view, &op.goal).iter().map(told));
         }
         let tolerance = check::tolerance(view).nodes;
         let speed = self.speed_of(op);
@@ -98,6 +119,32 @@ impl Conductor {
             since_ms: Some(see.clock.wall_ms.saturating_sub(since)),
         }
     }
+}
+
+/// What keeps an operation that is under way from emptying its node.
+fn obstacles(view: &ClusterView, goal: &Goal) -> Vec<Blocker> {
+    // The checks name only what is new with the operation, so they get the cluster without it.
+    let mut before = view.clone();
+    let Some(node) = before.nodes.iter_mut().find(|node| Some(node.id) == goal.node()) else {
+        return Vec::new();
+    };
+    if node.is_lost(&view.settings) {
+        return plan(
+            view,
+            &Goals {
+                heal: true,
+                ..Goals::none()
+            },
+        )
+        .refusals;
+    }
+    let id = node.id;
+    (node.intent, node.membership) = (Intent::Stay, Membership::Active);
+    let checked = match goal.emptied() {
+        Some(_) => check::check_leave(&before, &[id]),
+        None => check::check_restart(&before, &[id]),
+    };
+    checked.err().unwrap_or_default()
 }
 
 impl Seen<'_> {

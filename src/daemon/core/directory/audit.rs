@@ -23,6 +23,11 @@ impl Audit {
         Ok(())
     }
 
+    /// All entries, oldest first.
+    pub(super) fn entries(&self) -> impl Iterator<Item = &AuditEntry> {
+        self.entries.values()
+    }
+
     /// The latest `limit` entries, oldest first.
     pub fn latest(&self, limit: usize) -> Vec<AuditEntry> {
         let skipped = self.entries.len().saturating_sub(limit);

@@ -156,6 +156,7 @@ impl Directory {
             rows.history
         );
         broken!(self.audit != rows.audit, "the audit trail is another one by the rows");
+        broken!(self.journal != rows.journal, "the journal is another one by the rows");
         broken!(
             self.users != rows.users,
             "users {:?}, by the rows {:?}",

@@ -110,6 +110,13 @@ pub enum DirectoryCommand {
     },
     /// Shards that other nodes lead now, each with the leader's term.
     LearnLeaders(Vec<(ShardId, u64, NodeId)>),
+    /// The cluster's settings.
+    SetSettings {
+        /// All of them.
+        settings: isx_protocol::op::Settings,
+        /// Who: the name in a certificate.
+        by: String,
+    },
 }
 
 impl DirectoryCommand {
@@ -131,6 +138,7 @@ impl DirectoryCommand {
             | DirectoryCommand::Catalog(_)
             | DirectoryCommand::Order { .. }
             | DirectoryCommand::SetService { .. }
+            | DirectoryCommand::SetSettings { .. }
             | DirectoryCommand::Ledger(LedgerCommand::Start { .. }) => true,
             DirectoryCommand::Found { .. }
             | DirectoryCommand::AllocateIds { .. }

@@ -10,6 +10,7 @@ mod command;
 pub(crate) mod dropping;
 pub mod history;
 mod http_tokens;
+mod journal;
 pub mod ledger;
 mod nodes;
 mod operations;
@@ -30,18 +31,22 @@ use self::birth::NewService;
 use self::catalog::{Catalog, CatalogCommand};
 pub use self::command::DirectoryCommand;
 use self::history::History;
+use self::journal::Journal;
 use self::ledger::{Ledger, LedgerCommand};
 use self::past::Past;
 use self::rows::put;
 use crate::sketch::Sketch;
 use crate::state::{State, StateError};
+use isx_protocol::audit::AUDIT_REPORT_MAX;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::events::{ClusterEvent, EventKind, FINDING};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::op::{NodeChange, OP_BYTES_MAX};
 use isx_protocol::operator::Order;
 use isx_protocol::request::Response;
+use isx_protocol::shard_map::ShardSizes;
 use isx_protocol::shard_map::{MAP_BASE_BYTES_MAX, MapView, SCHEMAS_BYTES_MAX, ShardMap};
 use isx_protocol::text;
 use isx_protocol::token::{TokenHash, TokenView};
@@ -66,6 +71,8 @@ pub struct Directory {
     pub history: History,
     /// What happened to shards.
     pub(crate) past: Past,
+    /// Findings, and changes of nodes and settings.
+    journal: Journal,
     /// Who did what: the latest entries.
     pub audit: Audit,
     /// Principals that operators made, by name.
@@ -113,6 +120,7 @@ impl Directory {
         let mut catalog = Catalog::default();
         let mut history = History::default();
         let mut past = Past::default();
+        let mut journal = Journal::default();
         let mut audit = Audit::default();
         let mut users = BTreeMap::new();
         let mut tokens = BTreeMap::new();
@@ -131,6 +139,7 @@ impl Directory {
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
+                Some(b'y') => journal.load(value),
                 Some(b'u') => codec::decode::<User>(value).map(|user| {
                     users.insert(user.name.clone(), user);
                 }),
@@ -174,6 +183,7 @@ impl Directory {
             catalog,
             history,
             past,
+            journal,
             audit,
             tokens,
             next_id,
@@ -315,27 +325,25 @@ impl Directory {
             DirectoryCommand::Catalog(command) => self.change_catalog(command, state),
             DirectoryCommand::Order { order, by } => self.obey(order, by, state),
             DirectoryCommand::Audit(entries) => {
-                self.audit.add(entries, state);
+                for entry in entries.iter().take(AUDIT_REPORT_MAX) {
+                    match entry.call == FINDING {
+                        true => self.journal.note_finding(entry, state),
+                        false => self.audit.add(std::slice::from_ref(entry), state),
+                    }
+                }
                 Response::Asked
+            }
+            DirectoryCommand::SetSettings { settings, by } => {
+                let rows = (self.ledger.settings.rows(), settings.rows());
+                self.journal.note_settings(rows, ("cluster", by, wall_ms), state);
+                self.change_ledger(&LedgerCommand::Set(settings.clone()), state)
             }
             DirectoryCommand::ExpireMarks => {
                 self.expire_marks(state);
                 self.expire_tokens(state);
                 Response::Asked
             }
-            DirectoryCommand::SetService { name, replicas, sizes } => {
-                let Some(service) = self.map.services.get_mut(name) else {
-                    let text = format!("there is no service `{name}`; nothing was changed");
-                    return Response::Error(WireError::new(Code::NoService, text));
-                };
-                if (service.replicas, service.sizes) != (*replicas, *sizes) {
-                    (service.replicas, service.sizes) = (*replicas, *sizes);
-                    let service = service.clone();
-                    put(state, b'v', name.as_bytes(), &service);
-                    self.configured(format!("service {name} was set"), state);
-                }
-                Response::Asked
-            }
+            DirectoryCommand::SetService { name, replicas, sizes } => self.set_service(name, *replicas, *sizes, state),
             DirectoryCommand::LearnShards(shards) => {
                 if self.learn_shards(shards, state) {
                     self.changed(state);
@@ -351,8 +359,37 @@ impl Directory {
         response
     }
 
+    fn set_service(&mut self, name: &str, replicas: u32, sizes: ShardSizes, state: &mut dyn State) -> Response {
+        let Some(service) = self.map.services.get_mut(name) else {
+            let text = format!("there is no service `{name}`; nothing was changed");
+            return Response::Error(WireError::new(Code::NoService, text));
+        };
+        if (service.replicas, service.sizes) != (replicas, sizes) {
+            let before = service.rows();
+            (service.replicas, service.sizes) = (replicas, sizes);
+            put(state, b'v', name.as_bytes(), service);
+            self.journal
+                .note_settings((before, service.rows()), (name, "", self.wall_ms), state);
+            self.history.add(format!("service {name} was set"), self.wall_ms, state);
+            self.changed(state);
+        }
+        Response::Asked
+    }
+
+    /// The latest events that pass the filter, oldest first.
+    pub(crate) fn events(&self, filter: &isx_protocol::events::EventFilter) -> Vec<ClusterEvent> {
+        self.journal.with(
+            self.audit.entries(),
+            self.ledger.ops.values(),
+            self.past.events(),
+            filter,
+        )
+    }
+
     /// A change of what a plan is about.
     fn configured(&mut self, text: String, state: &mut dyn State) {
+        self.journal
+            .note_own(ClusterEvent::new(self.wall_ms, EventKind::Setting, "", &text), state);
         self.history.add(text, self.wall_ms, state);
         self.changed(state);
     }

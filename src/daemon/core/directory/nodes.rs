@@ -6,6 +6,7 @@ use super::rows::put;
 use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{NodeId, OpId};
 use isx_protocol::member::is_same_address;
 use isx_protocol::op::{Goal, Intent, NodeChange, OpState};
@@ -197,6 +198,8 @@ impl Directory {
             );
         }
         if let Some(told) = told_of_node(self.map.nodes.get(&node.id), &node) {
+            self.journal
+                .note_own(ClusterEvent::new(self.wall_ms, EventKind::Node, node.id, &told), state);
             self.history.add(told, self.wall_ms, state);
         }
         put(state, b'n', &node.id.0.to_be_bytes(), &node);

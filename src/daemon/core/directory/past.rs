@@ -47,6 +47,11 @@ impl Past {
         Ok(())
     }
 
+    /// All events, in the order in which they were heard.
+    pub(super) fn events(&self) -> impl Iterator<Item = &ShardEvent> {
+        self.events.values()
+    }
+
     /// What is remembered of a shard.
     pub(crate) fn of_shard(&self, shard: ShardId, map: &ShardMap) -> Result<Told, WireError> {
         let found = self.events.iter().filter(|(_, event)| event.shard == shard);

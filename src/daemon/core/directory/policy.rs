@@ -6,7 +6,7 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::op::Scope;
-use isx_protocol::operator::{MarkChange, Order, Policy, SKIPS_MAX, ShardMarks, SkippedEntry, Told};
+use isx_protocol::operator::{MUTES_MAX, MarkChange, Mute, Order, Policy, SKIPS_MAX, ShardMarks, SkippedEntry, Told};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
 
@@ -30,6 +30,10 @@ pub(super) fn load(policy: &mut Policy, table: u8, value: &[u8]) -> Result<bool,
         b'b' => {
             let (hash, token) = codec::decode(value)?;
             policy.http_tokens.insert(hash, token);
+        }
+        b'q' => {
+            let (code, mute) = codec::decode(value)?;
+            policy.muted.insert(code, mute);
         }
         b'p' => policy.router = codec::decode(value)?,
         b'i' => {
@@ -84,6 +88,8 @@ impl Directory {
             }
             Order::SetRouter(settings) => {
                 if self.map.policy.router != *settings {
+                    let rows = (self.map.policy.router.rows(), settings.rows());
+                    self.journal.note_settings(rows, ("router", by, self.wall_ms), state);
                     put(state, b'p', b"", settings);
                     self.map.policy.router = *settings;
                     self.changed(state);
@@ -108,6 +114,7 @@ impl Directory {
             Order::RemoveUser { name } => self.remove_user(name, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),
             Order::CreateHttpToken { hash, role, ttl_s } => self.create_http_token(*hash, *role, *ttl_s, by, state),
+            Order::Mute { code, for_ms } => self.mute(code, *for_ms, by, state),
             Order::RevokeToken(id) => self.revoke_token(*id, state),
             Order::IndexBuilt { index } => {
                 if self.index_is_complete(index, state) {
@@ -116,6 +123,28 @@ impl Directory {
                 Response::Asked
             }
         }
+    }
+
+    /// Mutes a finding, or with 0 ends that. Mutes that have run out go too.
+    fn mute(&mut self, code: &str, for_ms: u64, by: &str, state: &mut dyn State) -> Response {
+        let (muted, wall_ms) = (&mut self.map.policy.muted, self.wall_ms);
+        let is_over = |known: &String, mute: &Mute| known == code || mute.until_ms <= wall_ms;
+        if for_ms > 0 && muted.iter().filter(|(known, mute)| !is_over(known, mute)).count() >= MUTES_MAX {
+            let text = format!("{MUTES_MAX} findings are muted already; nothing was changed");
+            return Response::Error(WireError::new(Code::BadRequest, text));
+        }
+        for (known, _) in muted.extract_if(.., |known, mute| is_over(known, mute)) {
+            remove(state, b'q', known.as_bytes());
+        }
+        if for_ms > 0 {
+            let (by, until_ms) = (by.to_owned(), wall_ms.saturating_add(for_ms));
+            let mute = Mute { by, until_ms };
+            put(state, b'q', code.as_bytes(), &(code, &mute));
+            muted.insert(code.to_owned(), mute);
+        }
+        assert!(muted.len() <= MUTES_MAX, "{} findings are muted", muted.len());
+        self.changed(state);
+        Response::Asked
     }
 
     /// Notes that entities may be older than the index.

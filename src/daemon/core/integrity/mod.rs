@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::time::Time;
+use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
+use isx_protocol::waits::{Object, WaitCode};
 
 pub(crate) mod blocked;
 mod comparing;
@@ -34,6 +36,15 @@ pub(crate) struct Integrity {
 }
 
 impl Integrity {
+    /// Lists the comparisons that callers wait for.
+    pub(crate) fn list_waits(&self, reasons: &mut Reasons) {
+        for (&shard, pass) in self.passes.iter().filter(|(_, pass)| pass.waiting().next().is_some()) {
+            reasons
+                .add(WaitCode::Verify, Object::Shard(shard))
+                .holding(pass.waiting());
+        }
+    }
+
     /// Nothing is known at the start.
     pub(crate) fn new(now: Time) -> Self {
         Self {

@@ -80,6 +80,11 @@ pub(super) enum Outcome {
 }
 
 impl Pass {
+    /// Callers who wait for this pass or the next.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &Waiting> {
+        self.waiters.iter().chain(&self.waiters_of_next)
+    }
+
     /// The first slice is asked for at `next_at`.
     pub(super) fn new(term: u64, next_at: Time) -> Self {
         Self {

@@ -26,11 +26,13 @@ use crate::replica::{Replica, Waiter, Waiting};
 use crate::state::{State, StateError};
 use crate::time::{Span, Time};
 use crate::turn::{Counters, Turn};
+use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::parcel::{Parcel, Receipt};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardMap;
+use isx_protocol::waits::{Object, WaitCode};
 
 pub(crate) use self::batch::{BATCH_TIMEOUT, OwnBatch};
 pub(crate) use self::pair::Pair;
@@ -126,6 +128,37 @@ impl Messages {
             ("messages_oldest_ms", oldest_ms),
         ];
         gauges.map(|(name, value)| (name.to_owned(), value)).to_vec()
+    }
+
+    /// Lists for each sending shard its parked messages, and the shards that its other messages wait for.
+    pub(crate) fn list_waits(&self, map: &ShardMap, reasons: &mut Reasons) {
+        for (&shard, sender) in &self.senders {
+            let (mut parked, mut oldest) = (Vec::new(), BTreeMap::new());
+            for (pair, known) in sender.by_pair().take(WAIT_PAIRS_MAX) {
+                parked.extend(known.partner.is_parked().then_some(pair));
+                if known.partner.outstanding() > 0 && known.partner.held.is_none() {
+                    let first = (known.waits_since, pair);
+                    let to = oldest.entry(map.find(&pair.1).map(|to| to.id)).or_insert(first);
+                    *to = first.min(*to);
+                }
+            }
+            let of = || Object::Shard(shard);
+            for (to, (since, (from, receiver))) in oldest {
+                let reason = reasons.add(WaitCode::Messages, of()).on(to.map(Object::Shard));
+                reason
+                    .since(since)
+                    .detail(format!("the oldest is from {from} to {receiver}"));
+            }
+            if let [(from, to), more @ ..] = &parked[..] {
+                let pairs = if more.is_empty() {
+                    String::new()
+                } else {
+                    format!(", and in {} more pairs", more.len())
+                };
+                let detail = format!("from {from} to {to}{pairs}");
+                reasons.add(WaitCode::Parked, of()).detail(detail);
+            }
+        }
     }
 
     /// Takes the rate at which receivers led here took messages over the last `over_ms`.
@@ -412,6 +445,8 @@ fn own_waiting(now: Time) -> Waiting {
 
 /// Pairs looked at for the node's status.
 const GAUGE_PAIRS_MAX: usize = 100_000;
+/// Pairs of one shard looked at for its waits, every few seconds.
+const WAIT_PAIRS_MAX: usize = 2_000;
 /// A rate counted longer ago says nothing of now. Unit: ms.
 const RATE_STALE_MS: u64 = 10_000;
 /// Sessions end at their receivers this often, all at once: a ticket is good for as long as none of them does.

@@ -96,6 +96,10 @@ impl Sender {
         self.pairs.get(pair)
     }
 
+    pub(super) fn by_pair(&self) -> impl Iterator<Item = (&Pair, &Standing)> {
+        self.pairs.iter()
+    }
+
     pub(super) fn pairs(&self) -> impl Iterator<Item = &Standing> {
         self.pairs.values()
     }

@@ -21,6 +21,7 @@ use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::time::Time;
 use crate::turn::turn;
+use crate::waits::Reasons;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId, ShardId};
@@ -30,6 +31,7 @@ use isx_protocol::request::{Change, NodeStatus, Request, Response, Write};
 use isx_protocol::target::Target;
 use isx_protocol::trace::TraceParent;
 use isx_protocol::trial::Trial;
+use isx_protocol::waits::WaitCode;
 
 impl Node {
     // --- the way in --------------------------------------------------------------------------------------------
@@ -221,6 +223,7 @@ impl Node {
                 let seen = membership::Seen {
                     map: &self.map,
                     peers: &self.peers,
+                    disks: &self.disks,
                     integrity: &self.integrity,
                     config: &self.config,
                     now: self.clock.now,
@@ -562,6 +565,31 @@ impl Node {
     }
 
     // --- how the node is ---------------------------------------------------------------------------------------
+
+    /// Everything that waits on this node, with its reason. It looks at each replica once.
+    pub fn reasons(&self) -> Reasons {
+        let now = self.clock.now;
+        let mut reasons = Reasons::new(now, self.config.node, self.peers.alive(now));
+        self.peers
+            .list_waits(&self.map, &self.config, self.life.started(), &mut reasons);
+        self.disks.list_waits(&mut reasons);
+        if self.checkpoint.is_full(self.config.memory) {
+            reasons.add_own(WaitCode::Checkpoint);
+        }
+        for replica in self.shards.replicas.values() {
+            replica.list_waits(self.clock.wall_ms, &mut reasons);
+        }
+        self.shards.list_seals(&mut reasons);
+        self.requests.list_waits(&self.router(), &mut reasons);
+        self.watchers.list_waits(&mut reasons);
+        self.integrity.list_waits(&mut reasons);
+        self.messages.list_waits(&self.map, &mut reasons);
+        if let Some(directory) = &self.directory {
+            // Also for the moment between the loss of the lead and the next round.
+            self.conductor.list_waits(directory, &mut reasons);
+        }
+        reasons
+    }
 
     fn status(&self) -> NodeStatus {
         let mut ailments = blocked::findings(&self.shards);

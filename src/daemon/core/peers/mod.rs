@@ -14,11 +14,14 @@ use self::copies::Copies;
 use self::distance::Distances;
 use self::standing::Standings;
 use crate::event::Event;
+use crate::node::NodeConfig;
 use crate::time::{Span, Time};
 use crate::turn::Turn;
+use crate::waits::Reasons;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::message::{BlockedEntry, Report};
 use isx_protocol::shard_map::{Membership, ShardMap};
+use isx_protocol::waits::{Object, WaitCode};
 
 /// The other nodes, as this one hears of them.
 #[derive(Debug)]
@@ -151,6 +154,19 @@ impl Peers {
     pub(crate) fn is_blocked_at(&self, peer: NodeId, entry: &BlockedEntry) -> bool {
         let blocked = self.blocked.get(&peer);
         blocked.is_some_and(|blocked| blocked.contains(entry))
+    }
+
+    /// Lists the members that are refused or silent.
+    pub(crate) fn list_waits(&self, map: &ShardMap, config: &NodeConfig, started: Time, reasons: &mut Reasons) {
+        let is_expected = |membership| matches!(membership, Membership::Active | Membership::Leaving);
+        for info in map.nodes.values().filter(|info| is_expected(info.membership)) {
+            let (of, since) = (Object::Node(info.id), self.heard_at(info.id).unwrap_or(started));
+            if self.standings.is_refused(info.id, map, config) {
+                reasons.add(WaitCode::NodeRefused, of);
+            } else if !reasons.alive.contains(&info.id) {
+                reasons.add(WaitCode::NodeSilent, of).since(since);
+            }
+        }
     }
 
     /// Who hears this node's reports.

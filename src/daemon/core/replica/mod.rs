@@ -31,6 +31,7 @@ mod snapshot;
 mod standing;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -23,6 +23,12 @@ pub(super) struct Confirmed {
     last_order: (u64, u64),
 }
 
+impl Confirmed {
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &Waiting> {
+        self.questions.iter().chain(&self.permits).map(|read| &read.waiting)
+    }
+}
+
 /// What becomes of the next request.
 #[expect(clippy::large_enum_variant, reason = "it is returned and taken apart at once")]
 pub(crate) enum Next {

@@ -40,6 +40,15 @@ impl Forwards {
         }
     }
 
+    /// The requests without an answer, oldest first.
+    pub(super) fn by_node(&self) -> BTreeMap<NodeId, Vec<&Waiting>> {
+        let mut by_node: BTreeMap<NodeId, Vec<&Waiting>> = BTreeMap::new();
+        for forwarded in self.open.values().filter(|_| !slips(Slip::ForwardsWaitUnlisted)) {
+            by_node.entry(forwarded.to).or_default().push(&forwarded.waiting);
+        }
+        by_node
+    }
+
     fn take_if(&mut self, is_it: impl Fn(&Forwarded) -> bool) -> Vec<Forwarded> {
         let found = self.open.iter().filter(|(_, forwarded)| is_it(forwarded));
         let found: Vec<u64> = found.map(|(&id, _)| id).collect();

@@ -21,10 +21,12 @@ use crate::shares::{Held, KINDS, Shares, share_of};
 use crate::state::StateError;
 use crate::time::Time;
 use crate::turn::Turn;
+use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{RequestId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::request::{Request, Response, RouteHint};
+use isx_protocol::waits::{Object, WaitCode};
 
 /// A request on its way through this node.
 #[derive(Debug)]
@@ -181,6 +183,35 @@ impl Requests {
             );
         }
         Ok(())
+    }
+
+    /// Lists the requests that wait here, and not at a replica.
+    pub(crate) fn list_waits(&self, router: &route::Router<'_>, reasons: &mut Reasons) {
+        for (to, held) in self.forwards.by_node() {
+            let oldest = held.first().map_or(0, |waiting| waiting.deadline.0);
+            reasons
+                .add_own(WaitCode::Forward)
+                .on_nodes([to])
+                .progress(oldest)
+                .holding(held);
+        }
+        let mut postponed: BTreeMap<ShardId, Vec<&Waiting>> = BTreeMap::new();
+        for asked in self.waits.asked() {
+            // One whose shard has gone is routed anew in the next turn.
+            let shard = router.replica_for(&asked.request).unwrap_or(DIRECTORY_SHARD);
+            postponed.entry(shard).or_default().push(&asked.waiting);
+        }
+        for (shard, held) in postponed {
+            let oldest = held[0].deadline.0;
+            reasons
+                .add(WaitCode::Sealed, Object::Shard(shard))
+                .progress(oldest)
+                .holding(held);
+        }
+        if let Some(oldest) = self.confirmed.waiting().map(|waiting| waiting.deadline.0).min() {
+            let reason = reasons.add(WaitCode::Order, Object::Shard(DIRECTORY_SHARD));
+            reason.progress(oldest).holding(self.confirmed.waiting());
+        }
     }
 
     /// The next answer to a part of this node.

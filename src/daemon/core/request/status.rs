@@ -59,6 +59,8 @@ impl Overview<'_> {
             findings,
             log_sync_us: self.disks.health(now).sync_us,
             wall_ms: self.clock.wall_ms,
+            waits: Vec::new(),
+            load: Default::default(),
         }
     }
 
@@ -125,5 +127,6 @@ fn replica_status(replica: &Replica, now: Time) -> ReplicaStatus {
         schema_revision: replica.schema.revision,
         matched: replica.matched(),
         leaderless_ms: replica.leaderless_for(now).map(Span::as_millis),
+        is_asleep: replica.is_asleep(),
     }
 }

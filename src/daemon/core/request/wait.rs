@@ -32,6 +32,12 @@ pub(super) struct Waits {
     has_news: bool,
 }
 
+impl Waits {
+    pub(super) fn asked(&self) -> impl Iterator<Item = &Asked> {
+        self.queue.iter().map(|postponed| &postponed.asked)
+    }
+}
+
 impl Requests {
     /// Lets a request wait for a while. `Err` is why it can't be served now, or why it must not wait: its caller is told.
     pub(crate) fn postpone(&mut self, asked: Asked, why: WireError, turn: &mut Turn) -> Result<(), WireError> {

@@ -12,6 +12,7 @@ use super::Shards;
 use super::refusals::{busy, stale_epoch};
 use crate::command::Command;
 use crate::directory::FIRST_ALLOCATED_ID;
+use crate::disk::Disks;
 use crate::event::Event;
 use crate::integrity::Integrity;
 use crate::knobs;
@@ -32,6 +33,7 @@ use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, S
 pub(crate) struct Seen<'a> {
     pub(crate) map: &'a ShardMap,
     pub(crate) peers: &'a Peers,
+    pub(crate) disks: &'a Disks,
     pub(crate) integrity: &'a Integrity,
     pub(crate) config: &'a NodeConfig,
     pub(crate) now: Time,
@@ -59,11 +61,18 @@ impl Shards {
             return Ok(());
         }
         // A leader does not remove itself: it hands over, and the next one is asked.
-        let alive = seen.peers.alive(seen.now).into_iter().filter(|&node| {
-            let there = replica.shard.replica_on(node);
-            there.is_some_and(|there| !leaves.contains(&there.id))
-        });
-        let Some(successor) = replica.successor(&alive.collect()) else {
+        let successor_among = |mut nodes: BTreeSet<NodeId>| {
+            nodes.retain(|&node| {
+                replica
+                    .shard
+                    .replica_on(node)
+                    .is_some_and(|there| !leaves.contains(&there.id))
+            });
+            replica.successor(&nodes)
+        };
+        // A node with a slow or short disk would hand the lead back before it is asked.
+        let well = successor_among(seen.disks.well(seen.peers, seen.now));
+        let Some(successor) = well.or_else(|| successor_among(seen.peers.alive(seen.now))) else {
             let text = format!(
                 "{} leads {shard} and nobody can take over; nothing was changed",
                 seen.config.node

@@ -27,11 +27,13 @@ use crate::planted::PlantedBug;
 use crate::replica::{self, Replica, Waiter, Waiting};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
+use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, OpId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
+use isx_protocol::waits::{Object, WaitCode};
 
 // --- applied ---------------------------------------------------------------------------------------------------
 
@@ -351,6 +353,21 @@ impl Shards {
                 "SHARD_STANDS_STILL {shard} has stood still for {lasts} s {what}{why}"
             ))
         })
+    }
+
+    /// Lists the shards that stand still, with the operators who wait for their end.
+    pub(crate) fn list_seals(&self, reasons: &mut Reasons) {
+        for (&shard, seal) in &self.seals.by_shard {
+            let is_led = self.replicas.get(&shard).is_some_and(|replica| replica.is_leader());
+            if (is_led && self.is_sealed(shard)) || !seal.waiters.is_empty() {
+                let trouble = seal.trouble.as_ref().map(|trouble| trouble.text.clone());
+                let reason = reasons.add(WaitCode::Sealed, Object::Shard(shard)).since(seal.since);
+                reason
+                    .on([Object::Shard(seal.sealed.into)])
+                    .holding(&seal.waiters)
+                    .detail(trouble.unwrap_or_default());
+            }
+        }
     }
 }
 

@@ -352,8 +352,12 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         }
         "Ledger" => 2 * LEDGER_ITEMS_MAX as usize * (2 * ENTITY + NAME_BYTES_MAX + FEW),
         "Map" => MAP_PART_BYTES * 3 / 2 + MAP_BASE_BYTES_MAX + SHARD,
-        // Peers, counters and findings beside the copies.
-        "Status" => STATUS_BYTES_MAX + MAP_BASE_BYTES_MAX / 2,
+        // Peers, counters, findings and waits beside the copies.
+        "Status" => {
+            use isx_protocol::waits::*;
+            let waits = WaitCode::ALL.len() * WAITS_TOLD_MAX * (WAIT_DETAIL_BYTES_MAX + WAIT_ON_MAX * 11 + FEW);
+            STATUS_BYTES_MAX + MAP_BASE_BYTES_MAX / 2 + waits
+        }
         "Ids" | "Asked" | "Settings" => FEW,
         "Split" => 2 * SHARD,
         "Shard" => SHARD,
@@ -380,6 +384,13 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Verified" => COPIES * 500 + 2 * SHARD,
         "Changed" => CHANGES_BYTES_MAX + DOCUMENT_BYTES_MAX + 5 * ENTITY,
         "Gateway" => 8 * WORD_BYTES_MAX + FEW,
+        // The busiest shards, each with a figure for every slot of an hour; the other topics are smaller.
+        "Inspected" => {
+            use isx_protocol::inspection::*;
+            let slots = (SAMPLES_KEPT_S / SLOT_S) as usize;
+            TRAFFIC_SHARDS_MAX * (FEW + slots * 12)
+                + (TRAFFIC_ENTITIES_MAX + SLOW_KEPT) * (POSITION_BYTES_MAX + 3 * FEW)
+        }
         "Signed" => 2 * PEM_BYTES_MAX + FEW,
         "Certificates" => CERTIFICATES_TOLD_MAX * (2 * WORD_BYTES_MAX + 100),
         // 256 kinds of requests with five outcomes, and a line for each of their buckets.

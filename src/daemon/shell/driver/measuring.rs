@@ -4,28 +4,57 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::Driver;
+use crate::config::Config;
 use crate::metrics::{Format, Histogram, Requests, Series, Sources, exposition};
-
+use crate::shell::clock;
+use crate::shell::link::response_bytes;
+use crate::shell::samples::{Sample, Samples};
 use crate::shell::session::Session;
+use crate::shell::slow::Slow;
 use isx_core::shares::Held;
-use isx_core::time::{Clock, Time};
+use isx_core::time::{Span, Time};
+use isx_protocol::inspection::{SLOW_MS, SlowRequest};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, RequestFrame, Response};
+use isx_protocol::target::Target;
 
 /// What only the driver counts.
-#[derive(Default)]
 pub(super) struct Measured {
     requests: Requests,
     /// How long requests waited for their turn.
     queue: Histogram,
+    /// `None` where sampling is switched off.
+    pub(super) samples: Option<Samples>,
+    pub(super) slow: Slow,
+    /// When the round under way began.
+    pub(super) round: Time,
     /// The latest look at the clock: one serves for all answers that leave together.
     pub(super) now: Time,
+}
+
+impl Measured {
+    pub(super) fn new(config: &Config, now: Time) -> Self {
+        Self {
+            requests: Requests::default(),
+            queue: Histogram::default(),
+            samples: config.sampling.then(|| Samples::new(now, fastrand::u64(..))),
+            slow: Slow::default(),
+            round: now,
+            now,
+        }
+    }
 }
 
 /// A request that has no answer yet.
 pub(super) struct Timed {
     series: Series,
     arrived: Time,
+    /// When the core took it.
+    served: Time,
+    /// Its entity, if it is traffic that may be sampled.
+    position: Option<Position>,
+    bytes: u32,
+    is_write: bool,
     wants_metrics: Option<Format>,
 }
 
@@ -47,15 +76,22 @@ const HELD: [(Held, &str, &str); 4] = [
 
 impl Driver {
     /// A request's turn has come.
-    pub(super) fn begins(&mut self, session: &Arc<Session>, frame: &RequestFrame, arrived: Time, clock: Clock) {
+    pub(super) fn begins(
+        &mut self,
+        session: &Arc<Session>,
+        frame: &RequestFrame,
+        target: Target,
+        (arrived, bytes): (Time, usize),
+    ) {
         let wants_metrics = match frame.request {
             Request::Metrics => Some(Format::Text),
             Request::MetricsProtobuf => Some(Format::Protobuf),
-            _ if self.shared.times_requests => None,
+            _ if self.shared.config.request_metrics => None,
             _ => return,
         };
-        self.measured.now = clock.now;
-        self.measured.queue.add(span(arrived, clock.now));
+        let served = self.measured.round;
+        self.measured.now = served;
+        self.measured.queue.add(span(arrived, served));
         let Some(open) = self.sessions.get_mut(&session.id) else {
             return;
         };
@@ -66,13 +102,20 @@ impl Driver {
         let timed = Timed {
             series,
             arrived,
+            served,
+            position: match target {
+                Target::Position(position) if self.measured.samples.is_some() && request.is_traffic() => Some(position),
+                _ => None,
+            },
+            bytes: bytes as u32,
+            is_write: request.is_remembered(),
             wants_metrics,
         };
         open.timed.insert(frame.tag, timed);
     }
 
     /// Adds what only the shell knows to this node's status.
-    pub(super) fn complete_status(&self, response: &mut Response) {
+    pub(super) fn complete_status(&mut self, response: &mut Response) {
         if let Response::Status(status) = response
             && status.node == self.shared.node
         {
@@ -82,14 +125,19 @@ impl Driver {
             status.counters.push(("shell.tasks".to_owned(), tasks as u64));
             status.certificate_ends_ms = self.shared.credentials.current().facts.validity.ends_ms;
             status.findings.extend(self.shared.credentials.findings());
+            status.waits = isx_core::waits::told(&self.waits().0);
+            status.load = self.load();
         }
     }
 
     /// A request is answered.
-    pub(super) fn ends(&mut self, timed: Timed, response: Response) -> Response {
+    pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: Response) -> Response {
         self.measured
             .requests
             .add(timed.series, span(timed.arrived, self.measured.now), &response);
+        if let Some(position) = timed.position.take() {
+            self.sample(&timed, position, session, &response);
+        }
         let (Response::Status(status), Some(format)) = (&response, timed.wants_metrics) else {
             return response;
         };
@@ -107,6 +155,58 @@ impl Driver {
             snapshot_bytes: self.shared.copy_pace.taken.load(Ordering::Relaxed),
         };
         exposition(&sources, format)
+    }
+
+    fn sample(&mut self, timed: &Timed, position: Position, session: &Session, response: &Response) {
+        let took = self.measured.now.since(timed.arrived);
+        if took >= Span::millis(SLOW_MS) {
+            self.note_slow(timed, position.clone(), session);
+        }
+        if let Some(samples) = &mut self.measured.samples
+            && samples.draws()
+        {
+            let sample = Sample {
+                position,
+                is_write: timed.is_write,
+                bytes: timed.bytes.saturating_add(response_bytes(response) as u32),
+                took_us: u32::try_from(took.0 / 1_000).unwrap_or(u32::MAX),
+            };
+            samples.add(sample, self.measured.now);
+        }
+    }
+
+    fn note_slow(&mut self, timed: &Timed, position: Position, session: &Session) {
+        let (
+            Measured {
+                slow,
+                requests,
+                round,
+                now,
+                ..
+            },
+            map,
+        ) = (&mut self.measured, self.node.map());
+        let shard = map
+            .find(&position)
+            .map(|shard| (shard.id, map.leader(shard.id).map(|(_, node)| node)));
+        let waited = round.since(timed.served);
+        let disk = match shard {
+            Some((_, leader)) if timed.is_write && leader == Some(self.shared.node) => {
+                slow.disk_time(timed.served, *now).min(waited)
+            }
+            _ => Span(0),
+        };
+        slow.add(SlowRequest {
+            wall_ms: clock::now_ms(),
+            position,
+            verb: requests.verb(timed.series).to_owned(),
+            who: session.principal.name.clone(),
+            shard,
+            queue_us: timed.served.since(timed.arrived).0 / 1_000,
+            disk_us: disk.0 / 1_000,
+            raft_us: (waited.0 - disk.0) / 1_000,
+            apply_us: now.since(*round).0 / 1_000,
+        });
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) struct Ask {
 
 /// Who waits for the answer, and the request.
 pub(super) enum Asker {
-    Caller(Arc<Session>, RequestFrame),
+    Caller(Arc<Session>, RequestFrame, Target),
     /// A caller of another node.
     Peer {
         from: NodeId,
@@ -57,7 +57,7 @@ impl Ask {
     /// Whether a caller still reads the answer.
     fn may_go_on(&self) -> bool {
         match &self.from {
-            Asker::Caller(session, _) => session.may_go_on(),
+            Asker::Caller(session, ..) => session.may_go_on(),
             Asker::Peer { .. } => true,
         }
     }
@@ -101,15 +101,19 @@ impl Driver {
     fn serve_one(&mut self, clock: Clock, party: Party, ask: Ask) {
         let waited = clock.now.since(ask.at).as_millis();
         match ask.from {
-            Asker::Caller(session, mut frame) => {
+            Asker::Caller(session, mut frame, target) => {
                 session.unread.sub(ask.bytes);
-                self.begins(&session, &frame, ask.at, clock);
+                self.begins(&session, &frame, target, (ask.at, ask.bytes));
                 let is_late = waited > 0 && waited >= u64::from(frame.timeout_ms);
                 // No caller hears the answer of one that is closed.
                 if is_late || session.is_closed() {
                     count(&self.shared.counters.requests_too_late);
                     session.account.give(Held::RequestBytes, ask.bytes);
-                    return self.send(session.id, frame.tag, Response::Error(waited_too_long(waited)), None);
+                    let error = waited_too_long(waited);
+                    if is_late {
+                        session.account.note_throttled(&error);
+                    }
+                    return self.send(session.id, frame.tag, Response::Error(error), None);
                 }
                 frame.timeout_ms -= waited as u32;
                 let weight = weight(&frame.request);
@@ -181,7 +185,7 @@ impl Driver {
             else {
                 continue;
             };
-            let (id, lane) = (*id, lane(from.0 | PEER_STREAM, request));
+            let (id, lane) = (*id, lane(from.0 | PEER_STREAM, &request.target()));
             let account = self.shared.accounts.of(&share_of(principal));
             let taken = account.take(Held::Requests, 1).and_then(|()| {
                 let taken = account.take(Held::RequestBytes, bytes);
@@ -241,8 +245,8 @@ impl Driver {
 }
 
 /// Where a request waits.
-pub(super) fn lane(stream: u64, request: &Request) -> Lane {
-    let service = match request.target() {
+pub(super) fn lane(stream: u64, target: &Target) -> Lane {
+    let service = match target {
         Target::Position(position) => {
             let name = position.parts().0.as_bytes();
             // Any spread will do.

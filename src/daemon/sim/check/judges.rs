@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Promises, Property, Same, Still, Turns,
-    Violation, Voters, replicas,
+    Violation, Voters, Why, replicas,
 };
 use isx_core::node::Node;
 use isx_core::state::ReplicaMeta;
@@ -37,6 +37,8 @@ pub struct Judges {
     pub still: Still,
     /// L6 TURN.
     pub turns: Turns,
+    /// L8 WHY.
+    pub why: Why,
     /// S18 LEASE, from the side of followers.
     pub promises: Promises,
     /// Commands about a shard's shape.
@@ -64,6 +66,7 @@ impl Judges {
         self.last.remove(&id);
         self.still.restarted(id);
         self.commands.restarted(id);
+        self.why.restarted(id);
     }
 
     /// Copies are about to be written off.

@@ -31,6 +31,7 @@
 //! | L4 SERVE | `serve.rs` |
 //! | L6 TURN | `turn.rs` |
 //! | L7 CORE | `world/quorum.rs` |
+//! | L8 WHY | `why.rs` |
 use std::fmt;
 
 use isx_core::node::Node;
@@ -68,6 +69,7 @@ mod turn;
 mod versions;
 mod voters;
 mod watch;
+mod why;
 
 pub use commands::Commands;
 pub use cover::Cover;
@@ -96,6 +98,7 @@ pub use still::Still;
 pub use turn::Turns;
 pub use voters::Voters;
 pub use watch::Watcher;
+pub use why::Why;
 
 /// What isx promises, by the short names of its fault list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,6 +159,8 @@ pub enum Property {
     Serve,
     /// A node applies a bounded part of its logs in one round.
     Turn,
+    /// Whatever waits has a registered reason.
+    Why,
 }
 
 impl fmt::Display for Property {
@@ -189,6 +194,7 @@ impl fmt::Display for Property {
             Property::CatchUp => "L3 DONE",
             Property::Serve => "L4 SERVE",
             Property::Turn => "L6 TURN",
+            Property::Why => "L8 WHY",
         })
     }
 }

@@ -66,6 +66,7 @@ impl World {
                 self.trace.line(now, || format!("{} {}", owner.id, brief_input(&input)));
             }
             self.judges.promises.hears(&input);
+            self.judges.why.hears(owner.id, &input);
             process.node.step(clock, input, &mut process.store, &mut effects);
         }
         self.judges.turns.begins(&process.node);
@@ -74,6 +75,7 @@ impl World {
             .turns
             .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
         self.judges.commands.judge(owner.id, &process.node)?;
+        self.judges.why.answers(owner.id, &effects);
         // In a scenario the world's time stands still.
         if !self.is_manual {
             self.judges.promises.judge(&process.node, &effects, now)?;

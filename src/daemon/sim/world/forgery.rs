@@ -25,7 +25,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 "Get List Children ShowPair Activities ListActivities ShowRequest Operations Ledger Changes History",
             ) || is_among(
                 "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
-            ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf")
+            ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect")
                 || matches!(request, Request::SignCertificate { user: None, .. })
         }
         Role::Writer => is_among("Write TryWrite TracedWrite") || may_ask(Role::Viewer, request),

@@ -82,6 +82,11 @@ impl World {
                 self.tell_space(machine);
             }
         }
+        for machine in &self.machines {
+            if let Some(process) = &machine.process {
+                self.judges.why.judge(machine.id, &process.node)?;
+            }
+        }
         if self.bug != PlantedBug::SkipsAWrite {
             // That one the cluster is to find by itself, in time for the last look.
             self.compare_rows()?;
