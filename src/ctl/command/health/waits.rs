@@ -1,0 +1,49 @@
+//! Findings for whatever waits longer than it should.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::findings::{Found, Severity};
+use crate::link::Cluster;
+use crate::render::shell::command;
+use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
+
+/// The finding of an overdue wait; `None` where another one reports it. A new code must be decided here.
+fn finding_of(code: WaitCode) -> Option<(&'static str, Severity)> {
+    use WaitCode::*;
+    match code {
+        NodeRefused => Some(("NODE_REFUSED", Severity::Warn)),
+        Throttled => Some(("CALLER_THROTTLED", Severity::Warn)),
+        Apply => Some(("SHARD_NOT_APPLYING", Severity::Critical)),
+        NodeSilent | Checkpoint | Forward | Waking | Transfer | Commit | Outcome | Snapshot | FollowerBehind
+        | Joint | Order => Some(("WAIT_LONG", Severity::Warn)),
+        DiskSlow | DiskShort | DiskFull | NoQuorum | LeaderSilent | Election | EntryBlocked | Damaged | Frozen
+        | Sealed | Messages | Parked | Cooldown | Verify | Watch => None,
+    }
+}
+
+pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+    let is_down = |object: &Object| matches!(object, Object::Node(node) if !cluster.answered.contains_key(node));
+    let mut by_code: BTreeMap<WaitCode, Vec<&Wait>> = BTreeMap::new();
+    for (_, wait) in cluster.waits().filter(|(_, wait)| wait.is_overdue()) {
+        // NODE_DOWN is the finding for these.
+        let follows = wait.on.iter().any(is_down) || wait.code == WaitCode::NodeSilent && is_down(&wait.of);
+        if !follows {
+            by_code.entry(wait.code).or_default().push(wait);
+        }
+    }
+    for (code, waits) in by_code {
+        let Some((finding, severity)) = finding_of(code) else {
+            continue;
+        };
+        let names: BTreeSet<String> = waits.iter().map(|wait| cluster.name_of(&wait.of)).collect();
+        let what = match code {
+            WaitCode::NodeSilent => format!("{} answers here, and is not heard by all nodes", some_of(&names)),
+            _ => format!("{} {}", some_of(&names), code.what()),
+        };
+        let oldest = waits
+            .iter()
+            .max_by_key(|wait| wait.for_ms)
+            .expect("a group has a member");
+        let next = command!("isxctl why {}", cluster.name_of(&oldest.of));
+        found.add(finding, severity, Some(oldest.for_ms), what, next);
+    }
+}
