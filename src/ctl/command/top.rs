@@ -1,0 +1,192 @@
+//! `isxctl top`: the busiest nodes, shards and entities, and the shards whose messages wait.
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use crate::args::within;
+use crate::command::shard::view::service_of;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::link::Cluster;
+use crate::link::traffic::{LAST, Load, Rate, per_second};
+use crate::render::table::{Cell, Listing};
+use crate::render::text::{millis, named, size, span};
+use isx_protocol::id::NodeId;
+use isx_protocol::key::Position;
+use isx_protocol::request::NodeStatus;
+use isx_protocol::shard_map::ShardDescriptor;
+use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
+
+/// What is ranked, and by what.
+#[derive(Debug, Clone, Args)]
+pub struct TopArgs {
+    /// What is ranked
+    #[arg(value_enum, default_value = "nodes")]
+    what: What,
+    /// The greatest of this comes first; lag for messages, else qps, if not given
+    #[arg(long, value_enum)]
+    by: Option<By>,
+    /// Over this time
+    #[arg(long, value_name = "SPAN", value_parser = within(LAST), default_value = "30s")]
+    last: Duration,
+    /// At most this many
+    #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum What {
+    /// By the requests that callers send them
+    Nodes,
+    /// By the requests for their keys
+    Shards,
+    /// Estimated from a sample
+    Entities,
+    /// Sending shards, by their oldest message that is not applied
+    Messages,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum By {
+    /// Requests per second
+    Qps,
+    /// Bytes per second
+    Bytes,
+    /// The mean time of a request
+    Latency,
+    /// Entries that a copy is behind; the age of a message
+    Lag,
+}
+
+/// An item with its traffic, and its lag where it has one.
+type Row<T> = (T, Rate, Option<u64>);
+
+fn ranked<T>(mut rows: Vec<Row<T>>, args: &TopArgs) -> Vec<Row<T>> {
+    let key = |(_, rate, lag): &Row<T>| match args.by.unwrap_or(By::Qps) {
+        By::Qps => rate.requests,
+        By::Bytes => rate.bytes,
+        By::Latency => rate.mean_us().unwrap_or(0) as f64,
+        By::Lag => lag.unwrap_or(0) as f64,
+    };
+    rows.sort_by(|a, b| key(b).total_cmp(&key(a)));
+    rows.truncate(args.limit as usize);
+    rows
+}
+
+fn with_rates<T>(listing: Listing<'_, Row<T>>) -> Listing<'_, Row<T>> {
+    listing
+        .column("REQ/S", "requestsPerSecond", |row| per_second(row.1.requests))
+        .column("WRITES/S", "writesPerSecond", |row| per_second(row.1.writes))
+        .column("BYTES/S", "bytesPerSecond", |row| {
+            (size(row.1.bytes as u64), row.1.bytes as u64)
+        })
+        .column("LATENCY", "meanUs", |row| time(row.1.mean_us()))
+}
+
+fn time(us: Option<u64>) -> Cell {
+    us.map(|us| (millis(us), us)).into()
+}
+
+fn print<T>(env: &Environment, cluster: &Cluster, mut listing: Listing<'_, T>) -> Ended {
+    listing.about = cluster.envelope();
+    env.print_listing(&listing)
+}
+
+pub(crate) async fn run(env: &Environment, args: TopArgs) -> Ended {
+    match (args.what, args.by) {
+        (What::Messages, Some(By::Qps | By::Bytes | By::Latency)) => {
+            return Err(CtlError::new(exit::USAGE, "messages are ranked by lag only"));
+        }
+        (What::Entities, Some(By::Lag)) => {
+            return Err(CtlError::new(exit::USAGE, "entities have no lag; their shards have"));
+        }
+        _ => {}
+    }
+    let (mut cluster, client) = (Cluster::ask(env).await?, env.connect().await?);
+    let load = Load::ask(&mut cluster, &client, args.last).await;
+    client.close().await;
+    let ended = match args.what {
+        What::Nodes => print(env, &cluster, nodes(&cluster, &load, &args)),
+        What::Shards => print(env, &cluster, shards(&cluster, &load, &args)),
+        What::Entities => print(env, &cluster, entities(&cluster, &load, &args)),
+        What::Messages => print(env, &cluster, messages(&cluster, &args)),
+    };
+    load.say_what_is_missing(env, &cluster);
+    ended
+}
+
+fn nodes<'a>(cluster: &'a Cluster, load: &Load, args: &TopArgs) -> Listing<'a, Row<&'a NodeStatus>> {
+    let leaders = cluster.leaders();
+    let rows = cluster.answered.iter().map(|(node, status): (&NodeId, _)| {
+        let behind = status
+            .replicas
+            .iter()
+            .filter_map(|copy| Some(leaders.get(&copy.shard.id)?.1.committed.saturating_sub(copy.applied)));
+        (status, load.nodes.get(node).copied().unwrap_or_default(), behind.max())
+    });
+    let percent = |percent: u32| (format!("{percent} %"), percent);
+    with_rates(
+        Listing::new("isx.top.nodes/1").column("NODE", "node", |row: &Row<&NodeStatus>| cluster.node_name(row.0.node)),
+    )
+    .column("READ P99", "readP99Us", |row| time(row.0.load.read_p99_us))
+    .column("WRITE P99", "writeP99Us", |row| time(row.0.load.write_p99_us))
+    .column("CORE", "corePercent", move |row| percent(row.0.load.core_percent))
+    .column("DISK", "diskPercent", move |row| percent(row.0.load.disk_percent))
+    .column("SYNC", "logSyncUs", |row| time(Some(row.0.log_sync_us)))
+    .column("MEMORY", "memoryBytes", |row| {
+        (size(row.0.load.memory_bytes), row.0.load.memory_bytes)
+    })
+    .column("LAG", "lag", |row| row.2)
+    .with(ranked(rows.collect(), args))
+}
+
+fn shards<'a>(cluster: &'a Cluster, load: &Load, args: &TopArgs) -> Listing<'a, Row<&'a ShardDescriptor>> {
+    let rows = cluster
+        .in_order()
+        .into_iter()
+        .map(|health| (health.shard, load.of_shard(health.shard.id), health.lag));
+    let listing = Listing::new("isx.top.shards/1")
+        .column("SHARD", "shard", |row: &Row<&ShardDescriptor>| row.0.id.to_string())
+        .column("SERVICE", "service", |row| service_of(row.0))
+        .column("LEADER", "leader", |row| {
+            cluster.health_of(row.0).leader.map(|(node, _)| cluster.node_name(node))
+        });
+    with_rates(listing)
+        .column("LAG", "lag", |row| row.2)
+        .with(ranked(rows.collect(), args))
+}
+
+fn entities<'a>(cluster: &'a Cluster, load: &'a Load, args: &TopArgs) -> Listing<'a, Row<&'a Position>> {
+    let rows = load.entities.iter().map(|(key, rate)| (key, *rate, None));
+    let listing = Listing::new("isx.top.entities/1")
+        .column("ENTITY", "entity", |row: &Row<&Position>| named(row.0))
+        .column("SHARD", "shard", |row| {
+            cluster.shard_of(row.0).map(|shard| shard.id.to_string())
+        });
+    with_rates(listing).with(ranked(rows.collect(), args))
+}
+
+fn messages<'a>(cluster: &'a Cluster, args: &TopArgs) -> Listing<'a, &'a Wait> {
+    let waits = cluster.waits().map(|(_, wait)| wait);
+    let mut waits: Vec<&Wait> = waits
+        .filter(|wait| matches!(wait.code, WaitCode::Messages | WaitCode::Parked))
+        .collect();
+    waits.sort_by_key(|wait| std::cmp::Reverse(wait.for_ms));
+    waits.truncate(args.limit as usize);
+    Listing::new("isx.top.messages/1")
+        .column("FROM", "from", |wait: &&Wait| wait.of.to_string())
+        .column("TO", "to", |wait| {
+            Cell::or_dash(&some_of(wait.on.iter().map(Object::to_string)))
+        })
+        .column("STATE", "state", |wait| {
+            if wait.code == WaitCode::Parked {
+                "parked"
+            } else {
+                "pending"
+            }
+        })
+        .column("OLDEST", "oldestMs", |wait| (span(wait.for_ms), wait.for_ms))
+        .column("PAIR", "pair", |wait| wait.detail.clone())
+        .with(waits)
+}
