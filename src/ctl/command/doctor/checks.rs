@@ -1,0 +1,268 @@
+//! The checks of one node.
+use std::collections::BTreeMap;
+
+use crate::command::node::view::disk_used;
+use crate::link::Cluster;
+use crate::render::shell::command;
+use crate::render::text::{millis, size, span, timestamp};
+use isx_protocol::id::NodeId;
+use isx_protocol::inspection::{Host, Path};
+use isx_protocol::request::NodeStatus;
+use isx_protocol::waits::{Object, WaitCode, some_of};
+
+/// Times in logs and listings mislead from here on. Unit: ms.
+const CLOCK_OFF_MS: u64 = 500;
+/// What `isxd` asks the kernel for. Unit: bytes.
+const UDP_BUFFER: u64 = 4 << 20;
+/// A connection needs one each for HTTP, and the store one for each of its files.
+const FILES_LEAST: u64 = 1_024;
+/// Every write waits for a sync. Unit: us.
+const SYNC_P99_US: u64 = 100_000;
+/// Where the planner stops filling a disk by default. Unit: percent.
+const DISK_FULL_PERCENT: u64 = 85;
+/// QUIC's throughput falls with more. Unit: percent.
+const LOSS_PERCENT: f64 = 2.0;
+/// Fewer packets say nothing about loss.
+const LOSS_FROM_PACKETS: u64 = 500;
+
+/// A node's machine, and its clock against this one's.
+pub(super) struct Examined {
+    pub(super) host: Host,
+    /// Unit: ms.
+    pub(super) ahead_ms: i64,
+    /// How wrong that may be: half the round trip. Unit: ms.
+    pub(super) error_ms: u64,
+}
+
+pub(super) struct Check {
+    pub(super) name: &'static str,
+    pub(super) node: String,
+    pub(super) detail: String,
+    pub(super) fix: Option<String>,
+    is_known: bool,
+}
+
+impl Check {
+    pub(super) fn result(&self) -> &'static str {
+        match (&self.fix, self.is_known) {
+            (Some(_), _) => "FIX",
+            (None, true) => "OK",
+            (None, false) => "UNKNOWN",
+        }
+    }
+}
+
+/// What was measured, and the remedy where it is not well; `None` where the node does not know.
+type Found = Option<(String, Option<String>)>;
+
+fn found(detail: String, is_ill: bool, fix: impl Into<String>) -> Found {
+    Some((detail, is_ill.then(|| fix.into())))
+}
+
+pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, nodes: &[NodeId]) -> Vec<Check> {
+    let mut offsets: Vec<(i64, u64)> = examined.values().map(|node| (node.ahead_ms, node.error_ms)).collect();
+    offsets.sort_unstable();
+    let median = offsets.get(offsets.len() / 2).copied().unwrap_or_default();
+    let mut checks = Vec::new();
+    for &id in nodes {
+        let node = cluster.node_name(id);
+        let results = match (cluster.answered.get(&id), examined.get(&id)) {
+            (Some(status), Some(own)) => vec![
+                ("clock", clock(own, median)),
+                ("network", network(cluster, id, &own.host)),
+                ("udp-buffers", udp_buffers(&own.host)),
+                ("open-files", open_files(&own.host)),
+                ("memory", memory(&own.host, status)),
+                ("disk-sync", disk_sync(&own.host, status)),
+                ("disk-space", disk_space(status)),
+                ("certificate", certificate(status)),
+                ("version", version(cluster, status)),
+                ("key-files", key_files(&own.host)),
+            ],
+            _ => {
+                let why = cluster.silent.get(&id).map_or("no answer", String::as_str);
+                vec![("answers", found(why.to_owned(), true, command!("isxctl why {}", node)))]
+            }
+        };
+        checks.extend(results.into_iter().map(|(name, found)| {
+            let is_known = found.is_some();
+            let (detail, fix) = found.unwrap_or_else(|| ("its system does not say".to_owned(), None));
+            Check {
+                name,
+                node: node.clone(),
+                detail,
+                fix,
+                is_known,
+            }
+        }));
+    }
+    checks
+}
+
+fn clock(own: &Examined, (median_ms, its_error_ms): (i64, u64)) -> Found {
+    let (ahead_ms, error_ms) = (own.ahead_ms - median_ms, own.error_ms + its_error_ms);
+    let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
+    let detail = format!(
+        "{} {side} the median of all nodes, give or take {}",
+        span(ahead_ms.unsigned_abs()),
+        span(error_ms)
+    );
+    found(
+        detail,
+        ahead_ms.unsigned_abs() > CLOCK_OFF_MS + error_ms,
+        "timedatectl set-ntp true",
+    )
+}
+
+/// Whether one node has a connection to another, and hears from it.
+pub(super) fn hears(cluster: &Cluster, node: NodeId, other: NodeId) -> bool {
+    cluster.answered.get(&node).is_some_and(|status| {
+        let is_silent = status
+            .waits
+            .iter()
+            .any(|wait| wait.code == WaitCode::NodeSilent && wait.of == Object::Node(other));
+        !is_silent && status.peers.iter().any(|peer| peer.node == other && peer.connected)
+    })
+}
+
+pub(super) fn loss_percent(path: &Path) -> f64 {
+    100.0 * path.lost as f64 / path.sent.max(1) as f64
+}
+
+fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
+    // One that is down has a check of its own.
+    let others = || cluster.answered.keys().copied().filter(|other| *other != id);
+    let cut: Vec<String> = others()
+        .filter(|other| !hears(cluster, id, *other))
+        .map(|other| cluster.node_name(other))
+        .collect();
+    if !cut.is_empty() {
+        return found(
+            format!("does not hear {}", some_of(cut)),
+            true,
+            "let UDP pass between the nodes' ports, both ways",
+        );
+    }
+    let paths = || host.paths.iter().filter(|path| cluster.answered.contains_key(&path.to));
+    let is_lossy = |path: &&Path| path.sent >= LOSS_FROM_PACKETS && loss_percent(path) > LOSS_PERCENT;
+    if let Some(path) = paths().find(is_lossy) {
+        let detail = format!(
+            "{:.1} % of the packets to {} are lost",
+            loss_percent(path),
+            cluster.node_name(path.to)
+        );
+        return found(detail, true, "look for drops with `netstat -su` and `ip -s link`");
+    }
+    let mut detail = format!("hears all {} others", others().count());
+    if let (Some(slowest), Some(mtu)) = (
+        paths().map(|path| path.round_trip_us).max(),
+        paths().map(|path| path.mtu).min(),
+    ) {
+        detail += &format!("; round trip up to {}, MTU from {mtu}", millis(slowest));
+    }
+    Some((detail, None))
+}
+
+fn udp_buffers(host: &Host) -> Found {
+    let (receive, send) = host.udp_buffers?;
+    let fix = format!("sysctl -w net.core.rmem_max={UDP_BUFFER} net.core.wmem_max={UDP_BUFFER}");
+    found(
+        format!("{} to receive, {} to send", size(receive), size(send)),
+        receive.min(send) < UDP_BUFFER,
+        fix,
+    )
+}
+
+fn open_files(host: &Host) -> Found {
+    let (open, limit) = host.files?;
+    found(
+        format!("{open} of {limit}"),
+        limit < FILES_LEAST || open > limit / 10 * 8,
+        "set LimitNOFILE=65536 in the unit of isxd",
+    )
+}
+
+fn memory(host: &Host, status: &NodeStatus) -> Found {
+    let (used, limit) = (status.load.memory_bytes, host.memory_limit?);
+    let detail = format!(
+        "{} used, {} set, {} there",
+        size(used),
+        size(host.memory_setting),
+        size(limit)
+    );
+    found(
+        detail,
+        used.max(host.memory_setting) > limit / 10 * 9,
+        "lower `runtime.memory`, or give the node more memory",
+    )
+}
+
+fn disk_sync(host: &Host, status: &NodeStatus) -> Found {
+    let ((median, p99), now) = (host.sync_us?, status.log_sync_us);
+    let detail = format!(
+        "p50 {}, p99 {}; lately up to {}",
+        millis(median),
+        millis(p99),
+        millis(now)
+    );
+    let is_slow = status.waits.iter().any(|wait| wait.code == WaitCode::DiskSlow);
+    found(
+        detail,
+        is_slow || p99 > SYNC_P99_US,
+        "see who else uses the disk with `iostat -x 1`, or put `node.data_dir` on a faster one",
+    )
+}
+
+fn disk_space(status: &NodeStatus) -> Found {
+    let used = disk_used(status)?;
+    let is_short = status
+        .waits
+        .iter()
+        .any(|wait| matches!(wait.code, WaitCode::DiskShort | WaitCode::DiskFull));
+    found(
+        format!("{} free, {used} % used", size(status.disk_free_bytes)),
+        is_short || used > DISK_FULL_PERCENT,
+        "make room, or add a node: isxctl node add",
+    )
+}
+
+fn certificate(status: &NodeStatus) -> Found {
+    match status.findings.iter().find(|text| text.starts_with("CERTIFICATE_")) {
+        Some(finding) => found(finding.clone(), true, "isxctl cert status"),
+        None => (status.certificate_ends_ms > 0)
+            .then(|| (format!("good until {}", timestamp(status.certificate_ends_ms)), None)),
+    }
+}
+
+fn version(cluster: &Cluster, status: &NodeStatus) -> Found {
+    let same = cluster
+        .answered
+        .values()
+        .filter(|other| other.version == status.version)
+        .count();
+    let is_odd = same * 2 <= cluster.answered.len() && same < cluster.answered.len();
+    found(
+        format!("{}, as on {same} of {} nodes", status.version, cluster.answered.len()),
+        is_odd,
+        "finish the upgrade: isxctl node restart-order",
+    )
+}
+
+fn key_files(host: &Host) -> Found {
+    let open = host
+        .key_files
+        .iter()
+        .find(|(_, mode)| mode.is_some_and(|mode| mode & 0o077 != 0));
+    match open {
+        Some((path, mode)) => found(
+            format!("{path} has mode {:o}", mode.unwrap_or_default() & 0o777),
+            true,
+            command!("chmod 600 {}", path),
+        ),
+        None => host
+            .key_files
+            .iter()
+            .all(|(_, mode)| mode.is_some())
+            .then(|| ("only their owner can read them".to_owned(), None)),
+    }
+}
