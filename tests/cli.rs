@@ -157,6 +157,7 @@ impl Place {
                 "traffic   ",
                 "messages  ",
                 "data      ",
+                "load      ",
                 "directory led by ",
                 "directory no leader ",
                 "disk      ",

@@ -3,11 +3,11 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgAction, Args, ColorChoice, ValueEnum};
 
 use crate::render::shell::Typed;
 use crate::render::table::{Filter, Format};
-use crate::render::text::size;
+use crate::render::text::{Times, Units, size};
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::RequestId;
 use isx_protocol::units::{ANY, REQUEST, SpanRange, parse_size};
@@ -67,6 +67,26 @@ pub struct Global {
     /// Check and show, change nothing
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub dry_run: bool,
+    /// Where a shard has no quorum, show what its surviving copy holds, marked as stale
+    #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
+    pub stale: bool,
+    /// Print data and errors only: no remarks, no progress
+    #[arg(short, long, global = true, help_heading = GLOBAL, hide_short_help = true)]
+    pub quiet: bool,
+    /// Say on standard error which nodes were asked, and the time taken; twice: with which files
+    #[arg(short, long, global = true, action = ArgAction::Count, help_heading = GLOBAL, hide_short_help = true)]
+    pub verbose: u8,
+    /// When verdicts have colours and progress is drawn; auto: on a terminal, unless `NO_COLOR` is set
+    #[arg(long, global = true, value_enum, default_value = "auto", value_name = "WHEN", help_heading = GLOBAL,
+          hide_short_help = true)]
+    pub color: ColorChoice,
+    /// How tables show sizes
+    #[arg(long, global = true, value_enum, default_value = "binary", help_heading = GLOBAL, hide_short_help = true)]
+    pub units: Units,
+    /// How tables show points in time
+    #[arg(long, global = true, value_enum, default_value = "utc", value_name = "STYLE", help_heading = GLOBAL,
+          hide_short_help = true)]
+    pub time: Times,
     /// The command line as it was typed.
     #[arg(skip)]
     pub typed: Typed,
@@ -92,6 +112,14 @@ pub enum Danger {
     Moderate,
     /// It wants a name typed, or given with `--confirm`, where copies or data may be lost; else it asks like a moderate one.
     Severe,
+}
+
+/// How much of a list that may be long is shown.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Limit {
+    /// At most this many rows, after --filter and --sort; tables stop at 500 if not given
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
+    pub limit: Option<u32>,
 }
 
 /// A switch.

@@ -7,7 +7,7 @@
 //! ca.pem ca.key               the cluster's authority
 //! admin.pem admin.key         the operator's identity
 //! curl                        settings with which `curl -K` reaches the HTTP gateway as the operator
-//! n1/isxd.toml n1/node.pem n1/node.key n1/data/ n1/log n1/pid
+//! n1/isxd.toml n1/node.pem n1/node.key n1/data/ n1/log n1/pid n1/faults
 //! ```
 use crate::render::shell::command;
 use std::ffi::OsStr;
@@ -29,12 +29,14 @@ use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::settings::{DAEMON_KEYS, variable};
 use isx_security::ca;
 
+mod faults;
 mod founding;
 mod gateway;
 mod ports;
 
 use founding::context_of;
 
+pub(crate) use faults::edit_faults;
 pub use gateway::curl;
 
 pub use founding::{Cuts, NewNode, NewService, SERVICES, check, init, init_with, usual_services, usual_signers};
@@ -352,6 +354,8 @@ fn daemon() -> Result<Command, DevError> {
 pub fn start<'a>(nodes: &[&'a LocalNode]) -> Result<Vec<Started<'a>>, DevError> {
     for node in nodes {
         check_port(node)?;
+        // Damage happens once, and not again with each start.
+        edit_faults(node, |faults| faults.damaged.clear())?;
     }
     gateway::open(nodes)?;
     let mut started = Vec::new();
@@ -366,6 +370,7 @@ pub fn start<'a>(nodes: &[&'a LocalNode]) -> Result<Vec<Started<'a>>, DevError> 
             .stdin(Stdio::null())
             .stdout(log)
             .stderr(errors)
+            .env(variable("dev.faults"), faults::path(node))
             .env_remove("NOTIFY_SOCKET");
         // A group of its own: Ctrl-C at this terminal is not for it.
         command.process_group(0);
@@ -571,7 +576,7 @@ fn file(what: &'static str, path: &Path, source: io::Error) -> DevError {
     }
 }
 
-const FIRST_PORT: u16 = 7401;
+pub(crate) const FIRST_PORT: u16 = 7401;
 
 impl From<DevError> for CtlError {
     fn from(error: DevError) -> Self {

@@ -2,16 +2,17 @@
 use std::cell::{Cell, RefCell};
 use std::io::{self, IsTerminal};
 use std::path::Path;
+use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::args::{Danger, Global};
+use crate::args::{Danger, Global, Limit};
 use crate::error::{CtlError, Done};
 use crate::render::json;
 use crate::render::shell::command;
 use crate::render::table::{Format, Listing, Shape};
-use crate::render::text::{now_ms, timestamp};
-use crate::render::visible;
+use crate::render::text::{now_ms, span, timestamp};
+use crate::render::{visible, yaml};
 use crate::screen::{self, Progress, Text, pager, tell, waiting};
 use crate::{exit, journal};
 use isx_client::context::{Context, Contexts};
@@ -157,13 +158,51 @@ impl Environment {
         if self.global.watch.is_none() {
             waiting::wait_for(format!("connecting to {}", options.endpoints.join(", ")));
         }
+        let (ca, endpoints) = (options.identity.ca.display().to_string(), options.endpoints.join(", "));
+        self.explain(2, &format!("certificate {}, authority {ca}", certificate.display()));
+        let began = Instant::now();
         let connected = Client::connect(options).await;
+        let how = if connected.is_ok() {
+            "connected"
+        } else {
+            "not connected"
+        };
+        self.explain(
+            1,
+            &format!("{how} after {}: {endpoints}", span(began.elapsed().as_millis() as u64)),
+        );
         if self.global.watch.is_none() && connected.is_ok() {
             waiting::wait_for(THE_CLUSTER);
         }
         let client = connected.map_err(|error| not_connected(error, &certificate))?;
         self.clients.borrow_mut().push(client.clone());
         Ok(client)
+    }
+
+    /// A remark for `-v`, or for `-vv` at level 2.
+    fn explain(&self, level: u8, text: &str) {
+        if self.global.verbose >= level {
+            tell(&format!("isxctl: {text}\n"));
+        }
+    }
+
+    /// For `-v`: what the command has cost.
+    pub(crate) fn explain_end(&self, began: Instant) {
+        let counters = self.clients.borrow().iter().map(Client::counters).collect::<Vec<_>>();
+        let sum = |of: fn(&isx_client::Counters) -> u64| counters.iter().map(of).sum::<u64>();
+        let (dials, retries, hedges) = (sum(|of| of.dials), sum(|of| of.retries), sum(|of| of.hedges));
+        let took = span(began.elapsed().as_millis() as u64);
+        self.explain(
+            1,
+            &format!("took {took}: dials {dials}, retries {retries}, hedges {hedges}"),
+        );
+    }
+
+    /// Closes the connections of one look, so that `--watch` does not collect them.
+    pub(crate) async fn disconnect(&self) {
+        for client in self.clients.take() {
+            client.close().await;
+        }
     }
 
     /// The error that a command ends with knows what its last step did. What earlier steps did, what became of requests whose
@@ -254,7 +293,7 @@ impl Environment {
                 "this command has no names to print with -o name; -o plain, json and jsonl go with every command",
             )),
             Format::Name => self.put_out(text, Text::Data),
-            Format::Json | Format::Jsonl | Format::Plain => self.print_json(&json::message(text)),
+            Format::Json | Format::Yaml | Format::Jsonl | Format::Plain => self.print_json(&json::message(text)),
         }
     }
 
@@ -273,7 +312,15 @@ impl Environment {
 
     /// Prints data. In a file or a pipe JSON stays byte for byte, and other text keeps all but its control characters.
     pub(crate) fn print_document(&self, text: &str) -> Ended {
-        self.put_out(text, self.data())
+        self.put_out(&self.as_asked(text), self.data())
+    }
+
+    /// Commands make JSON where YAML is wanted. What is no single document, such as a script, stays as it is.
+    fn as_asked<'t>(&self, text: &'t str) -> std::borrow::Cow<'t, str> {
+        match self.format() == Format::Yaml && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok() {
+            true => yaml::from_json(text).into(),
+            false => text.into(),
+        }
     }
 
     fn data(&self) -> Text {
@@ -329,10 +376,36 @@ impl Environment {
         let text = listing.render(self.format(), &shape).map_err(wrong)?;
         match self.global.watch.is_some() || self.global.no_pager {
             true => self.print_document(&text)?,
-            false => self.heard(screen::print_list(&text, self.data()))?,
+            false => self.heard(screen::print_list(&self.as_asked(&text), self.data()))?,
         };
         self.say_left_out(&left_out);
         Ok(exit::OK)
+    }
+
+    /// Prints the beginning of a list that may be long. A table gets its summary on standard error.
+    pub(crate) fn print_summed_up<T>(&self, mut listing: Listing<'_, T>, limit: Limit, summary: &str) -> Ended {
+        const ROWS_USUAL: u32 = 500;
+        let is_table = self.format().is_table();
+        let limit = limit
+            .limit
+            .or(is_table.then_some(ROWS_USUAL))
+            .map_or(usize::MAX, |limit| limit as usize);
+        let dropped = listing.keep_first(limit, &self.shape);
+        let dropped = dropped.map_err(|why| CtlError::new(exit::USAGE, why))?;
+        if dropped > 0 {
+            listing
+                .next
+                .push(self.again(&["--limit="], &["--limit", &(limit + dropped).to_string()]));
+        }
+        let ended = self.print_listing(&listing)?;
+        let shape = &self.shape;
+        if is_table && shape.headers && shape.columns.is_empty() && shape.filters.is_empty() {
+            self.say(summary);
+        }
+        if let Some(again) = listing.next.last().filter(|_| dropped > 0) {
+            self.say(&format!("{dropped} more are not shown: {again}"));
+        }
+        Ok(ended)
     }
 
     /// Prints a text for people with a table below it, which keeps to the terminal as a list does.
@@ -366,8 +439,8 @@ impl Environment {
     /// words are a document of their own there.
     pub(crate) fn say(&self, text: &str) {
         match self.format() {
-            _ if self.global.watch.is_some() => {}
-            Format::Json => {}
+            _ if self.global.watch.is_some() || self.global.quiet => {}
+            Format::Json | Format::Yaml => {}
             Format::Jsonl => tell(&format!(
                 "{}\n",
                 self.global.typed.json_here(json::message(&self.here(text)))

@@ -14,7 +14,7 @@ use isx_security::files::identity;
 pub(crate) const MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Arguments that name a file to be written. All others of their type name one that is read.
-pub(crate) const WRITTEN: [&str; 3] = ["out", "plan_out", "rejects"];
+pub(crate) const WRITTEN: [&str; 5] = ["bundle", "out", "plan_out", "rejects", "svg"];
 
 /// Beginnings of files that are not UTF-8 text: what such a file is, and the command that makes text of it.
 const FOREIGN: [(&[u8], &str, &str); 8] = [

@@ -1,9 +1,11 @@
 //! What commands ask a cluster: every node directly, so that whatever answers is shown.
 pub(crate) mod amount;
 pub(crate) mod gateway;
+pub(crate) mod inspect;
 #[cfg(test)]
 pub(crate) mod sample;
 pub(crate) mod shard;
+pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -20,10 +22,12 @@ use crate::render::text::{span, timestamp};
 use crate::screen::waiting;
 use isx_client::{Client, ClientError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::key::Position;
 use isx_protocol::op::Intent;
 use isx_protocol::operator::Policy;
 use isx_protocol::request::{NodeStatus, Request, Response};
 use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ServiceInfo, ShardDescriptor};
+use isx_protocol::waits::{Object, Wait, some_of};
 
 /// What all nodes that answered know together.
 pub(crate) struct Cluster {
@@ -42,6 +46,8 @@ pub(crate) struct Cluster {
     pub(crate) as_of_ms: u64,
     /// How long asking took: the answers are of that time. Unit: ms.
     pub(crate) took_ms: u64,
+    /// Whether a copy speaks for a shard that has no quorum.
+    pub(crate) takes_stale: bool,
 }
 
 /// What each node says of itself. Who waits is told which of them have not answered.
@@ -132,6 +138,7 @@ impl Cluster {
         Ok(Self {
             as_of_ms,
             took_ms,
+            takes_stale: env.global.stale,
             nodes,
             answered,
             silent,
@@ -207,6 +214,43 @@ impl Cluster {
             .min()
     }
 
+    /// Everything that waits, with the node that reports it.
+    pub(crate) fn waits(&self) -> impl Iterator<Item = (NodeId, &Wait)> {
+        let statuses = self.answered.iter();
+        statuses.flat_map(|(&node, status)| status.waits.iter().map(move |wait| (node, wait)))
+    }
+
+    /// The shard that holds a key.
+    pub(crate) fn shard_of(&self, position: &Position) -> Option<&ShardDescriptor> {
+        let holding = self.shards.values().filter(|shard| shard.range.contains(position));
+        holding.max_by_key(|shard| shard.epoch)
+    }
+
+    /// Shards whose figures come from a copy without a quorum.
+    fn stale(&self) -> Vec<String> {
+        let shards = self.takes_stale.then(|| self.in_order()).into_iter().flatten();
+        let stale = shards.filter(|health| health.tolerance() < 0);
+        stale.map(|health| health.shard.id.to_string()).collect()
+    }
+
+    /// On standard error.
+    pub(crate) fn say_what_is_stale(&self, env: &Environment) {
+        if let stale @ [_, ..] = &self.stale()[..] {
+            env.say(&format!(
+                "stale: the figures of {} are those of copies without a quorum",
+                some_of(stale)
+            ));
+        }
+    }
+
+    /// As operators type it.
+    pub(crate) fn name_of(&self, object: &Object) -> String {
+        match object {
+            Object::Node(node) => self.node_name(*node),
+            other => other.to_string(),
+        }
+    }
+
     pub(crate) fn node_name(&self, id: NodeId) -> String {
         self.nodes
             .iter()
@@ -221,6 +265,7 @@ impl Cluster {
         for (node, why) in self.down() {
             env.say(&format!("{} does not answer: {why}", self.node_name(node)));
         }
+        self.say_what_is_stale(env);
     }
 
     /// What a JSON answer says of where it comes from.
@@ -238,6 +283,9 @@ impl Cluster {
         ];
         if !because.is_empty() {
             envelope.push(("missingBecause", because.into()));
+        }
+        if self.takes_stale {
+            envelope.push(("stale", json!(self.stale())));
         }
         envelope
     }

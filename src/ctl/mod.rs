@@ -24,6 +24,8 @@ mod screen;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
+use clap::ColorChoice;
+
 use args::Danger;
 pub use command::Cli;
 use command::topics;
@@ -43,6 +45,9 @@ pub fn run() -> u8 {
         let _ = screen::print(text, Text::Words);
         return exit::OK;
     }
+    if command::completion::answer(&arguments) {
+        return exit::OK;
+    }
     let cli = match Cli::read(&arguments) {
         Ok(cli) => cli,
         Err(error) => return usage(&error, &arguments),
@@ -58,6 +63,7 @@ pub fn run() -> u8 {
             screen::tell(&format!("warning: {told}\n"));
         }
     }
+    set_style(&cli, format);
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -77,10 +83,26 @@ pub fn run() -> u8 {
     }
 }
 
+fn set_style(cli: &Cli, format: Format) {
+    let global = &cli.global;
+    if format.is_table() {
+        render::text::set_style(global.units, global.time);
+    }
+    let is_wanted = match global.color {
+        ColorChoice::Auto => std::io::stdout().is_terminal() && !screen::is_plain(),
+        choice => choice == ColorChoice::Always,
+    };
+    screen::set_look(screen::Look {
+        is_coloured: is_wanted && format.is_table() && cli.command.has_verdicts(),
+        is_still: global.quiet || global.color == ColorChoice::Never,
+    });
+}
+
 fn report(error: &CtlError, format: Format) {
     screen::tell(&match format {
         Format::Json => json::pretty(&error.json()),
         Format::Jsonl => format!("{}\n", error.json()),
+        Format::Yaml => render::yaml::from_json(&error.json().to_string()),
         _ => format!("{}\n", error.text()),
     });
 }
@@ -128,7 +150,13 @@ fn usage(error: &clap::Error, arguments: &[std::ffi::OsString]) -> u8 {
 }
 
 async fn dispatch(cli: Cli, format: Format) -> Ended {
-    let Cli { global, command } = cli;
+    let Cli { mut global, command } = cli;
+    if global.stale && !command.takes_stale() {
+        return Err(CtlError::new(exit::USAGE, command::STALE));
+    }
+    if command.is_live() && format.is_table() && std::io::stdout().is_terminal() {
+        global.watch.get_or_insert(LIVE_EVERY);
+    }
     let watch = global.watch;
     let mut env = Environment::new(global, format);
     env.global.typed = command.typed(&env.global)?;
@@ -140,11 +168,13 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
                 "this command can't be tried without doing it",
             ));
         }
+        let began = Instant::now();
         let ended = tokio::select! {
             ended = command::run(&env, command) => ended,
             never = waiting::show() => match never {},
         };
         waiting::over();
+        env.explain_end(began);
         if ended.is_ok() && danger > Danger::Read {
             env.say_if_dry();
         }
@@ -165,16 +195,20 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
                 return Err(error);
             }
             match env.format() {
-                Format::Jsonl => env.print_document(&format!("{}\n", error.json()))?,
+                Format::Jsonl | Format::Yaml => env.print_document(&format!("{}\n", error.json()))?,
                 _ => env.print(&format!("{}\n", error.text()))?,
             };
         }
+        env.disconnect().await;
         if env.is_closed.get() {
             return Ok(exit::OK);
         }
         tokio::time::sleep(every.saturating_sub(began.elapsed())).await;
     }
 }
+
+/// How often a live table is drawn anew.
+const LIVE_EVERY: Duration = Duration::from_secs(2);
 
 /// Looking more often than this shows nothing new.
 const WATCH_MIN: Duration = Duration::from_millis(200);

@@ -5,11 +5,52 @@ pub(crate) mod waiting;
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::render::visible;
+
+/// What the operator wants beside plain text.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Look {
+    /// Verdicts have colours.
+    pub(crate) is_coloured: bool,
+    /// No spinners and no bars.
+    pub(crate) is_still: bool,
+}
+
+static LOOK: OnceLock<Look> = OnceLock::new();
+
+/// Holds for the rest of the process.
+pub(crate) fn set_look(look: Look) {
+    _ = LOOK.set(look);
+}
+
+fn look() -> Look {
+    LOOK.get().copied().unwrap_or_default()
+}
+
+/// Whether the environment asks for text without colours and movement.
+pub(crate) fn is_plain() -> bool {
+    std::env::var_os("NO_COLOR").is_some() || std::env::var("TERM").is_ok_and(|term| term == "dumb")
+}
+
+/// Verdicts in red, yellow and green. The words say the same without them.
+fn coloured(text: &str) -> String {
+    let paint = |part: &str| {
+        let word = part.trim_end_matches([' ', '\n']);
+        let colour = match word {
+            "CRITICAL" => 31,
+            "WARN" | "FIX" => 33,
+            "OK" => 32,
+            _ => return part.to_owned(),
+        };
+        format!("\x1b[{colour}m{word}\x1b[0m{}", &part[word.len()..])
+    };
+    text.split_inclusive([' ', '\n']).map(paint).collect()
+}
 
 /// Writes to standard error. A failure is ignored: the exit code still says how the command ended.
 pub(crate) fn tell(text: &str) {
@@ -63,6 +104,8 @@ pub(crate) fn print_list(text: &str, is: Text) -> io::Result<bool> {
 
 fn write(text: &str) -> io::Result<bool> {
     waiting::over();
+    let painted = look().is_coloured.then(|| coloured(text));
+    let text = painted.as_deref().unwrap_or(text);
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
@@ -130,8 +173,7 @@ impl Progress {
     }
 
     fn shown(length: Option<u64>, template: &str) -> Self {
-        let plain = std::env::var_os("NO_COLOR").is_some() || std::env::var("TERM").is_ok_and(|term| term == "dumb");
-        if !io::stderr().is_terminal() || plain {
+        if !io::stderr().is_terminal() || is_plain() || look().is_still {
             return Self::hidden();
         }
         let bar = length.map_or_else(ProgressBar::new_spinner, ProgressBar::new);

@@ -13,7 +13,7 @@ use isx_protocol::settings::TOOL_VARIABLES;
 use isx_protocol::units;
 
 /// What arguments may be, until one fits.
-const VALUES: [&str; 16] = [
+const VALUES: [&str; 17] = [
     "campaign/c-1",
     "1",
     "10s",
@@ -28,6 +28,7 @@ const VALUES: [&str; 16] = [
     "true",
     "viewer",
     "bash",
+    "heal",
     "a=b",
     "n1=127.0.0.1:7401",
 ];
@@ -87,7 +88,7 @@ fn complete(command: &Grammar, line: Vec<String>) -> Vec<String> {
                     // One of several, `<--merge <FILE>|--set <PATH=VALUE>>`, or one that is `[OPTIONAL]` elsewhere.
                     let arg = command
                         .get_arguments()
-                        .find(|arg| name.contains(arg.to_string().trim_matches(['[', ']'])));
+                        .find(|arg| name.contains(arg.to_string().trim_matches(['[', ']', '.'])));
                     given.push((arg.unwrap_or_else(|| panic!("{line:?}: no {name}: {error}")), 0));
                 }
             }
@@ -265,7 +266,7 @@ fn every_length_of_time_and_size_has_the_same_units() {
 }
 
 /// Arguments that name a file or a directory to read.
-const READ: [&str; 8] = [
+const READ: [&str; 10] = [
     "ca",
     "ca_key",
     "certificate",
@@ -274,6 +275,8 @@ const READ: [&str; 8] = [
     "key",
     "keys_from",
     "merge",
+    "plan",
+    "schema",
 ];
 
 /// Each argument that names a file is known as one that is read or as one that is written, and none is written that is read.

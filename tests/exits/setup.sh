@@ -43,6 +43,11 @@ isxctl dev up --nodes 1 --dir "$PWD/dev"
 isxctl context use c
 echo '{"key":"i-1","document":{"name":"a"}}' > good.jsonl
 printf '%s\n' '{"key":"i-1","document":{"name":"a"}}' '{"key":"i-2"}' > half.jsonl
+echo '{"op":"put","service":"campaign","key":"i-3","document":{"name":"a"}}' > batch.jsonl
+sed 's/"campaign"/"nowhere"/' batch.jsonl > nowhere.jsonl
+sed 's/"key"/"ifVersion":99,"key"/' batch.jsonl > conflict.jsonl
+cat batch.jsonl conflict.jsonl > mixed.jsonl
+echo 'cooldown = "5m"' > settings.toml
 cat > variables <<END
 LOCAL=$PWD
 DONE=$done

@@ -1,10 +1,13 @@
 //! Who did what from where.
+use std::time::Duration;
+
 use clap::Args;
 
+use crate::args::span;
 use crate::environment::{Ended, Environment};
 use crate::link::{ask, unexpected};
 use crate::render::table::Listing;
-use crate::render::text::{dash, timestamp};
+use crate::render::text::{dash, now_ms, timestamp};
 use isx_protocol::audit::{AUDIT_KEPT, AuditEntry, Outcome};
 use isx_protocol::operator::{Question, Told};
 use isx_protocol::request::{Request, Response};
@@ -15,6 +18,9 @@ pub struct AuditArgs {
     /// Show the latest COUNT entries
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=AUDIT_KEPT as i64))]
     limit: u32,
+    /// Show only those of the last while
+    #[arg(long, value_name = "SPAN", value_parser = span)]
+    since: Option<Duration>,
     /// Show only what this principal did
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
@@ -40,8 +46,13 @@ pub(crate) async fn run(env: &Environment, args: AuditArgs) -> Ended {
         return Err(unexpected());
     };
     client.close().await;
+    let since_ms = args
+        .since
+        .map_or(0, |since| now_ms().saturating_sub(since.as_millis() as u64));
     let wanted = |entry: &&AuditEntry| {
-        args.who.as_ref().is_none_or(|who| *who == entry.who) && (!args.refused || entry.outcome() != Outcome::Done)
+        entry.wall_ms >= since_ms
+            && args.who.as_ref().is_none_or(|who| *who == entry.who)
+            && (!args.refused || entry.outcome() != Outcome::Done)
     };
     let entries: Vec<&AuditEntry> = entries.iter().filter(wanted).collect();
     let older = entries.len().saturating_sub(args.limit as usize);

@@ -20,7 +20,7 @@ fn summaries(cluster: &Cluster) -> Value {
 }
 
 /// Numbers that may rightly become zero: how many nodes may still be lost.
-const MAY_FALL: [&str; 1] = ["/status/tolerance/nodes"];
+const MAY_FALL: [&str; 2] = ["/status/tolerance/nodes", "/status/tolerance/zones"];
 
 /// Places with a number above zero in `whole` that are zero in `part`.
 fn zeros(whole: &Value, part: &Value, at: &str, found: &mut Vec<String>) {

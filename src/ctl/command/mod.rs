@@ -1,18 +1,26 @@
 //! The command line: nouns. Each has a file or a folder with its verbs, their arguments and what they do.
 mod activity;
 mod audit;
+mod batch;
 mod bench;
 mod cert;
 mod client;
 mod cluster;
+pub(crate) mod completion;
+mod config;
 mod console;
 mod context;
 pub(crate) mod danger;
+mod demo;
 mod dev;
+mod doctor;
 mod entity;
+mod events;
 mod explain;
 pub(crate) mod health;
+mod heat;
 mod index;
+mod man;
 mod metrics;
 mod node;
 mod op;
@@ -28,14 +36,19 @@ mod service;
 mod settings;
 mod shard;
 mod simulate;
+mod slow;
 mod status;
 mod token;
+mod top;
 pub(crate) mod topics;
 mod user;
 mod version;
+mod why;
 
 #[cfg(test)]
 mod missing_tests;
+
+use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -110,7 +123,10 @@ impl Cli {
             Some(directory) => typed.with_dir(&directory),
             None => typed,
         };
-        this.global.danger = danger::of(&path(&matches));
+        this.global.danger = match this.command.is_muting() {
+            true => (Danger::Mild, true),
+            false => danger::of(&path(&matches)),
+        };
         Ok(this)
     }
 }
@@ -171,13 +187,37 @@ pub enum Command {
         exit_code: bool,
     },
     /// What is wrong with the cluster, finding by finding, and what to do about each
-    Health {
-        /// Only findings with this code, with an explanation
-        code: Option<String>,
-        /// End with 11 when health is WARN, with 12 when it is CRITICAL
-        #[arg(long)]
-        exit_code: bool,
-    },
+    #[command(before_help = "Examples:\n  isxctl health\n  isxctl health --mute NODE_DOWN --for 4h")]
+    Health(health::HealthArgs),
+    /// Why something waits: a chain of causes that ends in a person, a node, a rule or a resource
+    #[command(
+        before_help = "Examples:\n  isxctl why n2\n  isxctl why campaign/c-1\n  isxctl why campaign/c-1 profile/p-2\n  isxctl why op-1002"
+    )]
+    Why(why::WhyArgs),
+    /// What happened, when, and on whose order
+    #[command(
+        before_help = "Examples:\n  isxctl events --since 1h --about n2\n  isxctl events --kind setting,refusal --follow"
+    )]
+    Events(events::EventsArgs),
+    /// Examine the machines and the network: clocks, buffers, disks, certificates
+    #[command(before_help = "Examples:\n  isxctl doctor\n  isxctl doctor --node n2 --bundle isx.tar")]
+    Doctor(doctor::DoctorArgs),
+    /// The busiest nodes, shards or entities, or the oldest messages; live on a terminal
+    #[command(before_help = "Examples:\n  isxctl top\n  isxctl top entities --by bytes --last 5m")]
+    Top(top::TopArgs),
+    /// A heat map of key ranges over time
+    #[command(before_help = "Examples:\n  isxctl heat\n  isxctl heat --service campaign --last 10m --svg heat.svg")]
+    Heat(heat::HeatArgs),
+    /// Slow requests, and where their time went
+    #[command(
+        before_help = "Examples:\n  isxctl slow\n  isxctl slow --since 1h --min 200ms",
+        after_help = "Columns, as the NODE that the caller asked measures them:
+  QUEUE  behind other requests
+  RAFT   for other nodes: a majority, an election, or the leader that it was forwarded to
+  DISK   for the node's own log
+  APPLY  the round that applied and answered it"
+    )]
+    Slow(slow::SlowArgs),
     /// Campaigns
     #[command(
         subcommand,
@@ -199,6 +239,14 @@ pub enum Command {
         #[command(subcommand)]
         command: EntityCommand,
     },
+    /// Many writes from a file, each with its own outcome
+    #[command(
+        before_help = "Examples:\n  isxctl batch -f writes.jsonl\n  isxctl batch -f writes.jsonl --stop-on-error --resume-from 120",
+        after_help = "A line is {\"op\":\"put\",\"service\":\"campaign\",\"key\":\"c-1\",\"document\":{...}}. op is put, post, patch or \
+                      delete. A line may have ifVersion or ifAbsent, and a requestId, with which it has one effect however often the file \
+                      is run. A file with a wrong line changes nothing."
+    )]
+    Batch(batch::BatchArgs),
     /// What entities have with one another
     #[command(
         subcommand,
@@ -289,6 +337,12 @@ pub enum Command {
         before_help = "Examples:\n  isxctl cluster init --name prod --nodes n1=10.0.0.1:7401@a,n2=10.0.0.2:7401@b,n3=10.0.0.3:7401@c --out ./prod\n  isxctl cluster init --name one --nodes n1=127.0.0.1:7401 --out ./one"
     )]
     Cluster(ClusterCommand),
+    /// Settings of the cluster and of its nodes
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl config show\n  isxctl config set heal-after=10m\n  isxctl config explain runtime.memory"
+    )]
+    Config(config::ConfigCommand),
     /// Tokens for hosts that join, and for HTTP
     #[command(
         subcommand,
@@ -310,6 +364,8 @@ pub enum Command {
     /// A cluster on this machine, for development
     #[command(subcommand, before_help = "Examples:\n  isxctl dev up\n  isxctl dev kill n2")]
     Dev(DevCommand),
+    /// A guided run on a cluster of its own: split, join, drain, kill, heal, and the proof that nothing was lost
+    Demo,
     /// Known clusters
     #[command(
         subcommand,
@@ -318,18 +374,28 @@ pub enum Command {
     Context(ContextCommand),
     /// Load against the cluster, measured
     Bench(BenchArgs),
-    /// Plan for a made-up cluster of any size, and what happens to it; asks no cluster
+    /// What would happen to your cluster, or to a made-up one of any size; changes nothing
+    #[command(
+        before_help = "Examples:\n  isxctl simulate --lose n3\n  isxctl simulate --add 2@c --load x2\n  isxctl simulate --nodes 100 --shards 50000 --lose n3,n5"
+    )]
     Simulate(SimulateArgs),
     /// What an error's code means, offline
     Explain {
         /// Such as ISX-1201
         code: String,
     },
-    /// Completions for a shell, to standard output
+    /// Completions for a shell, with the names of your nodes, shards and services
+    #[command(before_help = "Example:\n  isxctl completion bash > ~/.local/share/bash-completion/completions/isxctl")]
     Completion {
         /// The shell
         #[arg(value_enum)]
         shell: clap_complete::Shell,
+    },
+    /// Write manual pages
+    Man {
+        /// The directory that they go to
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
     },
     /// Version of this program, and with --all of every node
     Version {
@@ -348,33 +414,78 @@ impl Command {
         }
     }
 
-    /// Whether it can be looked at again and again.
-    pub(crate) fn is_watchable(&self) -> bool {
+    /// `health` only reads, but for this.
+    fn is_muting(&self) -> bool {
+        matches!(self, Command::Health(args) if args.is_change())
+    }
+
+    /// Whether a terminal shows it anew every few seconds without being asked.
+    pub(crate) fn is_live(&self) -> bool {
+        matches!(self, Command::Top(_))
+    }
+
+    /// Whether it prints OK, WARN, CRITICAL or FIX, and no data of users that could be taken for them.
+    pub(crate) fn has_verdicts(&self) -> bool {
+        matches!(self, Command::Status { .. } | Command::Health(_) | Command::Doctor(_))
+    }
+
+    /// Whether it shows what shards hold.
+    pub(crate) fn takes_stale(&self) -> bool {
         matches!(
             self,
             Command::Status { .. }
-                | Command::Health { .. }
-                | Command::Node(_)
-                | Command::Shard(ShardCommand::List { .. } | ShardCommand::Show { .. })
-                | Command::Service(_)
-                | Command::Index(IndexCommand::List)
-                | Command::Activity(
-                    ActivityCommand::Tentative(TentativeCommand::Ledger { .. } | TentativeCommand::Operations { .. })
-                        | ActivityCommand::Messages(MessageCommand::List { .. } | MessageCommand::Show { .. })
-                )
+                | Command::Shard(ShardCommand::List { .. })
+                | Command::Service(ServiceCommand::List | ServiceCommand::Show { .. })
         )
+    }
+
+    /// Whether it can be looked at again and again.
+    pub(crate) fn is_watchable(&self) -> bool {
+        !self.is_muting()
+            && matches!(
+                self,
+                Command::Status { .. }
+                    | Command::Health(_)
+                    | Command::Why(_)
+                    | Command::Top(_)
+                    | Command::Heat(_)
+                    | Command::Slow(_)
+                    | Command::Node(NodeCommand::List(_) | NodeCommand::Show { .. })
+                    | Command::Shard(ShardCommand::List { .. } | ShardCommand::Show { .. } | ShardCommand::Hot { .. })
+                    | Command::Service(ServiceCommand::List | ServiceCommand::Show { .. })
+                    | Command::Index(IndexCommand::List)
+                    | Command::Activity(
+                        ActivityCommand::Tentative(
+                            TentativeCommand::Ledger { .. } | TentativeCommand::Operations { .. }
+                        ) | ActivityCommand::Messages(MessageCommand::List { .. } | MessageCommand::Show { .. })
+                    )
+            )
     }
 }
 
 /// The error for `watch` on anything that it does not support.
-pub(crate) const WATCHABLE: &str = "--watch goes with status, health, node list, node show, shard list, shard show, service list, service show, index list, activity \
-                       list, activity show, activity ledger and activity operations";
+pub(crate) const WATCHABLE: &str = "--watch goes with status, health, why, top, heat, slow, node list, node show, shard list, shard show, shard hot, \
+                       service list, service show, index list, activity list, activity show, activity ledger and activity operations";
+
+/// The same for `stale`.
+pub(crate) const STALE: &str =
+    "--stale goes with status, shard list, service list and service show; entities are read from a quorum only";
 
 /// Does what the command line says.
 pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
     match command {
         Command::Status { exit_code } => status::run(env, exit_code).await,
-        Command::Health { code, exit_code } => health::run(env, code.as_deref(), exit_code).await,
+        Command::Health(args) => health::run(env, args).await,
+        Command::Why(args) => why::run(env, args).await,
+        Command::Events(args) => events::run(env, args).await,
+        Command::Doctor(args) => doctor::run(env, args).await,
+        Command::Top(args) => top::run(env, args).await,
+        Command::Heat(args) => heat::run(env, args).await,
+        Command::Slow(args) => slow::run(env, args).await,
+        Command::Batch(args) => batch::run(env, args).await,
+        Command::Config(args) => config::run(env, args).await,
+        Command::Demo => demo::run(env).await,
+        Command::Man { out } => man::run(env, &out),
         Command::Campaign(command) => entity::run(env, "campaign", command).await,
         Command::Profile(command) => entity::run(env, "profile", command).await,
         Command::Entity { service, command } => entity::run(env, &service, command).await,
@@ -402,13 +513,9 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Dev(command) => dev::run(env, command).await,
         Command::Context(command) => context::run(env, command).await,
         Command::Bench(args) => bench::run(env, &args).await,
-        Command::Simulate(args) => simulate::run(env, &args),
+        Command::Simulate(args) => simulate::run(env, args).await,
         Command::Explain { code } => explain::run(env, &code),
-        Command::Completion { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "isxctl", &mut script);
-            env.print_document(&String::from_utf8_lossy(&script))
-        }
+        Command::Completion { shell } => completion::script(env, shell),
         Command::Version { all } => version::run(env, all).await,
     }
 }

@@ -4,11 +4,16 @@ use clap::Subcommand;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{Cluster, find_node};
+use crate::link::{Cluster, ask, find_node, find_shard};
 use crate::operation::run_op;
 use crate::operation::start::OpStart;
-use isx_protocol::id::ShardId;
-use isx_protocol::op::Goal;
+use crate::operation::watch::{ops, watch};
+use crate::render::shell::command;
+use isx_client::Client;
+use isx_protocol::id::{NodeId, RequestId, ShardId};
+use isx_protocol::op::{Goal, OpAction, OpState, OpView, Pace};
+use isx_protocol::request::Request;
+use isx_protocol::shard_map::ShardDescriptor;
 
 /// Verbs on copies, for experts.
 #[derive(Debug, Clone, Subcommand)]
@@ -22,6 +27,17 @@ pub enum ReplicaCommand {
         on: String,
         #[command(flatten)]
         start: OpStart,
+    },
+    /// Make a learner a voter as soon as it has caught up: resumes its operation at the fast pace, and watches it
+    #[command(
+        after_help = "Learners are promoted by the operation that adds them. One that is behind never is: a majority would wait for it."
+    )]
+    Promote {
+        /// The shard
+        shard: ShardId,
+        /// Where the learner is
+        #[arg(long, value_name = "NODE")]
+        on: String,
     },
     /// Take a copy away
     Remove {
@@ -51,6 +67,7 @@ pub(crate) async fn run(env: &Environment, command: ReplicaCommand) -> Ended {
             because(&start)?;
             run_op(env, &client, Goal::AddReplica { shard, to: node(&on)? }, &start, None).await
         }
+        ReplicaCommand::Promote { shard, on } => promote(env, &client, find_shard(&cluster, shard)?, node(&on)?).await,
         ReplicaCommand::Remove { shard, from, start } => {
             because(&start)?;
             let goal = Goal::RemoveReplica {
@@ -59,5 +76,46 @@ pub(crate) async fn run(env: &Environment, command: ReplicaCommand) -> Ended {
             };
             run_op(env, &client, goal, &start, None).await
         }
+    }
+}
+
+async fn promote(env: &Environment, client: &Client, shard: &ShardDescriptor, node: NodeId) -> Ended {
+    let (id, under_way) = (shard.id, ops(client, false).await?);
+    if shard.replica_on(node).is_some_and(|replica| replica.role.votes()) {
+        return env.print(&format!("nothing to change: the copy of {id} on {node} votes\n"));
+    }
+    let adds_it = |shown: &&OpView| match shown.op.goal {
+        Goal::AddReplica { shard, to } | Goal::Move { shard, to, .. } => (shard, to) == (id, node),
+        _ => {
+            shard.replica_on(node).is_some()
+                && shown
+                    .steps
+                    .iter()
+                    .any(|step| step.split([' ', ':']).any(|word| word == id.to_string()))
+        }
+    };
+    let Some(OpView { op, .. }) = under_way.iter().find(adds_it) else {
+        let text = format!("no operation adds a copy of {id} on {node}");
+        return Err(CtlError::new(exit::NOT_FOUND, text).next(command!(
+            "isxctl replica add {} --on {} --because TEXT",
+            id,
+            node
+        )));
+    };
+    let resume = (op.state == OpState::Paused).then_some(OpAction::Resume);
+    for action in resume.into_iter().chain([OpAction::SetPace(Pace::Fast)]) {
+        ask(
+            client,
+            Request::ControlOp {
+                op: op.id,
+                action,
+                id: RequestId::random(),
+            },
+        )
+        .await?;
+    }
+    match env.global.dry_run {
+        true => env.print(&format!("{}  {}  would go on at the fast pace\n", op.id, op.goal)),
+        false => watch(env, client, op.id, None, true, None).await,
     }
 }

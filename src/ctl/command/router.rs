@@ -7,7 +7,6 @@ use crate::args::within;
 use crate::command::settings::{changed, list};
 use crate::environment::{Ended, Environment};
 use crate::link::change;
-use crate::render::text::span;
 use isx_protocol::id::RequestId;
 use isx_protocol::operator::{Order, RouterSettings};
 use isx_protocol::request::Request;
@@ -37,36 +36,37 @@ pub enum RouterCommand {
     Set(RouterArgs),
 }
 
-fn router_rows(router: &RouterSettings) -> Vec<(&'static str, String)> {
-    vec![
-        ("hops", router.hops.to_string()),
-        ("map-refresh", span(router.map_refresh_ms)),
-        ("retry", format!("{}ms", router.retry_ms)),
-    ]
+impl RouterArgs {
+    /// The settings with these changes.
+    pub(crate) fn over(&self, before: RouterSettings) -> RouterSettings {
+        let ms = |span: Duration| span.as_millis() as u64;
+        RouterSettings {
+            hops: self.hops.unwrap_or(before.hops),
+            map_refresh_ms: self.map_refresh.map_or(before.map_refresh_ms, ms),
+            retry_ms: self.retry.map_or(before.retry_ms, ms),
+        }
+    }
 }
 
 pub(crate) async fn run(env: &Environment, command: RouterCommand) -> Ended {
     let client = env.connect().await?;
     let before = client.map().await?.policy.router;
     match command {
-        RouterCommand::Show => {
-            let rows = router_rows(&before);
-            list(env, "isx.router.show/1", rows, router_rows(&RouterSettings::default()))
-        }
+        RouterCommand::Show => list(
+            env,
+            "isx.router.show/1",
+            before.rows().into(),
+            RouterSettings::default().rows().into(),
+        ),
         RouterCommand::Set(args) => {
-            let ms = |span: Duration| span.as_millis() as u64;
-            let after = RouterSettings {
-                hops: args.hops.unwrap_or(before.hops),
-                map_refresh_ms: args.map_refresh.map_or(before.map_refresh_ms, ms),
-                retry_ms: args.retry.map_or(before.retry_ms, ms),
-            };
+            let after = args.over(before);
             if after != before {
                 let id = RequestId::random();
                 let order = Order::SetRouter(after);
                 let what = "change how every node and client routes requests";
                 change(env, &client, Request::Order { order, id }, what).await?;
             }
-            changed(env, router_rows(&before), router_rows(&after))
+            changed(env, before.rows().into(), after.rows().into())
         }
     }
 }

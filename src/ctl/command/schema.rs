@@ -385,6 +385,62 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     Ok(exit::OK)
 }
 
+/// Checks one schema together with the cluster's, and returns the version that it would follow.
+pub(crate) async fn check_text(client: &Client, service: &str, text: &str) -> Result<u64, CtlError> {
+    let schema = Schema::parse(text).map_err(|error| {
+        let mut failed = CtlError::new(exit::INVALID, format!("that is not a schema of {service}"));
+        failed.causes = error.problems;
+        failed
+    })?;
+    if schema.service != service {
+        return Err(CtlError::new(
+            exit::INVALID,
+            format!("the schema is that of {}, not of {service}", schema.service),
+        ));
+    }
+    let (known, read) = (
+        records(client, None).await?,
+        [Read {
+            text: text.to_owned(),
+            schema: Arc::new(schema),
+        }],
+    );
+    together(&known, &read)?;
+    Ok(differences(&known, &read)?[0].version)
+}
+
+/// Puts one schema into effect, if its service's is still at the `expected` version.
+pub(crate) async fn apply_text(
+    env: &Environment,
+    client: &Client,
+    new: NewSchema,
+    because: String,
+) -> Result<(), CtlError> {
+    let (dry_run, id) = (env.global.dry_run, RequestId::random());
+    let service = new.service.clone();
+    client
+        .request(Request::SetSchemas {
+            schemas: vec![new],
+            allow_breaking: false,
+            because,
+            dry_run,
+            id,
+        })
+        .await?;
+    match dry_run {
+        true => Ok(()),
+        false => all_judge_by_it(client, &service, env.global.timeout).await,
+    }
+}
+
+/// Marks the indexes of a schema as built, if its service is empty.
+pub(crate) async fn note_empty_indexes(client: &Client, text: &str) -> Result<(), CtlError> {
+    match Schema::parse(text) {
+        Ok(schema) => left_to_do(client, None, &schema, true).await.map(drop),
+        Err(_) => Ok(()),
+    }
+}
+
 /// A schema of a service that is yet to be created says how.
 fn unknown_service(error: ClientError, read: &[Read]) -> CtlError {
     let named = match &error {

@@ -39,16 +39,16 @@ pub(crate) fn changed(
 }
 
 /// What became of settings, and of whose: a line each.
-pub(crate) fn print_changes(
+pub(crate) fn print_changes<K: std::fmt::Display + PartialEq>(
     env: &Environment,
     of: &str,
-    before: &[(&'static str, String)],
-    after: &[(&'static str, String)],
+    before: &[(K, String)],
+    after: &[(K, String)],
 ) -> Ended {
     let lead = if of.is_empty() { String::new() } else { format!("{of} ") };
     let (mut items, mut text) = (Vec::new(), String::new());
     for ((key, old), (_, new)) in before.iter().zip(after).filter(|(old, new)| old != new) {
-        items.push(json!({"key": key, "before": old, "after": new}));
+        items.push(json!({"key": key.to_string(), "before": old, "after": new}));
         text += &format!("{lead}{key}  {old} -> {new}\n");
     }
     if text.is_empty() {

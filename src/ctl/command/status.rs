@@ -4,15 +4,19 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::command::health::findings::{self, Finding, Severity};
+use crate::command::node::view::disk_used;
 use crate::environment::{Ended, Environment};
 use crate::exit;
 use crate::link::{Amount, Cluster, Messages, ShardHealth, membership};
 use crate::operation::view::{in_short, view_json};
 use crate::operation::watch::under_way;
-use crate::render::shell::Typed;
-use crate::render::text::{size, span, timestamp};
+use crate::render::shell::{Typed, command};
+use crate::render::text::{counted, millis, size, span, timestamp};
+use isx_protocol::id::NodeId;
+use isx_protocol::inspection::NodeLoad;
 use isx_protocol::op::OpView;
 use isx_protocol::schema::index;
+use isx_protocol::waits::some_of;
 
 /// What the screen says, put together from the nodes that answered.
 struct Screen<'a> {
@@ -32,14 +36,15 @@ struct Screen<'a> {
 }
 
 pub(crate) async fn run(env: &Environment, exit_code: bool) -> Ended {
-    let cluster = Cluster::ask(env).await?;
-    let work = under_way(env).await;
+    let (cluster, work) = tokio::join!(Cluster::ask(env), under_way(env));
+    let cluster = cluster?;
     let screen = Screen::new(&env.global.typed, &cluster, work.as_deref());
     if env.wants_document() {
         env.print_json(&screen.json())?;
     } else {
         env.print(&screen.text())?;
     }
+    cluster.say_what_is_stale(env);
     let worst = screen.worst();
     Ok(if exit_code { Severity::exit(worst) } else { exit::OK })
 }
@@ -47,8 +52,12 @@ pub(crate) async fn run(env: &Environment, exit_code: bool) -> Ended {
 /// The screen as JSON and as text, where no operation is under way.
 #[cfg(test)]
 pub(crate) fn of(cluster: &Cluster) -> (Value, String) {
-    let typed = Typed::default();
-    let screen = Screen::new(&typed, cluster, Some(&[]));
+    both(&Typed::default(), cluster, Some(&[]))
+}
+
+/// The screen as JSON and as text.
+pub(crate) fn both(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>) -> (Value, String) {
+    let screen = Screen::new(typed, cluster, work);
     (screen.json(), screen.text())
 }
 
@@ -87,6 +96,14 @@ impl<'a> Screen<'a> {
         self.shards.iter().map(ShardHealth::tolerance).min()
     }
 
+    /// Zones that may be lost.
+    fn zone_tolerance(&self) -> Option<usize> {
+        self.shards
+            .iter()
+            .map(|health| self.cluster.zone_tolerance(health))
+            .min()
+    }
+
     fn json(&self) -> Value {
         let cluster = self.cluster;
         let mut value = json!({"schema": "isx.status/1"});
@@ -98,7 +115,8 @@ impl<'a> Screen<'a> {
         let directory = cluster.directory();
         let rest = json!({
             "cluster": cluster.name, "health": Severity::word(self.worst()), "findings": findings,
-            "tolerance": {"nodes": self.tolerance()},
+            "tolerance": {"nodes": self.tolerance(), "zones": self.zone_tolerance()},
+            "load": Limits::of(cluster).json(cluster),
             "nodes": {"total": cluster.members(), "up": cluster.answered.len()},
             "shards": {"total": self.shards.len(), "noQuorum": self.in_state("no quorum"), "electing": self.in_state("electing"),
                        "underReplicated": self.in_state("under-replicated"), "catchingUp": self.in_state("catching up")},
@@ -139,16 +157,18 @@ impl<'a> Screen<'a> {
             None => "tolerance unknown: no shard is known\n".to_owned(),
             Some(i64::MIN..0) => "tolerance writes to some shards are refused: too few copies are up\n".to_owned(),
             Some(0) => "tolerance no further node may be lost without refusing writes\n".to_owned(),
-            Some(1) => "tolerance can lose 1 more node without refusing writes\n".to_owned(),
-            Some(n) => format!("tolerance can lose {n} more nodes without refusing writes\n"),
+            Some(nodes) => format!(
+                "tolerance can lose {} or {} without refusing writes\n",
+                counted(nodes as usize, "more node"),
+                counted(self.zone_tolerance().unwrap_or(0), "whole zone")
+            ),
         };
         text += &nodes_line(cluster);
         text += &self.shards_line();
         text += &self.data_lines();
         text += &messages_line(&self.messages);
-        let up = cluster.answered.iter();
-        let up = up.map(|(&node, status)| format!("{} {}", cluster.node_name(node), span(status.uptime_ms)));
-        text += &format!("uptime    {}\n", up.collect::<Vec<_>>().join(", "));
+        text += &Limits::of(cluster).line(cluster);
+        text += &uptime_line(cluster);
         text + &directory_line(cluster) + &self.work_lines() + &self.finding_lines()
     }
 
@@ -221,9 +241,9 @@ impl<'a> Screen<'a> {
                 text += &format!("finding   and {} more\n", self.findings.len() - SHOWN_MAX);
             }
         }
-        text + &self.typed.here(match self.findings.is_empty() {
-            true => "next      isxctl shard list        isxctl node list\n",
-            false => "next      isxctl health        isxctl shard list --problem\n",
+        text + &self.typed.here(&match self.findings.first() {
+            None => "next      isxctl shard list        isxctl node list\n".to_owned(),
+            Some(worst) => command!("next      isxctl why {}        isxctl health\n", worst.code),
         })
     }
 }
@@ -237,15 +257,96 @@ fn nodes_line(cluster: &Cluster) -> String {
     let (all, up) = (cluster.members(), cluster.answered.len());
     let mut text = format!("nodes     {all}: up {up}, down {}", down.len());
     if !down.is_empty() {
-        text += &format!(" ({})", down.join("; "));
+        text += &format!(" ({})", first_of(down).join("; "));
     }
-    for node in &cluster.nodes {
+    let special = cluster.nodes.iter().filter_map(|node| {
         let standing = membership(cluster, node);
-        if standing != "active" {
-            text += &format!("; {} {}", node.name, standing.trim_start_matches("active, "));
+        (standing != "active").then(|| format!("{} {}", node.name, standing.trim_start_matches("active, ")))
+    });
+    text.extend(first_of(special.collect()).iter().map(|part| format!("; {part}")));
+    text + "\n"
+}
+
+/// What fits a line, whatever the size of the cluster.
+fn first_of(mut parts: Vec<String>) -> Vec<String> {
+    if parts.len() > SHOWN_MAX {
+        let more = parts.split_off(SHOWN_MAX - 1).len();
+        parts.push(format!("{more} more"));
+    }
+    parts
+}
+
+/// In a large cluster, the nodes that started last.
+fn uptime_line(cluster: &Cluster) -> String {
+    let mut nodes: Vec<(NodeId, u64)> = cluster
+        .answered
+        .iter()
+        .map(|(&node, status)| (node, status.uptime_ms))
+        .collect();
+    if nodes.len() > 4 {
+        nodes.sort_by_key(|&(_, ms)| ms);
+    }
+    let nodes = nodes
+        .iter()
+        .map(|&(node, ms)| format!("{} {}", cluster.node_name(node), span(ms)));
+    format!("uptime    {}\n", some_of(nodes))
+}
+
+/// The worst of each figure among the nodes that answered.
+struct Limits {
+    read_p99_us: Option<u64>,
+    write_p99_us: Option<u64>,
+    /// How busy the busiest resource is, and whose. Unit: percent.
+    busiest: Option<(u32, NodeId, &'static str)>,
+    /// Unit: percent.
+    fullest: Option<(u64, NodeId)>,
+}
+
+impl Limits {
+    fn of(cluster: &Cluster) -> Self {
+        let nodes = || cluster.answered.iter().map(|(&node, status)| (node, status));
+        let worst = |of: fn(&NodeLoad) -> Option<u64>| nodes().filter_map(|(_, status)| of(&status.load)).max();
+        let resources = nodes().flat_map(|(node, status)| {
+            [
+                (status.load.core_percent, node, "core"),
+                (status.load.disk_percent, node, "disk"),
+            ]
+        });
+        Self {
+            read_p99_us: worst(|load| load.read_p99_us),
+            write_p99_us: worst(|load| load.write_p99_us),
+            busiest: resources.max(),
+            fullest: nodes()
+                .filter_map(|(node, status)| Some((disk_used(status)?, node)))
+                .max(),
         }
     }
-    text + "\n"
+
+    fn line(&self, cluster: &Cluster) -> String {
+        let p99 = |us: Option<u64>| us.map_or_else(|| "-".to_owned(), millis);
+        let mut text = format!(
+            "load      p99 read {}, write {}",
+            p99(self.read_p99_us),
+            p99(self.write_p99_us)
+        );
+        if let Some((percent, node, resource)) = self.busiest {
+            text += &format!("; limited by {} {resource}, {percent} % busy", cluster.node_name(node));
+        }
+        if let Some((percent, node)) = self.fullest {
+            text += &format!("; fullest disk {}, {percent} %", cluster.node_name(node));
+        }
+        text + "\n"
+    }
+
+    fn json(&self, cluster: &Cluster) -> Value {
+        let busiest = self.busiest.map(|(percent, node, resource)| {
+            json!({"node": cluster.node_name(node), "resource": resource, "busyPercent": percent})
+        });
+        let fullest = self
+            .fullest
+            .map(|(percent, node)| json!({"node": cluster.node_name(node), "usedPercent": percent}));
+        json!({"readP99Us": self.read_p99_us, "writeP99Us": self.write_p99_us, "limitedBy": busiest, "fullestDisk": fullest})
+    }
 }
 
 /// Who leads the directory, or for how long it has had no leader.

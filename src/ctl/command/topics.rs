@@ -42,6 +42,7 @@ Data goes to standard output, words and errors to standard error.
   -o table   for people (default)        -o plain   a line per item, tabs, plain numbers, no headings
   -o wide    with all columns            -o name    names only, a line each
   -o json    one document                -o jsonl   a line of JSON per item
+  -o yaml    the same document as YAML
 
 What is no list is with -o plain a line for each value, its path before it: `tolerance.nodes<TAB>1`. In plain output `-` is no value,
 `\"\"` an empty text, and escapes are those of JSON: `\\t`, `\\n`, `\\\\`, `\\u001b`.
@@ -59,6 +60,9 @@ JSON documents name their `schema` (docs/reference/schemas), when they are from 
 Errors with -o json are JSON too, on standard error:
 {\"schema\":\"isx.error/1\",\"code\":\"ISX-1201\",\"exit\":4,\"message\":...,\"causes\":[],\"committed\":\"no\",\"next\":[...]}
 `committed` is yes, no or unknown.
+
+--units, --time and --color concern tables only: programs always get bytes, RFC 3339 in UTC, and no colours.
+-q drops remarks and progress; -v says which nodes were asked, and the time taken.
 
 --watch[=2s] looks again and again: in place on a terminal, a line of JSON each time elsewhere.
 ";

@@ -23,6 +23,8 @@ pub(crate) struct ShardHealth<'a> {
     untold: usize,
     /// The copy with the most entries applied, of those that answered.
     furthest: Option<&'a ReplicaStatus>,
+    /// It speaks for the shard also without a majority.
+    takes_stale: bool,
     /// Its service is being dropped.
     is_closing: bool,
     /// Entries that the slowest copy is behind its leader; `None` where no replica leads.
@@ -67,9 +69,15 @@ impl ShardHealth<'_> {
     pub(crate) fn held(&self, of: fn(&ReplicaStatus) -> u64) -> Part {
         match (self.leader, self.furthest) {
             (Some((_, status)), _) => Part::Told(of(status)),
-            (None, Some(copy)) if self.tolerance() >= 0 => Part::Copied(of(copy)),
+            (None, Some(copy)) if self.tolerance() >= 0 || self.takes_stale => Part::Copied(of(copy)),
             _ => Part::Missing,
         }
+    }
+
+    /// The copy whose sizes a list shows.
+    pub(crate) fn speaker(&self) -> Option<&ReplicaStatus> {
+        let leader = self.leader.map(|(_, status)| status);
+        leader.or(self.furthest.filter(|_| self.takes_stale))
     }
 
     /// What only a leader can count.
@@ -177,6 +185,7 @@ impl Cluster {
             absent,
             untold,
             furthest: copies().map(|(_, status)| status).max_by_key(|status| status.applied),
+            takes_stale: self.takes_stale,
             is_closing: is_closing(shard.range.service()),
             lag: leader.map(|(_, leader)| self.lag(shard, leader)),
             leaderless_ms: leaderless_ms.filter(|_| leader.is_none()),
@@ -195,6 +204,24 @@ impl Cluster {
         };
         let slowest = shard.replicas.iter().filter_map(has).min();
         slowest.map_or(0, |applied| leader.committed.saturating_sub(applied))
+    }
+
+    /// Zones that may still go, whichever they are, before a shard refuses writes.
+    pub(crate) fn zone_tolerance(&self, health: &ShardHealth<'_>) -> usize {
+        let mut by_zone: BTreeMap<&str, i64> = BTreeMap::new();
+        let voters = health.shard.replicas.iter().filter(|replica| replica.role.votes());
+        for voter in voters.filter(|voter| self.answered.contains_key(&voter.node)) {
+            let found = self.nodes.binary_search_by_key(&voter.node, |node| node.id);
+            *by_zone.entry(found.map_or("", |at| &self.nodes[at].zone)).or_default() += 1;
+        }
+        let mut sizes: Vec<i64> = by_zone.into_values().collect();
+        sizes.sort_unstable();
+        let mut spare = health.tolerance();
+        let can_go = |size: &&i64| {
+            spare -= **size;
+            spare >= 0
+        };
+        sizes.iter().rev().take_while(can_go).count()
     }
 
     /// Shards in key order, the directory first.

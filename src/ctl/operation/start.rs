@@ -23,8 +23,11 @@ pub struct OpStart {
     #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
     pub plan_out: Option<PathBuf>,
     /// Start it and return at once
-    #[arg(long)]
+    #[arg(long, overrides_with = "wait")]
     pub no_wait: bool,
+    /// Watch it until it is over; the default, and the end of an earlier --no-wait
+    #[arg(long, overrides_with = "no_wait")]
+    pub wait: bool,
     /// How fast copies are made
     #[arg(long, value_enum)]
     pub pace: Option<PaceArg>,

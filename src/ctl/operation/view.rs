@@ -12,11 +12,28 @@ pub(crate) fn pace_of(shown: &OpView) -> String {
     if shown.total_bytes > 0 {
         text += &format!("{} of {}  ", size(shown.done_bytes), size(shown.total_bytes));
     }
-    if let Some(speed) = speed(shown) {
-        text += &format!("{speed}  ");
-    }
     text += &format!("eta {}", eta(shown));
+    if let Some(speeds) = speeds(shown) {
+        text += &format!("\nspeed     {speeds}");
+    }
+    if !shown.limited_by.is_empty() {
+        text += &format!("\nlimited   {}", shown.limited_by);
+    }
     text
+}
+
+/// Over the last minute and over the last ten.
+fn speeds(shown: &OpView) -> Option<String> {
+    let per_min = |steps: u64| tenths(steps * 10 / 60);
+    match (shown.speed.bytes_per_s, shown.speed.steps_per_h) {
+        ((0, 0), (0, 0)) => None,
+        ((0, 0), (minute, ten)) => Some(format!(
+            "{} steps/min over 1 min, {} over 10 min",
+            per_min(minute),
+            per_min(ten)
+        )),
+        ((minute, ten), _) => Some(format!("{}/s over 1 min, {}/s over 10 min", size(minute), size(ten))),
+    }
 }
 
 /// Bytes where bytes are copied, steps elsewhere, over the last minute.
@@ -189,16 +206,8 @@ pub(crate) fn show(env: &Environment, shown: &OpView) -> Ended {
         };
         text += &format!("  {} {:22} {state}\n", at + 1, phase.name);
     }
-    let ((minute, ten), steps) = (shown.speed.bytes_per_s, shown.speed.steps_per_h);
-    if minute + ten > 0 {
-        text += &format!("speed     {}/s over 1 min, {}/s over 10 min\n", size(minute), size(ten));
-    } else if steps.0 + steps.1 > 0 {
-        let per_min = |steps: u64| tenths(steps * 10 / 60);
-        text += &format!(
-            "speed     {} steps/min over 1 min, {} over 10 min\n",
-            per_min(steps.0),
-            per_min(steps.1)
-        );
+    if let Some(speeds) = speeds(shown) {
+        text += &format!("speed     {speeds}\n");
     }
     if !op.state.is_over() {
         let (now, lowest, after) = shown.tolerance;

@@ -58,7 +58,7 @@ pub(crate) async fn watch(
     let began = Instant::now();
     let bar = env.progress(Some(1), "{msg}\n[{bar:32}] {pos}/{len}  {prefix}");
     let bar = if aloud { bar } else { crate::screen::Progress::hidden() };
-    let mut told = String::new();
+    let (mut told, mut reported) = (String::new(), Instant::now());
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let mut silent_since: Option<Instant> = None;
     loop {
@@ -100,6 +100,16 @@ pub(crate) async fn watch(
         }
         if bar.is_hidden() && aloud && news != told {
             env.say(&message);
+        }
+        if bar.is_hidden() && aloud && reported.elapsed() >= REPORT_EVERY {
+            reported = Instant::now();
+            env.say(&format!(
+                "{}  {}/{}  {}",
+                shown.op.id,
+                shown.done,
+                shown.total,
+                pace_of(&shown)
+            ));
         }
         told = news;
         bar.set_message(message);
@@ -161,6 +171,9 @@ fn detach(env: &Environment, bar: &crate::screen::Progress, op: OpId, undo: Opti
     env.say(&format!("detached; the operation goes on.   {watch}{undo}"));
     exit::INTERRUPTED
 }
+
+/// Where no bar is drawn, as in a log, progress is a line this often.
+const REPORT_EVERY: Duration = Duration::from_secs(30);
 
 const LOOK_EVERY: Duration = Duration::from_millis(400);
 

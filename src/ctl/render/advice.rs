@@ -1,7 +1,7 @@
 //! What each finding of `isxctl health` means, and what to do about it.
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 28] = [
+pub(crate) const CODES: [(&str, &str); 33] = [
     (
         "REPLICAS_DIFFER",
         "The copies of a shard hold different rows and no majority of them agrees, so nobody can say which is right. Nothing \
@@ -38,6 +38,11 @@ pub(crate) const CODES: [(&str, &str); 28] = [
          between the nodes (`isxctl node show`) and at their logs. A shard whose copies are being made or removed is listed here too.",
     ),
     (
+        "SHARD_NOT_APPLYING",
+        "A copy of the shard has committed entries and has applied none of them for over five seconds. Requests that it leads wait. \
+         Its disk may hang, or a checkpoint: `isxctl why` follows the cause, and `isxctl doctor` measures the disk.",
+    ),
+    (
         "SHARD_STANDS_STILL",
         "A shard has served nothing for over five seconds, because it was frozen for a merge that does not come about, or for a \
          drop of its service. A merge is given up by the frozen shard itself after five seconds, once the shard that was to take \
@@ -62,6 +67,11 @@ pub(crate) const CODES: [(&str, &str); 28] = [
         "NODE_DOWN",
         "The node did not answer in time. Its shards go on while a majority of their copies does. Start it again: it catches \
          up by itself.",
+    ),
+    (
+        "NODE_REFUSED",
+        "The node's disk has lost writes that the node had acknowledged: it was emptied, or restored from an older state. Its votes could \
+         undo commits, so the other nodes refuse it. Let its host join as a new node, then `isxctl node replace`.",
     ),
     (
         "SHARD_UNDER_REPLICATED",
@@ -92,6 +102,10 @@ pub(crate) const CODES: [(&str, &str); 28] = [
          each. The operation continues by itself when that is gone.",
     ),
     (
+        "OPERATION_PAUSED",
+        "An operator paused an operation. It begins nothing new until `isxctl op resume`; `isxctl why` names who paused it.",
+    ),
+    (
         "OPERATIONS_UNKNOWN",
         "The directory has a leader that did not answer in time, so it is not known whether an operation is under way or blocked. Ask \
          again; if it lasts, look at the load and the disk of the node that leads `s-0`.",
@@ -113,6 +127,16 @@ pub(crate) const CODES: [(&str, &str); 28] = [
          them, and `isxctl activity unpark` lets them go on. Or a receiver refused messages whose sender's schema says that such are \
          parked: `isxctl activity show` says why; mend the cause, then `activity retry` sends them again, or `activity skip` \
          gives one up. Those hold up nothing.",
+    ),
+    (
+        "CALLER_THROTTLED",
+        "A caller is over one of its limits at a node: requests per second (`network.caller_rate`), or bytes in flight. What is over is \
+         refused as busy, and changes nothing. Other callers are not affected. Slow the caller down, or raise the limit.",
+    ),
+    (
+        "WAIT_LONG",
+        "Something has waited, without progress, for longer than it does in a healthy cluster, and no other finding covers it. \
+         `isxctl why` says what it waits for, and what ends the wait.",
     ),
     (
         "LINK_DOWN",

@@ -5,3 +5,4 @@ pub(crate) mod shell;
 pub(crate) mod table;
 pub(crate) mod text;
 pub(crate) mod visible;
+pub(crate) mod yaml;

@@ -48,7 +48,16 @@ pub struct Typed {
 const PLACE: [&str; 2] = ["--context=", "--endpoint="];
 
 /// Nouns that ask no cluster, or the one on this machine.
-const ANYWHERE: [&str; 7] = ["dev", "explain", "context", "help", "completion", "simulate", "--help"];
+const ANYWHERE: [&str; 8] = [
+    "dev",
+    "explain",
+    "context",
+    "help",
+    "completion",
+    "demo",
+    "man",
+    "--help",
+];
 
 impl Typed {
     /// From the words behind the program's name.
@@ -222,7 +231,7 @@ impl Typed {
                         let lines: Vec<String> = text.lines().filter_map(|line| self.runnable(line)).collect();
                         *text = lines.join("\n");
                     }
-                    ("blockers" | "blocked", Value::Array(blockers)) => parts.extend(blockers),
+                    ("blockers" | "blocked" | "refusals", Value::Array(blockers)) => parts.extend(blockers),
                     _ => {}
                 }
             }

@@ -23,6 +23,8 @@ pub enum Format {
     Json,
     /// One JSON document per line and item
     Jsonl,
+    /// The JSON document as YAML
+    Yaml,
     /// One line per item, columns separated by tabs, plain numbers, no header
     Plain,
     /// Only the names, one per line
@@ -32,7 +34,12 @@ pub enum Format {
 impl Format {
     /// Whether a program reads it as JSON.
     pub fn is_json(self) -> bool {
-        matches!(self, Self::Json | Self::Jsonl)
+        matches!(self, Self::Json | Self::Jsonl | Self::Yaml)
+    }
+
+    /// Whether people read it.
+    pub fn is_table(self) -> bool {
+        matches!(self, Self::Table | Self::Wide)
     }
 }
 
@@ -336,9 +343,23 @@ impl<'a, T> Listing<'a, T> {
     }
 
     /// All items as programs read them.
-    #[cfg(test)]
     pub(crate) fn items(&self) -> &[Value] {
         &self.items
+    }
+
+    /// Keeps the first rows of what the shape shows, and says how many it has dropped.
+    pub(crate) fn keep_first(&mut self, limit: usize, shape: &Shape) -> Result<usize, String> {
+        let mut order = self.order(shape)?;
+        let dropped = order.len().saturating_sub(limit);
+        order.truncate(limit);
+        order.sort_unstable();
+        self.rows = order.iter().map(|&at| std::mem::take(&mut self.rows[at])).collect();
+        self.items = order.iter().map(|&at| self.items[at].take()).collect();
+        self.documents = order
+            .iter()
+            .map(|&at| std::mem::take(&mut self.documents[at]))
+            .collect();
+        Ok(dropped)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -391,7 +412,7 @@ impl<'a, T> Listing<'a, T> {
         let order = self.order(shape)?;
         Ok(match format {
             Format::Table | Format::Wide => self.table(&shown, &order, shape.headers),
-            Format::Json => {
+            Format::Json | Format::Yaml => {
                 let mut object = json!({"schema": self.schema});
                 for (name, value) in &self.about {
                     object[*name] = value.clone();

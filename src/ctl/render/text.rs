@@ -1,19 +1,60 @@
 //! Sizes, times and names as words.
+use std::sync::OnceLock;
+
 use isx_protocol::key::Position;
 
-/// A size in binary units.
+/// How sizes are written for people.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Units {
+    /// KiB, MiB, GiB
+    #[default]
+    Binary,
+    /// kB, MB, GB
+    Decimal,
+    /// Not rounded
+    Bytes,
+}
+
+/// How points in time are written for people.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Times {
+    /// RFC 3339 in UTC
+    #[default]
+    Utc,
+    /// How long ago
+    Relative,
+    /// Seconds since 1970
+    Unix,
+}
+
+static STYLE: OnceLock<(Units, Times)> = OnceLock::new();
+
+/// Chooses the style of all text that this process writes. Output for programs never calls it.
+pub(crate) fn set_style(units: Units, times: Times) {
+    _ = STYLE.set((units, times));
+}
+
+fn style() -> (Units, Times) {
+    STYLE.get().copied().unwrap_or_default()
+}
+
+/// A size, in binary units unless the operator chose others.
 pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 6] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+    let (names, step): (&[&str], f64) = match style().0 {
+        Units::Binary => (&["B", "KiB", "MiB", "GiB", "TiB", "PiB"], 1024.0),
+        Units::Decimal => (&["B", "kB", "MB", "GB", "TB", "PB"], 1000.0),
+        Units::Bytes => (&["B"], 1.0),
+    };
     let mut value = bytes as f64;
     let mut unit = 0;
-    while value >= 1024.0 && unit < UNITS.len() - 1 {
-        value /= 1024.0;
+    while value >= step && unit < names.len() - 1 {
+        value /= step;
         unit += 1;
     }
     if unit == 0 {
         format!("{bytes} B")
     } else {
-        format!("{value:.1} {}", UNITS[unit])
+        format!("{value:.1} {}", names[unit])
     }
 }
 
@@ -23,6 +64,20 @@ pub fn counted(count: usize, word: &str) -> String {
         1 => format!("1 {word}"),
         _ => format!("{count} {word}s"),
     }
+}
+
+/// `7 shards: 6 ok, 1 electing`, the commonest state first.
+pub(crate) fn summary(word: &str, states: &[&str]) -> String {
+    let mut states = states.to_vec();
+    states.sort_unstable();
+    let mut groups: Vec<&[&str]> = states.chunk_by(|a, b| a == b).collect();
+    groups.sort_by_key(|group| std::cmp::Reverse(group.len()));
+    let groups: Vec<String> = groups
+        .iter()
+        .map(|group| format!("{} {}", group.len(), group[0]))
+        .collect();
+    let colon = if groups.is_empty() { "" } else { ": " };
+    format!("{}{colon}{}", counted(states.len(), word), groups.join(", "))
 }
 
 /// A length of time in its two largest units.
@@ -47,8 +102,23 @@ pub(crate) fn span_between((least_s, most_s): (u64, u64)) -> String {
     }
 }
 
-/// A point in time, RFC 3339 in UTC, to the second.
+/// A short time, to a tenth of a millisecond.
+pub(crate) fn millis(us: u64) -> String {
+    format!("{}.{} ms", us / 1_000, us / 100 % 10)
+}
+
+/// A point in time: [`rfc3339`], unless the operator chose another style.
 pub fn timestamp(ms: u64) -> String {
+    match (style().1, now_ms()) {
+        (Times::Utc, _) => rfc3339(ms),
+        (Times::Unix, _) => (ms / 1_000).to_string(),
+        (Times::Relative, now) if ms <= now => format!("{} ago", span(now - ms)),
+        (Times::Relative, now) => format!("{} from now", span(ms - now)),
+    }
+}
+
+/// A point in time, RFC 3339 in UTC, to the second.
+pub(crate) fn rfc3339(ms: u64) -> String {
     let format = time::format_description::well_known::Rfc3339;
     time::OffsetDateTime::from_unix_timestamp((ms / 1_000) as i64)
         .ok()

@@ -3,10 +3,10 @@
 mod amounts;
 mod audit;
 mod changes;
-mod ledger;
-mod list;
-mod names;
-mod pairs;
+pub(crate) mod ledger;
+pub(crate) mod list;
+pub(crate) mod names;
+pub(crate) mod pairs;
 mod show;
 mod standing;
 pub(crate) mod tentative;

@@ -336,7 +336,7 @@ fn listing() -> Listing<'static, Operation> {
 
 fn print_operation(env: &Environment, entity: &Named, known: &Operation, id: RequestId) -> Ended {
     match env.format() {
-        Format::Json | Format::Jsonl | Format::Plain => {
+        Format::Json | Format::Yaml | Format::Jsonl | Format::Plain => {
             let mut item = listing().item(known);
             item["schema"] = json!("isx.operation/1");
             item["entity"] = json!(format!("{}/{}", entity.service, entity.key));

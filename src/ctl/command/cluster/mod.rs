@@ -1,7 +1,7 @@
 //! Clusters: new ones, and the settings of the one there is.
 pub(crate) mod first;
 mod init;
-mod set;
+pub(crate) mod set;
 
 use clap::Subcommand;
 

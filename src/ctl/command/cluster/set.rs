@@ -7,7 +7,6 @@ use crate::args::within;
 use crate::command::settings::{changed, list, set_settings, settings};
 use crate::environment::{Ended, Environment};
 use crate::operation::start::PaceArg;
-use crate::render::text::span;
 use isx_protocol::op::Settings;
 use isx_protocol::units::{COOLDOWN, HEAL_AFTER, PROTECT_P99};
 
@@ -41,47 +40,41 @@ pub struct SettingArgs {
     auto_rebalance: Option<bool>,
 }
 
+impl SettingArgs {
+    /// The settings with these changes.
+    pub(crate) fn over(&self, before: &Settings) -> Settings {
+        let mut after = before.clone();
+        let ms = |span: Duration| span.as_millis() as u64;
+        after.heal_after_ms = self.heal_after.map_or(after.heal_after_ms, ms);
+        after.cooldown_ms = self.cooldown.map_or(after.cooldown_ms, ms);
+        after.disk_limit_percent = self.disk_limit.unwrap_or(after.disk_limit_percent);
+        after.hysteresis_percent = self.hysteresis.unwrap_or(after.hysteresis_percent);
+        after.pace = self.pace.map_or(after.pace, Into::into);
+        let us = |span: Duration| span.as_micros() as u64;
+        after.protect_p99_us = self.protect_p99.map_or(after.protect_p99_us, us);
+        after.auto_split = self.auto_split.unwrap_or(after.auto_split);
+        after.auto_rebalance = self.auto_rebalance.unwrap_or(after.auto_rebalance);
+        after
+    }
+}
+
 pub(crate) async fn show_settings(env: &Environment) -> Ended {
     let client = env.connect().await?;
     let now = settings(&client).await?;
-    list(env, "isx.cluster.show/1", rows(&now), rows(&Settings::default()))
+    list(
+        env,
+        "isx.cluster.show/1",
+        now.rows().into(),
+        Settings::default().rows().into(),
+    )
 }
 
 pub(crate) async fn change_settings(env: &Environment, args: &SettingArgs) -> Ended {
     let client = env.connect().await?;
     let before = settings(&client).await?;
-    let mut after = before.clone();
-    let ms = |span: Duration| span.as_millis() as u64;
-    after.heal_after_ms = args.heal_after.map_or(after.heal_after_ms, ms);
-    after.cooldown_ms = args.cooldown.map_or(after.cooldown_ms, ms);
-    after.disk_limit_percent = args.disk_limit.unwrap_or(after.disk_limit_percent);
-    after.hysteresis_percent = args.hysteresis.unwrap_or(after.hysteresis_percent);
-    after.pace = args.pace.map_or(after.pace, Into::into);
-    let us = |span: Duration| span.as_micros() as u64;
-    after.protect_p99_us = args.protect_p99.map_or(after.protect_p99_us, us);
-    after.auto_split = args.auto_split.unwrap_or(after.auto_split);
-    after.auto_rebalance = args.auto_rebalance.unwrap_or(after.auto_rebalance);
+    let after = args.over(&before);
     if after != before {
         set_settings(env, &client, after.clone(), "change the cluster's settings").await?;
     }
-    changed(env, rows(&before), rows(&after))
-}
-
-fn rows(settings: &Settings) -> Vec<(&'static str, String)> {
-    vec![
-        ("heal-after", span(settings.heal_after_ms)),
-        ("disk-limit", format!("{} %", settings.disk_limit_percent)),
-        ("hysteresis", format!("{} %", settings.hysteresis_percent)),
-        ("cooldown", span(settings.cooldown_ms)),
-        ("pace", settings.pace.to_string()),
-        (
-            "protect-p99",
-            match settings.protect_p99_us {
-                0 => "off".to_owned(),
-                us => format!("{} ms", us.div_ceil(1_000)),
-            },
-        ),
-        ("auto-rebalance", settings.auto_rebalance.to_string()),
-        ("auto-split", settings.auto_split.to_string()),
-    ]
+    changed(env, before.rows().into(), after.rows().into())
 }

@@ -1,5 +1,6 @@
 //! The cluster on this machine.
 mod data;
+mod faults;
 pub(crate) mod place;
 
 use std::collections::BTreeSet;
@@ -19,6 +20,7 @@ use crate::render::shell::{Typed, command};
 use crate::render::table::Listing;
 use crate::render::text::counted;
 use crate::{dev, exit};
+use faults::{ChaosArgs, TimeArgs};
 use isx_client::{Client, ConnectOptions};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::request::Request;
@@ -87,6 +89,14 @@ pub enum DevCommand {
         #[command(flatten)]
         place: DevPlace,
     },
+    /// Cause a fault in a node: a slow or full disk, a cut, a damaged copy
+    #[command(
+        before_help = "Examples:\n  isxctl dev chaos slow-disk n2\n  isxctl dev chaos cut n3 --from n1\n  isxctl dev chaos heal"
+    )]
+    Chaos(ChaosArgs),
+    /// Set the wall clock of nodes wrong; elections, leases and times to live do not depend on it
+    #[command(before_help = "Examples:\n  isxctl dev time n2 --ahead 1h\n  isxctl dev time")]
+    Time(TimeArgs),
     /// Sample campaigns as JSON lines, the same for the same seed
     Data {
         /// How many
@@ -107,6 +117,8 @@ impl DevCommand {
             | DevCommand::Status { place }
             | DevCommand::Kill { place, .. }
             | DevCommand::Start { place, .. }
+            | DevCommand::Chaos(ChaosArgs { place, .. })
+            | DevCommand::Time(TimeArgs { place, .. })
             | DevCommand::Add { place, .. } => lead(global, place, false),
             DevCommand::Data { .. } => Ok(global.typed.clone()),
         }
@@ -174,6 +186,8 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
             told(env, &node, true, &format!("{} started\n", node.name))
         }
         DevCommand::Add { zone, place } => add(env, zone, &place).await,
+        DevCommand::Chaos(args) => faults::chaos(env, args).await,
+        DevCommand::Time(args) => faults::time(env, args).await,
         DevCommand::Data { count, seed } => {
             let width = count.max(1).ilog10() as usize + 1;
             let mut text = String::new();

@@ -323,7 +323,7 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
     }
     client.close().await;
     let text = match env.format() {
-        Format::Json => {
+        Format::Json | Format::Yaml => {
             let items: Vec<&str> = items.iter().map(|(item, _)| item.as_str()).collect();
             json::indent(&format!(
                 r#"{{"schema":"isx.entity.combined/1","items":[{}],"absent":{}}}"#,

@@ -27,7 +27,7 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
         let document = String::from_utf8_lossy(&entity.document);
         match env.format() {
             // Put together as text: numbers of the document stay spelt as they were put.
-            Format::Json | Format::Jsonl => {
+            Format::Json | Format::Yaml | Format::Jsonl => {
                 let mut head = json!({"service": service, "key": key, "version": entity.version,
                                       "updated": timestamp(entity.updated_ms)});
                 if entity.schema > 0 {
@@ -67,10 +67,10 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
     }
     client.close().await;
     match env.format() {
-        Format::Json if keys.len() == 1 && items.len() == 1 => {
+        Format::Json | Format::Yaml if keys.len() == 1 && items.len() == 1 => {
             text = json::indent(&items[0].replacen('{', r#"{"schema":"isx.entity/1","#, 1));
         }
-        Format::Json => {
+        Format::Json | Format::Yaml => {
             text = json::indent(&format!(
                 r#"{{"schema":"isx.entity.list/1","items":[{}],"absent":{}}}"#,
                 items.join(","),

@@ -11,7 +11,7 @@ use crate::exit;
 use crate::render::json;
 use crate::render::shell::command;
 use crate::render::table::Format;
-use crate::render::text::timestamp;
+use crate::render::text::{rfc3339, timestamp};
 use crate::render::visible;
 use crate::screen::tell;
 use isx_client::{Scope, Watch, WatchEvent};
@@ -167,7 +167,7 @@ fn line(service: &str, change: &Change) -> String {
 fn json_line(service: &str, change: &Change, after_gap: bool, token: Option<&str>) -> String {
     let mut object = json!({
         "schema": "isx.change/1", "service": service, "key": change.key, "version": change.version,
-        "deleted": change.deleted, "updated": timestamp(change.updated_ms),
+        "deleted": change.deleted, "updated": rfc3339(change.updated_ms),
     });
     if let Some(cause) = &change.cause {
         object["cause"] = cause_json(cause);

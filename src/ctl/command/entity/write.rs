@@ -86,7 +86,7 @@ pub(crate) fn print_written(
         sent,
     } = written;
     match env.format() {
-        Format::Json | Format::Jsonl | Format::Plain => env.print_json(&json!({
+        Format::Json | Format::Yaml | Format::Jsonl | Format::Plain => env.print_json(&json!({
             "schema": "isx.written/1", "service": service, "key": key, "version": version, "repeated": repeated,
             "committed": timestamp(*updated_ms), "shard": shard.to_string(), "requestId": id.to_string(),
             "sent": children::sent_json(sent, states), "dryRun": env.global.dry_run,

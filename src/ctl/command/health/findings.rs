@@ -1,15 +1,15 @@
 //! What is wrong with the cluster.
 use std::collections::BTreeSet;
 
-use super::shards;
+use super::{shards, waits};
 use crate::exit;
 use crate::link::{Amount, Cluster};
 use crate::render::advice::CODES;
 use crate::render::shell::{Typed, command};
 use crate::render::table::Listing;
-use crate::render::text::span;
+use crate::render::text::{span, timestamp};
 use isx_protocol::id::NodeId;
-use isx_protocol::op::OpView;
+use isx_protocol::op::{OpState, OpView};
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
@@ -93,6 +93,7 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
         own_findings(&cluster.node_name(node), status, is_cut_off, &mut told, &mut found);
         links(cluster, node, status, &mut found);
     }
+    waits::look(cluster, &mut found);
     clocks(cluster, &mut found);
     signers(cluster, &mut found);
     messages(cluster, &mut found);
@@ -101,6 +102,11 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
     let Found(mut findings) = found;
     for finding in &mut findings {
         finding.next = typed.here(&finding.next);
+        let muted = cluster.policy.muted.get(finding.code);
+        if let Some(mute) = muted.filter(|mute| mute.until_ms > cluster.as_of_ms) {
+            finding.severity = Severity::Note;
+            finding.what += &format!(" (muted by {} until {})", mute.by, timestamp(mute.until_ms));
+        }
     }
     let rank = |code| CODES.iter().position(|(known, _)| *known == code);
     findings.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), rank(finding.code)));
@@ -176,7 +182,14 @@ fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BT
         match whose.filter(|whose| whose.starts_with("client ") || whose.starts_with("the authority")) {
             Some(whose) if told.insert(whose.to_owned()) => found.add(code, severity, None, text, next),
             Some(_) => {}
-            None => found.add(code, severity, None, format!("{name}: {text}"), next),
+            None => {
+                let since = status
+                    .waits
+                    .iter()
+                    .find(|wait| wait.code.word() == code)
+                    .map(|wait| wait.for_ms);
+                found.add(code, severity, since, format!("{name}: {text}"), next);
+            }
         }
     }
 }
@@ -298,6 +311,17 @@ fn operations(cluster: &Cluster, work: Option<&[OpView]>, found: &mut Found) {
         return;
     };
     for shown in work {
+        if shown.op.state == OpState::Paused {
+            let (op, next) = (&shown.op, command!("isxctl op resume {}", shown.op.id));
+            found.add(
+                "OPERATION_PAUSED",
+                Severity::Note,
+                None,
+                format!("{} {} is paused", op.id, op.goal),
+                next,
+            );
+            continue;
+        }
         let Some(first) = shown.blocked.first() else { continue };
         let since = shown.blocked.iter().filter_map(|blocker| blocker.since_ms).min();
         let since = since.map(|since_ms| cluster.as_of_ms.saturating_sub(since_ms));

@@ -1,33 +1,99 @@
 //! `isxctl health`: findings, each with a code that stays, and what to do about it.
 pub(crate) mod findings;
 mod shards;
+mod waits;
 
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::args::within;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::Cluster;
+use crate::link::{Cluster, ask};
 use crate::operation::watch::under_way;
-use crate::render::advice::CODES;
+use crate::render::advice::codes;
+use crate::render::shell::command;
 use crate::render::table::Format;
+use crate::render::text::span;
 use findings::{Finding, Severity};
+use isx_protocol::id::RequestId;
+use isx_protocol::operator::Order;
+use isx_protocol::request::Request;
+use isx_protocol::units::MUTE;
 
-pub(crate) async fn run(env: &Environment, code: Option<&str>, exit_code: bool) -> Ended {
-    let wanted = match code {
-        None => None,
-        Some(text) => {
-            let found = CODES.iter().find(|(code, _)| code.eq_ignore_ascii_case(text));
-            let known = || CODES.map(|(code, _)| code).join(", ");
-            let unknown = || {
-                CtlError::new(
-                    exit::NOT_FOUND,
-                    format!("there is no finding {text}; there are {}", known()),
-                )
-            };
-            Some(found.ok_or_else(unknown)?)
-        }
+/// Which findings are shown, or count.
+#[derive(Debug, Clone, Args)]
+pub struct HealthArgs {
+    /// Only findings with this code, with an explanation
+    code: Option<String>,
+    /// End with 11 when health is WARN, with 12 when it is CRITICAL
+    #[arg(long)]
+    exit_code: bool,
+    /// Findings with this code are still listed, and count for no operator's health for a while
+    #[arg(long, value_name = "CODE", requires = "span", conflicts_with_all = ["code", "unmute"])]
+    mute: Option<String>,
+    /// How long they are muted, at most 30d
+    #[arg(long = "for", value_name = "SPAN", value_parser = within(MUTE), requires = "mute")]
+    span: Option<Duration>,
+    /// Let them count again
+    #[arg(long, value_name = "CODE", conflicts_with = "code")]
+    unmute: Option<String>,
+}
+
+impl HealthArgs {
+    /// Whether it changes which findings count.
+    pub(crate) fn is_change(&self) -> bool {
+        self.mute.is_some() || self.unmute.is_some()
+    }
+}
+
+fn find_code(text: &str) -> Result<&'static (&'static str, &'static str), CtlError> {
+    let found = codes().iter().find(|(code, _)| code.eq_ignore_ascii_case(text));
+    found.ok_or_else(|| {
+        let known: Vec<&str> = codes().iter().map(|(code, _)| *code).collect();
+        CtlError::new(
+            exit::NOT_FOUND,
+            format!("there is no finding {text}; there are {}", known.join(", ")),
+        )
+    })
+}
+
+async fn mute(env: &Environment, code: &str, length: Option<Duration>) -> Ended {
+    let (code, _) = find_code(code)?;
+    let for_ms = length.map_or(0, |length| length.as_millis() as u64);
+    let order = Order::Mute {
+        code: (*code).to_owned(),
+        for_ms,
     };
-    let cluster = Cluster::ask(env).await?;
-    let work = under_way(env).await;
+    let client = env.connect().await?;
+    ask(
+        &client,
+        Request::Order {
+            order,
+            id: RequestId::random(),
+        },
+    )
+    .await?;
+    client.close().await;
+    env.print(&match for_ms {
+        0 => format!("{code} counts again\n"),
+        _ => format!(
+            "{code} is muted for {}\n{}\n",
+            span(for_ms),
+            command!("next  isxctl health --unmute {}", code)
+        ),
+    })
+}
+
+pub(crate) async fn run(env: &Environment, args: HealthArgs) -> Ended {
+    if let Some(code) = args.mute.or(args.unmute) {
+        return mute(env, &code, args.span).await;
+    }
+    let wanted = args.code.as_deref().map(find_code).transpose()?;
+    let (cluster, work) = tokio::join!(Cluster::ask(env), under_way(env));
+    let cluster = cluster?;
     let findings = findings::findings(&env.global.typed, &cluster, work.as_deref());
     let worst = findings.iter().map(|finding| finding.severity).max();
     let shown = |finding: &&Finding| wanted.is_none_or(|(code, _)| finding.code == *code);
@@ -47,5 +113,9 @@ pub(crate) async fn run(env: &Environment, code: Option<&str>, exit_code: bool) 
         },
         _ => env.print_listing(&listing)?,
     };
-    Ok(if exit_code { Severity::exit(worst) } else { exit::OK })
+    Ok(if args.exit_code {
+        Severity::exit(worst)
+    } else {
+        exit::OK
+    })
 }

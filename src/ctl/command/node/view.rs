@@ -1,6 +1,8 @@
 //! Nodes as they are shown.
+use clap::Args;
 use serde_json::{Value, json};
 
+use crate::args::Limit;
 use crate::command::shard::view::service_of;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -10,10 +12,36 @@ use crate::link::{Amount, Cluster, find_node, membership};
 use crate::render::json::camel;
 use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
-use crate::render::text::{size, span, timestamp};
+use crate::render::text::{millis, size, span, summary, timestamp};
 use isx_protocol::id::NodeId;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{Membership, NodeInfo};
+
+/// Which nodes.
+#[derive(Debug, Clone, Args)]
+pub struct Wanted {
+    /// Only those of this zone
+    #[arg(long)]
+    zone: Option<String>,
+    /// Only those with this health or membership
+    #[arg(long, value_parser = STATES)]
+    state: Option<String>,
+    #[command(flatten)]
+    limit: Limit,
+}
+
+const STATES: [&str; 10] = [
+    "up",
+    "suspect",
+    "down",
+    "pending",
+    "joining",
+    "active",
+    "leaving",
+    "draining",
+    "drained",
+    "maintenance",
+];
 
 /// A node, with its own answer if it gave one.
 struct Seen<'a> {
@@ -57,7 +85,7 @@ impl Seen<'_> {
 }
 
 /// Unit: percent, rounded up.
-fn disk_used(status: &NodeStatus) -> Option<u64> {
+pub(crate) fn disk_used(status: &NodeStatus) -> Option<u64> {
     let total = u128::from(status.disk_total_bytes);
     let used = status.disk_total_bytes.saturating_sub(status.disk_free_bytes);
     (total > 0).then(|| (u128::from(used) * 100).div_ceil(total) as u64)
@@ -72,7 +100,7 @@ fn figure(name: &str, value: u64) -> String {
     match name.rsplit('_').next() {
         Some("bytes") => size(value),
         Some("ms") => span(value),
-        Some("us") => format!("{}.{} ms", value / 1_000, value / 100 % 10),
+        Some("us") => millis(value),
         _ => value.to_string(),
     }
 }
@@ -136,6 +164,10 @@ fn listing(cluster: &Cluster) -> Listing<'_, Seen<'_>> {
             value.map(|value| (figure(name, value), value))
         });
     }
+    listing
+}
+
+fn seen(cluster: &Cluster) -> Vec<Seen<'_>> {
     let leaders = cluster.leaders();
     let led_by = |node: NodeId| {
         let copies = cluster
@@ -149,19 +181,33 @@ fn listing(cluster: &Cluster) -> Listing<'_, Seen<'_>> {
         let own = told.filter(|leader| leader.is_none_or(|(leader, _)| leader == node));
         own.map(|leader| leader.map(|(_, copy)| copy)).collect()
     };
-    listing.with(cluster.nodes.iter().map(|node| Seen {
-        node,
-        status: cluster.answered.get(&node.id),
-        membership: membership(cluster, node),
-        silent_ms: cluster.silent_for_ms(node.id),
-        led: led_by(node.id),
-    }))
+    cluster
+        .nodes
+        .iter()
+        .map(|node| Seen {
+            node,
+            status: cluster.answered.get(&node.id),
+            membership: membership(cluster, node),
+            silent_ms: cluster.silent_for_ms(node.id),
+            led: led_by(node.id),
+        })
+        .collect()
 }
 
-pub(crate) fn list_nodes(env: &Environment, cluster: &Cluster) -> Ended {
-    let mut listing = listing(cluster);
+pub(crate) fn list_nodes(env: &Environment, cluster: &Cluster, wanted: &Wanted) -> Ended {
+    let mut nodes = seen(cluster);
+    nodes.retain(|seen| {
+        let is_in = |state: &str| seen.health() == state || seen.membership.split([',', ' ']).any(|word| word == state);
+        wanted.zone.as_ref().is_none_or(|zone| *zone == seen.node.zone) && wanted.state.as_deref().is_none_or(is_in)
+    });
+    let states = nodes.iter().map(|seen| match seen.health() {
+        "-" => "not yet heard",
+        health => health,
+    });
+    let summary = summary("node", &states.collect::<Vec<_>>());
+    let mut listing = listing(cluster).with(nodes);
     listing.about = cluster.envelope();
-    let ended = env.print_listing(&listing)?;
+    let ended = env.print_summed_up(listing, wanted.limit, &summary)?;
     cluster.say_who_is_missing(env);
     Ok(ended)
 }
@@ -169,7 +215,7 @@ pub(crate) fn list_nodes(env: &Environment, cluster: &Cluster) -> Ended {
 /// The nodes as JSON and as a table.
 #[cfg(test)]
 pub(crate) fn of(cluster: &Cluster) -> (Vec<Value>, String) {
-    let listing = listing(cluster);
+    let listing = listing(cluster).with(seen(cluster));
     (listing.items().to_vec(), listing.text())
 }
 

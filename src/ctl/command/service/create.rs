@@ -1,17 +1,27 @@
 //! `service create`.
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use crate::command::reserved::check_service;
+use crate::command::schema::{apply_text, check_text, note_empty_indexes};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use crate::files::read_text;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, base32};
 use isx_protocol::key::Position;
 use isx_protocol::request::Request;
+use isx_protocol::schema::bundle::NewSchema;
+use isx_protocol::shard_map::ShardSizes;
+
+/// Shards that so many bytes fill to half of the size at which they are split.
+pub(crate) fn shards_for(bytes: u64) -> u32 {
+    bytes.div_ceil(ShardSizes::default().split_bytes / 2).clamp(1, 256) as u32
+}
 
 /// Where a new service is cut: at these keys, or evenly over the keys that posts get.
 pub(crate) fn cuts(service: &str, presplit: u32, keys: Vec<String>) -> Vec<Position> {
@@ -34,13 +44,27 @@ pub(crate) async fn create(
     name: String,
     replicas: u32,
     cuts: Vec<Position>,
+    schema: Option<&Path>,
     dry_run: bool,
 ) -> Ended {
+    let schema = schema.map(read_text).transpose()?;
     let client = env.connect().await?;
+    // A schema that does not fit is refused before there is a service.
+    if let Some(text) = &schema {
+        check_text(&client, &name, text).await?;
+    }
     let shards = cuts.len() + 1;
-    let is_up = make(&client, &name, replicas, cuts, dry_run).await;
+    let is_up = make(&client, &name, replicas, cuts, dry_run).await?;
+    if let Some(text) = schema.filter(|_| !dry_run) {
+        let new = NewSchema {
+            service: name.clone(),
+            text: text.clone(),
+            expected: 0,
+        };
+        apply_text(env, &client, new, "its first schema".to_owned()).await?;
+        note_empty_indexes(&client, &text).await?;
+    }
     client.close().await;
-    let is_up = is_up?;
     if env.wants_document() {
         return env.print_json(
             &json!({"schema": "isx.service.create/1", "service": name, "shards": shards,

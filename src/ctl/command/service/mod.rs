@@ -4,8 +4,11 @@ pub(crate) mod drop;
 mod set;
 pub(crate) mod view;
 
+use std::path::PathBuf;
+
 use clap::Subcommand;
 
+use crate::args::size_within;
 use crate::environment::{Ended, Environment};
 use set::ServiceArgs;
 
@@ -35,6 +38,12 @@ pub enum ServiceCommand {
         /// Cut at these keys instead
         #[arg(long, value_delimiter = ',', value_name = "KEY,KEY", conflicts_with = "presplit")]
         cuts: Vec<String>,
+        /// Begin with as many shards as this much data fills by half, at most 256
+        #[arg(long, value_name = "SIZE", value_parser = size_within(1..=1 << 50), conflicts_with_all = ["presplit", "cuts"])]
+        expect_size: Option<u64>,
+        /// Its first schema
+        #[arg(long, value_name = "FILE")]
+        schema: Option<PathBuf>,
         /// Check, change nothing
         #[arg(long)]
         dry_run: bool,
@@ -69,10 +78,12 @@ pub(crate) async fn run(env: &Environment, command: ServiceCommand) -> Ended {
             replicas,
             presplit,
             cuts,
+            expect_size,
+            schema,
             dry_run,
         } => {
-            let cuts = create::cuts(&service, presplit, cuts);
-            create::create(env, service, replicas, cuts, dry_run).await
+            let cuts = create::cuts(&service, expect_size.map_or(presplit, create::shards_for), cuts);
+            create::create(env, service, replicas, cuts, schema.as_deref(), dry_run).await
         }
         ServiceCommand::Drop { service, dry_run } => drop::drop(env, &service, dry_run).await,
         ServiceCommand::Set { service, change } => set::change_service(env, &service, &change).await,

@@ -1,6 +1,7 @@
 //! Shards: key ranges and their copies.
 mod freeze;
 mod history;
+mod hot;
 mod lead;
 mod place;
 mod split;
@@ -11,16 +12,16 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use crate::args::within;
+use crate::args::{Limit, within};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use crate::link::traffic::LAST;
 use crate::link::{Cluster, change, find_shard};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::operator::{Order, SkippedEntry};
 use isx_protocol::request::Request;
-use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::units::{FREEZE, MARK};
 use lead::{lead, unpin};
 use place::ShardVerb;
@@ -31,6 +32,15 @@ use view::{list_shards, show_shard};
 #[derive(Debug, Clone, Subcommand)]
 pub enum ShardCommand {
     /// All shards in key order
+    #[command(after_help = "Columns:
+  START, END  its keys, END excluded; - is the service's first or last key
+  SIZE        keys and documents of one copy, as its leader counts them
+  REQ/S       callers' requests over the last seconds
+  LAG         entries that its slowest copy is behind
+  EPOCH       grows with each change of its range or its copies
+  STATE       ok; catching up; under-replicated: a copy is down; electing; starting;
+              no quorum: it refuses writes; closing: its service is being dropped
+  MARKS       what operators laid down: frozen, pinned, not merged")]
     List {
         /// Only of this service
         #[arg(long)]
@@ -41,6 +51,18 @@ pub enum ShardCommand {
         /// Only those with something wrong
         #[arg(long)]
         problem: bool,
+        #[command(flatten)]
+        limit: Limit,
+    },
+    /// The busiest shards: whether one key or the whole range is hot, and what helps
+    #[command(before_help = "Examples:\n  isxctl shard hot\n  isxctl shard hot --last 10m")]
+    Hot {
+        /// Over this time
+        #[arg(long, value_name = "SPAN", value_parser = within(LAST), default_value = "1m")]
+        last: Duration,
+        /// At most this many
+        #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+        limit: u32,
     },
     /// One shard, copy by copy
     Show {
@@ -137,7 +159,13 @@ pub enum ShardCommand {
 
 pub(crate) async fn run(env: &Environment, command: ShardCommand) -> Ended {
     match command {
-        ShardCommand::List { service, node, problem } => list_shards(env, service, node, problem).await,
+        ShardCommand::List {
+            service,
+            node,
+            problem,
+            limit,
+        } => list_shards(env, service, node, problem, limit).await,
+        ShardCommand::Hot { last, limit } => hot::run(env, last, limit as usize).await,
         ShardCommand::Show { shard } => {
             let cluster = Cluster::ask(env).await?;
             let found = find_shard(&cluster, shard)?;
@@ -147,13 +175,7 @@ pub(crate) async fn run(env: &Environment, command: ShardCommand) -> Ended {
         ShardCommand::Find { service, key } => {
             let cluster = Cluster::ask(env).await?;
             let position = Position::new(&service, &key);
-            let mut holding: Vec<&ShardDescriptor> = cluster
-                .shards
-                .values()
-                .filter(|shard| shard.range.contains(&position))
-                .collect();
-            holding.sort_by_key(|shard| shard.epoch);
-            let Some(found) = holding.last() else {
+            let Some(found) = cluster.shard_of(&position) else {
                 return Err(
                     CtlError::new(exit::NOT_FOUND, format!("no shard holds {service}/{key}"))
                         .next("isxctl service list"),

@@ -1,11 +1,12 @@
 //! Shards as they are shown.
 use serde_json::{Value, json};
 
+use crate::args::Limit;
 use crate::command::reserved::DIRECTORY;
 use crate::environment::{Ended, Environment};
 use crate::link::{Cluster, ShardHealth, find_node};
 use crate::render::table::{Format, Listing};
-use crate::render::text::{dash, size, span};
+use crate::render::text::{dash, size, span, summary};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::ReplicaStatus;
@@ -89,8 +90,10 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
             health.leader.map(|(node, _)| cluster.node_name(node))
         })
         .column("REPLICAS", "replicas", copies)
-        .column("SIZE", "bytes", |health| led(health, |s| (size(s.bytes), s.bytes)))
-        .column("ENTITIES", "entities", |health| led(health, |s| s.entities))
+        .column("SIZE", "bytes", |health| {
+            health.speaker().map(|s| (size(s.bytes), s.bytes))
+        })
+        .column("ENTITIES", "entities", |health| health.speaker().map(|s| s.entities))
         .column("REQ/S", "requestsPerSecond", |health| led(health, |s| s.requests_per_s))
         .column("LAG", "lag", |health| health.lag)
         .column("EPOCH", "epoch", |health| {
@@ -134,6 +137,7 @@ pub(crate) async fn list_shards(
     service: Option<String>,
     node: Option<String>,
     problem: bool,
+    limit: Limit,
 ) -> Ended {
     let cluster = Cluster::ask(env).await?;
     let node = node
@@ -148,16 +152,18 @@ pub(crate) async fn list_shards(
         // A name that is misspelt is no service without problems.
         cluster.services.find(service)?;
     }
+    let mut states = Vec::new();
     for health in shards {
         let shard = health.shard;
         let wanted = service.as_ref().is_none_or(|service| service_of(shard) == *service)
             && node.is_none_or(|node| shard.replica_on(node).is_some())
             && (!problem || health.state() != "ok");
         if wanted {
+            states.push(health.state());
             listing.push(&health);
         }
     }
-    let ended = env.print_listing(&listing)?;
+    let ended = env.print_summed_up(listing, limit, &summary("shard", &states))?;
     cluster.say_who_is_missing(env);
     Ok(ended)
 }

@@ -1,9 +1,12 @@
-//! `isxctl simulate`: what the planner would do with a hypothetical cluster, in numbers.
+//! `isxctl simulate`: what the planner would do if something happened to a cluster, in numbers.
 //!
-//! It calls the planner of the daemon itself, on a cluster made up from a seed: the answer to "what if" is the answer
-//! of the code that would have to do it. No cluster is asked and nothing is changed anywhere.
-use std::collections::BTreeMap;
+//! It calls the planner of the daemon itself, on the metadata of the operator's cluster or on one made up from a seed: the answer to
+//! "what if" is the answer of the code that would have to do it. Nothing is changed anywhere.
+mod own;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -22,12 +25,42 @@ use isx_core::placement::plan::{Blocker, Goals, Plan, Range, Spread, plan};
 use isx_core::placement::rules;
 use isx_core::placement::rules::RuleReport;
 use isx_core::placement::synthetic::Synthetic;
-use isx_core::placement::view::{ClusterView, Health, Intent, Pace};
+use isx_core::placement::view::{ClusterView, Health, Intent, NodeView, Pace};
 use isx_protocol::id::NodeId;
 
-/// What is made up, and what happens to it.
+/// What happens, and to which cluster.
 #[derive(Debug, Clone, Args)]
 pub struct SimulateArgs {
+    /// Nodes that are lost for good
+    #[arg(long, value_delimiter = ',', value_name = "NODES")]
+    pub lose: Vec<String>,
+    /// Nodes that are drained
+    #[arg(long, value_delimiter = ',', value_name = "NODES")]
+    pub drain: Vec<String>,
+    /// Empty nodes that come, such as 2@c (repeat)
+    #[arg(long, value_name = "COUNT@ZONE", value_parser = growth)]
+    pub add: Vec<(u32, String)>,
+    /// Load grows by this, such as x2
+    #[arg(long, value_name = "xN", value_parser = factor)]
+    pub load: Option<u64>,
+    /// How fast copies are made
+    #[arg(long, default_value = "normal", value_parser = pace)]
+    pub pace: Pace,
+    /// What a plan file would do, too
+    #[arg(long, value_name = "FILE", conflicts_with = "MadeUp")]
+    pub plan: Option<PathBuf>,
+    /// Also print so many of the steps, from the first on
+    #[arg(long, default_value_t = 0, value_name = "N")]
+    pub steps: usize,
+    /// With any of these, no cluster is asked.
+    #[command(flatten)]
+    pub made_up: Option<MadeUp>,
+}
+
+/// A cluster that is made up.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "A made-up cluster, in place of yours")]
+pub struct MadeUp {
     /// Nodes, n1 and so on, dealt out to the zones
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub nodes: u32,
@@ -55,121 +88,158 @@ pub struct SimulateArgs {
     /// Where everything random comes from
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Nodes that are lost for good
-    #[arg(long, value_delimiter = ',', value_name = "NODES")]
-    pub lose: Vec<NodeId>,
-    /// Nodes that are drained
-    #[arg(long, value_delimiter = ',', value_name = "NODES")]
-    pub drain: Vec<NodeId>,
-    /// Empty nodes that come, such as 2@zone-c (repeat)
-    #[arg(long, value_name = "COUNT@ZONE", value_parser = growth)]
-    pub add: Vec<(u32, String)>,
-    /// Load grows by this, such as x2
-    #[arg(long, value_name = "xN", value_parser = factor)]
-    pub load: Option<u64>,
-    /// How fast copies are made
-    #[arg(long, default_value = "normal", value_parser = pace)]
-    pub pace: Pace,
-    /// Do not even out the made-up cluster before something happens to it
+    /// Do not even it out before something happens to it
     #[arg(long)]
     pub scattered: bool,
-    /// Also print so many of the steps, from the first on
-    #[arg(long, default_value_t = 0, value_name = "N")]
-    pub steps: usize,
 }
 
 /// What came of it.
 struct Answer {
     plan: Plan,
     rules: Vec<RuleReport>,
-    view_bytes: u64,
+    view: ClusterView,
     took: Duration,
 }
 
-/// Makes the cluster up, lets it happen, plans, reports.
-pub(crate) fn run(env: &Environment, args: &SimulateArgs) -> Ended {
-    let (view, evened) = prepare(args)?;
-    let start = Instant::now();
-    let plan = plan(&view, &Goals::all());
-    let answer = Answer {
-        plan,
-        took: start.elapsed(),
-        rules: rules::check(&view),
-        view_bytes: view.shards.iter().map(|s| s.bytes * s.replicas.len() as u64).sum(),
-    };
-    if env.wants_document() {
-        return env.print_json(&document(args, &answer));
-    }
-    if evened > 0 {
-        env.say(&format!(
-            "evened out first, as a running cluster is: {} steps",
-            grouped(evened)
-        ));
-    }
-    env.print(&report(args, &answer))
-}
-
-/// The cluster after what happens to it, and how many steps evened it out before.
-fn prepare(args: &SimulateArgs) -> Result<(ClusterView, u64), CtlError> {
-    let made = Synthetic {
-        nodes: args.nodes,
-        zones: args.zones,
-        shards: args.shards,
-        replicas: args.replicas,
-        rule_zones: args.rule_zones,
-        shard_bytes: args.shard_size,
-        disk_bytes: args.disk_size,
-        shard_load: args.shard_load,
-        seed: args.seed,
-    };
-    let mut view = made.build();
-    view.settings.pace = args.pace;
-    for id in args.lose.iter().chain(&args.drain) {
-        if view.node(*id).is_none() {
-            let text = format!("there is no node {id}: the simulated nodes are n1 to n{}", args.nodes);
-            return Err(CtlError::new(exit::NOT_FOUND, text));
+impl Answer {
+    fn of(view: ClusterView) -> Self {
+        let start = Instant::now();
+        let plan = plan(&view, &Goals::all());
+        Self {
+            plan,
+            took: start.elapsed(),
+            rules: rules::check(&view),
+            view,
         }
     }
+
+    /// Nodes and zones before any were added, shards, and the most copies of a shard.
+    fn counts(&self, args: &SimulateArgs) -> [u64; 4] {
+        let added: u32 = args.add.iter().map(|(count, _)| count).sum();
+        let nodes = &self.view.nodes[..self.view.nodes.len() - added as usize];
+        let zones: BTreeSet<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
+        let copies = self.view.shards.iter().map(|shard| shard.replicas.len()).max();
+        [nodes.len(), zones.len(), self.view.shards.len(), copies.unwrap_or(0)].map(|count| count as u64)
+    }
+}
+
+/// Takes the cluster or makes one up, lets it happen, plans, reports.
+pub(crate) async fn run(env: &Environment, mut args: SimulateArgs) -> Ended {
+    let view = match args.made_up.clone() {
+        Some(made_up) => {
+            let (view, evened) = make_up(&mut args, &made_up)?;
+            if evened > 0 {
+                env.say(&format!(
+                    "evened out first, as a running cluster is: {} steps",
+                    grouped(evened)
+                ));
+            }
+            view
+        }
+        None => own::view(env, &args).await?,
+    };
+    let answer = Answer::of(view);
+    env.print_either(&document(&args, &answer), &report(&args, &answer))
+}
+
+/// A made-up cluster after what happens to it, and how many steps evened it out before.
+fn make_up(args: &mut SimulateArgs, made_up: &MadeUp) -> Result<(ClusterView, u64), CtlError> {
+    let made = Synthetic {
+        nodes: made_up.nodes,
+        zones: made_up.zones,
+        shards: made_up.shards,
+        replicas: made_up.replicas,
+        rule_zones: made_up.rule_zones,
+        shard_bytes: made_up.shard_size,
+        disk_bytes: made_up.disk_size,
+        shard_load: made_up.shard_load,
+        seed: made_up.seed,
+    };
+    let mut view = made.build();
     let happens = !(args.lose.is_empty() && args.drain.is_empty() && args.add.is_empty()) || args.load.is_some();
-    let mut evened = 0;
-    if happens && !args.scattered {
-        let goals = Goals {
+    let evened = if happens && !made_up.scattered {
+        even_out(&mut view)
+    } else {
+        0
+    };
+    // `c` and `zone-c` are one zone here.
+    for (_, zone) in args.add.iter_mut().filter(|(_, zone)| !zone.starts_with("zone-")) {
+        zone.insert_str(0, "zone-");
+    }
+    let find = |name: &str| {
+        let found = name
+            .parse()
+            .ok()
+            .filter(|id: &NodeId| (1..=made_up.nodes.into()).contains(&id.0));
+        let text = || {
+            format!(
+                "there is no node {name}: the simulated nodes are n1 to n{}",
+                made_up.nodes
+            )
+        };
+        found.ok_or_else(|| CtlError::new(exit::NOT_FOUND, text()))
+    };
+    let first_new = u64::from(made_up.nodes) + 1;
+    let_happen(&mut view, args, find, first_new)?;
+    Ok((view, evened))
+}
+
+fn even_out(view: &mut ClusterView) -> u64 {
+    let plan = plan(
+        view,
+        &Goals {
             split: false,
             merge: false,
             ..Goals::all()
-        };
-        let plan = plan(&view, &goals);
-        evened = plan.steps.len() as u64;
-        let places: BTreeMap<_, _> = view
-            .shards
-            .iter()
-            .enumerate()
-            .map(|(at, shard)| (shard.id, at))
-            .collect();
-        let mut applier = Applier::new(&view);
-        for step in &plan.steps {
-            applier.apply_at(&mut view, step, places[&step.shard]);
-        }
-        // That was long ago.
-        view.recent.clear();
+        },
+    );
+    let places: BTreeMap<_, _> = view
+        .shards
+        .iter()
+        .enumerate()
+        .map(|(at, shard)| (shard.id, at))
+        .collect();
+    let mut applier = Applier::new(view);
+    for step in &plan.steps {
+        applier.apply_at(view, step, places[&step.shard]);
     }
+    // That was long ago.
+    view.recent.clear();
+    plan.steps.len() as u64
+}
+
+/// New nodes get ids from `first_new` on, and a disk like the largest.
+fn let_happen(
+    view: &mut ClusterView,
+    args: &SimulateArgs,
+    find: impl Fn(&str) -> Result<NodeId, CtlError>,
+    first_new: u64,
+) -> Result<(), CtlError> {
+    let ids = |names: &[String]| names.iter().map(|name| find(name)).collect::<Result<Vec<_>, _>>();
+    let (lost, drained) = (ids(&args.lose)?, ids(&args.drain)?);
+    view.settings.pace = args.pace;
     for node in &mut view.nodes {
-        if args.lose.contains(&node.id) {
-            (node.health, node.down_ms) = (Health::Down, view.settings.heal_after_ms);
+        if lost.contains(&node.id) {
+            (node.health, node.down_ms, node.maintenance) = (Health::Down, view.settings.heal_after_ms, false);
         }
-        if args.drain.contains(&node.id) {
+        if drained.contains(&node.id) {
             node.intent = Intent::DrainAll;
         }
     }
-    for (count, zone) in &args.add {
-        made.add(&mut view, *count, zone);
+    let disk_bytes = view.nodes.iter().map(|node| node.disk_total).max().unwrap_or(0);
+    let zones = args
+        .add
+        .iter()
+        .flat_map(|(count, zone)| std::iter::repeat_n(zone, *count as usize));
+    view.nodes.extend(
+        (first_new..)
+            .zip(zones)
+            .map(|(id, zone)| NodeView::up(NodeId(id), zone, disk_bytes)),
+    );
+    for shard in &mut view.shards {
+        shard.load = shard.load.saturating_mul(args.load.unwrap_or(1));
     }
-    if let Some(factor) = args.load {
-        for shard in &mut view.shards {
-            shard.load = shard.load.saturating_mul(factor);
-        }
-    }
-    Ok((view, evened))
+    Ok(())
 }
 
 fn report(args: &SimulateArgs, answer: &Answer) -> String {
@@ -178,17 +248,22 @@ fn report(args: &SimulateArgs, answer: &Answer) -> String {
     let mut line = |name: &str, words: &str| {
         let _ = writeln!(text, "{name:<10} {words}");
     };
+    let [nodes, zones, shards, copies] = answer.counts(args).map(grouped);
+    let bytes = size(
+        answer
+            .view
+            .shards
+            .iter()
+            .map(|shard| shard.bytes * shard.replicas.len() as u64)
+            .sum(),
+    );
+    let whose = args
+        .made_up
+        .as_ref()
+        .map_or_else(|| "your cluster".to_owned(), |made_up| format!("seed {}", made_up.seed));
     line(
         "simulated",
-        &format!(
-            "{} nodes in {} zones, {} shards, {} copies, {} in all; seed {}",
-            grouped(args.nodes.into()),
-            args.zones.min(args.nodes),
-            grouped(args.shards.into()),
-            args.replicas,
-            size(answer.view_bytes),
-            args.seed
-        ),
+        &format!("{nodes} nodes in {zones} zones, {shards} shards, {copies} copies, {bytes} in all; {whose}"),
     );
     line("happens", &happenings(args));
     line(
@@ -286,13 +361,12 @@ fn report(args: &SimulateArgs, answer: &Answer) -> String {
 }
 
 fn happenings(args: &SimulateArgs) -> String {
-    let names = |nodes: &[NodeId]| nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    let mut all = Vec::new();
+    let mut all = Vec::from_iter(args.plan.iter().map(|path| format!("the plan {}", path.display())));
     if !args.lose.is_empty() {
-        all.push(format!("{} lost", names(&args.lose)));
+        all.push(format!("{} lost", args.lose.join(", ")));
     }
     if !args.drain.is_empty() {
-        all.push(format!("{} drained", names(&args.drain)));
+        all.push(format!("{} drained", args.drain.join(", ")));
     }
     for (count, zone) in &args.add {
         all.push(format!("{count} new in {zone}"));
@@ -300,10 +374,10 @@ fn happenings(args: &SimulateArgs) -> String {
     if let Some(factor) = args.load {
         all.push(format!("load x{factor}"));
     }
-    if all.is_empty() {
-        "nothing: shards are where chance put them".to_owned()
-    } else {
-        all.join("; ")
+    match (all.is_empty(), &args.made_up) {
+        (true, Some(_)) => "nothing: shards are where chance put them".to_owned(),
+        (true, None) => "nothing".to_owned(),
+        (false, _) => all.join("; "),
     }
 }
 
@@ -375,9 +449,11 @@ fn document(args: &SimulateArgs, answer: &Answer) -> Value {
         .iter()
         .max_by_key(|disk| (percent(disk.peak, disk.total), disk.peak));
     let next: Vec<&String> = plan.refusals.iter().flat_map(|blocker| &blocker.next).collect();
+    let [nodes, zones, shards, replicas] = answer.counts(args);
     json!({
         "schema": "isx.simulate/1",
-        "nodes": args.nodes, "zones": args.zones, "shards": args.shards, "replicas": args.replicas, "seed": args.seed,
+        "nodes": nodes, "zones": zones, "shards": shards, "replicas": replicas,
+        "seed": args.made_up.as_ref().map(|made_up| made_up.seed),
         "happens": happenings(args),
         "planMs": answer.took.as_millis() as u64, "peakMemoryBytes": peak_memory(),
         "before": named(&plan.before), "after": named(&plan.after),
@@ -418,18 +494,16 @@ fn growth(text: &str) -> Result<(u32, String), String> {
     let bad = || "how many and where, such as 2@zone-c".to_owned();
     let (count, zone) = text.split_once('@').ok_or_else(bad)?;
     let zone = zone.strip_prefix("zone=").unwrap_or(zone);
-    // `c` and `zone-c` are one zone: the simulated ones are named that way.
-    let zone = if zone.starts_with("zone-") {
-        zone.to_owned()
-    } else {
-        format!("zone-{zone}")
-    };
     let count = count
         .parse()
         .ok()
         .filter(|count| (1..=10_000).contains(count))
         .ok_or_else(bad)?;
-    if zone == "zone-" { Err(bad()) } else { Ok((count, zone)) }
+    if zone.is_empty() {
+        Err(bad())
+    } else {
+        Ok((count, zone.to_owned()))
+    }
 }
 
 fn factor(text: &str) -> Result<u64, String> {
@@ -468,21 +542,24 @@ mod tests {
             .args
     }
 
-    fn answer(args: &SimulateArgs) -> Answer {
-        let (view, _) = prepare(args).expect("a cluster");
-        Answer {
-            plan: plan(&view, &Goals::all()),
-            rules: rules::check(&view),
-            view_bytes: 0,
-            took: Duration::ZERO,
-        }
+    fn answer(args: &SimulateArgs) -> Result<Answer, CtlError> {
+        let made_up = args.made_up.as_ref().expect("a made-up cluster");
+        make_up(&mut args.clone(), made_up).map(|(view, _)| Answer::of(view))
     }
 
     #[test]
     fn what_happens_is_read_in_several_spellings() {
         for spelling in ["2@zone-c", "2@zone=c", "2@c", "2@zone=zone-c"] {
-            assert_eq!(growth(spelling), Ok((2, "zone-c".to_owned())), "{spelling}");
+            let view = answer(&args(&format!("--nodes 2 --shards 1 --replicas 1 --add {spelling}")))
+                .expect("a cluster")
+                .view;
+            assert_eq!(
+                view.nodes.iter().filter(|node| node.zone == "zone-c").count(),
+                2,
+                "{spelling}"
+            );
         }
+        assert!(args("--lose n1").made_up.is_none());
         assert!(growth("2").is_err() && growth("0@c").is_err() && growth("2@").is_err());
         assert_eq!((factor("x2"), factor("3")), (Ok(2), Ok(3)));
         assert!(factor("x0").is_err() && factor("x1.5").is_err());
@@ -493,7 +570,7 @@ mod tests {
     #[test]
     fn a_loss_is_reported_with_what_it_takes_to_heal() {
         let args = args("--nodes 9 --shards 300 --lose n3 --add 1@zone-c --steps 2");
-        let answer = answer(&args);
+        let answer = answer(&args).expect("a cluster");
         let text = report(&args, &answer);
         for part in [
             "happens    n3 lost; 1 new in zone-c",
@@ -513,12 +590,12 @@ mod tests {
     #[test]
     fn what_cannot_be_healed_is_refused_with_a_code_and_a_command() {
         let args = args("--nodes 3 --shards 20 --lose n3");
-        let text = report(&args, &answer(&args));
+        let text = report(&args, &answer(&args).expect("a cluster"));
         assert!(
             text.contains("NO_TARGET_NODE") && text.contains("isxctl token create"),
             "{text}"
         );
-        let missing = prepare(&self::args("--nodes 3 --lose n9")).expect_err("no such node");
+        let missing = answer(&self::args("--nodes 3 --lose n9")).err().expect("no such node");
         assert_eq!(missing.exit, exit::NOT_FOUND);
     }
 }

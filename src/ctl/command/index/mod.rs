@@ -1,4 +1,6 @@
 //! Indexes: which there are, whether their entries are right, and making them so; finding entities by them.
+mod create;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +31,17 @@ use isx_protocol::schema::{Field, Schema, index};
 pub enum IndexCommand {
     /// The indexes of all schemas, and how far each is behind
     List,
+    /// Add `index = true` to a field of a service's schema, and enter the entities that are there
+    #[command(
+        before_help = "Example:\n  isxctl index create campaign name",
+        after_help = "Keep the new schema where you keep the old one: `isxctl schema show SERVICE` prints it."
+    )]
+    Create {
+        /// The service
+        service: String,
+        /// A field of its schema
+        field: String,
+    },
     /// Compare an index with the entities that it is over, both ways; ends with 5 where they differ
     #[command(
         before_help = "Examples:\n  isxctl index verify campaign.by-channel\n  isxctl index verify campaign.by-channel -o json"
@@ -68,6 +81,7 @@ pub enum IndexCommand {
 pub(crate) async fn run(env: &Environment, command: IndexCommand) -> Ended {
     match command {
         IndexCommand::List => list(env).await,
+        IndexCommand::Create { service, field } => create::run(env, &service, &field).await,
         IndexCommand::Verify { index, from } => compare(env, &index, from, Wish::Verify, false).await,
         IndexCommand::Rebuild { index, from, dry_run } => compare(env, &index, from, Wish::Rebuild, dry_run).await,
         IndexCommand::Drop { index, dry_run } => compare(env, &index, String::new(), Wish::Drop, dry_run).await,

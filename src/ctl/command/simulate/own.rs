@@ -1,0 +1,226 @@
+//! The operator's own cluster as the planner's view, from what its nodes report.
+use super::{SimulateArgs, let_happen};
+use crate::command::settings::settings;
+use crate::environment::Environment;
+use crate::error::CtlError;
+use crate::exit;
+use crate::link::{Cluster, ShardHealth, find_node};
+use crate::operation::plan::PlanFile;
+use crate::render::shell::command;
+use isx_core::placement::rulebook::Rulebook;
+use isx_core::placement::rules::Rule;
+use isx_core::placement::view::{ClusterView, Health, Intent, NodeView, ReplicaView, Settings, ShardView};
+use isx_protocol::id::{ReplicaId, ShardId};
+use isx_protocol::message::DiskHealth;
+use isx_protocol::op::{Goal, Scope};
+use isx_protocol::operator::ShardMarks;
+use isx_protocol::shard_map::{NodeInfo, ReplicaRole};
+use isx_protocol::waits::WaitCode;
+
+/// The cluster after what happens to it.
+pub(super) async fn view(env: &Environment, args: &SimulateArgs) -> Result<ClusterView, CtlError> {
+    let plan = args
+        .plan
+        .as_deref()
+        .map(|path| Ok::<_, CtlError>((path, PlanFile::read(path)?)))
+        .transpose()?;
+    let (mut cluster, client) = (Cluster::ask(env).await?, env.connect().await?);
+    // What a shard without a leader holds has to be moved too.
+    cluster.takes_stale = true;
+    let settings = match cluster.leads_directory() {
+        Some(_) => settings(&client).await?,
+        None => {
+            env.say("the directory has no leader: the default settings are assumed");
+            Settings::default()
+        }
+    };
+    let first_new = client
+        .cached_map()
+        .nodes
+        .iter()
+        .map(|node| node.id.0)
+        .max()
+        .unwrap_or(0)
+        + 1;
+    client.close().await;
+    let mut view = of(&cluster, settings);
+    if let Some((path, file)) = plan {
+        if file.cluster != client.cluster().to_string() {
+            return Err(
+                CtlError::new(exit::CONFLICT, format!("the plan is for the cluster {}", file.cluster))
+                    .next("isxctl context list"),
+            );
+        }
+        assume(&mut view, &file.plan.goal).ok_or_else(|| {
+            let text = format!("`{}` names a shard or a copy that is no more", file.plan.goal);
+            CtlError::new(exit::CONFLICT, text).next(command!("isxctl plan check {}", path.display()))
+        })?;
+    }
+    let_happen(
+        &mut view,
+        args,
+        |name| find_node(&cluster, name).map(|node| node.id),
+        first_new,
+    )?;
+    cluster.say_who_is_missing(env);
+    Ok(view)
+}
+
+fn of(cluster: &Cluster, settings: Settings) -> ClusterView {
+    let members = cluster.nodes.iter().filter(|node| node.membership.is_member());
+    let mut view = ClusterView {
+        settings,
+        nodes: members.map(|node| node_of(cluster, node)).collect(),
+        ..ClusterView::default()
+    };
+    let mut rulebook = Rulebook::begin(&mut view, cluster.services.iter(), None, None);
+    for health in cluster.in_order() {
+        let marks = cluster
+            .policy
+            .marks
+            .get(&health.shard.id)
+            .map(|marks| marks.at(cluster.as_of_ms))
+            .unwrap_or_default();
+        let numbers = rulebook.find(&mut view, &cluster.policy, health.shard, &marks);
+        view.shards.push(shard_of(cluster, &health, &marks, numbers));
+    }
+    view
+}
+
+fn node_of(cluster: &Cluster, node: &NodeInfo) -> NodeView {
+    let status = cluster.answered.get(&node.id);
+    let has =
+        |codes: &[WaitCode]| status.is_some_and(|status| status.waits.iter().any(|wait| codes.contains(&wait.code)));
+    let (total, free) = status.map_or((0, 0), |status| (status.disk_total_bytes, status.disk_free_bytes));
+    NodeView {
+        membership: node.membership,
+        health: if status.is_some() { Health::Up } else { Health::Down },
+        // A node that is down is assumed to stay down.
+        down_ms: if status.is_some() { 0 } else { u64::MAX },
+        intent: node.overlay.intent,
+        maintenance: node.overlay.maintenance_until_ms > cluster.as_of_ms,
+        disk: DiskHealth {
+            sync_us: 0,
+            is_slow: has(&[WaitCode::DiskSlow]),
+            is_short: has(&[WaitCode::DiskShort, WaitCode::DiskFull]),
+        },
+        disk_used: total.saturating_sub(free),
+        ..NodeView::up(node.id, &node.zone, total)
+    }
+}
+
+fn shard_of(cluster: &Cluster, health: &ShardHealth<'_>, marks: &ShardMarks, (service, rule): (u16, u16)) -> ShardView {
+    let (shard, told) = (health.shard, health.speaker());
+    let replicas = shard.replicas.iter().map(|replica| ReplicaView {
+        node: replica.node,
+        id: replica.id,
+        role: replica.role,
+        is_caught_up: cluster.answered.contains_key(&replica.node) && !shard.is_quarantined(replica.id),
+    });
+    ShardView {
+        id: shard.id,
+        epoch: shard.epoch,
+        bytes: told.map_or(0, |told| told.bytes),
+        entities: told.map_or(0, |told| told.entities),
+        load: told.map_or(0, |told| told.requests_per_s),
+        replicas: replicas.collect(),
+        leader: health.leader.map(|(node, _)| node),
+        service,
+        rule,
+        is_pinned: marks.pin.is_some(),
+        is_busy: shard.is_joint() || shard.sealed.is_some(),
+        is_sticky: marks.sticky_until_ms > 0,
+    }
+}
+
+/// Changes the view as an operation would. What the planner does by itself is left to it.
+fn assume(view: &mut ClusterView, goal: &Goal) -> Option<()> {
+    let place = |view: &ClusterView, id: ShardId| view.shards.iter().position(|shard| shard.id == id);
+    if let Some(id) = goal.node() {
+        let node = view.nodes.iter_mut().find(|node| node.id == id)?;
+        node.intent = if goal.emptied().is_some() {
+            Intent::DrainAll
+        } else {
+            Intent::DrainLeaders
+        };
+    }
+    match goal {
+        Goal::Move { shard, .. } | Goal::AddReplica { shard, .. } | Goal::RemoveReplica { shard, .. } => {
+            let at = place(view, *shard)?;
+            let shard = &mut view.shards[at];
+            if let Goal::Move { to, .. } | Goal::AddReplica { to, .. } = *goal {
+                let id = ReplicaId(shard.replicas.iter().map(|replica| replica.id.0).max()? + 1);
+                shard.replicas.push(ReplicaView {
+                    node: to,
+                    id,
+                    role: ReplicaRole::Voter,
+                    is_caught_up: true,
+                });
+            }
+            if let Goal::Move { from, .. } | Goal::RemoveReplica { from, .. } = *goal {
+                shard
+                    .replicas
+                    .remove(shard.replicas.iter().position(|replica| replica.node == from)?);
+                shard.leader = shard
+                    .leader
+                    .filter(|leader| *leader != from)
+                    .or(Some(shard.replicas.first()?.node));
+            }
+            let replicas = shard.replicas.len() as u32;
+            set_replicas(view, &[at], replicas);
+        }
+        Goal::SetReplicas { of, replicas } => {
+            let is_of = |at: &usize| match of {
+                Scope::Shard(id) => view.shards[*at].id == *id,
+                Scope::Service(name) => view.services[usize::from(view.shards[*at].service)].name == *name,
+            };
+            let places: Vec<usize> = (0..view.shards.len()).filter(is_of).collect();
+            let of_service = view.rules[usize::from(view.shards[*places.first()?].service)].replicas;
+            set_replicas(view, &places, replicas.unwrap_or(of_service));
+        }
+        Goal::Split { shard, at: cuts } => {
+            let (at, parts) = (place(view, *shard)?, cuts.len() as u64 + 1);
+            let first_new = view.shards.iter().map(|shard| shard.id.0).max()? + 1;
+            let whole = &mut view.shards[at];
+            (whole.bytes, whole.entities, whole.load, whole.is_sticky) =
+                (whole.bytes / parts, whole.entities / parts, whole.load / parts, true);
+            let new: Vec<ShardView> = (first_new..)
+                .take(cuts.len())
+                .map(|id| ShardView {
+                    id: ShardId(id),
+                    ..whole.clone()
+                })
+                .collect();
+            view.shards.splice(at + 1..at + 1, new);
+        }
+        Goal::Merge { left, right } => {
+            let gone = view.shards.remove(place(view, *right)?);
+            let at = place(view, *left)?;
+            let kept = &mut view.shards[at];
+            (kept.bytes, kept.entities, kept.load) = (
+                kept.bytes + gone.bytes,
+                kept.entities + gone.entities,
+                kept.load + gone.load,
+            );
+        }
+        Goal::Drain { .. }
+        | Goal::Leave { .. }
+        | Goal::Replace { .. }
+        | Goal::Heal { .. }
+        | Goal::Rebalance
+        | Goal::Scatter { .. } => {}
+    }
+    Some(())
+}
+
+fn set_replicas(view: &mut ClusterView, places: &[usize], replicas: u32) {
+    for &at in places {
+        let rule = Rule {
+            replicas,
+            ..view.rules[usize::from(view.shards[at].rule)].clone()
+        };
+        let known = view.rules.iter().position(|known| *known == rule);
+        view.shards[at].rule = known.unwrap_or(view.rules.len()) as u16;
+        view.rules.extend(known.is_none().then_some(rule));
+    }
+}
