@@ -117,7 +117,7 @@ impl Chain {
             let lasting = cause
                 .for_ms
                 .filter(|&ms| ms >= 1_000)
-                .map(|ms| format!(" (for {})", span(ms)));
+                .map(|ms| format!(" (so far {})", span(ms)));
             let lead = if level == 1 { "" } else { "because " };
             text += &format!(
                 "{indent}{lead}{}: {}{}\n",

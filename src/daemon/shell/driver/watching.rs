@@ -1,5 +1,5 @@
 //! What the driver keeps an eye on for operators: what waits, how busy the node is, and which findings come and go.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -22,7 +22,7 @@ use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
 pub(super) struct Watched {
     ages: Ages,
     /// Findings that were recorded and have not ended: since when, and what they are about.
-    findings: BTreeMap<(WaitCode, Option<NodeId>), (Time, String)>,
+    findings: BTreeMap<(WaitCode, Option<NodeId>), (Time, Vec<Object>)>,
     /// At the last look: its time, the thread's CPU time and the log's sync time. Unit: us.
     used: (Time, u64, u64),
     load: NodeLoad,
@@ -78,7 +78,7 @@ impl Driver {
 
     /// A line for each finding that has begun or ended. Shards with the same reason share one.
     fn changed_findings(&mut self, now: Time) -> Vec<String> {
-        use WaitCode::{Election, LeaderSilent, NoQuorum, NodeRefused, NodeSilent};
+        use WaitCode::*;
         let (waits, is_first) = self.waits();
         let mut overdue: BTreeMap<(WaitCode, Option<NodeId>), Vec<&Wait>> = BTreeMap::new();
         for wait in waits.iter().filter(|wait| wait.is_overdue()) {
@@ -89,19 +89,33 @@ impl Driver {
             };
             overdue.entry((wait.code, node)).or_default().push(wait);
         }
-        let known = &mut self.watched.findings;
-        let ended = known.extract_if(.., |key, _| !overdue.contains_key(key));
-        let mut lines: Vec<String> = ended
-            .map(|((code, _), (since, of))| {
+        let led = self.node.replicas().filter(|replica| replica.is_leader());
+        let (led, known) = (
+            led.map(|replica| Object::Shard(replica.shard.id)),
+            &mut self.watched.findings,
+        );
+        let mut lines = Vec::new();
+        let ended: Vec<_> = known.extract_if(.., |key, _| !overdue.contains_key(key)).collect();
+        let led: BTreeSet<Object> = if ended.is_empty() {
+            BTreeSet::new()
+        } else {
+            led.collect()
+        };
+        for ((code, _), (since, mut of)) in ended {
+            // Only leaders see these. If the lead has moved, the new leader knows whether it is over.
+            of.retain(|shard| {
+                !matches!(code, Frozen | Joint | FollowerBehind | Messages | Parked) || led.contains(shard)
+            });
+            if !of.is_empty() {
                 let lasted = span_text(now.since(since).as_millis().div_ceil(1_000) * 1_000);
-                format!("{code} ended after {lasted}: {of}")
-            })
-            .collect();
+                lines.push(format!("{code} ended after {lasted}: {}", some_of(of)));
+            }
+        }
         for (key @ (code, _), waits) in overdue {
             let all_see_it = matches!(code, NodeSilent | NodeRefused | NoQuorum | LeaderSilent | Election);
             if !known.contains_key(&key) && (is_first || !all_see_it) {
-                let of = some_of(waits.iter().map(|wait| &wait.of));
-                lines.push(format!("{code} began: {of} {}", code.what()));
+                let of: Vec<Object> = waits.iter().map(|wait| wait.of.clone()).collect();
+                lines.push(format!("{code} began: {} {}", some_of(&of), code.what()));
                 known.insert(key, (now - Span::millis(waits[0].for_ms), of));
             }
         }
