@@ -52,6 +52,7 @@ fn only_reads(command: &str) -> bool {
     const READS: &[&str] = &[
         "audit",
         "find",
+        "events",
         "get",
         "health",
         "history",
@@ -60,6 +61,7 @@ fn only_reads(command: &str) -> bool {
         "ok-to-stop",
         "show",
         "status",
+        "why",
         "--dry-run",
     ];
     let calls = shell::commands(command);

@@ -56,6 +56,11 @@ fn steady(lines: &[&str]) -> Vec<String> {
             .map(str::trim)
             .filter(|cell| !cell.is_empty())
             .collect();
+        // How busy the machine is.
+        if cells.first() == Some(&"load") {
+            steady.push("load".to_owned());
+            continue;
+        }
         let is_heading = |cell: &&str| cell.chars().all(|c| c.is_ascii_uppercase() || " /_".contains(c));
         if cells.len() > 1 && cells.iter().all(is_heading) {
             columns.clone_from(&cells);
