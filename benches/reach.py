@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Measures what metrics, open consoles and HTTP cost, in pairs that take turns.
+"""Measures what metrics, sampling, open consoles and HTTP cost, in pairs that take turns.
 
-    ISX_BIN=target/release benches/reach.py metrics|console|http [PAIRS [SECONDS]]
+    ISX_BIN=target/release benches/reach.py metrics|sampling|console|http [PAIRS [SECONDS]]
 
 `http` needs wrk. Each line has the medians of both sides, and the median and quartiles of the pairs' ratios.
 """
@@ -37,14 +37,15 @@ def cpu(local, workload):
     return bench(local, workload)["cpuUsPerRequest"]["servers"]
 
 
-def metrics(on):
-    with cluster.running(ISX_TELEMETRY_REQUEST_METRICS="false") as off:
+def switched(on):
+    variable, probe, sign = {"metrics": ("REQUEST_METRICS", "metrics n1 --text", 'verb="put"'), "sampling": ("SAMPLING", "shard hot", "s-")}[what]
+    with cluster.running(**{f"ISX_TELEMETRY_{variable}": "false"}) as off:
         for local in (off, on):
             lead_all(local)
             bench(local, "put", "--preload")
-            assert ('verb="put"' in local.sh("isxctl metrics n1 --text")) == (local is on)
+            assert (sign in local.sh(f"isxctl {probe}")) == (local is on)
         for workload in ("get", "put"):
-            compare(f"CPU us per {workload}, metrics off -> on", lambda: cpu(off, workload), lambda: cpu(on, workload))
+            compare(f"CPU us per {workload}, {what} off -> on", lambda: cpu(off, workload), lambda: cpu(on, workload))
 
 
 def lead_all(local):
@@ -105,4 +106,4 @@ def over_http(local):
 
 
 with cluster.running() as started:
-    {"metrics": metrics, "console": console, "http": over_http}[what](started)
+    {"metrics": switched, "sampling": switched, "console": console, "http": over_http}[what](started)
