@@ -22,7 +22,7 @@ use crate::render::text::counted;
 use crate::{dev, exit};
 use faults::{ChaosArgs, TimeArgs};
 use isx_client::{Client, ConnectOptions};
-use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 use isx_protocol::token::Allowed;
@@ -479,6 +479,8 @@ async fn wait_until_serving(
             .flat_map(|status| &status.replicas);
         let led: BTreeSet<ShardId> = replicas
             .filter(|replica| replica.state == "leader")
+            // Until the directory has applied its log, it may not know that a node has left.
+            .filter(|replica| replica.shard.id != DIRECTORY_SHARD || replica.applied == replica.last_index)
             .map(|replica| replica.shard.id)
             .collect();
         let without_leader = |shard: &&ShardDescriptor| !led.contains(&shard.id);
