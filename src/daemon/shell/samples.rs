@@ -23,6 +23,8 @@ const SAMPLE_BYTES: usize = size_of::<Sample>() + 16;
 /// One request.
 pub(super) struct Sample {
     pub(super) position: Position,
+    /// Its position is where a range of keys begins, and no entity.
+    pub(super) is_range: bool,
     pub(super) is_write: bool,
     pub(super) bytes: u32,
     pub(super) took_us: u32,
@@ -135,9 +137,11 @@ impl Samples {
             let part = |at: usize| slot.requests * at as u64 / slot.samples.len() as u64;
             for (at, sample) in slot.samples.iter().enumerate() {
                 let usage = sample.stands_for(part(at + 1) - part(at));
-                let (seen, of_entity) = entities.entry(&sample.position).or_default();
-                *seen += 1;
-                *of_entity += usage;
+                if !sample.is_range {
+                    let (seen, of_entity) = entities.entry(&sample.position).or_default();
+                    *seen += 1;
+                    *of_entity += usage;
+                }
                 let Some(shard) = shard_of(&sample.position) else {
                     continue;
                 };
@@ -199,6 +203,7 @@ mod tests {
                 );
                 let sample = Sample {
                     position,
+                    is_range: false,
                     is_write: is_hot,
                     bytes: 10,
                     took_us: if is_hot { 900 } else { 5 },

@@ -54,6 +54,7 @@ pub(super) struct Timed {
     /// Its entity, if it is traffic that may be sampled.
     position: Option<Position>,
     bytes: u32,
+    is_range: bool,
     is_write: bool,
     wants_metrics: Option<Format>,
 }
@@ -108,6 +109,10 @@ impl Driver {
                 _ => None,
             },
             bytes: bytes as u32,
+            is_range: matches!(
+                request,
+                Request::List { .. } | Request::Changes { .. } | Request::ListActivities { .. }
+            ),
             is_write: request.is_remembered(),
             wants_metrics,
         };
@@ -167,6 +172,7 @@ impl Driver {
         {
             let sample = Sample {
                 position,
+                is_range: timed.is_range,
                 is_write: timed.is_write,
                 bytes: timed.bytes.saturating_add(response_bytes(response) as u32),
                 took_us: u32::try_from(took.0 / 1_000).unwrap_or(u32::MAX),
