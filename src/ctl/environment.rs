@@ -10,7 +10,7 @@ use crate::args::{Danger, Global, Limit};
 use crate::error::{CtlError, Done};
 use crate::render::json;
 use crate::render::shell::command;
-use crate::render::table::{Format, Listing, Shape};
+use crate::render::table::{Format, Listing, Rows, Shape};
 use crate::render::text::{now_ms, span, timestamp};
 use crate::render::{visible, yaml};
 use crate::screen::{self, Progress, Text, pager, tell, waiting};
@@ -382,20 +382,46 @@ impl Environment {
         Ok(exit::OK)
     }
 
+    /// Applies a limit behind `--filter` and `--sort`, and returns how many rows it has dropped.
+    pub(crate) fn keep<T>(&self, listing: &mut Listing<'_, T>, rows: Rows) -> Result<usize, CtlError> {
+        listing
+            .keep(rows, &self.shape)
+            .map_err(|why| CtlError::new(exit::USAGE, why))
+    }
+
+    /// Prints one item of a stream: as `line` for people, unless they chose columns or filters. With an empty list it only checks those.
+    pub(crate) fn print_streamed<T>(&self, item: &Listing<'_, T>, line: &str) -> Ended {
+        let is_shaped = !(self.shape.columns.is_empty() && self.shape.filters.is_empty());
+        let format = if self.format().is_json() {
+            Format::Jsonl
+        } else {
+            self.format()
+        };
+        let shape = Shape {
+            headers: false,
+            ..self.shape.clone()
+        };
+        match item
+            .render(format, &shape)
+            .map_err(|why| CtlError::new(exit::USAGE, why))?
+        {
+            _ if item.is_empty() => Ok(exit::OK),
+            _ if format.is_table() && !is_shaped => self.print_document(line),
+            text if text.trim().is_empty() => Ok(exit::OK),
+            text => self.print_document(&text),
+        }
+    }
+
     /// Prints the beginning of a list that may be long. A table gets its summary on standard error.
     pub(crate) fn print_summed_up<T>(&self, mut listing: Listing<'_, T>, limit: Limit, summary: &str) -> Ended {
         const ROWS_USUAL: u32 = 500;
         let is_table = self.format().is_table();
-        let limit = limit
-            .limit
-            .or(is_table.then_some(ROWS_USUAL))
-            .map_or(usize::MAX, |limit| limit as usize);
-        let dropped = listing.keep_first(limit, &self.shape);
-        let dropped = dropped.map_err(|why| CtlError::new(exit::USAGE, why))?;
+        let limit = limit.limit.or(is_table.then_some(ROWS_USUAL)).unwrap_or(u32::MAX);
+        let dropped = self.keep(&mut listing, Rows::First(limit))?;
         if dropped > 0 {
             listing
                 .next
-                .push(self.again(&["--limit="], &["--limit", &(limit + dropped).to_string()]));
+                .push(self.again(&["--limit="], &["--limit", &(limit as usize + dropped).to_string()]));
         }
         let ended = self.print_listing(&listing)?;
         let shape = &self.shape;

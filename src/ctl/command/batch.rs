@@ -1,8 +1,8 @@
 //! `isxctl batch`: many writes from a file, each with its own outcome. It is no transaction.
 //!
 //! Items begin in the order of the file, and a stop waits for those in flight. So everything before one line has an outcome and nothing
-//! behind it was sent, which is all that resuming needs.
-use std::collections::VecDeque;
+//! behind it was applied, which is all that resuming needs.
+use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::pin::pin;
 
@@ -56,11 +56,14 @@ struct Item {
 struct Outcome {
     item: Item,
     result: Result<Written, CtlError>,
+    /// In a dry run: an earlier line writes the same entity, and was not really made.
+    is_dependent: bool,
 }
 
 impl Outcome {
     fn word(&self, is_dry: bool) -> &'static str {
         match &self.result {
+            _ if self.is_dependent => "depends on an earlier line",
             Ok(_) if is_dry => "would be committed",
             Ok(_) => "committed",
             Err(error) if error.committed() == Committed::No => "refused",
@@ -171,10 +174,12 @@ fn send(client: &Client, item: &Item, is_dry: bool) -> JoinHandle<Result<Written
 
 pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
     let (mut items, is_dry) = (read(&args)?, env.global.dry_run);
+    // Wrong columns are refused before anything is written.
+    env.print_streamed(&listing(is_dry), "")?;
     let client = env.connect().await?;
     let mut interrupted = pin!(tokio::signal::ctrl_c());
     let (mut in_flight, mut outcomes) = (VecDeque::<(Item, JoinHandle<_>)>::new(), Vec::new());
-    let mut stop = None;
+    let (mut stop, mut tried) = (None, BTreeSet::new());
     loop {
         let is_free = |next: &mut Item, in_flight: &VecDeque<(Item, _)>| {
             let is_same =
@@ -197,7 +202,8 @@ pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
             }
         };
         let (item, _) = in_flight.pop_front().expect("it was just waited for");
-        if let Err(error) = &result {
+        let is_dependent = is_dry && !tried.insert((item.write.service.clone(), item.write.entity_key()));
+        if let Some(error) = result.as_ref().err().filter(|_| !is_dependent) {
             if error.committed() != Committed::No && !item.is_repeat {
                 journal::note(&item.write.service, &item.write.entity_key(), item.write.id);
             }
@@ -206,12 +212,22 @@ pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
                 stop.get_or_insert(exit::PARTLY);
             }
         }
-        let outcome = Outcome { item, result };
+        let outcome = Outcome {
+            item,
+            result,
+            is_dependent,
+        };
         print_one(env, &outcome)?;
         outcomes.push(outcome);
     }
     client.close().await;
-    end(env, &outcomes, items.front().map(|item| item.line), stop)
+    // Lines that were refused at the end changed nothing either, and are what a second run is for.
+    let refused = outcomes
+        .iter()
+        .rev()
+        .take_while(|outcome| stop.is_some() && outcome.word(is_dry) == "refused");
+    let open = refused.last().map(|outcome| &outcome.item).or(items.front());
+    end(env, &outcomes, open.map(|item| item.line), stop)
 }
 
 fn listing(is_dry: bool) -> Listing<'static, Outcome> {
@@ -239,41 +255,39 @@ fn listing(is_dry: bool) -> Listing<'static, Outcome> {
 
 /// At once, so that a run that is killed has said how far it came. One document is printed at the end.
 fn print_one(env: &Environment, outcome: &Outcome) -> Ended {
-    let is_dry = env.global.dry_run;
-    match env.format() {
-        Format::Json | Format::Yaml => Ok(exit::OK),
-        Format::Jsonl | Format::Plain | Format::Name => env.print_listing(&listing(is_dry).with([outcome])),
-        Format::Table | Format::Wide => {
-            let (Item { line, op, .. }, entity, word) = (&outcome.item, outcome.entity(), outcome.word(is_dry));
-            let rest = outcome.result.as_ref().map_or_else(
-                |error| format!(": {}", error.message),
-                |written| format!(" v{}", written.version),
-            );
-            env.print_document(&format!(
-                "{}\n",
-                cell(&format!("line {line}  {op} {entity}  {word}{rest}"))
-            ))
-        }
+    if matches!(env.format(), Format::Json | Format::Yaml) {
+        return Ok(exit::OK);
     }
+    let (Item { line, op, .. }, entity, word) = (&outcome.item, outcome.entity(), outcome.word(env.global.dry_run));
+    let rest = match &outcome.result {
+        _ if outcome.is_dependent => String::new(),
+        Ok(written) => format!(" v{}", written.version),
+        Err(error) => format!(": {}", error.message),
+    };
+    let text = format!("{}\n", cell(&format!("line {line}  {op} {entity}  {word}{rest}")));
+    env.print_streamed(&listing(env.global.dry_run).with([outcome]), &text)
 }
 
-fn end(env: &Environment, outcomes: &[Outcome], unsent: Option<u64>, stop: Option<u8>) -> Ended {
+fn end(env: &Environment, outcomes: &[Outcome], open: Option<u64>, stop: Option<u8>) -> Ended {
     let words: Vec<&str> = outcomes
         .iter()
         .map(|outcome| outcome.word(env.global.dry_run))
         .collect();
-    let resume = unsent.map(|line| env.again(&["--resume-from="], &["--resume-from", &line.to_string()]));
+    let resume = open.map(|line| env.again(&["--resume-from="], &["--resume-from", &line.to_string()]));
     if matches!(env.format(), Format::Json | Format::Yaml) {
         let mut listing = listing(env.global.dry_run).with(outcomes);
-        listing.about.push(("firstUnsentLine", json!(unsent)));
+        listing.about.push(("resumeFrom", json!(open)));
         listing.next.extend(resume.clone());
         env.print_listing(&listing)?;
     }
     env.say(&summary("item", &words));
-    if let (Some(line), Some(resume)) = (unsent, resume) {
-        env.say(&format!("nothing was sent from line {line} on: {resume}"));
+    if let (Some(line), Some(resume)) = (open, resume) {
+        env.say(&format!("no line from {line} on was applied: {resume}"));
     }
-    let mut errors = outcomes.iter().filter_map(|outcome| outcome.result.as_ref().err());
+    let mut errors = outcomes
+        .iter()
+        .filter(|outcome| !outcome.is_dependent)
+        .filter_map(|outcome| outcome.result.as_ref().err());
     Ok(match errors.next() {
         _ if stop == Some(exit::INTERRUPTED) => exit::INTERRUPTED,
         None => exit::OK,

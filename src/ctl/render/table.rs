@@ -148,6 +148,13 @@ pub(crate) struct Listing<'a, T> {
     pub(crate) next: Vec<String>,
 }
 
+/// How many rows of a list, from which end.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Rows {
+    First(u32),
+    Last(u32),
+}
+
 /// What the operator wants to see of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Shape {
@@ -347,11 +354,15 @@ impl<'a, T> Listing<'a, T> {
         &self.items
     }
 
-    /// Keeps the first rows of what the shape shows, and says how many it has dropped.
-    pub(crate) fn keep_first(&mut self, limit: usize, shape: &Shape) -> Result<usize, String> {
+    /// Keeps some of the rows that the shape shows, and says how many it has dropped.
+    pub(crate) fn keep(&mut self, rows: Rows, shape: &Shape) -> Result<usize, String> {
         let mut order = self.order(shape)?;
-        let dropped = order.len().saturating_sub(limit);
-        order.truncate(limit);
+        let (Rows::First(limit) | Rows::Last(limit)) = rows;
+        let dropped = order.len().saturating_sub(limit as usize);
+        match rows {
+            Rows::First(_) => order.truncate(limit as usize),
+            Rows::Last(_) => _ = order.drain(..dropped),
+        }
         order.sort_unstable();
         self.rows = order.iter().map(|&at| std::mem::take(&mut self.rows[at])).collect();
         self.items = order.iter().map(|&at| self.items[at].take()).collect();
