@@ -20,7 +20,7 @@ use crate::render::json::named;
 use crate::render::text;
 use crate::render::text::size;
 use isx_core::placement::apply::Applier;
-use isx_core::placement::check::Tolerance;
+use isx_core::placement::check::{self, Tolerance};
 use isx_core::placement::plan::{Blocker, Goals, Plan, Range, Spread, plan};
 use isx_core::placement::rules;
 use isx_core::placement::rules::RuleReport;
@@ -93,57 +93,73 @@ pub struct MadeUp {
     pub scattered: bool,
 }
 
+/// The cluster before anything happens to it.
+struct Now {
+    /// Nodes, zones, shards, and the most copies of a shard.
+    counts: [u64; 4],
+    /// Of all copies. Unit: bytes.
+    bytes: u64,
+    tolerance: Tolerance,
+}
+
+impl Now {
+    fn of(view: &ClusterView) -> Self {
+        let zones: BTreeSet<&str> = view.nodes.iter().map(|node| node.zone.as_str()).collect();
+        let copies = view.shards.iter().map(|shard| shard.replicas.len()).max();
+        Self {
+            counts: [view.nodes.len(), zones.len(), view.shards.len(), copies.unwrap_or(0)].map(|count| count as u64),
+            bytes: view
+                .shards
+                .iter()
+                .map(|shard| shard.bytes * shard.replicas.len() as u64)
+                .sum(),
+            tolerance: check::tolerance(view),
+        }
+    }
+}
+
 /// What came of it.
 struct Answer {
+    now: Now,
     plan: Plan,
     rules: Vec<RuleReport>,
-    view: ClusterView,
     took: Duration,
 }
 
 impl Answer {
-    fn of(view: ClusterView) -> Self {
+    fn of(now: Now, view: &ClusterView) -> Self {
         let start = Instant::now();
-        let plan = plan(&view, &Goals::all());
+        let plan = plan(view, &Goals::all());
         Self {
+            now,
             plan,
             took: start.elapsed(),
-            rules: rules::check(&view),
-            view,
+            rules: rules::check(view),
         }
-    }
-
-    /// Nodes and zones before any were added, shards, and the most copies of a shard.
-    fn counts(&self, args: &SimulateArgs) -> [u64; 4] {
-        let added: u32 = args.add.iter().map(|(count, _)| count).sum();
-        let nodes = &self.view.nodes[..self.view.nodes.len() - added as usize];
-        let zones: BTreeSet<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
-        let copies = self.view.shards.iter().map(|shard| shard.replicas.len()).max();
-        [nodes.len(), zones.len(), self.view.shards.len(), copies.unwrap_or(0)].map(|count| count as u64)
     }
 }
 
 /// Takes the cluster or makes one up, lets it happen, plans, reports.
 pub(crate) async fn run(env: &Environment, mut args: SimulateArgs) -> Ended {
-    let view = match args.made_up.clone() {
+    let (now, view) = match args.made_up.clone() {
         Some(made_up) => {
-            let (view, evened) = make_up(&mut args, &made_up)?;
+            let (now, view, evened) = make_up(&mut args, &made_up)?;
             if evened > 0 {
                 env.say(&format!(
                     "evened out first, as a running cluster is: {} steps",
                     grouped(evened)
                 ));
             }
-            view
+            (now, view)
         }
         None => own::view(env, &args).await?,
     };
-    let answer = Answer::of(view);
+    let answer = Answer::of(now, &view);
     env.print_either(&document(&args, &answer), &report(&args, &answer))
 }
 
 /// A made-up cluster after what happens to it, and how many steps evened it out before.
-fn make_up(args: &mut SimulateArgs, made_up: &MadeUp) -> Result<(ClusterView, u64), CtlError> {
+fn make_up(args: &mut SimulateArgs, made_up: &MadeUp) -> Result<(Now, ClusterView, u64), CtlError> {
     let made = Synthetic {
         nodes: made_up.nodes,
         zones: made_up.zones,
@@ -180,8 +196,9 @@ fn make_up(args: &mut SimulateArgs, made_up: &MadeUp) -> Result<(ClusterView, u6
         found.ok_or_else(|| CtlError::new(exit::NOT_FOUND, text()))
     };
     let first_new = u64::from(made_up.nodes) + 1;
+    let now = Now::of(&view);
     let_happen(&mut view, args, find, first_new)?;
-    Ok((view, evened))
+    Ok((now, view, evened))
 }
 
 fn even_out(view: &mut ClusterView) -> u64 {
@@ -248,22 +265,14 @@ fn report(args: &SimulateArgs, answer: &Answer) -> String {
     let mut line = |name: &str, words: &str| {
         let _ = writeln!(text, "{name:<10} {words}");
     };
-    let [nodes, zones, shards, copies] = answer.counts(args).map(grouped);
-    let bytes = size(
-        answer
-            .view
-            .shards
-            .iter()
-            .map(|shard| shard.bytes * shard.replicas.len() as u64)
-            .sum(),
+    let ([nodes, zones, shards, copies], bytes) = (answer.now.counts.map(grouped), size(answer.now.bytes));
+    let whose = args.made_up.as_ref().map_or_else(
+        || "your cluster".to_owned(),
+        |made_up| format!("a made-up cluster (seed {})", made_up.seed),
     );
-    let whose = args
-        .made_up
-        .as_ref()
-        .map_or_else(|| "your cluster".to_owned(), |made_up| format!("seed {}", made_up.seed));
     line(
         "simulated",
-        &format!("{nodes} nodes in {zones} zones, {shards} shards, {copies} copies, {bytes} in all; {whose}"),
+        &format!("{whose}: {nodes} nodes in {zones} zones, {shards} shards, {copies} copies, {bytes} in all"),
     );
     line("happens", &happenings(args));
     line(
@@ -280,14 +289,18 @@ fn report(args: &SimulateArgs, answer: &Answer) -> String {
     let mut line = |name: &str, words: &str| {
         let _ = writeln!(text, "{name:<10} {words}");
     };
-    line("can lose", &format!("before: {}", tolerance(plan.tolerance_before)));
+    line("can lose", &format!("now: {}", tolerance(answer.now.tolerance)));
+    line(
+        "",
+        &format!("once it has happened: {}", tolerance(plan.tolerance_before)),
+    );
     line("", &format!("lowest on the way: {}", tolerance(plan.tolerance_lowest)));
-    line("", &format!("after: {}", tolerance(plan.tolerance_after)));
+    line("", &format!("in the end: {}", tolerance(plan.tolerance_after)));
     for rule in &answer.rules {
         line(
             "rule",
             &format!(
-                "{} ({}): now {}; after losing 1 node {}; after losing 1 zone {}",
+                "{} ({}): holds once it has happened: {}; after losing 1 node {}; after losing 1 zone {}",
                 rule.rule, rule.scope, rule.now.text, rule.after_node.text, rule.after_zone.text
             ),
         );
@@ -361,7 +374,11 @@ fn report(args: &SimulateArgs, answer: &Answer) -> String {
 }
 
 fn happenings(args: &SimulateArgs) -> String {
-    let mut all = Vec::from_iter(args.plan.iter().map(|path| format!("the plan {}", path.display())));
+    let mut all = Vec::from_iter(
+        args.plan
+            .iter()
+            .map(|path| format!("what {} says, taken as done", path.display())),
+    );
     if !args.lose.is_empty() {
         all.push(format!("{} lost", args.lose.join(", ")));
     }
@@ -386,7 +403,10 @@ type SpreadRow = (&'static str, Range, Range, fn(u64) -> String);
 
 /// Before and after side by side: least, mean and most of each.
 fn spreads(before: &Spread, after: &Spread) -> String {
-    let mut text = format!("{:<10} {:^39}   {:>22}\n{:<10}", "", "BEFORE", "AFTER", "PER NODE");
+    let mut text = format!(
+        "{:<10} {:>36}    {:>36}\n{:<10}",
+        "", "ONCE IT HAS HAPPENED", "IN THE END", "PER NODE"
+    );
     for _ in 0..2 {
         let _ = write!(text, " {:>12}{:>12}{:>12}   ", "LEAST", "MEAN", "MOST");
     }
@@ -449,7 +469,7 @@ fn document(args: &SimulateArgs, answer: &Answer) -> Value {
         .iter()
         .max_by_key(|disk| (percent(disk.peak, disk.total), disk.peak));
     let next: Vec<&String> = plan.refusals.iter().flat_map(|blocker| &blocker.next).collect();
-    let [nodes, zones, shards, replicas] = answer.counts(args);
+    let [nodes, zones, shards, replicas] = answer.now.counts;
     json!({
         "schema": "isx.simulate/1",
         "nodes": nodes, "zones": zones, "shards": shards, "replicas": replicas,
@@ -457,7 +477,7 @@ fn document(args: &SimulateArgs, answer: &Answer) -> Value {
         "happens": happenings(args),
         "planMs": answer.took.as_millis() as u64, "peakMemoryBytes": peak_memory(),
         "before": named(&plan.before), "after": named(&plan.after),
-        "toleranceBefore": named(&plan.tolerance_before), "toleranceLowest": named(&plan.tolerance_lowest),
+        "toleranceNow": named(&answer.now.tolerance), "toleranceBefore": named(&plan.tolerance_before), "toleranceLowest": named(&plan.tolerance_lowest),
         "toleranceAfter": named(&plan.tolerance_after),
         "steps": plan.steps.len(), "stepsByReason": counts, "firstSteps": named(&&plan.steps[..args.steps.min(plan.steps.len())]),
         "bytes": plan.bytes, "timeMs": {"from": plan.time_ms.0, "to": plan.time_ms.1, "pace": args.pace},
@@ -544,15 +564,15 @@ mod tests {
 
     fn answer(args: &SimulateArgs) -> Result<Answer, CtlError> {
         let made_up = args.made_up.as_ref().expect("a made-up cluster");
-        make_up(&mut args.clone(), made_up).map(|(view, _)| Answer::of(view))
+        make_up(&mut args.clone(), made_up).map(|(now, view, _)| Answer::of(now, &view))
     }
 
     #[test]
     fn what_happens_is_read_in_several_spellings() {
         for spelling in ["2@zone-c", "2@zone=c", "2@c", "2@zone=zone-c"] {
-            let view = answer(&args(&format!("--nodes 2 --shards 1 --replicas 1 --add {spelling}")))
-                .expect("a cluster")
-                .view;
+            let mut args = args(&format!("--nodes 2 --shards 1 --replicas 1 --add {spelling}"));
+            let made_up = args.made_up.clone().expect("a made-up cluster");
+            let (_, view, _) = make_up(&mut args, &made_up).expect("a cluster");
             assert_eq!(
                 view.nodes.iter().filter(|node| node.zone == "zone-c").count(),
                 2,
@@ -574,8 +594,9 @@ mod tests {
         let text = report(&args, &answer);
         for part in [
             "happens    n3 lost; 1 new in zone-c",
-            "before: 0 nodes and 0 zones, whichever they are",
-            "after: 1 node and 1 zone, whichever they are",
+            "now: 1 node and 1 zone",
+            "happened: 0 nodes and 0 zones, whichever they are",
+            "in the end: 1 node and 1 zone, whichever they are",
             "refused    nothing",
             "(heal)",
         ] {

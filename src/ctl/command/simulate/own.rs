@@ -1,5 +1,5 @@
 //! The operator's own cluster as the planner's view, from what its nodes report.
-use super::{SimulateArgs, let_happen};
+use super::{Now, SimulateArgs, let_happen};
 use crate::command::settings::settings;
 use crate::environment::Environment;
 use crate::error::CtlError;
@@ -17,8 +17,8 @@ use isx_protocol::operator::ShardMarks;
 use isx_protocol::shard_map::{NodeInfo, ReplicaRole};
 use isx_protocol::waits::WaitCode;
 
-/// The cluster after what happens to it.
-pub(super) async fn view(env: &Environment, args: &SimulateArgs) -> Result<ClusterView, CtlError> {
+/// The cluster before and after what happens to it.
+pub(super) async fn view(env: &Environment, args: &SimulateArgs) -> Result<(Now, ClusterView), CtlError> {
     let plan = args
         .plan
         .as_deref()
@@ -44,6 +44,7 @@ pub(super) async fn view(env: &Environment, args: &SimulateArgs) -> Result<Clust
         + 1;
     client.close().await;
     let mut view = of(&cluster, settings);
+    let now = Now::of(&view);
     if let Some((path, file)) = plan {
         if file.cluster != client.cluster().to_string() {
             return Err(
@@ -63,7 +64,7 @@ pub(super) async fn view(env: &Environment, args: &SimulateArgs) -> Result<Clust
         first_new,
     )?;
     cluster.say_who_is_missing(env);
-    Ok(view)
+    Ok((now, view))
 }
 
 fn of(cluster: &Cluster, settings: Settings) -> ClusterView {
