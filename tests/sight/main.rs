@@ -30,7 +30,11 @@ fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
     );
     assert!(place.sh("cat heat.svg").contains("campaign [m .. -)"));
 
-    place.sh("puts 1500 c-hot");
+    place.sh("puts 1500 c-hot; for n in $(seq 20); do isxctl profile list; done");
+    assert!(
+        !place.sh("isxctl top entities --limit 500").contains("profile/"),
+        "a listing is no entity"
+    );
     place.until("isxctl top entities", "c-hot", |top| {
         first(top)["entity"] == "campaign/c-hot"
     });
@@ -41,7 +45,7 @@ fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
     place.sh(
         "again isxctl shard lead s-1 --on n2 --pin 1h; isxctl dev chaos slow-disk n2 --delay 300ms; puts 20 c-slow",
     );
-    let is_disk = |slow: &Value| slow["mostTime"]["node"] == "n2" && slow["mostTime"]["part"] == "disk";
+    let is_disk = |slow: &Value| slow["mostTime"]["of"] == "n2" && slow["mostTime"]["part"] == "disk";
     let slow = place.until("isxctl slow --min 290ms", "the disk of n2", is_disk);
     assert!(
         items(&slow)
@@ -142,4 +146,33 @@ fn the_demo_goes_as_the_readme_shows() {
     assert_eq!(steps(&found), steps(shown), "{found}");
     assert!(found.contains("none is lost, none is doubled"), "{found}");
     assert_eq!(place.sh("ls"), "", "it leaves nothing behind");
+}
+
+#[test]
+fn a_batch_that_stops_is_resumed_without_a_gap() {
+    let place = Place::up(
+        r#"for op in put patch; do for key in a b; do
+        echo '{"op":"'$op'","service":"campaign","key":"'$key'","document":{}}'; done; done | sed '2s/put/patch/' > lines"#,
+    );
+    assert_eq!(place.run("isxctl batch -f lines --columns NOPE").status.code(), Some(2));
+    assert_eq!(
+        place.sh("isxctl campaign list -o name"),
+        "",
+        "a wrong flag writes nothing"
+    );
+    let stopped = place.until(
+        "isxctl batch -f lines --parallel 1 --stop-on-error",
+        "a stop",
+        Value::is_object,
+    );
+    assert_eq!(
+        (&stopped["resumeFrom"], items(&stopped).len()),
+        (&2.into(), 2),
+        "{stopped:#}"
+    );
+    place.sh("sed -i 2s/patch/put/ lines; isxctl batch -f lines --resume-from 2");
+    assert_eq!(
+        place.sh("isxctl campaign list -o plain --columns KEY,VERSION"),
+        "a\t2\nb\t2\n"
+    );
 }

@@ -8,7 +8,8 @@ use crate::args::span;
 use crate::environment::{Ended, Environment};
 use crate::exit;
 use crate::link::inspect::events;
-use crate::render::table::{Cell, Format, Listing};
+use crate::render::advice::wait_of;
+use crate::render::table::{Cell, Listing, Rows};
 use crate::render::text::{dash, now_ms, timestamp};
 use crate::render::visible::cell;
 use isx_client::Client;
@@ -89,22 +90,23 @@ pub(crate) async fn run(env: &Environment, args: EventsArgs) -> Ended {
         since_ms: args
             .since
             .map_or(0, |since| now_ms().saturating_sub(since.as_millis() as u64)),
-        about: args.about.map(id_of),
+        about: args
+            .about
+            .map(|name| wait_of(&name).map_or_else(|| id_of(name), |wait| wait.word().to_owned())),
         kinds: args.kind,
         limit: EVENTS_TOLD_MAX,
     };
     let all = events(&client, filter.clone()).await?;
-    let (older, shown) = all.split_at(all.len().saturating_sub(args.limit as usize));
     if args.follow {
-        print_lines(env, shown.iter())?;
+        print_lines(env, all[all.len().saturating_sub(args.limit as usize)..].iter())?;
         return tokio::select! {
             ended = follow(env, &client, filter, all) => ended,
             _ = tokio::signal::ctrl_c() => Ok(exit::OK),
         };
     }
     client.close().await;
-    let mut listing = listing().with(shown);
-    if !older.is_empty() {
+    let mut listing = listing().with(&all);
+    if env.keep(&mut listing, Rows::Last(args.limit))? > 0 {
         listing
             .next
             .push(env.again(&["--limit="], &["--limit", &EVENTS_TOLD_MAX.to_string()]));
@@ -118,11 +120,7 @@ pub(crate) async fn run(env: &Environment, args: EventsArgs) -> Ended {
 
 fn print_lines<'a>(env: &Environment, new: impl Iterator<Item = &'a ClusterEvent>) -> Ended {
     for event in new {
-        match env.format() {
-            Format::Table | Format::Wide => env.print_document(&line(event))?,
-            Format::Json | Format::Yaml => env.print_document(&format!("{}\n", listing().item(event)))?,
-            Format::Jsonl | Format::Plain | Format::Name => env.print_listing(&listing().with([event]))?,
-        };
+        env.print_streamed(&listing().with([event]), &line(event))?;
     }
     Ok(exit::OK)
 }

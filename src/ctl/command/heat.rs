@@ -114,7 +114,7 @@ pub(crate) async fn run(env: &Environment, args: HeatArgs) -> Ended {
         "the last {whole}, {step} a column, now at the right; the darkest is {} req/s",
         per_second(peak).0
     );
-    if let Some(path) = &args.svg {
+    if let Some(path) = args.svg.as_ref().filter(|_| !env.global.dry_run) {
         let written = std::fs::write(path, svg(&rows, peak, &legend));
         written
             .map_err(|error| CtlError::new(exit::UNEXPECTED, format!("cannot write `{}`: {error}", path.display())))?;
@@ -167,6 +167,7 @@ fn svg(rows: &[Row<'_>], peak: f64, legend: &str) -> String {
             .replace('&', "&amp;")
             .replace('<', "&lt;")
             .replace('>', "&gt;")
+            .replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
     };
     let (width, height) = (LABEL + MAP + 10.0, (rows.len() + 2) * ROW);
     let mut text = format!(

@@ -9,11 +9,12 @@ use crate::args::{span, within};
 use crate::environment::{Ended, Environment};
 use crate::link::Cluster;
 use crate::render::shell::command;
-use crate::render::table::Listing;
+use crate::render::table::{Cell, Listing, Rows};
 use crate::render::text::{counted, millis, timestamp};
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::{Inspected, SLOW_MS, SlowRequest, Topic};
 use isx_protocol::units::{ANY, SpanRange};
+use isx_protocol::waits::Object;
 
 /// Which requests.
 #[derive(Debug, Clone, Args)]
@@ -59,7 +60,7 @@ pub(crate) async fn run(env: &Environment, args: SlowArgs) -> Ended {
         .column("TIME", "time", |(_, slow): &Row| timestamp(slow.wall_ms))
         .column("SERVICE", "service", |(_, slow)| slow.position.parts().0.to_owned())
         .column("KEY", "key", |(_, slow)| {
-            crate::render::table::Cell::or_dash(slow.position.parts().1.unwrap_or_default())
+            Cell::or_dash(slow.position.parts().1.unwrap_or_default())
         })
         .column("VERB", "verb", |(_, slow)| slow.verb.clone())
         .column("TOTAL", "totalUs", move |(_, slow)| time(slow.total_us()))
@@ -72,12 +73,13 @@ pub(crate) async fn run(env: &Environment, args: SlowArgs) -> Ended {
         })
         .column("NODE", "node", |(node, _)| cluster.node_name(*node))
         .wide("WHO", "who", |(_, slow)| slow.who.clone())
-        .with(rows.iter().take(args.limit as usize));
-    let most = most_time(&rows).map(|(node, part, percent)| (cluster.node_name(node), part, percent));
+        .with(&rows);
+    env.keep(&mut listing, Rows::First(args.limit))?;
+    let most = most_time(&rows).map(|(of, part, percent)| (cluster.name_of(&of), part, percent));
     listing.about = cluster.envelope();
     let told = most
         .as_ref()
-        .map(|(node, part, percent)| json!({"node": node, "part": part, "percent": percent}));
+        .map(|(node, part, percent)| json!({"of": node, "part": part, "percent": percent}));
     listing
         .about
         .extend([("count", json!(rows.len())), ("mostTime", json!(told))]);
@@ -87,7 +89,7 @@ pub(crate) async fn run(env: &Environment, args: SlowArgs) -> Ended {
     let ended = env.print_listing(&listing)?;
     if let (Some((node, part, percent)), Some(next)) = (most, listing.next.first()) {
         env.say(&format!(
-            "{}; {percent} % of their time is {part} at {node}   {next}",
+            "{}; {percent} % of their time is {part} of {node}   {next}",
             counted(rows.len(), "slow request")
         ));
     }
@@ -95,9 +97,9 @@ pub(crate) async fn run(env: &Environment, args: SlowArgs) -> Ended {
     Ok(ended)
 }
 
-/// The node and the part that took the most time, and their share of all. Unit: percent.
-fn most_time(rows: &[Row]) -> Option<(NodeId, &'static str, u64)> {
-    let mut sums: BTreeMap<(NodeId, &str), u128> = BTreeMap::new();
+/// The part that took the most time, and their share of all. Unit: percent.
+fn most_time(rows: &[Row]) -> Option<(Object, &'static str, u64)> {
+    let mut sums: BTreeMap<(Object, &str), u128> = BTreeMap::new();
     for (node, slow) in rows {
         for (part, us) in [
             ("queue", slow.queue_us),
@@ -105,7 +107,10 @@ fn most_time(rows: &[Row]) -> Option<(NodeId, &'static str, u64)> {
             ("disk", slow.disk_us),
             ("apply", slow.apply_us),
         ] {
-            *sums.entry((*node, part)).or_default() += u128::from(us);
+            // Time for other nodes says nothing about the one that waited.
+            let shard = slow.shard.filter(|_| part == "raft");
+            let of = shard.map_or(Object::Node(*node), |(shard, _)| Object::Shard(shard));
+            *sums.entry((of, part)).or_default() += u128::from(us);
         }
     }
     let all: u128 = sums.values().sum();

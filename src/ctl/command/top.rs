@@ -10,7 +10,7 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::link::Cluster;
 use crate::link::traffic::{LAST, Load, Rate, per_second};
-use crate::render::table::{Cell, Listing};
+use crate::render::table::{Cell, Listing, Rows};
 use crate::render::text::{millis, named, size, span};
 use isx_protocol::id::NodeId;
 use isx_protocol::key::Position;
@@ -70,7 +70,6 @@ fn ranked<T>(mut rows: Vec<Row<T>>, args: &TopArgs) -> Vec<Row<T>> {
         By::Lag => lag.unwrap_or(0) as f64,
     };
     rows.sort_by(|a, b| key(b).total_cmp(&key(a)));
-    rows.truncate(args.limit as usize);
     rows
 }
 
@@ -88,7 +87,8 @@ fn time(us: Option<u64>) -> Cell {
     us.map(|us| (millis(us), us)).into()
 }
 
-fn print<T>(env: &Environment, cluster: &Cluster, mut listing: Listing<'_, T>) -> Ended {
+fn print<T>(env: &Environment, cluster: &Cluster, mut listing: Listing<'_, T>, limit: u32) -> Ended {
+    env.keep(&mut listing, Rows::First(limit))?;
     listing.about = cluster.envelope();
     env.print_listing(&listing)
 }
@@ -107,10 +107,10 @@ pub(crate) async fn run(env: &Environment, args: TopArgs) -> Ended {
     let load = Load::ask(&mut cluster, &client, args.last).await;
     client.close().await;
     let ended = match args.what {
-        What::Nodes => print(env, &cluster, nodes(&cluster, &load, &args)),
-        What::Shards => print(env, &cluster, shards(&cluster, &load, &args)),
-        What::Entities => print(env, &cluster, entities(&cluster, &load, &args)),
-        What::Messages => print(env, &cluster, messages(&cluster, &args)),
+        What::Nodes => print(env, &cluster, nodes(&cluster, &load, &args), args.limit),
+        What::Shards => print(env, &cluster, shards(&cluster, &load, &args), args.limit),
+        What::Entities => print(env, &cluster, entities(&cluster, &load, &args), args.limit),
+        What::Messages => print(env, &cluster, messages(&cluster), args.limit),
     };
     load.say_what_is_missing(env, &cluster);
     ended
@@ -167,13 +167,12 @@ fn entities<'a>(cluster: &'a Cluster, load: &'a Load, args: &TopArgs) -> Listing
     with_rates(listing).with(ranked(rows.collect(), args))
 }
 
-fn messages<'a>(cluster: &'a Cluster, args: &TopArgs) -> Listing<'a, &'a Wait> {
+fn messages(cluster: &Cluster) -> Listing<'_, &Wait> {
     let waits = cluster.waits().map(|(_, wait)| wait);
     let mut waits: Vec<&Wait> = waits
         .filter(|wait| matches!(wait.code, WaitCode::Messages | WaitCode::Parked))
         .collect();
     waits.sort_by_key(|wait| std::cmp::Reverse(wait.for_ms));
-    waits.truncate(args.limit as usize);
     Listing::new("isx.top.messages/1")
         .column("FROM", "from", |wait: &&Wait| wait.of.to_string())
         .column("TO", "to", |wait| {

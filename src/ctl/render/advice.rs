@@ -1,4 +1,5 @@
 //! What each finding of `isxctl health` means, and what to do about it.
+use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
 pub(crate) const CODES: [(&str, &str); 33] = [
@@ -175,6 +176,26 @@ pub(crate) const CODES: [(&str, &str); 33] = [
         "Something that a node found out about itself; its own words say what.",
     ),
 ];
+
+/// Findings that nodes report as waits under another word.
+pub(crate) const AS_WAITS: [(&str, WaitCode); 7] = [
+    ("NODE_DOWN", WaitCode::NodeSilent),
+    ("SHARD_NO_QUORUM", WaitCode::NoQuorum),
+    ("SHARD_NO_LEADER", WaitCode::Election),
+    ("SHARD_NOT_APPLYING", WaitCode::Apply),
+    ("SHARD_STANDS_STILL", WaitCode::Sealed),
+    ("SHARD_FROZEN", WaitCode::Frozen),
+    ("MESSAGES_LATE", WaitCode::Messages),
+];
+
+/// The wait that a finding is reported as.
+pub(crate) fn wait_of(finding: &str) -> Option<WaitCode> {
+    let renamed = AS_WAITS
+        .iter()
+        .find(|(known, _)| *known == finding)
+        .map(|(_, wait)| *wait);
+    renamed.or_else(|| WaitCode::ALL.iter().copied().find(|wait| wait.word() == finding))
+}
 
 /// Every code, with what it means.
 pub(crate) fn codes() -> &'static [(&'static str, &'static str)] {

@@ -1,6 +1,6 @@
 //! The archive of `doctor --bundle`. Nodes report paths of keys and never a key, so nothing is filtered here.
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use serde_json::Value;
@@ -106,6 +106,10 @@ fn archive(path: &Path, files: &[(String, String)], now_s: u64) -> io::Result<()
         .truncate(true)
         .mode(0o600)
         .open(path)?;
+    if file.metadata()?.is_file() {
+        // One that was there keeps its mode otherwise.
+        file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
+    }
     let mut archive = tar::Builder::new(io::BufWriter::new(file));
     for (name, text) in files {
         let mut header = tar::Header::new_ustar();

@@ -132,6 +132,9 @@ pub(super) fn loss_percent(path: &Path) -> f64 {
 fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
     // One that is down has a check of its own.
     let others = || cluster.answered.keys().copied().filter(|other| *other != id);
+    if others().next().is_none() && cluster.members() > 1 {
+        return found("no other node answers".to_owned(), true, "isxctl status");
+    }
     let cut: Vec<String> = others()
         .filter(|other| !hears(cluster, id, *other))
         .map(|other| cluster.node_name(other))

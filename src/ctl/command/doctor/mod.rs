@@ -70,7 +70,7 @@ pub(crate) async fn run(env: &Environment, args: DoctorArgs) -> Ended {
         .with(&checks);
     listing.about = cluster.envelope();
     listing.about.push(("paths", paths(&cluster, &examined, &nodes)));
-    if let Some(path) = &args.bundle {
+    if let Some(path) = args.bundle.as_ref().filter(|_| !env.global.dry_run) {
         let report = json!({"checks": listing.items(), "paths": paths(&cluster, &examined, &nodes)});
         bundle::write(env, &cluster, &client, &nodes, &report, path).await?;
     }

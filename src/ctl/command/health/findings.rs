@@ -227,7 +227,7 @@ fn clocks(cluster: &Cluster, found: &mut Found) {
 }
 
 /// Unit: ms.
-const CLOCKS_APART_MS: u64 = 2_000;
+pub(crate) const CLOCKS_APART_MS: u64 = 2_000;
 
 fn signers(cluster: &Cluster, found: &mut Found) {
     let members = || {

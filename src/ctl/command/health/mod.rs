@@ -13,7 +13,7 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::link::{Cluster, ask};
 use crate::operation::watch::under_way;
-use crate::render::advice::codes;
+use crate::render::advice::{AS_WAITS, codes};
 use crate::render::shell::command;
 use crate::render::table::Format;
 use crate::render::text::span;
@@ -50,6 +50,8 @@ impl HealthArgs {
 }
 
 fn find_code(text: &str) -> Result<&'static (&'static str, &'static str), CtlError> {
+    let renamed = AS_WAITS.iter().find(|(_, wait)| wait.word().eq_ignore_ascii_case(text));
+    let text = renamed.map_or(text, |(code, _)| code);
     let found = codes().iter().find(|(code, _)| code.eq_ignore_ascii_case(text));
     found.ok_or_else(|| {
         let known: Vec<&str> = codes().iter().map(|(code, _)| *code).collect();
@@ -68,6 +70,7 @@ async fn mute(env: &Environment, code: &str, length: Option<Duration>) -> Ended 
         for_ms,
     };
     let client = env.connect().await?;
+    let muted = client.map().await?.policy.muted.remove(*code);
     ask(
         &client,
         Request::Order {
@@ -78,6 +81,7 @@ async fn mute(env: &Environment, code: &str, length: Option<Duration>) -> Ended 
     .await?;
     client.close().await;
     env.print(&match for_ms {
+        0 if muted.is_none() => format!("{code} counts; it was not muted\n"),
         0 => format!("{code} counts again\n"),
         _ => format!(
             "{code} is muted for {}\n{}\n",

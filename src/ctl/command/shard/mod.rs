@@ -165,7 +165,7 @@ pub(crate) async fn run(env: &Environment, command: ShardCommand) -> Ended {
             problem,
             limit,
         } => list_shards(env, service, node, problem, limit).await,
-        ShardCommand::Hot { last, limit } => hot::run(env, last, limit as usize).await,
+        ShardCommand::Hot { last, limit } => hot::run(env, last, limit).await,
         ShardCommand::Show { shard } => {
             let cluster = Cluster::ask(env).await?;
             let found = find_shard(&cluster, shard)?;

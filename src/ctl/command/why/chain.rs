@@ -71,6 +71,8 @@ pub(super) struct Chain {
     pub(super) summary: String,
     pub(super) causes: Vec<Cause>,
     pub(super) depth: u8,
+    /// Whether all nodes answered.
+    pub(super) is_whole: bool,
 }
 
 /// Commands below a chain.
@@ -110,7 +112,10 @@ impl Chain {
     pub(super) fn text(&self) -> String {
         let mut text = format!("{}\n", cell(&self.summary));
         if self.causes.is_empty() {
-            text += "  nothing waits\n";
+            text += match self.is_whole {
+                true => "  no cause is found\n",
+                false => "  the nodes that answered know no cause; isxctl why shows what else is wrong\n",
+            };
         }
         for (level, cause) in self.rows() {
             let indent = "  ".repeat(level as usize);

@@ -2,13 +2,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::chain::{Cause, Chain};
-use crate::command::health::findings::Finding;
+use crate::command::health::findings::{CLOCKS_APART_MS, Finding};
 use crate::command::shard::view::{bounds, service_of};
 use crate::link::traffic::{Heat, Load, per_second};
 use crate::link::{Cluster, ShardHealth, find_node, membership};
 use crate::operation::view::in_short;
+use crate::render::advice::wait_of;
 use crate::render::shell::command;
-use crate::render::text::{counted, named, timestamp};
+use crate::render::text::{counted, named, span, timestamp};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, OpId, ShardId};
 use isx_protocol::op::{Intent, OpState, OpView};
@@ -74,6 +75,7 @@ impl<'a> Finder<'a> {
             summary,
             causes,
             depth: self.depth,
+            is_whole: self.cluster.silent.is_empty(),
         }
     }
 
@@ -186,6 +188,22 @@ impl<'a> Finder<'a> {
             }
             causes
         })
+    }
+
+    /// No wait follows from a wrong wall clock, so only the node itself has this cause.
+    fn clock(&self, id: NodeId) -> Option<Cause> {
+        let cluster = self.cluster;
+        let mut clocks: Vec<u64> = cluster.answered.values().map(|status| status.wall_ms).collect();
+        clocks.sort_unstable();
+        let (own, median) = (cluster.answered.get(&id)?.wall_ms, clocks[clocks.len() / 2]);
+        let (name, side) = (cluster.node_name(id), if own > median { "ahead of" } else { "behind" });
+        let cause = Cause::new(
+            "CLOCKS_DIFFER",
+            &name,
+            format!("has a clock that is {} {side} the others", span(own.abs_diff(median))),
+        );
+        (own.abs_diff(median) > CLOCKS_APART_MS + cluster.took_ms)
+            .then(|| cause.next(command!("isxctl doctor --node {}", name)))
     }
 
     fn unheard(&self, id: NodeId) -> Cause {
@@ -413,6 +431,7 @@ impl<'a> Finder<'a> {
             .find(|node| node.id == id)
             .expect("it was found among them");
         let mut causes = self.node(id);
+        causes.extend(self.clock(id));
         if info.membership == Membership::Pending {
             causes.push(
                 Cause::new("PENDING", &name, "waits for approval").next(command!("isxctl node approve {}", name)),
@@ -538,11 +557,8 @@ impl<'a> Finder<'a> {
         let mut causes = Vec::new();
         for finding in findings {
             let mut below = self.named_in(&finding.what);
-            let same = |code: WaitCode| {
-                code.word() == finding.code || code == WaitCode::Messages && finding.code == "MESSAGES_LATE"
-            };
             if below.is_empty() {
-                below = self.with_code(same);
+                below = self.with_code(wait_of(finding.code));
             }
             let (code, what) = (finding.code.to_owned(), finding.what.clone());
             let cause = Cause {
@@ -561,8 +577,12 @@ impl<'a> Finder<'a> {
         )
     }
 
-    fn with_code(&mut self, is_wanted: impl Fn(WaitCode) -> bool) -> Vec<Cause> {
-        let waits = self.waits.values().flatten().filter(|(_, wait)| is_wanted(wait.code));
+    fn with_code(&mut self, code: Option<WaitCode>) -> Vec<Cause> {
+        let waits = self
+            .waits
+            .values()
+            .flatten()
+            .filter(|(_, wait)| Some(wait.code) == code);
         let waits: Vec<(NodeId, &Wait)> = waits.take(FOLLOWED_MAX).copied().collect();
         waits.into_iter().map(|(node, wait)| self.wait(node, wait)).collect()
     }
@@ -570,9 +590,10 @@ impl<'a> Finder<'a> {
     pub(super) fn of_code(&mut self, code: &str, findings: &[Finding]) -> Chain {
         let mut chain = self.of_findings(code, findings.iter().filter(|finding| finding.code == code));
         if chain.causes.is_empty() {
-            chain.causes = self.with_code(|known| known.word() == code);
+            chain.causes = self.with_code(wait_of(code));
         }
         chain.summary = match chain.causes.is_empty() {
+            true if !chain.is_whole => format!("{code} is not known: not all nodes answered"),
             true => format!("{code} is not found now"),
             false => format!("{code} is found"),
         };
