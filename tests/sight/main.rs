@@ -43,14 +43,14 @@ fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
 
     // Slow, but not so slow that the node gives its leaderships away.
     place.sh(
-        "again isxctl shard lead s-1 --on n2 --pin 1h; isxctl dev chaos slow-disk n2 --delay 300ms; puts 20 c-slow",
+        "again isxctl shard lead s-1 --on n2 --pin 1h; isxctl dev chaos slow-disk n2 --delay 100ms; puts 60 c-slow",
     );
     let is_disk = |slow: &Value| slow["mostTime"]["of"] == "n2" && slow["mostTime"]["part"] == "disk";
-    let slow = place.until("isxctl slow --min 290ms", "the disk of n2", is_disk);
+    let slow = place.until("isxctl slow --min 95ms", "the disk of n2", is_disk);
     assert!(
         items(&slow)
             .iter()
-            .any(|row| row["key"] == "c-slow" && row["diskUs"].as_u64() >= Some(290_000)),
+            .any(|row| row["key"] == "c-slow" && row["diskUs"].as_u64() >= Some(95_000)),
         "{slow:#}"
     );
 }
