@@ -77,10 +77,10 @@ function* findings() {
   const troubled = Map.groupBy(overview.shards.filter(troubleOf), (shard) => troubleOf(shard).join());
   for (const shards of troubled.values()) {
     const [level, what, why] = troubleOf(shards[0]);
-    yield [level, `${plural(shards.length, "shard")} ${what}`, why, `isxctl shard show ${shards[0].id}`];
+    yield [level, `${plural(shards.length, "shard")} ${what}`, why, `isxctl why ${shards[0].id}`];
   }
   for (const { name, membership, answers, status } of overview.nodes) {
-    const command = `isxctl node show ${name}`;
+    const command = `isxctl why ${name}`;
     if (membership === "pending") yield ["warn", `${name} waits to join`, "Its token needs an approval.", `isxctl node approve ${name}`];
     else if (!answers) yield ["warn", `${name} is silent`, "It is down, too busy, or cut off from the node that serves this page.", command];
     else for (const text of status.findings) yield ["warn", `${name} reports a problem`, text, command];
