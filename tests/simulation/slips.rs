@@ -81,6 +81,20 @@ fn kind_of(slip: Slip) -> Option<Kind> {
     })
 }
 
+fn plant(slip: Slip, run: &mut Options) {
+    run.slip = Some(slip);
+    if slip == Slip::RegistersOverOrders {
+        // It takes a restart just behind an order for that node, which one usual run in a hundred has.
+        run.plan = Some(Plan {
+            slow_disks: true,
+            gap_max: Span::millis(400),
+            length_max: Span::millis(450),
+            aimed: 500,
+            ..Plan::only(&[Fault::StalledDisk, Fault::Restart])
+        });
+    }
+}
+
 /// Whether 40 runs of this kind all pass with the slip.
 fn is_missed(name: &str, kind: Kind, plant: impl Fn(&mut Options)) -> bool {
     let run = |seed| {
@@ -99,7 +113,7 @@ fn is_missed(name: &str, kind: Kind, plant: impl Fn(&mut Options)) -> bool {
 fn finds_every_slip() {
     let mut missed = Slip::ALL.to_vec();
     missed.retain(|&slip| {
-        kind_of(slip).is_some_and(|kind| is_missed(&format!("{slip:?}"), kind, |run| run.slip = Some(slip)))
+        kind_of(slip).is_some_and(|kind| is_missed(&format!("{slip:?}"), kind, |run| plant(slip, run)))
     });
     assert!(missed.is_empty(), "{missed:?} were not found");
 }
