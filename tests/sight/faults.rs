@@ -69,7 +69,8 @@ const OF_MACHINES: [Fault; 8] = [
     ),
     (
         "receiver unreachable",
-        "isxctl activity reserve profile/p-1 lone/l-1 --resource stock --amount 1 --deadline 5s; isxctl dev kill $(cat lone)
+        "again isxctl entity lone put l-1 --data '{\"stock\":5}'; leader $(isxctl shard list --service lone -o name) > lone
+         isxctl activity reserve profile/p-1 lone/l-1 --resource stock --amount 1 --deadline 5s --timeout 30s; isxctl dev kill $(cat lone)
          again isxctl campaign send c-1 --to lone/l-1 --action pause",
         "campaign/c-1",
         &[("MESSAGES", "lone/l-1"), ("NO_QUORUM", ""), ("NODE_SILENT", "")],
@@ -195,8 +196,8 @@ fn what_operators_cause() {
 fn what_machines_cause() {
     let place = Place::up(
         r#"printf '%s\n' 'service = "lone"' '[fields]' 'stock = { type = "integer" }' '[pool.stock]' > lone.toml
-        isxctl service create lone --replicas 1 --schema lone.toml --timeout 30s; isxctl entity lone put l-1 --data '{"stock":5}'
-        isxctl profile put p-1 --data '{}'; leader $(isxctl shard list --service lone -o name) > lone"#,
+        isxctl service create lone --replicas 1 --schema lone.toml --timeout 30s
+        isxctl profile put p-1 --data '{}'; isxctl rebalance auto off --yes"#,
     );
     cause(&place, &OF_MACHINES);
     // Two of three are dead: each screen answers, and names them.
