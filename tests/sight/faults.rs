@@ -62,7 +62,7 @@ const OF_MACHINES: [Fault; 8] = [
     ("slow disk", "isxctl dev chaos slow-disk n2; puts 5 c-1", "n2", &[("DISK_SLOW", "a sync took")], "isxctl dev chaos heal"),
     (
         "lagging follower",
-        "again isxctl shard lead s-1 --on n1; isxctl dev chaos slow-disk n2 --delay 10s; puts 600 'c-&'",
+        "again isxctl shard lead s-1 --on n1; isxctl dev chaos slow-disk n2 --delay 10s; puts 1000 c-1 > /dev/null 2>&1 &",
         "s-1",
         &[("FOLLOWER_BEHIND", "n2"), ("DISK_SLOW", "n2")],
         "isxctl dev chaos heal",
