@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what metrics, sampling, open consoles and HTTP cost, in pairs that take turns.
 
-    ISX_BIN=target/release benches/reach.py metrics|sampling|console|http [PAIRS [SECONDS]]
+    ISX_BIN=target/release benches/reach.py switches|console|http [PAIRS [SECONDS]]
 
 `http` needs wrk. Each line has the medians of both sides, and the median and quartiles of the pairs' ratios.
 """
@@ -23,7 +23,10 @@ KEYS = 10_000
 
 
 def compare(title, base, other):
-    rows = [(base(), other()) if turn % 2 else (other(), base())[::-1] for turn in range(int(pairs))]
+    report(title, [(base(), other()) if turn % 2 else (other(), base())[::-1] for turn in range(int(pairs))])
+
+
+def report(title, rows):
     low, ratio, high = statistics.quantiles(after / before for before, after in rows)
     before, after = map(statistics.median, zip(*rows))
     print(f"{title}: {before:.2f} -> {after:.2f}, ratio {ratio:.3f} ({low:.3f} to {high:.3f})", flush=True)
@@ -37,15 +40,21 @@ def cpu(local, workload):
     return bench(local, workload)["cpuUsPerRequest"]["servers"]
 
 
-def switched(on):
-    variable, probe, sign = {"metrics": ("REQUEST_METRICS", "metrics n1 --text", 'verb="put"'), "sampling": ("SAMPLING", "shard hot", "s-")}[what]
-    with cluster.running(**{f"ISX_TELEMETRY_{variable}": "false"}) as off:
-        for local in (off, on):
+def switches(local):
+    """One cluster, restarted for each run: two clusters side by side have differed by half without a reason in isx."""
+    local.sh("isxctl cluster set --auto-split false --auto-rebalance false --yes")
+    bench(local, "put", "--preload")
+    settings = {"all on": "", "metrics": "ISX_TELEMETRY_REQUEST_METRICS=false", "sampling": "ISX_TELEMETRY_SAMPLING=false"}
+    runs = {}
+    for turn in range(int(pairs)):
+        for name in (list(settings) * 2)[turn % 3:][:3]:
+            local.sh(f"isxctl dev down; {settings[name]} isxctl dev up")
             lead_all(local)
-            bench(local, "put", "--preload")
-            assert (sign in local.sh(f"isxctl {probe}")) == (local is on)
-        for workload in ("get", "put"):
-            compare(f"CPU us per {workload}, {what} off -> on", lambda: cpu(off, workload), lambda: cpu(on, workload))
+            for workload in ("put", "get"):
+                runs.setdefault((name, workload), []).append(cpu(local, workload))
+    for (name, workload), off in runs.items():
+        if settings[name]:
+            report(f"CPU us per {workload}, {name} off -> on", list(zip(off, runs["all on", workload])))
 
 
 def lead_all(local):
@@ -106,4 +115,4 @@ def over_http(local):
 
 
 with cluster.running() as started:
-    {"metrics": switched, "sampling": switched, "console": console, "http": over_http}[what](started)
+    {"switches": switches, "console": console, "http": over_http}[what](started)
