@@ -13,6 +13,8 @@ import cluster
 # Not `positive_data_acceptance`: a schema can't say which continuations, ETags or holders exist.
 CHECKS = """errors_have_an_outcome status_code_conformance content_type_conformance response_headers_conformance
             response_schema_conformance negative_data_rejection unsupported_method ignored_auth""".split()
+# Schemathesis' own list, and 412: a condition is judged before the body (RFC 9110, 13.2.1).
+REFUSALS = "400 401 403 404 405 406 409 412 415 422 428 429 5xx".split()
 seconds, *options = sys.argv[1:] or ["80"]
 
 with cluster.running() as local:
@@ -22,6 +24,7 @@ with cluster.running() as local:
     command = ["schemathesis", "run", f"{url}/openapi.json", "--tls-verify", local.json("context show")["ca"],
                "--header", f"Authorization: Bearer {token}", "--checks", ",".join(CHECKS), "--request-timeout", "30",
                "--max-time", seconds, *options]
+    (local.home / "schemathesis.toml").write_text(f"[checks.negative_data_rejection]\nexpected-statuses = {REFUSALS}\n")
     hooks = {"SCHEMATHESIS_HOOKS": "api_checks", "PYTHONPATH": str(pathlib.Path(__file__).resolve().parent), "no_proxy": "*"}
     run = subprocess.Popen(command, cwd=local.home, env=os.environ | hooks)
     shards, kills, leaders = itertools.cycle(local.sh("isxctl shard list -o name").split()), 0, 0
