@@ -85,8 +85,6 @@ fn rows_of(opened: &mut Opened, truth: &Truth) -> Verdict {
     })
 }
 
-pub(super) const ONLY_GETS_FAIL: &str = "the scrub missed damage that fails a get";
-
 /// Gets every key, and scans and scrubs every shard. A scrub may give no answer only if the node stops anyway.
 pub(super) fn rows(store: &mut Store, truth: &Truth, mut write_fails: impl FnMut() -> bool) -> Verdict {
     let (mut get_fails, mut any_scan_fails, mut is_reported) = (false, false, false);
@@ -130,7 +128,6 @@ pub(super) fn rows(store: &mut Store, truth: &Truth, mut write_fails: impl FnMut
         (true, true) => Ok(Outcome::Read),
         (true, false) => Ok(Outcome::Scrub),
         (false, false) if !any_scan_fails => Ok(Outcome::Harmless),
-        (false, true) if !any_scan_fails => Err(ONLY_GETS_FAIL.to_owned()),
         (false, _) => Err("the scrub missed damage that fails a read".to_owned()),
     }
 }

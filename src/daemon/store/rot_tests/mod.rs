@@ -2,7 +2,7 @@
 //!
 //! * each get, scan, meta, vote and log entry is right or an error, also after more checkpoints, merges and a restart;
 //! * no panic leaves the store, and no loop is endless;
-//! * if a read fails, one scrub of all shards reports damage, or the node stops; a misplaced page may show in gets only.
+//! * if a read fails, one scrub of all shards reports damage, or the node stops.
 //!
 //! The exceptions are the last log record, and checkpoints or installs that no log record follows. Damage can leave exactly what a crash
 //! during such a write leaves. Each history ends with one, and the store must then hold everything before it.
@@ -276,11 +276,6 @@ impl Tally {
         disk.device(file).lock().reads = 0;
         let class = (when, file.name(), damage.kind);
         match has_ended.and(verdict) {
-            // A sound leaf in the wrong place can mislead the search for a block that scans open by its exact key (seed 933, one damage in a
-            // million). The get that fails reports the damage.
-            Err(what) if what == judge::ONLY_GETS_FAIL && damage.kind == Kind::MisplacedPage => {
-                self.counts.entry(class).or_default()[Outcome::Read as usize] += 1;
-            }
             Ok(outcome) => self.counts.entry(class).or_default()[outcome as usize] += 1,
             Err(what) => {
                 let (seed, place) = (self.seed, &damage.place);
