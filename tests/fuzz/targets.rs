@@ -140,7 +140,7 @@ impl State for Rows {
             Some(value) => self.0.insert(key.clone(), value),
             None => self.0.remove(&key),
         };
-        self.1.note(&key, length, before);
+        self.1.note(key, length, before);
     }
     fn begin(&mut self) {
         self.1.begin();

@@ -52,12 +52,12 @@ impl Memory {
 
     /// Where blocks lie in the state file. Unit: bytes.
     pub const fn shortcuts(self) -> usize {
-        5 * self.percent
+        self.percent
     }
 
-    /// Bloom filters of runs, and the first keys of their blocks. Unit: bytes.
+    /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
     pub const fn filters(self) -> usize {
-        16 * self.percent
+        20 * self.percent
     }
 
     /// Applied log entries of all replicas that no follower is known to need. Unit: bytes.

@@ -75,7 +75,7 @@ impl State for Sketch<'_> {
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let length = value.as_ref().map_or(0, Bytes::len);
         let before = self.put.insert(key.clone(), value);
-        self.undo.note(&key, length, before);
+        self.undo.note(key, length, before);
     }
 
     fn begin(&mut self) {

@@ -56,6 +56,9 @@ pub struct Undo<V> {
     before: Vec<(Bytes, Option<V>)>,
 }
 
+/// Room that is kept from one entry to the next. Unit: rows.
+const UNDO_ROWS_KEPT: usize = 1_024;
+
 impl<V> Default for Undo<V> {
     fn default() -> Self {
         Self {
@@ -75,14 +78,16 @@ impl<V> Undo<V> {
 
     /// Ends, and keeps what was put.
     pub fn clear(&mut self) {
-        *self = Self::default();
+        (self.is_begun, self.made) = (false, 0);
+        self.before.clear();
+        self.before.shrink_to(UNDO_ROWS_KEPT);
     }
 
     /// A row was put; `before`: what the map had in its place.
-    pub fn note(&mut self, key: &Bytes, length: usize, before: Option<V>) {
+    pub fn note(&mut self, key: Bytes, length: usize, before: Option<V>) {
         if self.is_begun {
             self.made += key.len() + length;
-            self.before.push((key.clone(), before));
+            self.before.push((key, before));
         }
     }
 
@@ -91,9 +96,9 @@ impl<V> Undo<V> {
         self.made
     }
 
-    /// What was put, in order.
-    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.before.iter().map(|(key, _)| key)
+    /// The last row that was put and is not taken back yet, with what the map had in its place.
+    pub fn pop(&mut self) -> Option<(Bytes, Option<V>)> {
+        self.before.pop()
     }
 
     /// Whether it has begun and not ended.
@@ -103,7 +108,7 @@ impl<V> Undo<V> {
 
     /// Ends, and puts back what the map had.
     pub fn take_back(&mut self, map: &mut BTreeMap<Bytes, V>) {
-        while let Some((key, before)) = self.before.pop() {
+        while let Some((key, before)) = self.pop() {
             match before {
                 Some(value) => map.insert(key, value),
                 None => map.remove(&key),

@@ -20,6 +20,11 @@ pub(super) fn push(block: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     block.extend_from_slice(value.unwrap_or_default());
 }
 
+/// What [`push`] adds. Unit: bytes.
+pub(super) fn row_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
+    ROW_BYTES + key.len() + value.map_or(0, <[u8]>::len)
+}
+
 /// Makes a block of the rows.
 ///
 /// # Panics
@@ -31,7 +36,7 @@ pub(super) fn close(block: &mut Vec<u8>, end: &[u8]) {
 }
 
 /// What a block's rows and end take apart from their keys and values. Unit: bytes.
-pub(super) const ROW_BYTES: usize = 6;
+const ROW_BYTES: usize = 6;
 pub(super) const END_BYTES: usize = 2;
 
 /// Rows and end of a block; `None` where it is none.

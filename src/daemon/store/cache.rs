@@ -1,139 +1,115 @@
-//! Rows that were read or written lately, found by one look instead of one into each memtable and run.
-use bytes::Bytes;
+//! Rows of the file that were read or written lately, found by one look instead of one into each run.
+//!
+//! Rows enter an arena at one end and leave at the other, and an index that may forget says where they are: the circular log of MICA
+//! (Lim et al., NSDI 2014). A memtable whose checkpoint has ended becomes a part of it without a copy.
+use super::arena::{Arena, CHUNK_BYTES_MAX, Place};
+use super::block;
+use super::memtable::Memtable;
 
-/// The current value of some keys; `None` where there is no row. A key can be in any of the [`WAYS`] slots of one set.
+/// What the file holds under some keys; `None` where it has no row.
 pub(super) struct RowCache {
     sets: Vec<Set>,
-    /// [`WAYS`] slots for each set.
-    slots: Vec<Option<Cached>>,
-    /// Keys and values, with what the allocator adds. Unit: bytes.
-    bytes: usize,
+    arena: Arena,
+    /// For the arena. Unit: bytes.
     bytes_max: usize,
-    /// The slot that is emptied next when the cache is over its size.
-    hand: usize,
 }
 
-/// Kept apart from the rows, so that a miss reads one line of the processor's cache.
+/// One line of the processor's cache. Each note is `chunk | offset | part of the key's hash`, or 0. No two have the same part.
 #[derive(Clone, Copy, Default)]
-struct Set {
-    /// A part of each key's hash; 0 for an empty slot.
-    tags: [u8; WAYS],
-    /// One bit per slot: the row was read since it was last considered for eviction.
-    read: u8,
-    /// The slot that is considered for eviction next.
-    hand: u8,
-}
+#[repr(align(64))]
+struct Set([u64; 8]);
 
-struct Cached {
-    key: Bytes,
-    value: Option<Bytes>,
-}
-
-impl Cached {
-    fn bytes(&self) -> usize {
-        self.key.len() + self.value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD_BYTES
-    }
-}
-
-impl Set {
-    /// An empty slot, or else one whose row was not read lately (the CLOCK algorithm).
-    fn vacancy(&mut self) -> usize {
-        if let Some(empty) = self.tags.iter().position(|&tag| tag == 0) {
-            return empty;
-        }
-        loop {
-            self.hand = (self.hand + 1) % WAYS as u8;
-            if !self.was_read(self.hand.into()) {
-                return self.hand.into();
-            }
-        }
-    }
-
-    /// Returns a slot's mark and clears it.
-    fn was_read(&mut self, way: usize) -> bool {
-        let was = self.read & 1 << way != 0;
-        self.read &= !(1 << way);
-        was
-    }
-}
+/// Unit: bits.
+const TAG_BITS: u32 = 16;
+const AT_BITS: u32 = CHUNK_BYTES_MAX.ilog2();
+/// The cache begins anew here, long before a note has no room for the number. Unit: chunks.
+const CHUNKS_MAX: u32 = 1 << (63 - TAG_BITS - AT_BITS);
 
 impl RowCache {
-    /// A cache that takes at most so many bytes, its slots included.
-    pub(super) fn new(bytes_max: usize) -> Self {
-        let sets = (bytes_max / (BYTES_PER_SLOT * WAYS)).max(1);
+    /// A cache that takes at most so many bytes, its index included.
+    pub(super) fn new(bytes: usize) -> Self {
+        let sets = vec![Set::default(); (bytes / BYTES_PER_SET).max(1)];
+        let bytes_max = bytes.saturating_sub(size_of_val(&sets[..]));
         Self {
-            sets: vec![Set::default(); sets],
-            slots: std::iter::repeat_with(|| None).take(sets * WAYS).collect(),
-            bytes: 0,
-            bytes_max: bytes_max.saturating_sub(sets * WAYS * size_of::<Option<Cached>>()),
-            hand: 0,
+            sets,
+            arena: Arena::new(bytes_max / CHUNKS_MIN),
+            bytes_max,
         }
     }
 
     /// `None` where the key is not cached.
-    pub(super) fn get(&mut self, key: &[u8], hash: u64) -> Option<Option<Bytes>> {
-        let slot = self.find(key, hash)?;
-        self.sets[slot / WAYS].read |= 1 << (slot % WAYS);
-        self.slots[slot].as_ref().map(|row| row.value.clone())
-    }
-
-    /// Sets the key's value.
-    pub(super) fn put(&mut self, key: Bytes, value: Option<Bytes>, hash: u64) {
-        let row = Cached { key, value };
-        if row.bytes() > ROW_BYTES_MAX {
-            return self.remove(&row.key, hash);
-        }
+    pub(super) fn get(&self, key: &[u8], hash: u64) -> Option<Option<&[u8]>> {
         let (set, tag) = self.place(hash);
-        let slot = self.find(&row.key, hash);
-        let slot = slot.unwrap_or_else(|| set * WAYS + self.sets[set].vacancy());
-        self.evict(slot);
-        self.bytes += row.bytes();
-        self.slots[slot] = Some(row);
-        self.sets[set].tags[slot % WAYS] = tag;
-        while self.bytes > self.bytes_max {
-            self.hand = (self.hand + 1) % self.slots.len();
-            if !self.sets[self.hand / WAYS].was_read(self.hand % WAYS) {
-                self.evict(self.hand);
-            }
+        let note = self.sets[set].0.iter().find(|note| **note as u16 == tag)? >> TAG_BITS;
+        let (found, value) = self.arena.row(Place {
+            chunk: (note >> AT_BITS) as u32,
+            at: (note % (1 << AT_BITS)) as u32,
+        })?;
+        (found == key).then_some(value)
+    }
+
+    /// Keeps what was just read from the file.
+    pub(super) fn keep(&mut self, key: &[u8], value: Option<&[u8]>, hash: u64) {
+        if block::row_bytes(key, value) <= ROW_BYTES_MAX {
+            let place = self.arena.push(key, value);
+            self.note(hash, place);
+            self.shrink();
         }
     }
 
-    pub(super) fn remove(&mut self, key: &[u8], hash: u64) {
-        if let Some(slot) = self.find(key, hash) {
-            self.evict(slot);
+    /// The file has got these rows.
+    pub(super) fn written(&mut self, rows: &Memtable) {
+        let current: usize = rows.slots().map(|slot| slot.bytes as usize).sum();
+        // Few keys that are written again and again must not push all other rows out.
+        let first = (current * 2 > rows.arena().bytes()).then(|| self.arena.adopt(rows.arena()));
+        for slot in rows.slots() {
+            let place = match first {
+                Some(first) => Place {
+                    chunk: first + slot.place.chunk,
+                    ..slot.place
+                },
+                None => {
+                    let (key, value) = rows.row(slot);
+                    self.arena.push(key, value)
+                }
+            };
+            self.note(slot.hash, place);
         }
+        self.shrink();
     }
 
     pub(super) fn clear(&mut self) {
-        (0..self.slots.len()).for_each(|slot| self.evict(slot));
+        self.sets.fill(Set::default());
+        self.arena = Arena::new(self.bytes_max / CHUNKS_MIN);
     }
 
-    fn evict(&mut self, slot: usize) {
-        if std::mem::take(&mut self.sets[slot / WAYS].tags[slot % WAYS]) != 0 {
-            self.bytes -= self.slots[slot].take().map_or(0, |row| row.bytes());
+    fn shrink(&mut self) {
+        self.arena.shrink_to(self.bytes_max);
+        if self.arena.open_chunk() >= CHUNKS_MAX {
+            self.clear();
         }
     }
 
-    fn find(&self, key: &[u8], hash: u64) -> Option<usize> {
+    /// Takes the place of the key's last note, or else of the oldest.
+    fn note(&mut self, hash: u64, place: Place) {
         let (set, tag) = self.place(hash);
-        let ways = (0..WAYS).filter(|&way| self.sets[set].tags[way] == tag);
-        ways.map(|way| set * WAYS + way)
-            .find(|&slot| matches!(&self.slots[slot], Some(row) if row.key == key))
+        let notes = self.sets[set].0.iter_mut();
+        let note = notes.min_by_key(|note| if **note as u16 == tag { 0 } else { **note + 1 });
+        *note.expect("a set has notes") =
+            (u64::from(place.chunk) << AT_BITS | u64::from(place.at)) << TAG_BITS | u64::from(tag);
     }
 
     /// The set and the tag of a hash.
-    fn place(&self, hash: u64) -> (usize, u8) {
+    fn place(&self, hash: u64) -> (usize, u16) {
         let set = ((hash >> 32) * self.sets.len() as u64) >> 32;
-        (set as usize, (hash as u8).max(1))
+        (set as usize, (hash as u16).max(1))
     }
 }
 
-/// Unit: slots.
-const WAYS: usize = 8;
-/// A little less than a usual row takes, so that few sets are full. Unit: bytes.
-const BYTES_PER_SLOT: usize = 384;
-/// Two reference counts, and the allocator's rounding. Unit: bytes.
-const ROW_OVERHEAD_BYTES: usize = 96;
+/// Four usual rows, so that few sets are full. Unit: bytes.
+const BYTES_PER_SET: usize = 1_536;
+/// Unit: chunks.
+const CHUNKS_MIN: usize = 8;
 /// A longer row would evict many others. Unit: bytes.
 const ROW_BYTES_MAX: usize = 16 << 10;
 
@@ -145,41 +121,46 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_that_fit_stay_however_often_they_are_written() {
+    fn rows_that_fit_stay_however_often_others_are_written() {
         let mut cache = RowCache::new(1 << 20);
-        let keys: Vec<Bytes> = (0..1_200).map(|n| format!("key {n}").into()).collect();
-        for key in keys.iter().chain(&keys).flat_map(|key| [key, key]) {
-            cache.put(key.clone(), Some(vec![0; 300].into()), hash(key));
+        let keys: Vec<Vec<u8>> = (0..1_200).map(|n| format!("key {n}").into()).collect();
+        keys.iter().for_each(|key| cache.keep(key, Some(&[0; 300]), hash(key)));
+        for _ in 0..100 {
+            let mut memtable = Memtable::new(1 << 18);
+            (0..800).for_each(|_| _ = memtable.put(b"hot", Some(&[0; 300]), hash(b"hot")));
+            cache.written(&memtable.freeze());
         }
         let missed = keys.iter().filter(|key| cache.get(key, hash(key)).is_none()).count();
         assert!(missed < 24, "{missed} of 1,200");
     }
 
     #[test]
-    fn a_cache_says_what_was_put_last_or_nothing_and_stays_small() {
+    fn a_cache_says_what_the_file_has_or_nothing_and_stays_small() {
         let mut rng = fastrand::Rng::with_seed(1);
-        let (mut cache, mut rows, mut hits) = (RowCache::new(8_000), BTreeMap::new(), 0);
+        let (mut cache, mut file, mut hits) = (RowCache::new(16_000), BTreeMap::new(), 0);
+        // Few bits, so that different keys share notes.
+        let hash = |key: &[u8]| hash(key) & 0xffff_0000_0000_001f;
         for _ in 0..50_000 {
-            let key = Bytes::from(format!("key {}", rng.u32(0..200)));
-            let hashed = hash(&key);
-            match rng.u32(0..10) {
-                0 => {
-                    cache.remove(&key, hashed);
-                    rows.remove(&key);
+            let key = format!("key {}", rng.u32(0..200)).into_bytes();
+            let stored = file.get(&key).and_then(Option::as_deref);
+            match cache.get(&key, hash(&key)) {
+                Some(found) => {
+                    hits += 1;
+                    assert_eq!(found, stored, "{key:?}");
                 }
-                1..4 => {
-                    let value = rng.bool().then(|| Bytes::from("x".repeat(rng.usize(0..300))));
-                    cache.put(key.clone(), value.clone(), hashed);
-                    rows.insert(key, value);
-                }
-                _ => {
-                    let found = cache.get(&key, hashed);
-                    hits += usize::from(found.is_some());
-                    assert!(found.is_none() || found.as_ref() == rows.get(&key), "{key:?}");
-                }
+                None => cache.keep(&key, stored, hash(&key)),
             }
-            let held = cache.slots.iter().flatten().map(Cached::bytes).sum::<usize>();
-            assert!(held == cache.bytes && held <= 8_000, "{held} of {}", cache.bytes);
+            if rng.u32(0..40) == 0 {
+                let (mut memtable, keys) = (Memtable::new(8_000), rng.u32(1..200));
+                for _ in 0..rng.u32(0..30) {
+                    let key = format!("key {}", rng.u32(0..keys)).into_bytes();
+                    let value = rng.bool().then(|| vec![rng.u8(..); rng.usize(0..300)]);
+                    memtable.put(&key, value.as_deref(), hash(&key));
+                    file.insert(key, value);
+                }
+                cache.written(&memtable.freeze());
+            }
+            assert!(cache.arena.bytes() <= 16_000, "{}", cache.arena.bytes());
         }
         assert!(hits > 1_000, "{hits}");
         cache.clear();

@@ -1,5 +1,5 @@
 //! What memory knows of the runs: which keys each may hold, by a Bloom filter for each stretch of it, so that most reads pass most runs by;
-//! and where its blocks begin, so that a read of the file finds the right one at once.
+//! and where its blocks and their sections begin, so that a read of the file finds the right one at once.
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -15,9 +15,12 @@ pub(super) struct Stretch {
     bits: Bytes,
     /// The first key that each block covers, in order.
     blocks: Keys,
+    /// The list of each block's sections, see `sections`. Earlier builds wrote none.
+    #[serde(deserialize_with = "isx_protocol::codec::or_default")]
+    sections: Keys,
 }
 
-/// Keys in order, in one allocation. On disk it is a list of byte strings.
+/// Byte strings in one allocation, mostly keys in order. On disk it is a list of byte strings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Keys {
     text: Vec<u8>,
@@ -84,14 +87,19 @@ impl<'de> Deserialize<'de> for Keys {
 pub(super) enum Known<'f> {
     /// It is not there.
     Absent,
-    /// It may be in the block that begins with this key, and in no other.
-    In(&'f [u8]),
+    /// It may be in this block, and in no other.
+    In {
+        /// The first key that the block covers.
+        start: &'f [u8],
+        /// Empty where they are not known.
+        sections: &'f [u8],
+    },
     Nothing,
 }
 
 impl Stretch {
     /// `hashes` of all keys that are there; `None` for a stretch that says nothing of them.
-    pub(super) fn new(start: Bytes, end: Bytes, hashes: Option<&[u64]>, blocks: Keys) -> Self {
+    pub(super) fn new(start: Bytes, end: Bytes, hashes: Option<&[u64]>, blocks: Keys, sections: Keys) -> Self {
         let size = |hashes: &[u64]| (hashes.len() * BITS_PER_KEY).div_ceil(8 * LINE_BYTES).max(1) * LINE_BYTES;
         let mut bits = vec![0_u8; hashes.map_or(0, size)];
         for &hash in hashes.unwrap_or_default() {
@@ -104,18 +112,31 @@ impl Stretch {
             end,
             bits: bits.into(),
             blocks,
+            sections,
         }
     }
 
     /// Memory that it takes. Unit: bytes.
     fn bytes(&self) -> usize {
-        self.bits.len() + self.blocks.bytes()
+        self.bits.len() + self.blocks.bytes() + self.sections.bytes()
     }
 
-    fn may_hold(&self, hash: u64) -> bool {
-        self.bits.is_empty()
-            || places(hash, self.bits.len()).all(|place| self.bits[place / 8] & (1 << (place % 8)) != 0)
+    fn place(&self, key: &[u8]) -> Known<'_> {
+        self.blocks.floor(key).map_or(Known::Nothing, |at| Known::In {
+            start: self.blocks.get(at),
+            sections: if at < self.sections.count() {
+                self.sections.get(at)
+            } else {
+                &[]
+            },
+        })
     }
+}
+
+fn may_hold(bits: &[u8], hash: u64) -> bool {
+    // Without a branch for each bit, the processor fetches the lines of several runs at once.
+    let all = || places(hash, bits.len()).fold(1, |all, place| all & bits[place / 8] >> (place % 8));
+    bits.is_empty() || all() == 1
 }
 
 /// The stretches of one run, in order. There may be gaps: of the keys in them nothing is known.
@@ -131,16 +152,39 @@ pub(super) struct Filter {
 impl Filter {
     /// Where a run may hold a key.
     pub(super) fn find(&self, key: &[u8], hash: u64) -> Known<'_> {
-        match self.starts.floor(key).map(|at| &self.stretches[at]) {
-            Some(stretch) if key < stretch.end.as_ref() => {
-                if !stretch.may_hold(hash) {
-                    return Known::Absent;
-                }
-                let blocks = &stretch.blocks;
-                blocks.floor(key).map_or(Known::Nothing, |at| Known::In(blocks.get(at)))
-            }
-            _ => Known::Nothing,
+        match self.covering(key) {
+            Some(stretch) if !may_hold(&stretch.bits, hash) => Known::Absent,
+            Some(stretch) => stretch.place(key),
+            None => Known::Nothing,
         }
+    }
+
+    /// The block that covers a key, whether the key is there or not.
+    pub(super) fn place(&self, key: &[u8]) -> Known<'_> {
+        self.covering(key).map_or(Known::Nothing, |stretch| stretch.place(key))
+    }
+
+    /// One Bloom filter for all keys up to `last`, as most runs of checkpoints have; or else one that rules nothing out.
+    pub(super) fn whole(&self, last: &[u8]) -> Bloom {
+        match &self.stretches[..] {
+            [only] if only.start.is_empty() && only.end == last => Bloom(only.bits.clone()),
+            _ => Bloom::default(),
+        }
+    }
+
+    fn covering(&self, key: &[u8]) -> Option<&Stretch> {
+        let stretch = &self.stretches[self.starts.floor(key)?];
+        (key < stretch.end.as_ref()).then_some(stretch)
+    }
+}
+
+/// A Bloom filter that is asked without comparing keys.
+#[derive(Debug, Default)]
+pub(super) struct Bloom(Bytes);
+
+impl Bloom {
+    pub(super) fn may_hold(&self, hash: u64) -> bool {
+        may_hold(&self.0, hash)
     }
 }
 
@@ -166,9 +210,9 @@ impl Filters {
         let mut filters = self.lock();
         let held: usize = filters.values().map(|filter| filter.bytes).sum();
         // A clone has no spare capacity.
-        stretch.blocks = match held + stretch.bytes() > self.bytes_max {
-            true => Keys::default(),
-            false => stretch.blocks.clone(),
+        (stretch.blocks, stretch.sections) = match held + stretch.bytes() > self.bytes_max {
+            true => Default::default(),
+            false => (stretch.blocks.clone(), stretch.sections.clone()),
         };
         let filter = Arc::make_mut(filters.entry(run).or_default());
         filter.bytes += stretch.bytes();
@@ -233,6 +277,18 @@ const LINE_BYTES: usize = 64;
 mod tests {
     use super::*;
 
+    fn within(start: &[u8]) -> Known<'_> {
+        Known::In { start, sections: &[] }
+    }
+
+    #[test]
+    fn a_stretch_of_an_earlier_build_is_read() {
+        let (start, end, blocks) = (Bytes::from("a"), Bytes::from("z"), Keys::from_iter(["a", "m"]));
+        let stored = isx_protocol::codec::encode(&(start, end, Bytes::new(), blocks));
+        let stretch: Stretch = isx_protocol::codec::decode(&stored).expect("readable");
+        assert_eq!(stretch.place(b"n"), within(b"m"));
+    }
+
     #[test]
     fn a_filter_knows_all_that_is_there_and_rules_out_most_that_is_not() {
         let key = |n: u32| format!("campaign\0key-{n:07}\0\u{1}");
@@ -240,15 +296,15 @@ mod tests {
         let (start, end) = (Bytes::from(key(0)), Bytes::from(key(16_000)));
         let blocks = (0..16_000).step_by(20).map(|n| Bytes::from(key(n))).collect();
         let filters = Filters::new(1 << 20);
-        filters.add(1, Stretch::new(start, end, Some(&hashes), blocks));
+        filters.add(1, Stretch::new(start, end, Some(&hashes), blocks, Keys::default()));
         let filter = filters.of(1).expect("added");
         let find = |n| filter.find(key(n).as_bytes(), hash(key(n).as_bytes()));
         let may_hold = |n| find(n) != Known::Absent;
         assert!((0..8_000).all(|n| may_hold(2 * n)));
         let wrong = (0..8_000).filter(|n| may_hold(2 * n + 1)).count();
         assert!(wrong < 60, "{wrong} of 8,000 keys that are not there");
-        assert_eq!(find(39 * 20), Known::In(key(39 * 20).as_bytes()));
-        assert_eq!(find(40 * 20 - 2), Known::In(key(39 * 20).as_bytes()));
+        assert_eq!(find(39 * 20), within(key(39 * 20).as_bytes()));
+        assert_eq!(find(40 * 20 - 2), within(key(39 * 20).as_bytes()));
         assert_eq!(find(16_001), Known::Nothing, "nothing is known of what lies behind");
     }
     #[test]
@@ -259,7 +315,13 @@ mod tests {
             let (start, end) = (key(n), key(n + 1));
             filters.add(
                 1,
-                Stretch::new(start.clone(), end, None, [&start; 10].into_iter().collect()),
+                Stretch::new(
+                    start.clone(),
+                    end,
+                    None,
+                    [&start; 10].into_iter().collect(),
+                    Keys::default(),
+                ),
             );
         }
         let filter = filters.of(1).expect("added");
@@ -269,10 +331,16 @@ mod tests {
         filters.forget_before(1, &key(10));
         filters.add(
             2,
-            Stretch::new(key(0), key(10), None, [&key(0); 10].into_iter().collect()),
+            Stretch::new(
+                key(0),
+                key(10),
+                None,
+                [&key(0); 10].into_iter().collect(),
+                Keys::default(),
+            ),
         );
         for (run, n) in [(2, 0), (1, 10)] {
-            assert_eq!(filters.of(run).expect("added").find(&key(n), 0), Known::In(&key(n)));
+            assert_eq!(filters.of(run).expect("added").find(&key(n), 0), within(&key(n)));
         }
     }
 }

@@ -1,5 +1,4 @@
 //! What lies where: the two files and their tables, the keys and rows that more than one part of the store reads.
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -39,9 +38,6 @@ impl Files {
         }
     }
 }
-
-/// Rows that are not in the file yet; `None` removes.
-pub(super) type Memtable = BTreeMap<Bytes, Option<Bytes>>;
 
 /// What went wrong below the store, for the `#[source]` of its errors.
 pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;

@@ -29,7 +29,12 @@ impl Merge {
         let (runs, is_base) = levels.merged();
         let runs: Vec<_> = runs.into_iter().cloned().collect();
         let merging = levels.merging().expect("a merge was begun");
-        let rows = MergedRows::new(&blocks, runs.iter().map(|run| (run, run.hides())), &merging.done, &LAST);
+        let rows = MergedRows::new(
+            &blocks,
+            runs.iter().map(|run| (run, run.hides(), None)),
+            &merging.done,
+            &LAST,
+        );
         let mut writer = RunWriter::new(merging.into.number, merging.done.clone(), !is_base, sizes);
         writer.bytes = merging.into.bytes;
         Ok(Self {

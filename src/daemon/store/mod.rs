@@ -22,8 +22,8 @@
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
-//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` and `cache` over `view` (rows in memory, and as the file
-//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `shortcut` (blocks with one read),
+//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable`, `cache` and `arena` (rows in memory) and `view` (as the file
+//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `sections` and `shortcut` (a part of a block with one read),
 //! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
 use std::io::ErrorKind;
@@ -35,6 +35,7 @@ use isx_core::state::{LogSeq, StateError, StoreIdentity};
 use isx_protocol::id::{ClusterId, NodeId, ShardId};
 
 mod area;
+mod arena;
 mod block;
 mod cache;
 mod chunk;
@@ -47,6 +48,7 @@ mod layout;
 mod levels;
 pub mod log;
 mod log_file;
+mod memtable;
 mod merge;
 mod model;
 mod open;
@@ -58,6 +60,7 @@ mod ranges;
 #[cfg(test)]
 mod rot_tests;
 mod runs;
+mod sections;
 mod segments;
 mod shortcut;
 mod sim_disk;

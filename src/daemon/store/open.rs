@@ -217,7 +217,7 @@ pub(super) fn assemble(
         files.clone(),
         staging.clone(),
         appended.clone(),
-        sizes.cache,
+        sizes,
     );
     let store = store.map_err(damaged)?;
     Ok(Opened {

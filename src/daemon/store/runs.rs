@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block::{self, END_BYTES, Entry, ROW_BYTES};
-use super::filter::{Keys, Stretch, hash};
+use super::block::{self, END_BYTES, Entry};
+use super::filter::{Filter, Keys, Known, Stretch, hash};
 use super::layout::{Cause, ReadFault, Table};
 use super::levels::Run;
 use super::ranges::Ranges;
+use super::sections::{self, Section, SectionWriter, shared_bytes};
 use super::tables::{CHECKSUM_BYTES, Tables, View};
 use isx_core::memory::Memory;
 use isx_core::slips::{Slip, slips};
@@ -22,6 +23,8 @@ use isx_core::slips::{Slip, slips};
 pub(super) struct Sizes {
     /// Room for a block with its key. Unit: bytes.
     pub(super) block: usize,
+    /// What a get reads of it. Unit: bytes.
+    pub(super) section: usize,
     /// What is written in one transaction. Unit: bytes.
     pub(super) piece: usize,
     /// ... and before the file is synced: the log feels longer syncs. Unit: bytes.
@@ -30,6 +33,8 @@ pub(super) struct Sizes {
     pub(super) runs: usize,
     /// Runs of this size together are cheap to merge, and no reason to hurry. Unit: bytes.
     pub(super) slack: u64,
+    /// A usual memtable. Unit: bytes.
+    pub(super) memtable: usize,
     /// Rows that were read or written lately. Unit: bytes.
     pub(super) cache: usize,
     /// Bloom filters and the first keys of blocks. Unit: bytes.
@@ -42,13 +47,15 @@ impl Sizes {
     /// For files.
     pub(super) fn real(memory: Memory) -> Self {
         Self {
-            // Two of redb's pages: a value that is longer gets twice as many.
-            block: 8192 - 20,
+            // 16 of redb's pages: a value that is longer gets twice as many.
+            block: (64 << 10) - 20,
+            section: 4_000,
             piece: 512 << 10,
             synced: 2 << 20,
             runs: 8,
             slack: 64 << 20,
             behind: 256 << 20,
+            memtable: memory.memtable() as usize,
             cache: memory.row_cache(),
             filters: memory.filters(),
         }
@@ -57,11 +64,13 @@ impl Sizes {
     /// For the simulator.
     pub(super) const SMALL: Self = Self {
         block: 400,
+        section: 150,
         piece: 900,
         synced: 2_500,
         runs: 2,
         slack: 3_000,
         behind: 3_000,
+        memtable: 16_000,
         cache: 2_000,
         filters: 4_000,
     };
@@ -93,6 +102,9 @@ pub(super) struct RunWriter {
     hashes: Vec<u64>,
     /// Where the blocks since then begin.
     blocks: Keys,
+    /// ... and their sections.
+    lists: Keys,
+    sections: SectionWriter,
     stretches: Vec<Stretch>,
     /// Size of the blocks written so far. Unit: bytes.
     pub(super) bytes: u64,
@@ -101,8 +113,12 @@ pub(super) struct RunWriter {
 impl RunWriter {
     /// Goes on with a run whose blocks cover everything before `start`.
     pub(super) fn new(run: u64, start: Bytes, has_filter: bool, sizes: Sizes) -> Self {
+        let mut sections = SectionWriter::default();
+        sections.begin(&start);
         Self {
             run,
+            sections,
+            lists: Keys::default(),
             sizes,
             has_filter,
             filtered_from: start.clone(),
@@ -130,19 +146,23 @@ impl RunWriter {
     ///
     /// # Panics
     /// If it is not behind the one before.
-    pub(super) fn push(&mut self, key: &Bytes, value: Option<&[u8]>, tables: &mut Tables<'_>) -> Result<(), Cause> {
+    pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>, tables: &mut Tables<'_>) -> Result<(), Cause> {
         assert!(
-            *key >= self.start && *key < LAST && (self.block.is_empty() || *key > self.last),
+            *key >= self.start && *key < LAST && (self.block.is_empty() || *key > self.last[..]),
             "row {} is out of order",
             key.escape_ascii()
         );
-        let row = ROW_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        let row = block::row_bytes(key, value);
         // The end is the next row's key, whose length is not known: about that of this one.
         let around = RUN_BYTES + self.start.len() + CHECKSUM_BYTES + END_BYTES + key.len() + END_SPARE;
-        if !self.block.is_empty() && self.block.len() + row + around > self.sizes.block {
-            // The shortest key between the two rows: memory and redb's branch pages hold one for each block.
-            let same = key.iter().zip(&self.last).take_while(|(a, b)| a == b).count();
-            self.cut(&key.slice(..=same), tables)?;
+        let is_full = self.block.len() + row + around > self.sizes.block;
+        if !self.block.is_empty() && (is_full || self.sections.open_bytes(&self.block) + row > self.sizes.section) {
+            // The shortest key between the two rows: memory holds one for each section.
+            let between = &key[..=shared_bytes(key, &self.last)];
+            match is_full {
+                true => self.cut(between, tables)?,
+                false => self.sections.cut(&self.block, between),
+            }
         }
         self.last.clear();
         self.last.extend_from_slice(key);
@@ -154,15 +174,17 @@ impl RunWriter {
     }
 
     /// Ends the block under way: the next one covers the keys from `end` on.
-    pub(super) fn cut(&mut self, end: &Bytes, tables: &mut Tables<'_>) -> Result<(), Cause> {
+    pub(super) fn cut(&mut self, end: &[u8], tables: &mut Tables<'_>) -> Result<(), Cause> {
         if *end <= self.start {
             return Ok(());
         }
+        self.sections.cut(&self.block, end);
+        self.lists.push(self.sections.list());
+        self.sections.begin(end);
         block::close(&mut self.block, end);
         tables.put(Table::Blocks, &block_key(self.run, &self.start), &self.block)?;
         self.bytes += (self.block.len() + RUN_BYTES + self.start.len()) as u64;
         self.block.clear();
-        // Copies: a part of a block that was read keeps all of it in memory.
         let end = Bytes::copy_from_slice(end);
         self.blocks.push(&std::mem::replace(&mut self.start, end));
         if self.blocks.count() >= STRETCH_BLOCKS || self.start == LAST {
@@ -190,7 +212,13 @@ impl RunWriter {
         }
         let hashes = std::mem::take(&mut self.hashes);
         let hashes = self.has_filter.then_some(&hashes[..]);
-        let stretch = Stretch::new(start, self.start.clone(), hashes, blocks);
+        let stretch = Stretch::new(
+            start,
+            self.start.clone(),
+            hashes,
+            blocks,
+            std::mem::take(&mut self.lists),
+        );
         let key = block_key(self.run, &stretch.start);
         tables.put(Table::Filters, &key, &postcard::to_stdvec(&stretch)?)?;
         self.stretches.push(stretch);
@@ -198,10 +226,21 @@ impl RunWriter {
     }
 }
 
+/// How much of the file is read at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    /// For a few rows.
+    Sections,
+    /// For many. It also finds damage that lies between the rows.
+    Blocks,
+}
+
 /// One run's rows, in order.
 pub(super) struct RunRows {
     blocks: Arc<View>,
     run: u64,
+    /// Where sections are read.
+    filter: Option<Arc<Filter>>,
     /// The first key that is not wanted.
     to: Bytes,
     /// The next row is at or behind this.
@@ -211,37 +250,31 @@ pub(super) struct RunRows {
     passed: Vec<(Bytes, Bytes)>,
 }
 
+/// A block or a section.
 struct OpenBlock {
     start: Bytes,
-    content: Bytes,
-    /// Where the next row begins, and the rows end.
+    end: Bytes,
+    rows: Bytes,
+    /// Where the next row begins.
     next: usize,
-    rows: usize,
 }
 
 impl OpenBlock {
-    fn end(&self) -> Bytes {
-        self.content.slice(self.rows..self.content.len() - END_BYTES)
-    }
-
-    fn next(&mut self) -> Option<Entry> {
-        let rows = &self.content[self.next..self.rows];
-        let mut left = rows;
-        let (key, value) = block::next(&mut left)?;
-        let row = (
-            self.content.slice_ref(key),
-            value.map(|value| self.content.slice_ref(value)),
-        );
-        self.next += rows.len() - left.len();
-        Some(row)
+    /// The next row at or behind a key.
+    fn next(&mut self, from: &[u8]) -> Option<Entry> {
+        let mut left = &self.rows[self.next..];
+        let (key, value) = std::iter::from_fn(|| block::next(&mut left)).find(|(key, _)| *key >= from)?;
+        self.next = self.rows.len() - left.len();
+        Some((self.rows.slice_ref(key), value.map(|value| self.rows.slice_ref(value))))
     }
 }
 
 impl RunRows {
     /// Those with `from <= key < to`.
-    pub(super) fn new(blocks: Arc<View>, run: u64, from: Bytes, to: Bytes) -> Self {
+    pub(super) fn new(blocks: Arc<View>, run: u64, filter: Option<Arc<Filter>>, from: Bytes, to: Bytes) -> Self {
         Self {
             blocks,
+            filter,
             run,
             to,
             at: from,
@@ -257,23 +290,35 @@ impl RunRows {
                 if self.at >= self.to {
                     return Ok(None);
                 }
-                self.open = Some(open_block(&self.blocks, self.run, &self.at)?);
+                self.open = Some(self.open_next()?);
             }
             let open = self.open.as_mut().expect("opened above");
-            while let Some((key, value)) = open.next() {
-                if key >= self.to {
-                    self.at = self.to.clone();
-                    self.open = None;
-                    return Ok(None);
-                }
-                if key >= self.at {
-                    return Ok(Some((key, value)));
+            match open.next(&self.at) {
+                Some((key, value)) if key < self.to => return Ok(Some((key, value))),
+                Some(_) => self.at = self.to.clone(),
+                None => {
+                    self.at = open.end.clone();
+                    self.passed.push((open.start.clone(), self.at.clone()));
                 }
             }
-            // A copy: a part of the block would keep all of it in memory until the reader ends.
-            self.at = Bytes::copy_from_slice(&open.end());
-            self.passed.push((open.start.clone(), self.at.clone()));
             self.open = None;
+        }
+    }
+
+    fn open_next(&self) -> Result<OpenBlock, ReadFault> {
+        let known = self.filter.as_ref().map(|filter| filter.place(&self.at));
+        let Some(Known::In { start, sections }) = known else {
+            return open_block(&self.blocks, self.run, &self.at, &self.at);
+        };
+        let open = |section: &Section, rows: &[u8]| OpenBlock {
+            start: self.at.clone(),
+            end: Bytes::copy_from_slice(&section.end),
+            rows: Bytes::copy_from_slice(rows),
+            next: 0,
+        };
+        match section(&self.blocks, self.run, (start, sections), &self.at, open) {
+            Some(open) => Ok(open),
+            None => open_block(&self.blocks, self.run, start, &self.at),
         }
     }
 
@@ -295,22 +340,35 @@ fn just_behind(key: &Bytes) -> Bytes {
     [key, &[0][..]].concat().into()
 }
 
-/// The block that covers a key.
-fn open_block(blocks: &View, run: u64, key: &[u8]) -> Result<OpenBlock, ReadFault> {
+/// The block that covers a key. It is likely to begin at `start`.
+fn open_block(blocks: &View, run: u64, start: &[u8], key: &[u8]) -> Result<OpenBlock, ReadFault> {
     let open = |start: &[u8], content: &[u8]| {
-        let (rows, _) = block::split(content)?;
+        let (rows, end) = block::split(content)?;
         Some(OpenBlock {
             start: Bytes::copy_from_slice(start),
+            end: Bytes::copy_from_slice(end),
+            rows: Bytes::copy_from_slice(rows),
             next: 0,
-            rows: rows.len(),
-            content: Bytes::copy_from_slice(content),
         })
     };
-    // The end of the last block is the beginning of this one.
-    match beginning(blocks, run, key, key, |content| open(key, content))? {
+    match beginning(blocks, run, start, key, |content| open(start, content))? {
         Some(block) => Ok(block),
         None => covering(blocks, run, key, open),
     }
+}
+
+/// Gives the rows of the section that covers a key to `read`, if a shortcut leads there. `None` says nothing about them.
+pub(super) fn section<T>(
+    blocks: &View,
+    run: u64,
+    (start, list): (&[u8], &[u8]),
+    key: &[u8],
+    read: impl FnOnce(&Section, &[u8]) -> T,
+) -> Option<T> {
+    let section = sections::find(list, start, key)?;
+    blocks.part(&block_key(run, start), section.place.clone(), |rows| {
+        (crc32c::crc32c(rows) == section.checksum).then(|| read(&section, rows))
+    })
 }
 
 /// Gives the block that begins there and covers a key to `read`; `None` where there is none.
@@ -375,19 +433,20 @@ struct Source {
 }
 
 impl MergedRows {
-    /// Rows with `from <= key < to` of these runs, newest first, each with the keys of which nothing counts that is older.
+    /// Rows with `from <= key < to` of these runs, newest first, each with the keys of which nothing counts that is older. Of those with a filter,
+    /// sections are read.
     pub(super) fn new<'r>(
         blocks: &Arc<View>,
-        runs: impl Iterator<Item = (&'r Run, Ranges)>,
+        runs: impl Iterator<Item = (&'r Run, Ranges, Option<Arc<Filter>>)>,
         from: &Bytes,
         to: &Bytes,
     ) -> Self {
         let (mut sources, mut unread) = (Vec::new(), Vec::new());
-        for (run, hides) in runs {
+        for (run, hides, filter) in runs {
             unread.extend(run.has_rows().then_some(sources.len()));
             sources.push(Source {
                 run: run.number,
-                rows: RunRows::new(blocks.clone(), run.number, from.clone(), to.clone()),
+                rows: RunRows::new(blocks.clone(), run.number, filter, from.clone(), to.clone()),
                 value: None,
                 hides,
             });
@@ -476,4 +535,4 @@ pub(super) const RUN_BYTES: usize = 8;
 /// How much longer than the key before it the next one may be before a block grows over its page. Unit: bytes.
 const END_SPARE: usize = 16;
 /// Unit: blocks.
-const STRETCH_BLOCKS: usize = 4_096;
+const STRETCH_BLOCKS: usize = 512;

@@ -1,13 +1,12 @@
-//! Reads a block with one system call, without redb's tree, cache and locks.
+//! Reads a part of a block with one system call, without redb's tree, cache and locks.
 //!
 //! Through redb, a block that is not cached costs a descent of the tree, a zeroed page and an eviction, and the reader may have to write out
 //! one of the writer's pages first. So the store watches the leaf pages that redb writes and reads, and notes where in the file each value lies.
 //!
-//! A note is only a hint. The bytes count if their checksum fits the table and the key, and otherwise the reader asks redb. That is safe for
-//! blocks alone: a process never stores two contents under one block's key.
+//! A note is only a hint. The bytes count if they have the checksum that the reader expects, and otherwise the reader asks redb.
 use std::cell::{Cell, RefCell};
 use std::io::{self, IoSliceMut};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -19,14 +18,15 @@ use super::filter::hash;
 use super::page::pairs;
 use super::verify::Verifier;
 
-/// A note is `offset | length | part of the key's hash`, which reaches over the first TiB of a file. Unit: bits.
-const TAG_BITS: u32 = 11;
-const LENGTH_BITS: u32 = 13;
-const OFFSET_BITS: u32 = 64 - LENGTH_BITS - TAG_BITS;
+/// A note is `offset | part of the key's hash`, which reaches over the first 16 TiB of a file. Unit: bits.
+const TAG_BITS: u32 = 20;
+const OFFSET_BITS: u32 = 64 - TAG_BITS;
+/// What a thread keeps of its buffer. Unit: bytes.
+const BUFFER_BYTES: usize = 64 << 10;
 
 thread_local! {
     /// Used again and again, so that it stays in the processor's cache.
-    static BUFFER: RefCell<[u8; 1 << LENGTH_BITS]> = const { RefCell::new([0; 1 << LENGTH_BITS]) };
+    static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
     static HAS_WAITED: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -70,22 +70,22 @@ impl Shortcuts {
         self.is_open.store(true, Relaxed);
     }
 
-    /// Gives `check` the bytes where this key's value was last seen. They may be anything by now.
-    pub(super) fn read<T>(&self, key: &[u8], check: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+    /// Gives `check` a part of the bytes where this key's value was last seen. They may be anything by now.
+    pub(super) fn read<T>(&self, key: &[u8], part: Range<usize>, check: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
         let (set, tag) = self.place(key);
         let note = set
             .0
             .iter()
             .map(|note| note.load(Relaxed))
             .find(|note| tag_of(*note) == tag)?;
-        let (offset, length) = (
-            note >> (LENGTH_BITS + TAG_BITS),
-            (note >> TAG_BITS) % (1 << LENGTH_BITS),
-        );
         BUFFER.with_borrow_mut(|buffer| {
-            let value = &mut buffer[..length as usize];
-            self.read_at(offset, value).ok()?;
-            check(value)
+            buffer.resize(buffer.len().max(part.len()), 0);
+            let bytes = &mut buffer[..part.len()];
+            let read = self.read_at((note >> TAG_BITS) + part.start as u64, bytes);
+            let checked = read.ok().and_then(|()| check(bytes));
+            buffer.truncate(BUFFER_BYTES);
+            buffer.shrink_to(BUFFER_BYTES);
+            checked
         })
     }
 
@@ -104,12 +104,12 @@ impl Shortcuts {
             return;
         }
         for (key, value) in pairs(page) {
-            let (offset, length) = (offset + value.start as u64, value.len() as u64);
-            if offset >> OFFSET_BITS != 0 || length >> LENGTH_BITS != 0 {
+            let offset = offset + value.start as u64;
+            if offset >> OFFSET_BITS != 0 {
                 continue;
             }
             let (set, tag) = self.place(key);
-            let mut note = (offset << LENGTH_BITS | length) << TAG_BITS | tag;
+            let mut note = offset << TAG_BITS | tag;
             for slot in &set.0 {
                 note = slot.swap(note, Relaxed);
                 if note == 0 || tag_of(note) == tag {

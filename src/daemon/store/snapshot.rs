@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::layout::ReadFault;
-use super::tables::SharedRange;
+use super::memtable::FrozenRows;
 use super::view::StateRows;
 use isx_core::state::StateError;
 
@@ -72,10 +72,7 @@ pub struct SnapshotRows {
     _reader: Option<Arc<()>>,
 }
 
-type Part = Layers<
-    std::vec::IntoIter<(Bytes, Option<Bytes>)>,
-    std::iter::Flatten<std::option::IntoIter<SharedRange<Option<Bytes>>>>,
->;
+type Part = Layers<std::vec::IntoIter<(Bytes, Option<Bytes>)>, std::iter::Flatten<std::option::IntoIter<FrozenRows>>>;
 
 impl SnapshotRows {
     pub(super) fn new(reader: Arc<()>) -> Self {
@@ -85,12 +82,7 @@ impl SnapshotRows {
         }
     }
 
-    pub(super) fn push(
-        &mut self,
-        active: Vec<(Bytes, Option<Bytes>)>,
-        frozen: Option<SharedRange<Option<Bytes>>>,
-        file: StateRows,
-    ) {
+    pub(super) fn push(&mut self, active: Vec<(Bytes, Option<Bytes>)>, frozen: Option<FrozenRows>, file: StateRows) {
         let layers = Layers::new(active.into_iter(), frozen.into_iter().flatten(), file);
         self.parts.push_back(layers);
     }

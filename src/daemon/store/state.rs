@@ -1,10 +1,10 @@
 //! Applied rows: a memtable over `state.redb`, and the writer that moves the one into the other.
 //!
 //! ```text
-//! get    cache, active, frozen, then the file       the first that knows the row (a removal counts as knowing)
+//! get    active, frozen, cache, then the file       the first that knows the row (a removal counts as knowing)
 //! put    active
 //! checkpoint()     active becomes frozen; a job carries it to the writer's thread
-//! checkpointed()   the file has it: frozen goes, reads see the file as it is now
+//! checkpointed()   the file has it: frozen joins the cache, reads see the file as it is now
 //! install()        the range's rows leave active at once; a job carries the new ones
 //! installed()      reads see the file as it is now
 //! merged()         the same: runs were merged meanwhile, and their old pages can be used again
@@ -22,13 +22,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
 
+use super::block::Entry;
 use super::cache::RowCache;
 use super::filter::{Filters, hash};
-use super::layout::{Files, Memtable, ReadFault, StoredReplica};
+use super::layout::{Files, ReadFault, StoredReplica};
+use super::memtable::{FrozenRows, Memtable, Slot};
+use super::runs::{Reading, Sizes};
 use super::slice::KeptSlice;
 use super::snapshot::{Layers, SnapshotRows};
 use super::staging::Staging;
-use super::tables::{File, SharedRange};
+use super::tables::File;
 use super::view::StateView;
 use super::writer::{CheckpointJob, InstallJob};
 use isx_core::integrity::slice::{SLICES_AT_ONCE, Slice};
@@ -40,9 +43,11 @@ use isx_protocol::key::KeyRange;
 /// Applied rows. The thread that runs the core owns it.
 pub struct Store {
     active: Memtable,
-    undo: Undo<Option<Bytes>>,
+    undo: Undo<Slot>,
     frozen: Option<Arc<Memtable>>,
-    /// Of all of these, what was read or written lately.
+    /// Of a usual memtable. Unit: bytes.
+    memtable_bytes: usize,
+    /// Rows as `view` has them.
     cache: RefCell<RowCache>,
     view: Arc<StateView>,
     reader: FileReader,
@@ -101,7 +106,7 @@ impl Store {
         files: Files,
         staging: Arc<Staging>,
         appended: Arc<AtomicU64>,
-        cache_bytes: usize,
+        sizes: Sizes,
     ) -> Result<Self, ReadFault> {
         let view = Arc::new(StateView::new(&state, &filters)?);
         Ok(Self {
@@ -109,10 +114,11 @@ impl Store {
                 view: Arc::new(Mutex::new(Arc::downgrade(&view))),
                 waits: Arc::default(),
             },
-            active: Memtable::new(),
+            active: Memtable::new(sizes.memtable),
+            memtable_bytes: sizes.memtable,
             undo: Undo::default(),
             frozen: None,
-            cache: RefCell::new(RowCache::new(cache_bytes)),
+            cache: RefCell::new(RowCache::new(sizes.cache)),
             view,
             kept: BTreeMap::new(),
             installing: BTreeMap::new(),
@@ -134,7 +140,7 @@ impl Store {
         assert!(self.frozen.is_none(), "one checkpoint at a time");
         self.undo.clear();
         assert_eq!(self.check(), Ok(()));
-        let rows = Arc::new(std::mem::take(&mut self.active));
+        let rows = std::mem::replace(&mut self.active, Memtable::new(self.memtable_bytes)).freeze();
         self.frozen = Some(rows.clone());
         CheckpointJob::new(rows, self.stored(replicas))
     }
@@ -145,9 +151,9 @@ impl Store {
     /// If no checkpoint is under way.
     pub fn checkpointed(&mut self) {
         // What was put since would be taken for what the file has.
-        assert!(self.frozen.is_some(), "a checkpoint has ended that was not begun");
+        let frozen = self.frozen.take().expect("a checkpoint has ended that was not begun");
         self.refresh();
-        self.frozen = None;
+        self.cache.get_mut().written(&frozen);
     }
 
     /// Drops the memtable's rows in the replica's old and new ranges; the job replaces those in the file. Until
@@ -158,7 +164,7 @@ impl Store {
         clear.push(range.clone());
         let rows: Vec<(Bytes, Bytes)> = clear.iter().flat_map(KeyRange::row_ranges_sorted).collect();
         for (start, end) in &rows {
-            remove_range(&mut self.active, start, end);
+            self.active.forget(start, end);
         }
         let shard = install.meta.shard.id;
         let before = self.installing.insert(shard, rows);
@@ -196,14 +202,8 @@ impl Store {
         self.readable()?;
         let mut rows = SnapshotRows::new(self.readers.clone());
         for (start, end) in range.row_ranges_sorted() {
-            let bounds = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-            let active = self.active.range::<[u8], _>(bounds);
-            let active = active
-                .map(|(key, value)| (key.clone(), value.clone()))
-                .collect::<Vec<_>>();
-            let frozen = self.frozen.as_ref();
-            let frozen = frozen.map(|frozen| SharedRange::new(frozen.clone(), bounds.0, bounds.1));
-            rows.push(active, frozen, self.view.range(&start, &end));
+            let active = self.active.shared(Bound::Included(&start), &end).collect();
+            self.add_part(&mut rows, active, &start, &end);
         }
         Ok(rows)
     }
@@ -213,23 +213,26 @@ impl Store {
         self.readable()?;
         let mut rows = SnapshotRows::new(self.readers.clone());
         for (start, end) in &slice.ranges {
-            let bounds = (Bound::Included(start.as_ref()), Bound::Excluded(end.as_ref()));
             // Every row that is there counts towards the slice's end: what lies behind so many of them is not in it, nor is
             // it the first row behind it.
             let mut there = 0;
             let mut active = Vec::new();
-            for (key, value) in self.active.range::<[u8], _>(bounds) {
-                active.push((key.clone(), value.clone()));
+            for (key, value) in self.active.shared(Bound::Included(start), end) {
                 there += u32::from(value.is_some());
+                active.push((key, value));
                 if there > slice.rows {
                     break;
                 }
             }
-            let frozen = self.frozen.as_ref();
-            let frozen = frozen.map(|frozen| SharedRange::new(frozen.clone(), bounds.0, bounds.1));
-            rows.push(active, frozen, self.view.range(start, end));
+            self.add_part(&mut rows, active, start, end);
         }
         Ok(rows)
+    }
+
+    fn add_part(&self, rows: &mut SnapshotRows, active: Vec<Entry>, start: &Bytes, end: &Bytes) {
+        let frozen = self.frozen.clone();
+        let frozen = frozen.map(|frozen| FrozenRows::new(frozen, start.clone(), end.clone()));
+        rows.push(active, frozen, self.view.range(start, end, Reading::Blocks));
     }
 
     /// The slice that [`State::keep`] kept for this entry.
@@ -270,8 +273,7 @@ impl Store {
         }
         for (shard, ranges) in &self.installing {
             for (start, end) in ranges {
-                let bounds = (Bound::Included(&start[..]), Bound::Excluded(&end[..]));
-                if let Some((row, _)) = self.active.range::<[u8], _>(bounds).next() {
+                if let Some((row, _)) = self.active.copied(start, end).next() {
                     let row = row.escape_ascii();
                     return Err(format!(
                         "row {row} waits for a checkpoint, and {shard} is installed there"
@@ -312,23 +314,17 @@ impl State for Store {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let hash = hash(key);
         let mut cache = self.cache.borrow_mut();
-        if let Some(value) = cache.get(key, hash) {
-            return Ok(value);
+        let frozen = self.frozen.as_ref().filter(|_| !slips(Slip::FrozenRowsAreNotRead));
+        let in_memory = self.active.get(key, hash).or_else(|| frozen?.get(key, hash));
+        if let Some(value) = in_memory.or_else(|| cache.get(key, hash)) {
+            return Ok(value.map(Bytes::copy_from_slice));
         }
-        let frozen = || {
-            self.frozen
-                .as_ref()
-                .filter(|_| !slips(Slip::FrozenRowsAreNotRead))?
-                .get(key)
-        };
-        let value = match self.active.get(key).or_else(frozen) {
-            Some(value) => value.clone(),
-            None => {
-                self.readable()?;
-                self.reader.get(&self.view, key, hash)?
-            }
-        };
-        cache.put(Bytes::copy_from_slice(key), value.clone(), hash);
+        self.readable()?;
+        let value = self.reader.get(&self.view, key, hash)?;
+        // An entry reads most rows in order to replace them.
+        if value.is_none() || !self.undo.is_begun() {
+            cache.keep(key, value.as_deref(), hash);
+        }
         Ok(value)
     }
 
@@ -342,12 +338,9 @@ impl State for Store {
         if start >= end {
             return Ok(());
         }
-        let bounds = (Bound::Included(start), Bound::Excluded(end));
-        let cloned = |(key, value): (&Bytes, &Option<Bytes>)| (key.clone(), value.clone());
-        let active = self.active.range::<[u8], _>(bounds).map(cloned);
-        let frozen = self.frozen.as_ref();
-        let frozen = frozen.map(|frozen| frozen.range::<[u8], _>(bounds).map(cloned));
-        let rows = Layers::new(active, frozen.into_iter().flatten(), self.view.range(start, end));
+        let frozen = self.frozen.iter().flat_map(|frozen| frozen.copied(start, end));
+        let file = self.view.range(start, end, Reading::Sections);
+        let rows = Layers::new(self.active.copied(start, end), frozen, file);
         for row in rows {
             let (key, value) = row?;
             if visit(&key, &value).is_break() {
@@ -369,9 +362,8 @@ impl State for Store {
             meets.map(|(shard, _)| shard)
         );
         let length = value.as_ref().map_or(0, Bytes::len);
-        self.cache.get_mut().put(key.clone(), value.clone(), hash(&key));
-        let before = self.active.insert(key.clone(), value);
-        self.undo.note(&key, length, before);
+        let before = self.active.put(&key, value.as_deref(), hash(&key));
+        self.undo.note(key, length, before);
     }
 
     fn begin(&mut self) {
@@ -387,9 +379,10 @@ impl State for Store {
     }
 
     fn undo(&mut self) {
-        let cache = self.cache.get_mut();
-        self.undo.keys().for_each(|key| cache.remove(key, hash(key)));
-        self.undo.take_back(&mut self.active);
+        while let Some((key, before)) = self.undo.pop() {
+            self.active.restore(&key, before);
+        }
+        self.undo.clear();
     }
 
     fn keep(&mut self, slice: Slice) {
@@ -401,11 +394,4 @@ impl State for Store {
             self.kept.pop_first();
         }
     }
-}
-
-fn remove_range(memtable: &mut Memtable, start: &Bytes, end: &Bytes) {
-    // Two cuts and a join instead of a removal per row.
-    let mut rest = memtable.split_off(start);
-    let mut behind = rest.split_off(end);
-    memtable.append(&mut behind);
 }

@@ -5,7 +5,7 @@
 //! checked here and nowhere else: `crc32c(table, key length, key, value): u32 LE | value`.
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -313,14 +313,16 @@ impl View {
         }
     }
 
-    /// Gives a block to `read` if a shortcut leads to it. `None` says nothing about the block.
-    pub(super) fn shortcut<T>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        let View::Redb { table, shortcuts, .. } = self else {
-            return None;
-        };
-        shortcuts
-            .as_ref()?
-            .read(key, |sealed| read(checked(*table, key, sealed).ok()?))
+    /// Gives `check` a part of a block, if a shortcut leads to it. The bytes may be anything, and `None` says nothing about the block.
+    pub(super) fn part<T>(&self, key: &[u8], part: Range<usize>, check: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        let part = CHECKSUM_BYTES + part.start..CHECKSUM_BYTES + part.end;
+        match self {
+            View::Redb { shortcuts, .. } => shortcuts.as_ref()?.read(key, part, check),
+            View::Model { map, model, .. } => {
+                model.check().ok()?;
+                check(map.get(key)?.get(part)?)
+            }
+        }
     }
 
     /// Gives the last value with `from <= key <= to` to `read`, with its key; `None` where there is none.
@@ -558,7 +560,7 @@ mod tests {
 
     /// Blocks of all sizes come and go, so that redb moves them and uses their pages again.
     #[test]
-    fn shortcuts_lead_to_nearly_all_blocks_and_never_to_another_one() {
+    fn shortcuts_lead_to_nearly_all_blocks() {
         let shortcuts = Shortcuts::new(redb::backends::InMemoryBackend::new(), None, 64 << 10);
         let file = File::watched(&Database::builder(), shortcuts).expect("made");
         let key = |n: usize| Bytes::from(format!("block {:04}", n * 7 % 1_000));
@@ -575,8 +577,8 @@ mod tests {
         }
         let view = file.view(Table::Blocks).expect("there");
         let found = |&n: &usize| {
-            let found = view.shortcut(&key(n), |block| Some(block == value(n)));
-            assert_ne!(found, Some(false), "block {n}");
+            let part = value(n).len() / 3..value(n).len();
+            let found = view.part(&key(n), part.clone(), |read| (*read == value(n)[part]).then_some(()));
             found.is_some()
         };
         assert!((700..1_000).filter(found).count() > 290);

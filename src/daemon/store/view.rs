@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::block;
-use super::filter::{Filter, Filters, Known};
+use super::filter::{Bloom, Filter, Filters, Known};
 use super::layout::{LEVELS_KEY, ReadFault, Table};
 use super::levels::{Levels, Run};
 use super::ranges::Ranges;
-use super::runs::{LAST, MergedRows, beginning, block_key, covering};
+use super::runs::{LAST, MergedRows, Reading, beginning, covering, section};
 use super::tables::{File, View};
 use isx_protocol::codec;
 
@@ -32,15 +32,20 @@ struct Part {
 struct Layer {
     run: Run,
     filter: Option<Arc<Filter>>,
+    bloom: Bloom,
 }
 
 impl StateView {
     pub(super) fn new(file: &File, filters: &Filters) -> Result<Self, ReadFault> {
         let [about, blocks] = file.views([Table::About, Table::Blocks])?;
         let levels = read_levels(&about)?;
-        let layer = |run: &Run| Layer {
-            filter: filters.of(run.number),
-            run: run.clone(),
+        let layer = |run: &Run| {
+            let filter = filters.of(run.number);
+            Layer {
+                bloom: filter.as_ref().map(|filter| filter.whole(&LAST)).unwrap_or_default(),
+                filter,
+                run: run.clone(),
+            }
         };
         let part = |(start, runs): (Bytes, Vec<&Run>)| {
             let mut unknown = Ranges::default();
@@ -64,26 +69,10 @@ impl StateView {
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Result<Option<Bytes>, ReadFault> {
         let part = self.parts.iter().rev().find(|part| part.start.as_ref() <= key);
         let layers = part.map(|part| &part.layers[..]).unwrap_or_default();
-        for Layer { run, filter } in layers {
-            let known = filter.as_ref().map_or(Known::Nothing, |filter| filter.find(key, hash));
-            if run.has_rows() && known != Known::Absent {
-                let find = |content: &[u8]| {
-                    let (rows, _) = block::split(content).filter(|(_, end)| key < *end)?;
-                    Some(block::find(rows, key).map(|value| value.map(Bytes::copy_from_slice)))
-                };
-                let found = match known {
-                    Known::In(start) => match self.blocks.shortcut(&block_key(run.number, start), find) {
-                        None => beginning(&self.blocks, run.number, start, key, find)?,
-                        found => found,
-                    },
-                    _ => None,
-                };
-                // Where it is damaged, the search among all blocks says so.
-                let found = match found {
-                    Some(found) => found,
-                    None => covering(&self.blocks, run.number, key, |_, content| find(content))?,
-                };
-                if let Some(value) = found {
+        for Layer { run, filter, bloom } in layers {
+            if bloom.may_hold(hash) && run.has_rows() {
+                let known = filter.as_ref().map_or(Known::Nothing, |filter| filter.find(key, hash));
+                if let Some(value) = self.get_in(run.number, known, key)? {
                     return Ok(value);
                 }
             }
@@ -99,8 +88,26 @@ impl StateView {
         Ok(None)
     }
 
+    /// What one run says of a key; `None` where it says nothing.
+    fn get_in(&self, run: u64, known: Known<'_>, key: &[u8]) -> Result<Option<Option<Bytes>>, ReadFault> {
+        let in_rows = |rows: &[u8]| block::find(rows, key).map(|value| value.map(Bytes::copy_from_slice));
+        let in_block = |content: &[u8]| Some(in_rows(block::split(content)?.0));
+        let found = match known {
+            Known::Absent => return Ok(None),
+            Known::In { start, sections } => {
+                match section(&self.blocks, run, (start, sections), key, |_, rows| in_rows(rows)) {
+                    None => beginning(&self.blocks, run, start, key, in_block)?,
+                    found => found,
+                }
+            }
+            Known::Nothing => None,
+        };
+        // Where it is damaged, the search among all blocks says so.
+        found.map_or_else(|| covering(&self.blocks, run, key, |_, content| in_block(content)), Ok)
+    }
+
     /// Rows with `start <= key < end`, in order.
-    pub(super) fn range(&self, start: &[u8], end: &[u8]) -> StateRows {
+    pub(super) fn range(&self, start: &[u8], end: &[u8], reading: Reading) -> StateRows {
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let mut parts = VecDeque::new();
         for (number, part) in self.parts.iter().enumerate() {
@@ -109,10 +116,10 @@ impl StateView {
             if from >= to {
                 continue;
             }
-            let runs = part
-                .layers
-                .iter()
-                .map(|layer| (&layer.run, layer.run.hides().within(&from, &to)));
+            let runs = part.layers.iter().map(|Layer { run, filter, .. }| {
+                let filter = filter.clone().filter(|_| reading == Reading::Sections);
+                (run, run.hides().within(&from, &to), filter)
+            });
             parts.push_back(PartRows {
                 rows: MergedRows::new(&self.blocks, runs, &from, &to),
                 unknown: part

@@ -9,10 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::filter::Filters;
-use super::layout::{
-    CHECKPOINT_KEY, Cause, Checkpointed, Files, GENERATION_KEY, Memtable, StoredReplica, Table, number_key,
-};
+use super::layout::{CHECKPOINT_KEY, Cause, Checkpointed, Files, GENERATION_KEY, StoredReplica, Table, number_key};
 use super::levels::{Levels, Run};
+use super::memtable::Memtable;
 use super::merge::{self, Merge, write_levels};
 use super::ranges::Ranges;
 use super::runs::{RunWriter, Sizes, block_key};
@@ -151,7 +150,7 @@ impl StateWriter {
         let mut run = None;
         // Each piece is synced: the log waits less for many small syncs than for one large one.
         let piece = self.sizes.synced;
-        let mut rows = job.rows.iter().peekable();
+        let mut rows = job.rows.rows().peekable();
         while rows.peek().is_some() {
             let run = run.get_or_insert_with(|| self.begin_run());
             // Nothing lies under the first run that a removal could hide.
@@ -161,14 +160,15 @@ impl StateWriter {
                 while bytes < piece
                     && let Some((key, value)) = rows.next()
                 {
-                    bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+                    bytes += key.len() + value.map_or(0, <[u8]>::len);
                     if value.is_some() || keeps_removals {
-                        run.push(key, value.as_deref(), tables)?;
+                        run.push(key, value, tables)?;
                     }
                 }
                 Ok(())
             })?;
         }
+        drop(rows);
         let trim = self.finish(step, &job.replicas, run, None)?;
         self.retired = Some(job.rows);
         Ok(trim)
@@ -435,4 +435,4 @@ const CATCH_UP_FACTOR: u64 = 6;
 /// Unit: share of a whole merge.
 const LAG_HALVES_REST: f64 = 0.125;
 /// In one transaction. Unit: blocks.
-const BLOCKS_REMOVED: usize = 64;
+const BLOCKS_REMOVED: usize = 16;

@@ -34,6 +34,7 @@ impl Disk {
     fn new(block: usize, place_bytes: u64) -> Self {
         let sizes = Sizes {
             block,
+            section: block / 3,
             piece: 2 * block,
             synced: 6 * block,
             ..Sizes::SMALL

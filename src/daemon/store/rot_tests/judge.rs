@@ -80,7 +80,10 @@ fn rows_of(opened: &mut Opened, truth: &Truth) -> Verdict {
     let Opened { store, writer, .. } = opened;
     rows(store, truth, || {
         writer
-            .checkpoint(crate::CheckpointJob::new(Default::default(), Vec::new()))
+            .checkpoint(crate::CheckpointJob::new(
+                crate::memtable::Memtable::new(0).freeze(),
+                Vec::new(),
+            ))
             .is_err()
     })
 }

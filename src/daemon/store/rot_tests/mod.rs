@@ -228,7 +228,19 @@ impl OpenState {
     fn store(&self) -> Store {
         let staging = Arc::new(Staging::new(Area::Model(Arc::default())));
         let (file, filters, files) = (self.file.clone(), self.filters.clone(), Files::simulated(|| 0));
-        Store::new(file, filters, Arc::default(), files, staging, Arc::default(), 0).unwrap()
+        Store::new(
+            file,
+            filters,
+            Arc::default(),
+            files,
+            staging,
+            Arc::default(),
+            Sizes {
+                cache: 0,
+                ..Sizes::SMALL
+            },
+        )
+        .unwrap()
     }
 
     fn write_fails(&self) -> bool {
