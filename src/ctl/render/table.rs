@@ -429,9 +429,8 @@ impl<'a, T> Listing<'a, T> {
                     object[*name] = value.clone();
                 }
                 object["items"] = json!([]);
-                if !self.next.is_empty() {
-                    object["next"] = json!(self.next);
-                }
+                // Also when empty: which fields a document has must not depend on what the cluster did.
+                object["next"] = json!(self.next);
                 let items: Vec<String> = order.iter().map(|&at| self.item_text(at)).collect();
                 let whole = shape.typed.json_here(object).to_string();
                 indent(&whole.replacen("\"items\":[]", &format!("\"items\":[{}]", items.join(",")), 1))
