@@ -25,52 +25,75 @@ pub(super) struct Slot {
 /// Rows in key order. A value of `None` removes the row from the file.
 #[derive(Debug)]
 pub(super) struct Memtable {
-    slots: BTreeMap<Key, Slot>,
+    /// One for each key that was ever put.
+    slots: Vec<Slot>,
+    /// The number of each key's slot.
+    ordered: BTreeMap<Key, u32>,
+    /// The same by hash: gets and overwrites don't search the tree. A key whose set is full is only in the tree.
+    sets: Vec<Set>,
     /// Holds overwritten rows too.
     arena: Arena,
-    /// A bit for the hash of each key that was ever put, so that most searches in vain are not made.
-    seen: Vec<u64>,
+}
+
+/// One line of the processor's cache, filled from the front. Each note is `part of the key's hash | number of its slot`, or 0.
+#[derive(Debug, Clone, Copy, Default)]
+#[repr(align(64))]
+struct Set([u64; 8]);
+
+impl Slot {
+    /// Whether the row was taken back or forgotten.
+    fn is_void(&self) -> bool {
+        self.bytes == 0
+    }
 }
 
 impl Memtable {
     /// For about so many bytes of rows; it takes any amount.
     pub(super) fn new(bytes: usize) -> Self {
         Self {
-            slots: BTreeMap::new(),
+            slots: Vec::new(),
+            ordered: BTreeMap::new(),
+            sets: vec![Set::default()],
             arena: Arena::new(bytes / CHUNKS),
-            seen: vec![0; (bytes / BYTES_PER_WORD).clamp(1, WORDS_MAX)],
         }
     }
 
     /// `None` where it says nothing of the row.
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Option<Option<&[u8]>> {
-        let (word, bits) = self.bits(hash);
-        if self.seen[word] & bits != bits {
-            return None;
-        }
-        Some(self.row(self.slots.get(key)?).1)
+        let slot = &self.slots[self.find(key, hash)?];
+        (!slot.is_void()).then(|| self.row(slot).1)
     }
 
     /// Returns what [`Memtable::restore`] needs to take it back.
     pub(super) fn put(&mut self, key: &[u8], value: Option<&[u8]>, hash: u64) -> Option<Slot> {
-        let (word, bits) = self.bits(hash);
-        self.seen[word] |= bits;
         let (place, bytes) = (self.arena.push(key, value), block::row_bytes(key, value) as u32);
-        self.slots.insert(Key::from_slice(key), Slot { hash, place, bytes })
+        let slot = Slot { hash, place, bytes };
+        if let Some(number) = self.find(key, hash) {
+            return Some(std::mem::replace(&mut self.slots[number], slot));
+        }
+        let number = self.slots.len();
+        self.slots.push(slot);
+        self.ordered.insert(Key::from_slice(key), number as u32);
+        if self.slots.len() > self.sets.len() * SLOTS_PER_SET {
+            self.sets = vec![Set::default(); 2 * self.sets.len()];
+            (0..number).for_each(|number| self.note(number));
+        }
+        self.note(number);
+        None
     }
 
+    /// Takes back the last put of a key.
     pub(super) fn restore(&mut self, key: &[u8], before: Option<Slot>) {
-        match before {
-            Some(slot) => self.slots.insert(Key::from_slice(key), slot),
-            None => self.slots.remove(key),
-        };
+        let slot = &mut self.slots[self.ordered[key] as usize];
+        *slot = before.unwrap_or(Slot { bytes: 0, ..*slot });
     }
 
     /// Forgets the rows with `start <= key < end`.
     pub(super) fn forget(&mut self, start: &[u8], end: &[u8]) {
-        // Two cuts and a join instead of a removal per row.
-        let mut behind = self.slots.split_off(start).split_off(end);
-        self.slots.append(&mut behind);
+        let bounds = (Bound::Included(start), Bound::Excluded(end));
+        for (_, &number) in self.ordered.range::<[u8], _>(bounds) {
+            self.slots[number as usize].bytes = 0;
+        }
     }
 
     /// Ends the puts.
@@ -81,7 +104,8 @@ impl Memtable {
 
     /// All rows, in order.
     pub(super) fn rows(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        self.slots.iter().map(|(key, slot)| (&key[..], self.row(slot).1))
+        let slots = self.ordered.values().map(|&number| &self.slots[number as usize]);
+        slots.filter(|slot| !slot.is_void()).map(|slot| self.row(slot))
     }
 
     /// Copies of the rows with `start <= key < end`, in order.
@@ -100,7 +124,7 @@ impl Memtable {
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = &Slot> {
-        self.slots.values()
+        self.slots.iter().filter(|slot| !slot.is_void())
     }
 
     pub(super) fn arena(&self) -> &Arena {
@@ -112,18 +136,41 @@ impl Memtable {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.slots.len()
+        self.slots().count()
     }
 
     fn within<'m>(&'m self, start: Bound<&[u8]>, end: &[u8]) -> impl Iterator<Item = &'m Slot> + use<'m> {
-        let slots = self.slots.range::<[u8], _>((start, Bound::Excluded(end)));
-        slots.map(|(_, slot)| slot)
+        let numbers = self.ordered.range::<[u8], _>((start, Bound::Excluded(end)));
+        let slots = numbers.map(|(_, &number)| &self.slots[number as usize]);
+        slots.filter(|slot| !slot.is_void())
     }
 
-    /// Two bits of one word.
-    fn bits(&self, hash: u64) -> (usize, u64) {
-        let word = ((hash >> 32) * self.seen.len() as u64) >> 32;
-        (word as usize, 1 << (hash % 64) | 1 << (hash >> 6 & 63))
+    /// The number of a key's slot.
+    fn find(&self, key: &[u8], hash: u64) -> Option<usize> {
+        let (set, tag) = self.place(hash);
+        for &note in &self.sets[set].0 {
+            let number = note as u32 as usize;
+            if note == 0 {
+                return None;
+            }
+            if note >> 32 == tag && self.row(&self.slots[number]).0 == key {
+                return Some(number);
+            }
+        }
+        self.ordered.get(key).map(|&number| number as usize)
+    }
+
+    fn note(&mut self, number: usize) {
+        let (set, tag) = self.place(self.slots[number].hash);
+        if let Some(note) = self.sets[set].0.iter_mut().find(|note| **note == 0) {
+            *note = tag << 32 | number as u64;
+        }
+    }
+
+    /// The set and the tag of a hash.
+    fn place(&self, hash: u64) -> (usize, u64) {
+        let set = ((hash >> 32) * self.sets.len() as u64) >> 32;
+        (set as usize, (hash as u32).max(1).into())
     }
 }
 
@@ -163,10 +210,8 @@ impl Iterator for FrozenRows {
 
 /// Of a memtable of the usual size. Unit: chunks.
 const CHUNKS: usize = 16;
-/// Three usual rows share a word of `seen`. Unit: bytes.
-const BYTES_PER_WORD: usize = 2_048;
-/// Unit: words.
-const WORDS_MAX: usize = 1 << 16;
+/// On average, at most. One set in twenty is full then. Unit: slots.
+const SLOTS_PER_SET: usize = 4;
 /// Unit: rows.
 const AHEAD_ROWS: usize = 128;
 
@@ -180,6 +225,8 @@ mod tests {
         for seed in 0..50 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let (mut memtable, mut map) = (Memtable::new(rng.usize(0..40_000)), BTreeMap::new());
+            // With few bits, sets are full and keys share tags.
+            let hash = |key: &[u8]| hash(key) & [u64::MAX, 0xc000_0000_0000_0003][seed as usize % 2];
             let key = |n: usize| Bytes::from(format!("{n:03}{}", "k".repeat(n % 60)));
             for _ in 0..2_000 {
                 let (one, other) = (key(rng.usize(..400)), key(rng.usize(..400)));

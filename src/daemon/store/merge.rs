@@ -13,6 +13,9 @@ use super::runs::{LAST, MergedRows, RunWriter, Sizes, block_key};
 use super::tables::{File, Tables};
 use isx_core::slips::{Slip, slips};
 
+/// A base gets Bloom filters while it is smaller than so many times the memory for them.
+const FILTERED_BASE: u64 = 8;
+
 /// A merge between two syncs of the file: what it reads is as it was at the first of them.
 pub(super) struct Merge {
     rows: MergedRows,
@@ -35,7 +38,8 @@ impl Merge {
             &merging.done,
             &LAST,
         );
-        let mut writer = RunWriter::new(merging.into.number, merging.done.clone(), !is_base, sizes);
+        let is_small = runs.iter().map(|run| run.bytes).sum::<u64>() < FILTERED_BASE * sizes.filters as u64;
+        let mut writer = RunWriter::new(merging.into.number, merging.done.clone(), !is_base || is_small, sizes);
         writer.bytes = merging.into.bytes;
         Ok(Self {
             rows,

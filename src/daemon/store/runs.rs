@@ -91,7 +91,7 @@ pub(super) fn block_key(run: u64, start: &[u8]) -> Bytes {
 pub(super) struct RunWriter {
     run: u64,
     sizes: Sizes,
-    /// The base has none: there is nothing behind it that could be left out.
+    /// A large base has none: it would take much memory, and help only with rows that are not there.
     has_filter: bool,
     /// First key that the block under way covers.
     start: Bytes,

@@ -304,8 +304,7 @@ impl StateWriter {
     }
 
     fn begin_run(&mut self) -> RunWriter {
-        let has_filter = !self.levels.is_empty();
-        RunWriter::new(self.levels.number(), Bytes::new(), has_filter, self.sizes)
+        RunWriter::new(self.levels.number(), Bytes::new(), true, self.sizes)
     }
 
     /// Writes what is only good together with what follows, or does no harm without it.
