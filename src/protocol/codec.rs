@@ -127,6 +127,19 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
     bytes.into()
 }
 
+/// The same in one pass, for a value of about so many bytes that is not kept in memory.
+///
+/// # Panics
+/// Never, like `encode`.
+pub fn encode_about<T: Serialize>(value: &T, bytes: usize) -> Bytes {
+    let mut room = vec![0; bytes];
+    let Ok(length) = postcard::to_slice(value, &mut room).map(|written| written.len()) else {
+        return encode(value);
+    };
+    room.truncate(length);
+    room.into()
+}
+
 /// How long [`encode`] would make it. Unit: bytes.
 ///
 /// # Panics

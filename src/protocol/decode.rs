@@ -130,7 +130,25 @@ impl<'de> Decoder<'de> {
     }
 
     /// A number in groups of seven bits, the lowest first, that has `bits` bits at most.
+    #[inline]
     fn number(&mut self, bits: u32) -> Result<u64> {
+        match *self.rest {
+            [small @ ..0x80, ref rest @ ..] => {
+                self.rest = rest;
+                Ok(small.into())
+            }
+            _ => self.long_number(bits),
+        }
+    }
+
+    fn long_number(&mut self, bits: u32) -> Result<u64> {
+        if let Some((number, length)) = groups(self.rest)
+            && length * 7 <= bits as usize
+            && length > 0
+        {
+            self.rest = &self.rest[length..];
+            return Ok(number);
+        }
         let mut number = 0;
         for shift in (0..bits).step_by(7) {
             let byte = self.byte()?;
@@ -147,8 +165,15 @@ impl<'de> Decoder<'de> {
     }
 
     fn number_128(&mut self) -> Result<u128> {
-        let mut number = 0;
-        for shift in (0..128).step_by(7) {
+        let (mut number, mut read) = (0, 0);
+        // Ids fill all their bits.
+        while read < 112
+            && let Some((eight, 0)) = groups(self.rest)
+        {
+            number |= u128::from(eight) << read;
+            (self.rest, read) = (&self.rest[8..], read + 56);
+        }
+        for shift in (read..128).step_by(7) {
             let byte = self.byte()?;
             let group = u128::from(byte & 0x7f);
             if 128 - shift < 7 && group >> (128 - shift) != 0 {
@@ -211,6 +236,17 @@ impl<'de> Decoder<'de> {
         self.memory = self.memory.checked_sub(size_of::<T>()).ok_or(DecodeError::Memory)?;
         Ok(())
     }
+}
+
+/// Reads up to eight groups of a number at once. Returns their bits and how many they are, or 0 where the number goes on behind them.
+fn groups(bytes: &[u8]) -> Option<(u64, usize)> {
+    let word = u64::from_le_bytes(*bytes.first_chunk()?);
+    let ends = !word & 0x8080_8080_8080_8080;
+    let bits = word & 0x7f7f_7f7f_7f7f_7f7f & (ends ^ ends.wrapping_sub(1));
+    let bits = bits & 0x007f_007f_007f_007f | (bits & 0x7f00_7f00_7f00_7f00) >> 1;
+    let bits = bits & 0x0000_3fff_0000_3fff | (bits & 0x3fff_0000_3fff_0000) >> 2;
+    let bits = bits & 0x0fff_ffff | (bits >> 32) << 28;
+    Some((bits, (ends.trailing_zeros() as usize + 1) / 8 * usize::from(ends != 0)))
 }
 
 /// The fields of a struct, a tuple or a variant: a part of what they lie in.

@@ -79,7 +79,10 @@ pub struct Remembered {
 impl Head {
     /// As a row's value.
     pub fn encode(&self) -> Bytes {
-        codec::encode(self)
+        codec::encode_about(
+            self,
+            self.document.len() + self.past.len() + 64 * (self.requests.len() + 2),
+        )
     }
 
     /// From a row's value.
