@@ -74,14 +74,43 @@ fn native_bucket(us: u64) -> usize {
     (index - NATIVE_FIRST).clamp(0, NATIVE_BUCKETS as i64 - 1) as usize
 }
 
+/// A time, and the buckets that it falls into.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Observation {
+    us: u64,
+    classic: usize,
+    native: usize,
+}
+
+impl Observation {
+    pub(crate) fn new(us: u64) -> Self {
+        Self {
+            us,
+            classic: BOUNDS_US.partition_point(|bound| *bound < us),
+            native: native_bucket(us),
+        }
+    }
+
+    /// Becomes another time. Requests that arrive together and are answered together take the same.
+    pub(crate) fn set(&mut self, us: u64) -> &Self {
+        if self.us != us {
+            *self = Self::new(us);
+        }
+        self
+    }
+}
+
 impl Histogram {
     pub(crate) fn add(&self, took: Duration) {
+        self.observe(&Observation::new(took.as_micros() as u64));
+    }
+
+    pub(crate) fn observe(&self, took: &Observation) {
         // With one writer no locked instruction is needed.
         let add = |count: &AtomicU64, more| count.store(count.load(Ordering::Relaxed) + more, Ordering::Relaxed);
-        let us = took.as_micros() as u64;
-        add(&self.counts[BOUNDS_US.partition_point(|bound| *bound < us)], 1);
-        add(&self.native[native_bucket(us)], 1);
-        add(&self.sum_us, us);
+        add(&self.counts[took.classic], 1);
+        add(&self.native[took.native], 1);
+        add(&self.sum_us, took.us);
     }
 
     /// All times together. Unit: us.
@@ -174,8 +203,8 @@ impl Requests {
     }
 
     /// Counts a request that was answered.
-    pub(crate) fn add(&self, series: Series, took: Duration, response: &Response) {
-        self.by_outcome[series.0][outcome_of(response)].add(took);
+    pub(crate) fn add(&self, series: Series, took: &Observation, response: &Response) {
+        self.by_outcome[series.0][outcome_of(response)].observe(took);
     }
 }
 

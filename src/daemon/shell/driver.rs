@@ -571,6 +571,7 @@ impl Driver {
             }
         }
         self.append(&mut appends);
+        self.keep_begun();
         for (to, messages) in &mut self.sends {
             if messages.is_empty() {
                 continue;
@@ -645,11 +646,10 @@ impl Driver {
 
     /// Answers a request that the core has answered, or never had.
     fn send(&mut self, session: SessionId, tag: u64, mut response: Response, hint: Option<Box<RouteHint>>) {
-        let Some(Open { session, timed, .. }) = self.sessions.get_mut(&session) else {
+        let timed = self.take_timed(session, tag);
+        let Some(session) = self.sessions.get(&session).map(|open| open.session.clone()) else {
             return;
         };
-        let ended = timed.remove(&tag);
-        let (timed, session) = (ended, session.clone());
         self.complete_status(&mut response);
         if let Some(timed) = timed {
             response = self.ends(timed, &session, response);

@@ -46,8 +46,8 @@ impl Slow {
 
     pub(super) fn add(&mut self, request: SlowRequest) {
         if self.requests.len() == SLOW_KEPT {
-            // The fastest of the older half goes, so that a flood of barely slow requests hides no stall.
-            let older = self.requests.iter().take(SLOW_KEPT / 2).enumerate();
+            // The fastest of the oldest goes, so that a flood of barely slow requests hides no stall.
+            let older = self.requests.iter().take(OLDEST).enumerate();
             let stale =
                 older.min_by_key(|(_, old)| (request.wall_ms.saturating_sub(old.wall_ms) < FRESH_MS, old.total_us()));
             self.requests.remove(stale.map_or(0, |(at, _)| at));
@@ -61,6 +61,8 @@ impl Slow {
     }
 }
 
+/// Under overload every request is slow, and each looks through so many. Unit: requests.
+const OLDEST: usize = 32;
 /// An older request goes first, however slow it was. Unit: ms.
 const FRESH_MS: u64 = 3_600_000;
 

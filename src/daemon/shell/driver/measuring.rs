@@ -1,16 +1,17 @@
 //! How long requests of callers take, and what is told of it.
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use super::Driver;
 use crate::config::Config;
-use crate::metrics::{Format, Histogram, Requests, Series, Sources, exposition};
+use crate::metrics::{Format, Histogram, Observation, Requests, Series, Sources, exposition};
 use crate::shell::clock;
 use crate::shell::link::response_bytes;
 use crate::shell::samples::{Sample, Samples};
 use crate::shell::session::Session;
 use crate::shell::slow::Slow;
+use isx_core::input::SessionId;
 use isx_core::shares::Held;
 use isx_core::time::{Span, Time};
 use isx_protocol::inspection::{SLOW_MS, SlowRequest};
@@ -23,6 +24,14 @@ pub(super) struct Measured {
     requests: Requests,
     /// How long requests waited for their turn.
     queue: Histogram,
+    /// The last wait for a turn, and the last time until an answer.
+    waited: Observation,
+    took: Observation,
+    /// The service and the kind of the last request, which are mostly those of the next one.
+    last: Option<(String, Kind)>,
+    /// Requests of the round under way, in order. Most reads are answered in their round and in this order, and never get into their
+    /// session's table.
+    begun: VecDeque<(SessionId, u64, Timed)>,
     /// `None` where sampling is switched off.
     pub(super) samples: Option<Samples>,
     pub(super) slow: Slow,
@@ -37,12 +46,23 @@ impl Measured {
         Self {
             requests: Requests::default(),
             queue: Histogram::default(),
+            waited: Observation::new(0),
+            took: Observation::new(0),
+            last: None,
+            begun: VecDeque::new(),
             samples: config.sampling.then(|| Samples::new(now, fastrand::u64(..))),
             slow: Slow::default(),
             round: now,
             now,
         }
     }
+}
+
+/// What is the same for all requests of one verb to one service.
+#[derive(Clone, Copy)]
+struct Kind {
+    verb: &'static str,
+    series: Series,
 }
 
 /// A request that has no answer yet.
@@ -92,14 +112,15 @@ impl Driver {
         };
         let served = self.measured.round;
         self.measured.now = served;
-        self.measured.queue.add(span(arrived, served));
-        let Some(open) = self.sessions.get_mut(&session.id) else {
-            return;
-        };
+        self.measured
+            .queue
+            .observe(self.measured.waited.set(micros(arrived, served)));
         let request = &frame.request;
-        let service = service_of(request);
-        let exists = || self.node.map().find(&Position::new(service, "")).is_some();
-        let series = self.measured.requests.series(service, request.counter(), exists);
+        let (service, verb) = (service_of(request), request.counter());
+        let series = match &self.measured.last {
+            Some((last, kind)) if std::ptr::eq(kind.verb, verb) && last == service => kind.series,
+            _ => self.series(service, verb),
+        };
         let timed = Timed {
             series,
             arrived,
@@ -116,7 +137,45 @@ impl Driver {
             is_write: request.is_remembered(),
             wants_metrics,
         };
-        open.timed.insert(frame.tag, timed);
+        self.measured.begun.push_back((session.id, frame.tag, timed));
+    }
+
+    fn series(&mut self, service: &str, verb: &'static str) -> Series {
+        let mut is_own = true;
+        let exists = || {
+            is_own = self.node.map().find(&Position::new(service, "")).is_some();
+            is_own
+        };
+        let series = self.measured.requests.series(service, verb, exists);
+        // A service that is not there may be made.
+        if is_own {
+            let (mut name, _) = self.measured.last.take().unzip();
+            service.clone_into(name.get_or_insert_default());
+            self.measured.last = name.zip(Some(Kind { verb, series }));
+        }
+        series
+    }
+
+    /// What was noted of a request that is answered now.
+    pub(super) fn take_timed(&mut self, session: SessionId, tag: u64) -> Option<Timed> {
+        let is_it = |(of, its, _): &mut (SessionId, u64, Timed)| (*of, *its) == (session, tag);
+        if let Some((.., timed)) = self.measured.begun.pop_front_if(is_it) {
+            return Some(timed);
+        }
+        if let Some(timed) = self.sessions.get_mut(&session)?.timed.remove(&tag) {
+            return Some(timed);
+        }
+        self.keep_begun();
+        self.sessions.get_mut(&session)?.timed.remove(&tag)
+    }
+
+    /// The requests of this round that have no answer yet will get it later.
+    pub(super) fn keep_begun(&mut self) {
+        for (session, tag, timed) in self.measured.begun.drain(..) {
+            if let Some(open) = self.sessions.get_mut(&session) {
+                open.timed.insert(tag, timed);
+            }
+        }
     }
 
     /// Adds what only the shell knows to this node's status.
@@ -137,9 +196,8 @@ impl Driver {
 
     /// A request is answered.
     pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: Response) -> Response {
-        self.measured
-            .requests
-            .add(timed.series, span(timed.arrived, self.measured.now), &response);
+        let took = self.measured.took.set(micros(timed.arrived, self.measured.now));
+        self.measured.requests.add(timed.series, took, &response);
         if let Some(position) = timed.position.take() {
             self.sample(&timed, position, session, &response);
         }
@@ -216,8 +274,8 @@ impl Driver {
     }
 }
 
-fn span(from: Time, to: Time) -> Duration {
-    Duration::from_nanos(to.since(from).0)
+fn micros(from: Time, to: Time) -> u64 {
+    to.since(from).0 / 1_000
 }
 
 /// The service whose traffic a request is part of; empty: none's.
