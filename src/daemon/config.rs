@@ -70,7 +70,7 @@ pub struct Config {
     pub log_format: LogFormat,
     /// Which log lines are written: a level, or a filter such as `info,isx_daemon::shell=debug`.
     pub log_level: String,
-    /// Threads that do network work and run the core. Unit: threads.
+    /// Threads that do network work; 0: by the cores of the machine. Unit: threads.
     pub io_threads: usize,
     /// The memory for its data; `None` for a share of the machine. Unit: bytes.
     pub memory: Option<u64>,
@@ -236,7 +236,7 @@ impl Config {
         let log_format = r.optional("log.format", raw.log.format, LogFormat::Auto)?;
         let log_level = r.optional("log.level", raw.log.level, "info".to_owned())?;
         log_filter(&log_level).map_err(|why| r.wrong("log.level", why))?;
-        let io_threads = r.number("runtime.io_threads", raw.runtime.io_threads, 1, 1..=64)?;
+        let io_threads = r.number("runtime.io_threads", raw.runtime.io_threads, 0, 0..=64)?;
         let memory = raw.runtime.memory.map(|quantity| quantity.0);
         let memory = r.optional("runtime.memory", memory, "auto".to_owned())?;
         let memory = r.checked("runtime.memory", memory_bytes(&memory))?;

@@ -86,6 +86,8 @@ impl Cluster {
             .arg("run")
             .arg("--config")
             .arg(home.join("isxd.toml"))
+            // Whatever this machine has: one node as on a small machine, the others as on larger ones.
+            .env("ISX_RUNTIME_IO_THREADS", (n % 3 + 1).to_string())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.expect("a log"))

@@ -61,7 +61,7 @@ pub(super) const KEYS: [(&str, &str); 28] = [
     ),
     (
         "runtime.io_threads",
-        "Threads that do network work and run the core: 1 to 64.",
+        "Threads for encryption, parsing and encoding, 1 to 64. With 1 the core's thread does this work too. 0 chooses by the processor cores that the node may use: 1 for up to three, then half of them, at most 8.",
     ),
     (
         "runtime.memory",

@@ -270,6 +270,13 @@ impl Door {
     }
 }
 
+impl Drop for Door {
+    /// A start that fails drops the door inside the main runtime, where another runtime must not be waited for.
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
 /// One pending caller.
 pub(super) struct Pending(Arc<Door>);
 

@@ -102,6 +102,8 @@ use isx_security::lives::{Validity, span_text};
 use isx_security::tls::{PeerNames, TlsError, facts, server_config};
 use isx_store::{OpenError, Staging, StoreIdentityCheck};
 
+/// More would only wait for the one core. Unit: threads.
+const IO_THREADS_USUAL_MAX: usize = 8;
 /// How long connections get to hear that we are gone.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -395,7 +397,12 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
 }
 
 fn runtime(io_threads: usize) -> io::Result<Runtime> {
-    let mut builder = match io_threads {
+    let cores = || std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = match io_threads {
+        0 => (cores() / 2).clamp(1, IO_THREADS_USUAL_MAX),
+        set => set,
+    };
+    let mut builder = match threads {
         1 => Builder::new_current_thread(),
         // The driver has a thread of its own beside these.
         threads => {

@@ -246,13 +246,14 @@ impl Caller {
 }
 
 fn test<T>(body: impl Future<Output = T>) -> T {
+    test_with(1, body)
+}
+
+fn test_with<T>(io_threads: usize, body: impl Future<Output = T>) -> T {
     if let Ok(level) = std::env::var("ISX_TEST_LOG") {
         super::log_to_stderr(crate::config::LogFormat::Human, &level);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime");
+    let runtime = super::runtime(io_threads).expect("a runtime");
     runtime.block_on(async {
         tokio::time::timeout(PATIENCE * 2, body)
             .await

@@ -22,7 +22,7 @@ use isx_protocol::request::Response;
 
 #[test]
 fn a_write_is_answered_only_after_its_sync() {
-    run(async {
+    run(async || {
         let (mut rig, tag) = blocked_write(Rig::start(1).await).await;
         rig.nodes[0].disk.release();
         assert!(is_written(rig.nodes[0].client.answer(tag).await));
@@ -33,7 +33,7 @@ fn a_write_is_answered_only_after_its_sync() {
 fn a_write_is_answered_only_after_a_majority_has_synced() {
     // The leader is always one of the two: it applies only entries that its own disk has.
     for (first, second) in [(0, 1), (1, 0)] {
-        run(async {
+        run(async || {
             let (mut rig, tag) = blocked_write(Rig::start(3).await).await;
             rig.nodes[first].disk.release();
             rig.settle().await;
@@ -50,7 +50,7 @@ fn a_write_is_answered_only_after_a_majority_has_synced() {
 
 #[test]
 fn a_vote_leaves_only_after_its_sync() {
-    run(async {
+    run(async || {
         let mut rig = Rig::start(3).await;
         drop(rig.nodes.remove(0));
         rig.nodes[0].disk.hold(Job::Append);
@@ -62,7 +62,7 @@ fn a_vote_leaves_only_after_its_sync() {
 
 #[test]
 fn a_checkpoint_is_reported_only_after_its_sync() {
-    run(async {
+    run(async || {
         let mut rig = blocked_checkpoint().await;
         let node = &mut rig.nodes[0];
         assert!(is_written(node.client.ask(put("meanwhile", "{}")).await));
@@ -74,7 +74,7 @@ fn a_checkpoint_is_reported_only_after_its_sync() {
 
 #[test]
 fn a_snapshot_is_reported_and_acknowledged_only_after_its_sync() {
-    run(async {
+    run(async || {
         let mut rig = blocked_install().await;
         release_until_reported(&rig.nodes[1], Job::Install).await;
         // The next majority needs the follower that installed.
@@ -89,7 +89,7 @@ fn a_snapshot_is_reported_and_acknowledged_only_after_its_sync() {
 
 #[test]
 fn a_failed_log_sync_stops_the_node_without_an_answer() {
-    run(async {
+    run(async || {
         let (mut rig, tag) = blocked_write(Rig::start(1).await).await;
         fail_until_stopped(&mut rig.nodes[0]).await;
         assert_eq!(rig.nodes[0].client.answered(tag), None);
@@ -98,17 +98,17 @@ fn a_failed_log_sync_stops_the_node_without_an_answer() {
 
 #[test]
 fn a_failed_checkpoint_stops_the_node_without_a_report() {
-    run(async { fail_until_stopped(&mut blocked_checkpoint().await.nodes[0]).await });
+    run(async || fail_until_stopped(&mut blocked_checkpoint().await.nodes[0]).await);
 }
 
 #[test]
 fn a_failed_install_stops_the_node_without_a_report() {
-    run(async { fail_until_stopped(&mut blocked_install().await.nodes[1]).await });
+    run(async || fail_until_stopped(&mut blocked_install().await.nodes[1]).await);
 }
 
 #[test]
 fn an_answer_that_outlasts_its_lease_is_withdrawn() {
-    run(async {
+    run(async || {
         let mut rig = Rig::start(3).await;
         // This read gets the leader a lease.
         assert!(is_found(rig.nodes[0].client.ask(get("first")).await));
@@ -126,17 +126,17 @@ fn an_answer_that_outlasts_its_lease_is_withdrawn() {
 
 #[test]
 fn a_full_node_refuses_its_own_callers_and_says_so() {
-    run(overfill_the_leader_through(0));
+    run(async || overfill_the_leader_through(0).await);
 }
 
 #[test]
 fn a_full_node_refuses_forwarded_requests_and_says_so() {
-    run(overfill_the_leader_through(1));
+    run(async || overfill_the_leader_through(1).await);
 }
 
 #[test]
 fn a_request_that_times_out_in_the_queue_is_refused_and_not_done() {
-    run(async {
+    run(async || {
         let (mut rig, _) = blocked_write(Rig::start(1).await).await;
         let node = &mut rig.nodes[0];
         for _ in 1..IN_CORE_ALONE {
@@ -162,7 +162,7 @@ fn a_request_that_times_out_in_the_queue_is_refused_and_not_done() {
 
 #[test]
 fn a_full_link_sheds_the_oldest_raft_messages_and_counts_them() {
-    let real = run(async { Rig::start(3).await.link(0, 1) });
+    let real = run(async || Rig::start(3).await.link(0, 1));
     // No writer empties this link.
     let link = Link::new(real.hello.clone(), None, real.connection.clone());
     let entry = raft::eraftpb::Entry {
@@ -193,7 +193,7 @@ fn a_full_link_sheds_the_oldest_raft_messages_and_counts_them() {
 
 #[test]
 fn requests_that_wait_for_read_ahead_are_answered() {
-    run(async {
+    run(async || {
         let mut rig = Rig::start_cold(1).await;
         let shared = rig.nodes[0].shared.clone();
         let threads = &shared.read_ahead.threads;

@@ -31,18 +31,26 @@ thread_local! {
     static PANICS: RefCell<Option<UnboundedSender<tokio::task::JoinError>>> = const { RefCell::new(None) };
 }
 
-/// Runs a test under the fake clock.
-pub(super) fn run<T>(body: impl Future<Output = T>) -> T {
+/// Runs a test under the fake clock, twice: with connections served by the drivers' thread, and by two others.
+pub(super) fn run<T>(body: impl AsyncFn() -> T) -> T {
+    run_with(1, body());
+    run_with(2, body())
+}
+
+fn run_with<T>(io_threads: usize, body: impl Future<Output = T>) -> T {
     OBSERVER.set(Some(Observer::new(clock::now())));
     let (sender, mut panics) = unbounded_channel();
     PANICS.set(Some(sender));
-    super::test(LocalSet::new().run_until(async {
-        tokio::select! {
-            biased;
-            Some(error) = panics.recv() => resume_unwind(error.into_panic()),
-            result = body => result,
-        }
-    }))
+    super::test_with(
+        io_threads,
+        LocalSet::new().run_until(async {
+            tokio::select! {
+                biased;
+                Some(error) = panics.recv() => resume_unwind(error.into_panic()),
+                result = body => result,
+            }
+        }),
+    )
 }
 
 /// Lets tasks and threads run until the condition holds.
