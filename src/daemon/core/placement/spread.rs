@@ -3,10 +3,11 @@
 //! Each pass takes from the fullest node and gives to the emptiest that may take it, zones permitting. It begins when a
 //! node is further from its share than the band allows and ends well inside the band, so that the next plan finds
 //! nothing to do. A later pass never takes a node out of the band of an earlier one.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::{Draft, Metric, NONE};
 use super::steps::Why;
+use isx_protocol::id::DIRECTORY_SHARD;
 
 /// Shards looked at for one move, beyond those that can't be moved: the best of them goes. Unit: shards.
 const CHOICE: usize = 16;
@@ -279,10 +280,73 @@ impl Draft<'_> {
         let Some(scale) = LeadScale::of(self, &nodes) else {
             return;
         };
-        let mut hot: BTreeSet<(u64, u32)> = nodes.iter().map(|&at| (scale.node(self, at), at)).collect();
         let percent_outer = u64::from(self.view.settings.hysteresis_percent) * 20_000;
         let outer = percent_outer.max(scale.unit * 2);
         let inner = (percent_outer / 2).max(scale.unit);
+        self.spread_all_leaders(&nodes, &scale, outer, inner);
+        self.spread_leaders_by_service(&scale, outer);
+    }
+
+    /// Evens out what nodes lead of each service: one that is busy alone should have all nodes work for it. No node is taken further than
+    /// `outer` from its share of all leaderships, and load gets no less even, or the next plan would take the transfer back.
+    fn spread_leaders_by_service(&mut self, scale: &LeadScale, outer: u64) {
+        let mut counts: BTreeMap<(u16, u32), u64> = BTreeMap::new();
+        let is_led = |&shard: &usize| self.lead[shard] != NONE && self.view.shards[shard].id != DIRECTORY_SHARD;
+        let mut led: Vec<usize> = (0..self.lead.len()).filter(is_led).collect();
+        // Who will lead a shard that is being changed is not known, so its service waits for the next plan.
+        let service_of = |&shard: &usize| self.view.shards[shard].service;
+        let changing: BTreeSet<u16> = led
+            .iter()
+            .filter(|&&shard| self.locked[shard])
+            .map(service_of)
+            .collect();
+        led.retain(|shard| !changing.contains(&service_of(shard)));
+        let mut totals: BTreeMap<u16, u64> = BTreeMap::new();
+        for &shard in &led {
+            *totals.entry(self.view.shards[shard].service).or_default() += 1;
+            *counts
+                .entry((self.view.shards[shard].service, self.lead[shard]))
+                .or_default() += 1;
+        }
+        let percent = u64::from(self.view.settings.hysteresis_percent);
+        // Each transfer makes its service more even, so this ends.
+        let mut has_moved = true;
+        while std::mem::take(&mut has_moved) {
+            for &shard in &led {
+                let (service, from) = (self.view.shards[shard].service, self.lead[shard]);
+                if self.is_full() || !self.may_lead_elsewhere(shard) {
+                    continue;
+                }
+                let count = |node: u32| counts.get(&(service, node)).copied().unwrap_or(0);
+                let (mine, weight, copies) = (scale.node(self, from), scale.shard(self, shard), &self.copies[shard]);
+                let (total, nodes, load) = (totals[&service], scale.nodes, self.view.shards[shard].load);
+                let tolerated = total * percent / 25 / nodes;
+                let is_fit = |&to: &u32| {
+                    let theirs = scale.node(self, to) + weight;
+                    let is_outside =
+                        count(from) > total.div_ceil(nodes) + tolerated || count(to) + tolerated < total / nodes;
+                    is_outside
+                        && count(from) >= count(to) + 2
+                        && (load == 0 || self.node[to as usize].load + load <= self.node[from as usize].load)
+                        && copies.is_good(to)
+                        && self.node[to as usize].may_lead
+                        && self.keeps_leader_zone(shard, from, to)
+                        && theirs < MEAN + outer
+                        && mine + outer > MEAN + weight
+                };
+                let fit = copies.nodes().iter().copied().filter(is_fit);
+                if let Some(to) = fit.min_by_key(|&to| (count(to), scale.node(self, to))) {
+                    self.transfer(shard, to, Why::Leaders);
+                    *counts.entry((service, from)).or_default() -= 1;
+                    *counts.entry((service, to)).or_default() += 1;
+                    has_moved = true;
+                }
+            }
+        }
+    }
+
+    fn spread_all_leaders(&mut self, nodes: &[u32], scale: &LeadScale, outer: u64, inner: u64) {
+        let mut hot: BTreeSet<(u64, u32)> = nodes.iter().map(|&at| (scale.node(self, at), at)).collect();
         let far = hot.iter().map(|&(score, _)| score.abs_diff(MEAN)).max().unwrap_or(0);
         if far <= outer {
             self.note("EVEN", format!("leaders are even within {}", percent(far, MEAN)));
@@ -302,7 +366,7 @@ impl Draft<'_> {
             if is_even || moves_left == 0 || self.is_full() {
                 break;
             }
-            let found = self.find_transfer(&scale, inner, from, &led[from as usize], &mut cursor);
+            let found = self.find_transfer(scale, inner, from, &led[from as usize], &mut cursor);
             let Some((shard, to)) = found else {
                 hot.remove(&(score, from));
                 continue;

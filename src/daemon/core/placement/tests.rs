@@ -691,6 +691,38 @@ fn a_lonely_zone_is_filled_when_it_comes_and_rules_say_what_a_loss_means() {
 }
 
 #[test]
+fn leaders_are_spread_within_each_service() {
+    for (nodes, services, each) in [(3, 2, 3), (3, 3, 3), (3, 4, 6), (3, 7, 2), (5, 5, 5)] {
+        let mut view = Synthetic {
+            nodes,
+            zones: nodes,
+            replicas: nodes,
+            shards: services * each,
+            shard_load: 0,
+            ..Synthetic::default()
+        }
+        .build();
+        view.rules[0].replicas = nodes;
+        view.services = (0..services).map(|n| ServiceView::named(&format!("s{n}"))).collect();
+        // Each service on one node: over all, leaders may be even.
+        for (shard, at) in view.shards.iter_mut().zip(0..) {
+            (shard.service, shard.bytes) = ((at / each) as u16, 64 << 20);
+            shard.leader = Some(NodeId(u64::from(at / each % nodes) + 1));
+        }
+        settle(&mut view, "by service");
+        for (service, node) in (0..services).flat_map(|service| (1..=nodes).map(move |node| (service, node))) {
+            let is_led =
+                |shard: &&ShardView| (shard.service, shard.leader) == (service as u16, Some(NodeId(node.into())));
+            let led = view.shards.iter().filter(is_led).count() as u32;
+            assert!(
+                (each / nodes..=each.div_ceil(nodes)).contains(&led),
+                "n{node} leads {led} of {each} of s{service}"
+            );
+        }
+    }
+}
+
+#[test]
 fn leaders_follow_their_zone_and_pins() {
     let mut view = Synthetic {
         nodes: 6,
