@@ -3,6 +3,8 @@ use std::collections::VecDeque;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
+use raft::eraftpb::MessageType;
+
 use super::end::End;
 use super::sync::{Mutex, MutexGuard, Notify};
 use super::telemetry::{Counters, count};
@@ -105,6 +107,12 @@ impl Link {
         (messages, outbox.closed)
     }
 
+    /// Whether messages wait, and no caller waits for any of them.
+    pub(super) fn has_only_heartbeats(&self) -> bool {
+        let messages = &self.lock().messages;
+        !messages.is_empty() && messages.iter().all(|(message, _)| is_heartbeat(message))
+    }
+
     /// Until there may be messages to take.
     pub(super) async fn filled(&self) {
         self.wake.notified().await;
@@ -131,6 +139,13 @@ impl Link {
     fn lock(&self) -> MutexGuard<'_, Outbox> {
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Whether it is a heartbeat or the answer to one. Those with a context confirm reads, and don't count.
+pub(super) fn is_heartbeat(message: &Message) -> bool {
+    let Message::Raft(raft) = message else { return false };
+    let kinds = [MessageType::MsgHeartbeat, MessageType::MsgHeartbeatResponse];
+    kinds.contains(&raft.message.msg_type) && raft.message.context.is_empty()
 }
 
 /// About what a message takes on the wire. Unit: bytes.

@@ -13,11 +13,11 @@ use bytes::BytesMut;
 use quinn::ConnectionError;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::{Standing, check_versions, judge_member};
 use super::inbox::Report;
-use super::link::Link;
+use super::link::{Link, is_heartbeat};
 use super::planted::{self, Bug};
 use super::wire::{Close, GREETING_TIMEOUT, Wire};
 use super::{Shared, credentials, snapshots};
@@ -446,9 +446,17 @@ fn encode(mut frame: PeerFrame, out: &mut BytesMut) -> Result<(), CodecError> {
     }
 }
 
+/// Little against the 50 ms between two heartbeats.
+const HEARTBEAT_LINGERS: Duration = Duration::from_millis(4);
+
 async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream) {
     let too_long = AtomicBool::new(false);
+    let mut busy_until = Instant::now();
     loop {
+        // While entries flow, heartbeats wait for the next frame that goes anyway.
+        while link.has_only_heartbeats() && Instant::now() < busy_until {
+            let _ = timeout_at(busy_until, link.filled()).await;
+        }
         let (messages, closed) = link.take();
         if closed {
             return;
@@ -456,6 +464,9 @@ async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream
         if messages.is_empty() {
             link.filled().await;
             continue;
+        }
+        if !messages.iter().all(is_heartbeat) {
+            busy_until = Instant::now() + HEARTBEAT_LINGERS;
         }
         let mut frame = BytesMut::new();
         // Read behind the messages: what they acknowledge was synced before they were made.
