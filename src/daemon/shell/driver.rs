@@ -181,7 +181,7 @@ impl Driver {
                 self.disk.finish();
                 return reason;
             }
-            let mut due = wake_at(self.node.next_deadline()).min(disk_space_due);
+            let mut due = wake_at(self.node.next_deadline() + self.node.slack()).min(disk_space_due);
             if let Some(mark) = self.queue.next_mark() {
                 due = due.min(wake_at(mark));
             }

@@ -389,6 +389,15 @@ impl Node {
         }
     }
 
+    /// How long after [`Node::next_deadline`] the driver may wake, if nothing else wakes it. With no shard awake but the directory, and
+    /// that at rest, only its heartbeats have to be on time.
+    pub fn slack(&self) -> Span {
+        let awake = &self.shards.watch.awake;
+        let is_idle = self.next_deadline() > self.clock.now && awake.iter().all(|&shard| shard == DIRECTORY_SHARD);
+        let directory = self.shards.replicas.get(&DIRECTORY_SHARD).filter(|_| is_idle);
+        Span(crate::limits::TICK.0 * directory.map_or(0, |replica| replica.idle_ticks()))
+    }
+
     /// What this node knows of shards, nodes and services.
     pub fn map(&self) -> &ShardMap {
         &self.map

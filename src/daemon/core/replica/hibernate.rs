@@ -21,7 +21,7 @@
 use std::collections::BTreeSet;
 
 use super::Replica;
-use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, LOG_TAIL_BYTES_MAX};
+use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, HEARTBEAT_TICKS, LOG_TAIL_BYTES_MAX};
 use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SleepOffer;
@@ -250,6 +250,17 @@ impl Replica {
         }
     }
 
+    /// How many ticks may come late. A leader's are made up for at its next heartbeat. A follower that has just heard from its leader is woken by
+    /// the next heartbeat, and is back on time long before an election.
+    pub(crate) fn idle_ticks(&self) -> u64 {
+        let raft = &self.raft.raft;
+        match self.is_at_rest() && self.leader().is_some() {
+            true if self.is_leader() => (HEARTBEAT_TICKS - 1).saturating_sub(raft.heartbeat_elapsed()) as u64,
+            true if raft.election_elapsed < HEARTBEAT_TICKS => HEARTBEAT_TICKS as u64,
+            _ => 0,
+        }
+    }
+
     /// Whether nothing is under way here.
     fn is_at_rest(&self) -> bool {
         let (raft, last) = (&self.raft.raft, self.last_index());
@@ -307,4 +318,4 @@ const OFFER_AGAIN_TICKS: u32 = 8;
 /// Entries that a sleeping leader keeps in memory.
 const TAIL_ASLEEP: usize = 1;
 
-const _: () = assert!(OFFER_TICKS as usize + crate::limits::HEARTBEAT_TICKS < ELECTION_TICKS);
+const _: () = assert!(OFFER_TICKS as usize + HEARTBEAT_TICKS < ELECTION_TICKS);
