@@ -34,7 +34,10 @@ pub struct Delivered {
 /// The receipt of a parcel that can't change anything, from the rows as they are: for a leader, who need not trouble the
 /// log with it.
 pub fn inspect(parcel: &Parcel, state: &dyn State) -> Result<Option<Receipt>, StateError> {
-    let source: Option<Source> = read_row(&source_row(&parcel.to, &parcel.from), state)?;
+    judge(parcel, read_row(&source_row(&parcel.to, &parcel.from), state)?, state)
+}
+
+fn judge(parcel: &Parcel, source: Option<Source>, state: &dyn State) -> Result<Option<Receipt>, StateError> {
     match (&parcel.content, source) {
         (Content::Finish, Some(source)) if source.session <= parcel.session => Ok(None),
         (Content::Finish, _) => Ok(Some(Receipt::Closed)),
@@ -65,10 +68,11 @@ pub fn deliver(
         refused: Vec::new(),
         lags_ms: Vec::new(),
     };
-    if let Some(receipt) = inspect(parcel, state)? {
+    let row = source_row(&parcel.to, &parcel.from);
+    let known: Option<Source> = read_row(&row, state)?;
+    if let Some(receipt) = judge(parcel, known, state)? {
         return Ok(nothing(receipt));
     }
-    let row = source_row(&parcel.to, &parcel.from);
     let mut subject = Subject::load(parcel.to.clone(), state)?;
     let Content::Letters { first, letters, .. } = &parcel.content else {
         subject.head_mut().closed += u64::from(!slips(Slip::ClosesUncounted));
@@ -76,7 +80,6 @@ pub fn deliver(
         state.put(row, None);
         return Ok(nothing(Receipt::Closed));
     };
-    let known: Option<Source> = read_row(&row, state)?;
     let last = known
         .filter(|known| known.session == parcel.session || slips(Slip::SessionsShareMarks))
         .map_or(0, |known| known.last);

@@ -435,10 +435,10 @@ impl Messages {
 }
 
 /// No caller waits for the outcome.
-fn own_waiting(now: Time) -> Waiting {
+fn own_waiting(deadline: Time) -> Waiting {
     Waiting {
         waiter: Waiter::Own,
-        deadline: now,
+        deadline,
         id: RequestId(0),
     }
 }

@@ -297,7 +297,7 @@ impl Sender {
         while !all.is_empty() {
             let rest = all.split_off(all.len().min(ACKNOWLEDGEMENTS_MAX));
             let command = Command::Acknowledge(std::mem::replace(&mut all, rest));
-            replica.propose(command, super::own_waiting(now));
+            replica.propose(command, super::own_waiting(now + ACKNOWLEDGE_AGAIN_AFTER));
         }
         has_any
     }

@@ -54,6 +54,7 @@ impl Replica {
             self.way_given = 0;
         }
         let (kind, said) = (message.msg_type, self.raft.raft.msgs.len());
+        self.pace_commits();
         let result = self.raft.step(message);
         match kind {
             MessageType::MsgRequestPreVote => self.give_way(),

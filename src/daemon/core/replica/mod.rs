@@ -118,6 +118,8 @@ pub struct Replica {
     out_of_sight: Vec<Waiting>,
     /// Reads may be answered from what is applied once this is: the term, and an entry of it. See `reads_from`.
     readable: (u64, u64),
+    /// Up to this entry followers hear of each commit at once, see `pace_commits`.
+    urgent: u64,
     /// When the last entry was proposed, for the shard's clock.
     last_proposal: Option<(u64, Time)>,
     reads: Vec<Read>,
@@ -263,6 +265,7 @@ impl Replica {
             proposed: BTreeMap::new(),
             out_of_sight: Vec::new(),
             readable: (0, 0),
+            urgent: 0,
             last_proposal: None,
             reads: Vec::new(),
             confirmed: VecDeque::new(),

@@ -115,7 +115,7 @@ impl Replica {
 
     /// Turns queued commands into entries and queued reads into a round.
     pub fn propose_queued(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
-        if !self.queue.is_empty() {
+        if self.is_queue_due() {
             self.propose_commands(now, wall_ms, failed);
             self.making.propose(self.last_index());
         }
@@ -128,6 +128,21 @@ impl Replica {
                 failed.extend(self.reads.drain(..).map(|read| (read.waiting, not_leader())));
             }
         }
+    }
+
+    /// Acknowledgements of messages get no entry of their own while another is under way: they go with the next one.
+    pub(super) fn is_queue_due(&self) -> bool {
+        let can_wait = |queued: &Queued| matches!(queued.command, Command::Acknowledge(_));
+        let is_busy = self.is_leader() && !self.proposed.is_empty();
+        !self.queue.is_empty() && !(is_busy && self.queue.iter().all(can_wait))
+    }
+
+    /// Followers learn from the next append or heartbeat that entities' entries are committed: no caller waits for them to apply those. A
+    /// message of its own and its answer would be four of a put's ten datagrams. Of other entries they hear at once.
+    pub(super) fn pace_commits(&mut self) {
+        let raft = &self.raft.raft;
+        let can_wait = raft.raft_log.committed >= self.urgent && raft.commit_to_current_term();
+        self.raft.skip_bcast_commit(can_wait);
     }
 
     fn propose_commands(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
@@ -154,6 +169,8 @@ impl Replica {
             .and_then(|(in_term, at)| (in_term == term).then_some(at));
         let elapsed_ms = last_at.map_or(0, |at| now.since(at).as_millis());
         let keeps_who_serves = batch.commands.iter().all(Command::keeps_who_serves);
+        let is_verify = |command: &Command| matches!(command, Command::Verify { .. });
+        let is_urgent = !keeps_who_serves || batch.commands.iter().any(is_verify);
         let payload = Payload {
             elapsed_ms,
             wall_ms,
@@ -181,6 +198,9 @@ impl Replica {
         }
         if !keeps_who_serves {
             self.readable = (term, index);
+        }
+        if is_urgent {
+            self.urgent = index;
         }
     }
 

@@ -21,7 +21,7 @@ impl Replica {
     pub fn has_work(&self) -> bool {
         self.installing.is_none()
             && !self.stalled
-            && (!self.queue.is_empty() || self.can_move_reads() || self.raft.has_ready() || self.goes_on)
+            && (self.is_queue_due() || self.can_move_reads() || self.raft.has_ready() || self.goes_on)
     }
 
     /// Stops what a snapshot still on its way to disk would replace: see `installed`.
@@ -189,6 +189,7 @@ impl Replica {
         while self.held.front().is_some_and(|held| held.seq <= seq) {
             let Some(held) = self.held.pop_front() else { break };
             self.synced = self.synced.max(held.number);
+            self.pace_commits();
             self.raft.on_persist_ready(held.number);
             self.send(held.messages, out);
         }
