@@ -525,6 +525,8 @@ impl Body {
 /// Checks that `position` can be an entity's.
 pub fn check_receiver(position: &Position) -> Result<(), WireError> {
     let (service, key) = position.parts();
+    // Others go by their names: a place has a control character where the key begins.
+    let key = if position.is_hashed() { Some("\x1f") } else { key };
     let checked = key::check_service(service).and_then(|()| key::check_entity_key(key.unwrap_or("")));
     checked.map_err(|error| WireError::new(Code::BadRequest, format!("the receiver: {error}; nothing was changed")))
 }

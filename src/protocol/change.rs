@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec;
 use super::id::{ClusterId, RequestId, base32};
-use super::key::{KeyRange, Position};
+use super::key::{KeyOrder, KeyRange, Position};
 
 /// Most changes in one answer. Unit: changes.
 pub const CHANGES_MAX: u32 = 512;
@@ -228,6 +228,8 @@ pub struct Cursor {
     scope: KeyRange,
     /// First position and place of each piece; each ends where the next begins, the last where the scope ends.
     pieces: Vec<(Position, Option<u64>)>,
+    /// Only keys that begin with this are wanted: in a hashed service no range holds just those.
+    prefix: String,
 }
 
 /// Why a token can't be used.
@@ -258,13 +260,54 @@ struct Token {
     scope: KeyRange,
     first: Option<u64>,
     pieces: Vec<(Position, Option<u64>)>,
+    #[serde(deserialize_with = "codec::or_default", skip_serializing_if = "String::is_empty")]
+    prefix: String,
 }
 
 impl Cursor {
     /// A reader of the changes of these keys behind a place: 0 for all that ever were, `None` for those from now on.
     pub fn new(scope: KeyRange, after: Option<u64>) -> Self {
         let pieces = vec![(scope.start.clone(), after)];
-        Self { scope, pieces }
+        let prefix = String::new();
+        Self { scope, pieces, prefix }
+    }
+
+    /// The same reader for a hashed service, after a shard has refused its key or prefix. `None` if it has neither.
+    pub fn hashed(&self) -> Option<Self> {
+        let KeyRange { start, end } = &self.scope;
+        let (service, Some(key)) = start.parts() else {
+            return None;
+        };
+        if !start.has_plain_key() {
+            return None;
+        }
+        let (scope, prefix) = if *end == start.successor() {
+            let start = KeyOrder::Hashed.place(start.clone());
+            let end = start.successor();
+            (KeyRange { start, end }, String::new())
+        } else {
+            (KeyRange::all_of(service), key.to_owned())
+        };
+        Some(Self {
+            prefix,
+            ..Self::new(scope, self.pieces[0].1)
+        })
+    }
+
+    /// Goes back to before all changes that ever were.
+    pub fn rewind(&mut self) {
+        self.pieces = vec![(self.scope.start.clone(), Some(0))];
+    }
+
+    /// Whether a reader that began as `first` may have come to be this one.
+    pub fn continues(&self, first: &Self) -> bool {
+        let is_same = |other: &Self| (&self.scope, &self.prefix) == (&other.scope, &other.prefix);
+        is_same(first) || first.hashed().is_some_and(|hashed| is_same(&hashed))
+    }
+
+    /// Takes the changes out of an answer that this reader does not want.
+    pub fn filter(&self, answer: &mut Changed) {
+        answer.items.retain(|change| change.key.starts_with(&self.prefix));
     }
 
     /// The keys it reads.
@@ -329,6 +372,7 @@ impl Cursor {
             scope: self.scope.clone(),
             first: self.pieces[0].1,
             pieces: self.pieces[1..].to_vec(),
+            prefix: self.prefix.clone(),
         };
         let mut bytes = vec![TOKEN_FORMAT];
         bytes.extend_from_slice(&codec::encode(&token));
@@ -355,6 +399,7 @@ impl Cursor {
         }
         let mut cursor = Self::new(token.scope, token.first);
         cursor.pieces.extend(token.pieces);
+        cursor.prefix = token.prefix;
         let starts = cursor.pieces.iter().map(|(start, _)| start);
         let all = starts.chain([&cursor.scope.end]).collect::<Vec<_>>();
         if all.windows(2).any(|pair| pair[0] >= pair[1]) {

@@ -270,6 +270,9 @@ codes! {
     /// Unknown user.
     NoSuchUser = 1516, Refused, ThisAttempt, "there is no such user",
         "No user with this name was made: `isxctl user list` shows them, `isxctl user create` makes one.";
+    /// A range of keys in a hashed service, or the reverse.
+    OtherKeyOrder = 1305, Refused, ThisAttempt, "the service's keys are in another order",
+        "A hashed service has no ranges of keys. isxctl, the client library and the HTTP gateway then read all of it and filter. A continuation or a watch token of a service that was dropped and made anew can't be used: begin again.";
 }
 
 impl fmt::Display for Code {

@@ -16,10 +16,23 @@
 //! ```text
 //! work of an entity       02 campaign 00 c-1001 00 kind ..
 //! ```
+//!
+//! A service whose [order](KeyOrder) is hashed has the hash of each key before the key:
+//!
+//! ```text
+//! boundary                click 00 1f #80000000
+//! place of an entity      click 00 1f #5b216de8 c-1001
+//! name of the entity      click 00 c-1001
+//! ```
+//! Only an entity's own shard uses its *place*. Requests, messages and rows of other entities use its *name*, so that no sender needs to know the
+//! receiver's order. In an ordered service the two are the same.
+use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use super::error::{Code, WireError};
 
 /// Longest service name. Unit: bytes.
 pub const SERVICE_NAME_BYTES_MAX: usize = 63;
@@ -71,6 +84,104 @@ pub fn check_key(key: &str, bytes_max: usize) -> Result<(), KeyError> {
     }
 }
 
+/// How the entities of a service are spread over its shards.
+///
+/// It is stored nowhere but in the boundaries between the shards, so a hashed service has two shards at least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum KeyOrder {
+    /// By key.
+    #[default]
+    Ordered,
+    /// By a hash of the key.
+    Hashed,
+}
+
+impl KeyOrder {
+    /// That of a new service with these boundaries.
+    pub fn of(cuts: &[Position]) -> Self {
+        match cuts.first().is_some_and(Position::is_hashed) {
+            true => KeyOrder::Hashed,
+            false => KeyOrder::Ordered,
+        }
+    }
+
+    /// As `service create --key-order` takes it.
+    pub fn name(self) -> &'static str {
+        match self {
+            KeyOrder::Ordered => "ordered",
+            KeyOrder::Hashed => "hashed",
+        }
+    }
+
+    /// The place of an entity.
+    pub fn position(self, service: &str, key: &str) -> Position {
+        self.place(Position::new(service, key))
+    }
+
+    /// The place of the entity with this name, or what lies just behind it. Places and boundaries stay as they are.
+    pub fn place(self, position: Position) -> Position {
+        if self == KeyOrder::Ordered || !position.has_plain_key() {
+            return position;
+        }
+        let (service, key) = position.0.split_at(position.key_at());
+        let boundary = format!("#{:08x}", hash(key.strip_suffix(&[1]).unwrap_or(key)));
+        Position([service, &[HASHED], boundary.as_bytes(), key].concat().into())
+    }
+
+    /// The name of a boundary just before this key. Such names sort as their boundaries do.
+    pub fn cut_before(self, key: &str) -> String {
+        match self {
+            KeyOrder::Ordered => key.to_owned(),
+            KeyOrder::Hashed => format!("#{:08x}", hash(key.as_bytes())),
+        }
+    }
+
+    /// The boundary with this name, as [`Position::parts`] gives it. Any other text means the boundary before that key.
+    pub fn cut(self, service: &str, name: &str) -> Position {
+        match self {
+            KeyOrder::Ordered => Position::new(service, name),
+            KeyOrder::Hashed if is_boundary(name.as_bytes()) => {
+                Position::new(service, &format!("{}{name}", HASHED as char))
+            }
+            KeyOrder::Hashed => self.cut(service, &self.cut_before(name)),
+        }
+    }
+}
+
+/// Names of the boundaries that cut a hashed service into so many equal parts.
+pub fn even_hashes(parts: u32) -> Vec<String> {
+    let name = |part: u32| format!("#{:08x}", (u64::from(part) << 32) / u64::from(parts));
+    (1..parts).map(name).collect()
+}
+
+/// Before a hash. No key holds it.
+const HASHED: u8 = 0x1f;
+/// `#` and eight hexadecimal digits. Unit: bytes.
+const BOUNDARY_BYTES: usize = 9;
+
+/// Part of the format. CRC-32C is linear, so the finalizer of MurmurHash3 follows it: similar keys must not stay near each other.
+fn hash(key: &[u8]) -> u32 {
+    let mix = |hash: u32, (shift, factor): (u32, u32)| (hash ^ hash >> shift).wrapping_mul(factor);
+    let steps = [(16, 0x85eb_ca6b), (13, 0xc2b2_ae35), (16, 1)];
+    steps.into_iter().fold(crc32c::crc32c(key), mix)
+}
+
+fn is_boundary(name: &[u8]) -> bool {
+    let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.len() == BOUNDARY_BYTES && name[0] == b'#' && name[1..].iter().all(is_digit)
+}
+
+/// Of shards by their first positions, the one that may hold a position.
+pub fn last_at<'m, V>(by_start: &'m BTreeMap<Position, V>, position: &Position) -> Option<&'m V> {
+    let (start, found) = by_start.range(..=position).next_back()?;
+    // A name sorts behind all places of its service.
+    if start.is_hashed() && position.has_plain_key() {
+        let place = KeyOrder::Hashed.place(position.clone());
+        return by_start.range(..=place).next_back().map(|(_, found)| found);
+    }
+    Some(found)
+}
+
 /// Where an entity lies in the order of all entities: service, zero byte, key. Also a boundary between shards.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Position(pub Bytes);
@@ -93,14 +204,52 @@ impl Position {
         Self(bytes.into())
     }
 
-    /// The service this position belongs to, and the key (empty at the start of the service, `None` at its end).
+    /// The service this position belongs to, and the key (empty at the start of the service, `None` at its end). Of a boundary between hashes it
+    /// gives the name.
     pub fn parts(&self) -> (&str, Option<&str>) {
-        let at = self.0.iter().position(|&b| b <= 1).unwrap_or(self.0.len());
+        let at = self.key_at() - 1;
         let service = std::str::from_utf8(&self.0[..at]).unwrap_or("?");
-        match self.0.get(at) {
-            Some(0) => (service, Some(std::str::from_utf8(&self.0[at + 1..]).unwrap_or("?"))),
-            _ => (service, None),
+        let key = match &self.0[at..] {
+            [0, HASHED, rest @ ..] if rest.len() > BOUNDARY_BYTES => &rest[BOUNDARY_BYTES..],
+            [0, HASHED, name @ ..] if is_boundary(name) => name,
+            [0, key @ ..] => key,
+            _ => return (service, None),
+        };
+        (service, Some(std::str::from_utf8(key).unwrap_or("?")))
+    }
+
+    /// The name of the entity at this place.
+    pub fn name(&self) -> Self {
+        match self.parts() {
+            (service, Some(key)) if self.is_hashed() => Self::new(service, key),
+            _ => self.clone(),
         }
+    }
+
+    /// Whether it is a place or a boundary in a hashed service.
+    pub fn is_hashed(&self) -> bool {
+        self.0[self.key_at() - 1..].starts_with(&[0, HASHED])
+    }
+
+    /// Whether it has a key, and no hash before that.
+    pub fn has_plain_key(&self) -> bool {
+        matches!(self.0[self.key_at() - 1..], [0, first, ..] if first != HASHED)
+    }
+
+    /// Whether a service of this order may be cut here.
+    pub fn is_cut_in(&self, order: KeyOrder) -> bool {
+        match order {
+            KeyOrder::Ordered => !self.is_hashed(),
+            // No key lies before the first hash.
+            KeyOrder::Hashed => {
+                self.is_hashed() && is_boundary(&self.0[self.key_at() + 1..]) && !self.0.ends_with(b"#00000000")
+            }
+        }
+    }
+
+    /// One more than the length of the service's name.
+    fn key_at(&self) -> usize {
+        self.0.iter().position(|&b| b <= 1).unwrap_or(self.0.len()) + 1
     }
 
     /// The first position behind the entity at this one: where a listing goes on.
@@ -146,9 +295,51 @@ impl KeyRange {
         }
     }
 
-    /// Whether the range holds `position`.
+    /// The order of its service, if it is a shard's range or a part of one.
+    pub fn order(&self) -> KeyOrder {
+        match self.start.is_hashed() || self.end.is_hashed() {
+            true => KeyOrder::Hashed,
+            false => KeyOrder::Ordered,
+        }
+    }
+
+    /// Whether the range holds `position`, which may be a name or a place.
     pub fn contains(&self, position: &Position) -> bool {
+        if self.order() == KeyOrder::Hashed && position.has_plain_key() {
+            return self.contains(&KeyOrder::Hashed.place(position.clone()));
+        }
         self.start <= *position && *position < self.end
+    }
+
+    /// The boundary with this name, see [`KeyOrder::cut`].
+    pub fn cut(&self, name: &str) -> Position {
+        self.order().cut(self.service(), name)
+    }
+
+    /// Refuses a bound of a listing or a watch that has no meaning in this shard's order.
+    pub fn check_bound(&self, bound: &Position) -> Result<(), WireError> {
+        let order = self.order();
+        let is_foreign = match order {
+            KeyOrder::Ordered => bound.is_hashed(),
+            KeyOrder::Hashed => bound.has_plain_key(),
+        };
+        if is_foreign {
+            let (service, order) = (self.service(), order.name());
+            let text = format!("{service} is {order}, and this range, continuation or token is for another key order");
+            return Err(WireError::new(Code::OtherKeyOrder, text));
+        }
+        Ok(())
+    }
+
+    /// Why this range and its right neighbour can't become one, if it is because of their order.
+    pub fn keeps_order_with(&self, right: &KeyRange) -> Result<(), String> {
+        if self.order() == KeyOrder::Hashed && !self.start.is_hashed() && !right.end.is_hashed() {
+            return Err(format!(
+                "the keys of {} are hashed, so it keeps two shards at least",
+                self.service()
+            ));
+        }
+        Ok(())
     }
 
     /// Whether the two ranges share a position.
@@ -156,9 +347,9 @@ impl KeyRange {
         self.start < other.end && other.start < self.end
     }
 
-    /// Both halves of the range cut at `at`, or `None` where that would leave one empty.
+    /// Both halves of the range cut at `at`, or `None` where that would leave one empty or change the order.
     pub fn split(&self, at: &Position) -> Option<(KeyRange, KeyRange)> {
-        if self.start < *at && *at < self.end {
+        if self.start < *at && *at < self.end && at.is_cut_in(self.order()) {
             let left = KeyRange {
                 start: self.start.clone(),
                 end: at.clone(),
@@ -394,6 +585,67 @@ mod tests {
                 assert_eq!(holds(&right), usize::from(right.contains(&position)), "{key}");
             }
         }
+    }
+
+    fn hashed_ranges(parts: u32) -> Vec<KeyRange> {
+        let cuts = even_hashes(parts)
+            .into_iter()
+            .map(|name| KeyOrder::Hashed.cut("click", &name));
+        let all = KeyRange::all_of("click");
+        let bounds: Vec<Position> = [all.start].into_iter().chain(cuts).chain([all.end]).collect();
+        let range = |pair: &[Position]| KeyRange {
+            start: pair[0].clone(),
+            end: pair[1].clone(),
+        };
+        bounds.windows(2).map(range).collect()
+    }
+
+    #[test]
+    fn keys_in_sequence_spread_over_hashed_shards() {
+        let ranges = hashed_ranges(8);
+        let by_start: BTreeMap<Position, usize> = ranges.iter().map(|range| range.start.clone()).zip(0..).collect();
+        let mut counts = [0; 8];
+        for n in 0..4_000 {
+            let name = Position::new("click", &format!("#{n:08}"));
+            let (place, found) = (
+                KeyOrder::Hashed.place(name.clone()),
+                *last_at(&by_start, &name).expect("one"),
+            );
+            counts[found] += 1;
+            assert_eq!((place.name(), place.parts()), (name.clone(), name.parts()));
+            assert_eq!(KeyOrder::Hashed.place(name.successor()), place.successor());
+            assert_eq!(last_at(&by_start, &place), Some(&found));
+            for (number, range) in ranges.iter().enumerate() {
+                let [_, (start, end)] = range.row_ranges();
+                let has_row = (start..end).contains(&row_key(&place, RowKind::Head, &[]));
+                assert_eq!(
+                    [range.contains(&name), range.contains(&place), has_row],
+                    [number == found; 3]
+                );
+            }
+        }
+        assert!(counts.iter().all(|count| (430..570).contains(count)), "{counts:?}");
+    }
+
+    #[test]
+    fn no_cut_or_merge_changes_the_order() {
+        let [left, right] = &hashed_ranges(2)[..] else {
+            panic!("two")
+        };
+        assert!(left.keeps_order_with(right).is_err());
+        assert_eq!(right.split(&Position::new("click", "m")), None);
+        assert_eq!(KeyRange::all_of("click").split(&right.start), None);
+        let (middle, last) = right.split(&right.cut("#c0000000")).expect("inside");
+        assert_eq!(
+            (left.keeps_order_with(&middle), last.start.to_string()),
+            (Ok(()), "click/#c0000000".into())
+        );
+    }
+
+    /// Rows lie under it.
+    #[test]
+    fn the_hash_stays_the_same() {
+        assert_eq!(KeyOrder::Hashed.cut_before("c-1001"), "#5b216de8");
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub mod id;
 pub mod inspection;
 pub mod json;
 pub mod key;
+pub mod listing;
 pub mod member;
 pub mod message;
 pub mod op;

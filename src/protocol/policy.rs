@@ -187,7 +187,9 @@ impl Policy {
         let weight = |rule: &PlacementRule| (rule.service.is_some(), rule.prefix.as_ref().map_or(0, String::len));
         let mut best: Option<&PlacementRule> = None;
         for rule in self.rules.values() {
-            let covers = rule.covers(service, start.unwrap_or_default(), end);
+            // No hashed shard holds just the keys with a prefix.
+            let can_cover = rule.prefix.is_none() || shard.range.order() == super::key::KeyOrder::Ordered;
+            let covers = can_cover && rule.covers(service, start.unwrap_or_default(), end);
             if covers && best.is_none_or(|best| weight(rule) > weight(best)) {
                 best = Some(rule);
             }

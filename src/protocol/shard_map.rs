@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::id::{DIRECTORY_SHARD, Epoch, KeyHash, NodeId, ShardId};
-use super::key::{KeyRange, Position};
+use super::key::{KeyOrder, KeyRange, Position};
 use super::op::{Intent, Overlay};
 use super::policy::Policy;
 use super::schema::bundle::SchemaText;
@@ -144,6 +144,16 @@ pub struct ShardSizes {
     pub merge_bytes: u64,
     /// Never fewer shards than this.
     pub min_shards: u32,
+}
+
+impl ShardSizes {
+    /// Those of a new service.
+    pub fn usual(order: KeyOrder) -> Self {
+        Self {
+            min_shards: if order == KeyOrder::Hashed { 2 } else { 1 },
+            ..Self::default()
+        }
+    }
 }
 
 impl Default for ShardSizes {
@@ -346,8 +356,14 @@ impl ShardMap {
 
     /// The shard that holds `position`, as far as this map knows.
     pub fn find(&self, position: &Position) -> Option<&ShardDescriptor> {
-        let (_, id) = self.by_start.range(..=position).next_back()?;
+        let id = super::key::last_at(&self.by_start, position)?;
         self.shards.get(id).filter(|shard| shard.range.contains(position))
+    }
+
+    /// Whether a service is known to be hashed.
+    pub fn is_hashed(&self, service: &str) -> bool {
+        let first = self.find(&Position::new(service, ""));
+        first.is_some_and(|first| first.range.order() == KeyOrder::Hashed)
     }
 
     /// The shard with this id.

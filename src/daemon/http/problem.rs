@@ -71,6 +71,7 @@ const STATUSES: &[(Code, u16)] = &[
     (Code::Internal, 500),
     (Code::ShardOutboxFull, 503),
     (Code::NoSuchUser, 404),
+    (Code::OtherKeyOrder, 400),
 ];
 
 /// When to try again, where the error does not say. Unit: s.
@@ -86,6 +87,10 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
+    pub(super) fn code(&self) -> Code {
+        self.error.code
+    }
+
     /// What the node answered, and what is known of all attempts by now.
     pub(super) fn of(error: WireError, known: Knowledge) -> Self {
         let status = STATUSES.iter().find(|(code, _)| *code == error.code);
