@@ -171,6 +171,7 @@ fn apply(bytes: &[u8]) {
     for (round, write) in (0..2).flat_map(|round| writes.iter().map(move |write| (round, write))) {
         let context = Context {
             shard: ShardId(1),
+            order: Default::default(),
             wall_ms: 1_000 + round,
             shard_time_ms: 1_000 + round,
             change_at: round,

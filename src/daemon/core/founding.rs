@@ -4,7 +4,7 @@ use super::node::NodeConfig;
 use super::replica;
 use super::state::ReplicaMeta;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, ShardId};
-use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::key::{KeyOrder, KeyRange, Position};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ServiceInfo, ShardDescriptor, ShardSizes};
 
 impl NodeConfig {
@@ -84,7 +84,7 @@ impl NodeConfig {
                 name: service.name.clone(),
                 replicas: service.replicas,
                 presplit: service.cuts.len() as u32 + 1,
-                sizes: ShardSizes::default(),
+                sizes: ShardSizes::usual(KeyOrder::of(&service.cuts)),
             });
         }
         (services, shards)

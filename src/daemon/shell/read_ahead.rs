@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::accounts::Account;
 use isx_core::command::{Command, Payload};
 use isx_core::state::{LogBatch, LogSeq};
-use isx_protocol::key::{Position, RowKind, row_key};
+use isx_protocol::key::{KeyOrder, Position, RowKind, row_key};
 use isx_protocol::request::{Change, Request};
 use isx_store::FileReader;
 
@@ -53,7 +53,7 @@ impl ReadAhead {
     }
 
     /// The rows to load before these requests are handed in. Most writes are left to [`Self::entries`].
-    pub(super) fn rows_of<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> Vec<Bytes> {
+    pub(super) fn rows_of<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> Vec<Position> {
         match self.is_cold.load(Ordering::Relaxed) {
             true => requests.filter_map(row_of_request).collect(),
             false => Vec::new(),
@@ -61,7 +61,7 @@ impl ReadAhead {
     }
 
     /// Loads rows for a caller. Each principal has one place in the queue for threads, however many streams it opens.
-    pub(super) async fn load(&self, account: &Account, rows: Vec<Bytes>) {
+    pub(super) async fn load(&self, account: &Account, rows: Vec<Position>) {
         if rows.is_empty() {
             return;
         }
@@ -90,10 +90,13 @@ impl ReadAhead {
     }
 
     /// Loads rows, then drops `held`.
-    fn job<H>(&self, rows: &[Bytes], held: H) -> impl FnOnce() + use<H> {
+    fn job<H>(&self, rows: &[Position], held: H) -> impl FnOnce() + use<H> {
         let (reader, rows) = (self.reader.clone(), rows.to_vec());
         move || {
-            rows.iter().for_each(|row| _ = reader.load(row));
+            // Only the core knows the key order of a service.
+            for entity in rows.iter().filter(|entity| !reader.load(&head_row(entity))) {
+                reader.load(&head_row(&KeyOrder::Hashed.place(entity.clone())));
+            }
             drop(held);
         }
     }
@@ -116,18 +119,18 @@ fn head_row(entity: &Position) -> Bytes {
     row_key(entity, RowKind::Head, &[])
 }
 
-fn row_of_request(request: &Request) -> Option<Bytes> {
+fn row_of_request(request: &Request) -> Option<Position> {
     match request {
-        Request::Get { service, key } => Some(head_row(&Position::new(service, key))),
+        Request::Get { service, key } => Some(Position::new(service, key)),
         // A leader reads the document to estimate what a patch will write.
         Request::Write(write) | Request::TracedWrite(write, _) if matches!(write.change, Change::Patch(_)) => {
-            Some(head_row(&Position::new(&write.service, &write.key)))
+            Some(Position::new(&write.service, &write.key))
         }
         _ => None,
     }
 }
 
-fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Bytes> {
+fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Position> {
     let entries = batches
         .iter()
         .flat_map(|(_, batch)| &batch.shards)
@@ -137,10 +140,10 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Bytes> {
     for command in payloads.flat_map(|payload| payload.commands) {
         match command {
             Command::Write(write) | Command::TracedWrite(write, _) => {
-                rows.push(head_row(&Position::new(&write.service, &write.key)))
+                rows.push(Position::new(&write.service, &write.key))
             }
-            Command::Deliver(parcels) => rows.extend(parcels.iter().map(|parcel| head_row(&parcel.to))),
-            Command::Due(timers) => rows.extend(timers.iter().map(|timer| head_row(&timer.entity))),
+            Command::Deliver(parcels) => rows.extend(parcels.iter().map(|parcel| parcel.to.clone())),
+            Command::Due(timers) => rows.extend(timers.iter().map(|timer| timer.entity.clone())),
             _ => {}
         }
     }

@@ -49,6 +49,10 @@ pub(super) fn news(
         let error = WireError::new(Code::StaleRoute, text);
         return Ok(Some((Response::Error(error), RouteHint::find(map, &first))));
     }
+    let mut bounds = ranges.iter().flat_map(|since| [&since.range.start, &since.range.end]);
+    if let Err(error) = bounds.try_for_each(|bound| shard.check_bound(bound)) {
+        return Ok(Some((Response::Error(error), None)));
+    }
     let state = &Budgeted::new(state);
     let limit = *limit as usize;
     let range = covered(ranges, shard);

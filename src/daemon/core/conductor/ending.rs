@@ -2,7 +2,6 @@
 use super::{Asks, Conductor, SETTLED_AFTER, Seen};
 use crate::directory::DirectoryCommand;
 use isx_protocol::id::{NodeId, OpId, ShardId};
-use isx_protocol::key::Position;
 use isx_protocol::op::{Goal, OpState, Scope};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 
@@ -48,9 +47,13 @@ impl Conductor {
                 (left.unwrap_or(1), 0)
             }
             Goal::Split { shard, ref at } => {
-                let service = see.map.shard(shard).map(|shard| shard.range.service().to_owned());
+                let range = see
+                    .map
+                    .shard(shard)
+                    .map(|shard| shard.range.clone())
+                    .unwrap_or_default();
                 let is_cut = |key: &&String| {
-                    let cut = Position::new(service.as_deref().unwrap_or_default(), key);
+                    let cut = range.cut(key);
                     see.map.find(&cut).is_some_and(|shard| shard.range.start == cut)
                 };
                 (at.iter().filter(|key| !is_cut(key)).count() as u64, 0)

@@ -117,6 +117,13 @@ impl Conductor {
         if rule.prefix.is_some() && rule.service.is_none() {
             return Err(bad("a prefix is one of a service's keys: name the service".to_owned()));
         }
+        if let (Some(service), Some(_)) = (&rule.service, &rule.prefix)
+            && see.map.is_hashed(service)
+        {
+            return Err(bad(format!(
+                "{service} is hashed, so the keys with a prefix lie in all of its shards"
+            )));
+        }
         if let Some(service) = &rule.service
             && !see.map.services.contains_key(service)
         {

@@ -151,6 +151,7 @@ impl Conductor {
                         op.id,
                         format!("{left} was split, and is no neighbour of {right} any more"),
                     )),
+                    (Some(l), Some(r)) if let Err(why) = l.range.keeps_order_with(&r.range) => fails.push((op.id, why)),
                     // What is being changed for another reason is settled first.
                     (Some(l), Some(r))
                         if ledger.tasks.contains_key(&l.id)

@@ -281,8 +281,8 @@ impl Seen<'_> {
 
     /// The next cut of a split that is not made yet, and the shard to be cut.
     pub(super) fn next_cut(&self, goal: &Goal, at: &[String]) -> Option<(ShardId, Position)> {
-        let service = self.map.shard(*goal.shards().first()?)?.range.service();
-        let cuts = at.iter().map(|key| Position::new(service, key));
+        let range = &self.map.shard(*goal.shards().first()?)?.range;
+        let cuts = at.iter().map(|key| range.cut(key));
         cuts.filter_map(|cut| {
             let holder = self.map.find(&cut)?;
             (holder.range.start != cut).then_some((holder.id, cut))
@@ -343,6 +343,9 @@ fn plan_merge(view: &ClusterView, left: &ShardDescriptor, right: &ShardDescripto
         );
         return Err(WireError::new(Code::BadMerge, text));
     }
+    if let Err(why) = left.range.keeps_order_with(&right.range) {
+        return Err(WireError::new(Code::BadMerge, format!("{why}; nothing was changed")));
+    }
     let nodes = |shard: &ShardDescriptor| shard.replicas.iter().map(|r| r.node).collect::<BTreeSet<_>>();
     let (there, here) = (nodes(left), nodes(right));
     let moves = here.difference(&there).zip(there.difference(&here));
@@ -371,7 +374,7 @@ fn check_cuts(whole: &ShardDescriptor, at: &[String]) -> Result<(), WireError> {
                 format!("{error}; nothing was changed"),
             ));
         }
-        match rest.split(&Position::new(whole.range.service(), key)) {
+        match rest.split(&whole.range.cut(key)) {
             Some((_, right)) => rest = right,
             None => {
                 let text = format!("`{key}` is not inside {} {rest}; nothing was changed", whole.id);

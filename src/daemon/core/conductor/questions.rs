@@ -215,6 +215,9 @@ impl Conductor {
         if sizes.min_shards == 0 {
             return bad("a service has at least one shard".to_owned());
         }
+        if sizes.min_shards == 1 && see.map.is_hashed(name) {
+            return bad("a hashed service has at least two shards".to_owned());
+        }
         let before = see.map.services.get(name).map(|service| service.replicas);
         if before.is_none_or(|before| before == replicas) {
             return Ok(());

@@ -89,6 +89,7 @@ impl Conductor {
 
     pub(super) fn split_answered(&mut self, now: Time, map: &mut ShardMap, shard: ShardId, response: Response) {
         let start = map.shard(shard).map(|shard| shard.range.start.clone());
+        let order = map.shard(shard).map(|shard| shard.range.order()).unwrap_or_default();
         let Some(splitting) = self.splitting.get_mut(&shard) else {
             return;
         };
@@ -102,7 +103,7 @@ impl Conductor {
                     .saturating_sub(1 + splitting.counted.saturating_sub(half) as usize);
                 match (splitting.counted >= half || next.is_none(), items.get(middle), next) {
                     (true, Some(item), _) => {
-                        let at = Position::new(&service, &item.key);
+                        let at = order.cut(&service, &order.cut_before(&item.key));
                         if start.is_some_and(|start| at > start) {
                             splitting.at = Some(at);
                         } else {
@@ -124,7 +125,7 @@ impl Conductor {
                 let cut =
                     middle.and_then(|middle| keys.iter().find(|key| *key >= middle && Some(*key) != first.as_ref()));
                 splitting.at = cut
-                    .map(|key| Position::new(&service, key))
+                    .map(|key| order.cut(&service, key))
                     .filter(|at| start.is_some_and(|start| *at > start));
             }
             Response::Ids { first } => splitting.child = Some(ShardId(first)),

@@ -12,7 +12,7 @@ use super::rows::put;
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
-use isx_protocol::key::{self, KeyRange, Position};
+use isx_protocol::key::{self, KeyOrder, KeyRange, Position};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{
     Membership, ReplicaDescriptor, ReplicaRole, ServiceInfo, ShardDescriptor, ShardMap, ShardSizes,
@@ -73,7 +73,10 @@ impl NewService {
         if !(1..=7).contains(&replicas) || replicas.is_multiple_of(2) {
             return bad(format!("{replicas} copies: 1, 3, 5 or 7 can be kept"));
         }
-        let is_inside = |cut: &Position| cut.parts().0 == name && cut.parts().1.is_some_and(|key| !key.is_empty());
+        let is_inside = |cut: &Position| {
+            let (service, key) = cut.parts();
+            service == name && key.is_some_and(|key| !key.is_empty()) && cut.is_cut_in(KeyOrder::of(&cuts))
+        };
         if cuts.len() >= FIRST_SHARDS_MAX || !cuts.iter().all(is_inside) || !cuts.is_sorted_by(|a, b| a < b) {
             return bad(format!(
                 "a service begins with up to {FIRST_SHARDS_MAX} shards, cut at keys in order"
@@ -133,7 +136,9 @@ impl Directory {
         let number = self.next_id;
         if let Some(known) = self.map.services.get(&new.name) {
             // A repeat of the request finds what it made.
-            if (known.replicas, known.presplit, known.dropping) == (new.replicas, presplit, None) {
+            let first = self.map.find(&Position::new(&new.name, ""));
+            let is_same_order = first.is_none_or(|first| first.range.order() == KeyOrder::of(&new.cuts));
+            if (known.replicas, known.presplit, known.dropping) == (new.replicas, presplit, None) && is_same_order {
                 return Response::Asked;
             }
             let text = format!("the service `{}` exists already; nothing was changed", new.name);
@@ -183,7 +188,7 @@ impl Directory {
             name: new.name.clone(),
             replicas: new.replicas,
             presplit,
-            sizes: ShardSizes::default(),
+            sizes: ShardSizes::usual(KeyOrder::of(&new.cuts)),
         };
         put(state, b'v', new.name.as_bytes(), &service);
         self.map.services.insert(new.name.clone(), service);

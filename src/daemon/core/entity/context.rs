@@ -5,13 +5,15 @@ use super::message::{PairNews, ParkNews};
 use super::spans::Spans;
 use crate::changes::Noted;
 use isx_protocol::id::ShardId;
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyOrder, Position};
 
 /// What a write found around it: all of it in the log, so that it is the same on every replica.
 #[derive(Debug, Clone, Copy)]
 pub struct Context {
     /// The shard.
     pub shard: ShardId,
+    /// That of its service.
+    pub order: KeyOrder,
     /// The leader's wall clock. Unit: ms since 1970.
     pub wall_ms: u64,
     /// The shard's clock for the entity, see `protocol::shard_clock`. Unit: ms.

@@ -56,6 +56,7 @@ fn whole() -> Position {
 fn context(nth: u64) -> Context {
     Context {
         shard: ShardId(1),
+        order: Default::default(),
         wall_ms: nth,
         shard_time_ms: nth,
         change_at: nth,

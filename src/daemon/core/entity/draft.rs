@@ -110,6 +110,7 @@ impl<'a> Draft<'a> {
     pub(super) fn to_read(position: &'a Position, state: &'a dyn State) -> Self {
         let nowhen = Context {
             shard: ShardId(0),
+            order: Default::default(),
             wall_ms: 0,
             shard_time_ms: 0,
             change_at: 0,

@@ -55,7 +55,7 @@ pub fn apply_among(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Result<Written, WireError>, StateError> {
-    let mut subject = Subject::load(Position::new(&write.service, &write.key), state)?;
+    let mut subject = Subject::load(context.order.position(&write.service, &write.key), state)?;
     let digest = digest(write);
     if let Some(known) = remembered(&subject.head, &subject.position, write.id, context, state)? {
         return answer_again(write, &known, digest, context, state);
@@ -116,7 +116,7 @@ pub fn recall(
     context: Context,
     state: &dyn State,
 ) -> Result<Option<Result<Written, WireError>>, StateError> {
-    let position = Position::new(&write.service, &write.key);
+    let position = context.order.position(&write.service, &write.key);
     let row = row_key(&position, RowKind::Head, &[]);
     let Some(value) = state.get(&row)? else { return Ok(None) };
     let head = decode_head(&row, &value)?;
@@ -171,7 +171,7 @@ pub fn show_request(
     context: Context,
     state: &dyn State,
 ) -> Result<Option<Result<Written, WireError>>, StateError> {
-    let position = Position::new(service, key);
+    let position = context.order.position(service, key);
     let row = row_key(&position, RowKind::Head, &[]);
     let Some(value) = state.get(&row)? else { return Ok(None) };
     let head = decode_head(&row, &value)?;
@@ -299,7 +299,12 @@ fn answer_again(
         );
         return Ok(Err(WireError::new(Code::RequestIdReused, text)));
     }
-    outcome_of(&Position::new(&write.service, &write.key), known, context.shard, state)
+    outcome_of(
+        &context.order.position(&write.service, &write.key),
+        known,
+        context.shard,
+        state,
+    )
 }
 
 fn outcome_of(
@@ -513,6 +518,7 @@ mod tests {
     fn at(shard_time_ms: u64) -> Context {
         Context {
             shard: ShardId(1),
+            order: Default::default(),
             wall_ms: 1_000,
             shard_time_ms,
             change_at: 1,

@@ -123,7 +123,7 @@ fn item(
     let rest = tentative::reservation_rest(&requester, operation);
     let known: Option<Reservation> = read_row(&row_key(holder, RowKind::Tentative, &rest), state)?;
     Ok(known.map(|known| LedgerItem {
-        holder: holder.clone(),
+        holder: holder.name(),
         requester,
         operation,
         resource: known.resource,
@@ -162,7 +162,7 @@ fn pools(holder: &Position, rules: &dyn Rules, state: &dyn State, page: &mut Led
     }
     page.pools.extend(known.into_iter().map(|(resource, sums)| {
         LedgerPool {
-            holder: holder.clone(),
+            holder: holder.name(),
             total: fields
                 .as_ref()
                 .filter(|_| declared.contains(&resource.as_str()))

@@ -252,6 +252,7 @@ impl World {
 
 pub(super) const CONTEXT: Context = Context {
     shard: ShardId(1),
+    order: isx_protocol::key::KeyOrder::Ordered,
     wall_ms: 1,
     shard_time_ms: 1,
     change_at: 1,

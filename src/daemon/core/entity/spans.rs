@@ -36,7 +36,7 @@ impl Spans {
             let (service, key) = parcel.to.parts();
             TraceSpan {
                 parent,
-                id: parent.child(&(&parcel.to, parcel.session, number)).span,
+                id: parent.child(&(parcel.to.name(), parcel.session, number)).span,
                 name: format!("deliver {} to {service}", letter.body.action()),
                 began_ms: letter.wall_ms,
                 attributes: vec![

@@ -64,6 +64,7 @@ impl World {
     fn context(&self) -> Context {
         Context {
             shard: ShardId(1),
+            order: Default::default(),
             wall_ms: 1_000_000 + self.clock_ms,
             shard_time_ms: self.clock_ms,
             change_at: self.requests,

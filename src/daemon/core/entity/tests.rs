@@ -37,6 +37,7 @@ struct World {
 fn at(wall_ms: u64) -> Context {
     Context {
         shard: ShardId(1),
+        order: Default::default(),
         wall_ms,
         shard_time_ms: wall_ms,
         change_at: 1,

@@ -264,6 +264,7 @@ mod tests {
             };
             let context = Context {
                 shard: ShardId(1),
+                order: Default::default(),
                 wall_ms: nth,
                 shard_time_ms: nth,
                 change_at: nth,

@@ -40,7 +40,9 @@ pub(crate) fn look_at(
     state: &dyn State,
 ) -> Result<Arrived, StateError> {
     let mut arrived = Arrived::default();
-    for parcel in parcels {
+    let order = range.order();
+    for mut parcel in parcels {
+        parcel.to = order.place(parcel.to);
         if !range.contains(&parcel.to) {
             arrived.receipts.push((parcel.slot, elsewhere(&parcel.to)));
             continue;
@@ -162,7 +164,7 @@ pub(super) fn tell_sent(at: (ShardId, u64), pairs: &[PairNews], parked: Vec<Park
                 delivered: false,
                 refused: false,
                 at,
-                from: news.from.clone(),
+                from: news.from.name(),
                 to: news.to.clone(),
                 session: partner.session,
                 number: partner.next - 1,
@@ -170,7 +172,8 @@ pub(super) fn tell_sent(at: (ShardId, u64), pairs: &[PairNews], parked: Vec<Park
             });
         }
     }
-    for news in parked {
+    for mut news in parked {
+        news.from = news.from.name();
         turn.tell(Event::Parked { at, news });
     }
 }
@@ -186,7 +189,7 @@ fn tell_delivered(at: (ShardId, u64), parcel: &Parcel, delivered: &inbox::Delive
             refused: delivered.refused.contains(&number),
             at,
             from: parcel.from.clone(),
-            to: parcel.to.clone(),
+            to: parcel.to.name(),
             session: parcel.session,
             number,
             letter: letters[(number - first) as usize].clone(),

@@ -408,7 +408,7 @@ impl Sender {
             };
             let parcel = Parcel {
                 slot: 0,
-                from: pair.0.clone(),
+                from: pair.0.name(),
                 to: pair.1.clone(),
                 session: standing.partner.session,
                 content,

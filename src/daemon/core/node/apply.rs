@@ -230,7 +230,7 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<Answer, StateError> {
         self.meet_poison(&write.change);
-        let position = Position::new(&write.service, &write.key);
+        let position = replica.order().position(&write.service, &write.key);
         if replica.shard.sealed.is_some() && !slips(Slip::SealedTakesWrites) {
             reached(Mark::WriteBehindSeal);
             return Ok((Response::Error(seal::refusal(&replica.shard)), None));
@@ -580,9 +580,10 @@ impl Node {
         for command in payload.commands {
             let Command::Write(mut write) = command else { continue };
             write.id.0 ^= 1;
-            let position = Position::new(&write.service, &write.key);
+            let position = replica.order().position(&write.service, &write.key);
             let context = Context {
                 shard: replica.shard.id,
+                order: replica.order(),
                 wall_ms: payload.wall_ms,
                 shard_time_ms: replica.clock.at(&position),
                 change_at: replica.history + 1,

@@ -354,7 +354,7 @@ impl Node {
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
-        let made = intake::made_by(&write, state);
+        let made = intake::made_by(&write, replica.order(), state);
         if self.checkpoint.is_full(self.config.memory) || !replica.may_make(made) {
             reached(Mark::LeaderIsBusy);
             let text = format!("{shard} has as much to write as it may keep in memory; nothing was done");

@@ -355,10 +355,16 @@ impl Replica {
     pub fn context(&mut self, entity: &Position, wall_ms: u64) -> Context {
         Context {
             shard: self.shard.id,
+            order: self.order(),
             wall_ms,
             shard_time_ms: self.clock.at(entity),
             change_at: self.next_place(),
         }
+    }
+
+    /// The key order of the shard's service.
+    pub fn order(&self) -> isx_protocol::key::KeyOrder {
+        self.shard.range.order()
     }
 
     /// Takes in what is counted of a shard that this one takes over.

@@ -23,11 +23,11 @@ impl Samples {
         self.latest.push_back(position);
     }
 
-    /// Keys within the range, in order, each as often as it was noted.
+    /// The boundary before each key within the range, in order, each as often as it was noted.
     pub fn keys(&self, range: &KeyRange) -> Vec<String> {
         let inside = self.latest.iter().filter(|position| range.contains(position));
         let mut keys: Vec<String> = inside
-            .filter_map(|position| position.parts().1.map(str::to_owned))
+            .filter_map(|position| Some(range.order().cut_before(position.parts().1?)))
             .collect();
         keys.sort_unstable();
         keys

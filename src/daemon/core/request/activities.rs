@@ -124,7 +124,12 @@ impl Reader<'_> {
         let end = to.min(&self.replica.shard.range.end);
         let start = match after {
             Some((from, to)) => {
-                let mut row = work_key(from, RowKind::Partner, &partner_rest(to)).to_vec();
+                let mut row = work_key(
+                    &self.replica.order().place(from.clone()),
+                    RowKind::Partner,
+                    &partner_rest(to),
+                )
+                .to_vec();
                 row.push(0);
                 Bytes::from(row)
             }
@@ -141,6 +146,7 @@ impl Reader<'_> {
                 break;
             }
             let sends = self.send_view(&from, &to, &partner, &for_views)?;
+            let from = from.name();
             items.push(ActivityItem { from, to, sends });
         }
         if let Some(last) = items.last().filter(|_| items.len() < count) {

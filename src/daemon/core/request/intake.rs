@@ -10,7 +10,7 @@ use crate::shards::freeze;
 use crate::state::State;
 use crate::time::Time;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::key::{self, Position, RowKind};
+use isx_protocol::key::{self, KeyOrder, RowKind};
 use isx_protocol::request::{Change, Request, Write};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
@@ -65,7 +65,7 @@ pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
 }
 
 /// What a write will put into rows, about: most change a row that holds all of the document. Unit: bytes.
-pub(crate) fn made_by(write: &Write, state: &dyn State) -> u64 {
+pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 {
     let bytes = match &write.change {
         Change::Put(_) | Change::Post(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Delete => 0,
         Change::Patch(_)
@@ -73,7 +73,7 @@ pub(crate) fn made_by(write: &Write, state: &dyn State) -> u64 {
         | Change::Activity { .. }
         | Change::Tentative(_)
         | Change::Reindex { .. } => {
-            let head = key::row_key(&Position::new(&write.service, &write.key), RowKind::Head, &[]);
+            let head = key::row_key(&order.position(&write.service, &write.key), RowKind::Head, &[]);
             // One that can't be read is found out when it is applied.
             state.get(&head).ok().flatten().map_or(0, |head| head.len())
         }

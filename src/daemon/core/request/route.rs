@@ -76,7 +76,7 @@ impl Router<'_> {
         if let Some(parent) = self.shards.lingering_parent(position, self.now) {
             return Some(parent);
         }
-        let (_, id) = self.shards.by_start.range(..=position).next_back()?;
+        let id = isx_protocol::key::last_at(&self.shards.by_start, position)?;
         let replica = self.shards.replicas.get(id)?;
         replica.shard.range.contains(position).then_some(*id)
     }

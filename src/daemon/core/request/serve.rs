@@ -41,7 +41,9 @@ pub(crate) fn refusal(replica: &Replica) -> Option<WireError> {
 impl Reader<'_> {
     /// The answer to a read of what the shard holds.
     pub(crate) fn answer(&self, request: &Request) -> Result<Response, StateError> {
-        let at = |service: &str, key: &str| Position::new(service, key);
+        let order = self.replica.order();
+        let at = |service: &str, key: &str| order.position(service, key);
+        let place = |position: &Position| order.place(position.clone());
         Ok(match request {
             Request::Get { service, key } => self.get(&at(service, key))?,
             Request::ShowPair { service, key, with } => {
@@ -77,7 +79,7 @@ impl Reader<'_> {
                 after,
                 filter,
                 limit,
-            } => self.list_activities(from, to, after.as_ref(), *filter, *limit)?,
+            } => self.list_activities(&place(from), &place(to), after.as_ref(), *filter, *limit)?,
             Request::Operations { service, key } => {
                 Response::Operations(tentative::operations(&at(service, key), self.rows)?)
             }
@@ -88,8 +90,8 @@ impl Reader<'_> {
                 limit,
             } => {
                 let query = pool::Query {
-                    from,
-                    to,
+                    from: &place(from),
+                    to: &place(to),
                     resume,
                     limit: *limit as usize,
                     range: &self.replica.shard.range,
@@ -171,7 +173,11 @@ impl Reader<'_> {
     }
 
     fn list(&self, from: &Position, to: &Position, limit: u32, documents: bool) -> Result<Response, StateError> {
-        let end = to.min(&self.replica.shard.range.end);
+        let range = &self.replica.shard.range;
+        if let Err(error) = range.check_bound(from).and(range.check_bound(to)) {
+            return Ok(Response::Error(error));
+        }
+        let end = to.min(&range.end);
         let (mut items, mut bytes, mut next, mut bad) = (Vec::new(), 0, None, None);
         self.rows.scan(&from.0, &end.0, &mut |row, value| {
             let Some((position, kind, _)) = key::split_row_key(row) else {
@@ -259,8 +265,9 @@ pub(crate) fn known_or(
 fn context_of(replica: &Replica, position: &Position, clock: Clock) -> Context {
     Context {
         shard: replica.shard.id,
+        order: replica.order(),
         wall_ms: clock.wall_ms,
-        shard_time_ms: replica.clock.at(position),
+        shard_time_ms: replica.clock.at(&replica.order().place(position.clone())),
         change_at: replica.history + 1,
     }
 }

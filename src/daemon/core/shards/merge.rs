@@ -92,6 +92,7 @@ pub(super) fn check_neighbours(left: &ShardDescriptor, right: &ShardDescriptor) 
         let text = format!("{} {} does not end where {} begins", left.id, left.range, right.id);
         return Err(bad_merge(text));
     }
+    left.range.keeps_order_with(&right.range).map_err(bad_merge)?;
     match (left.settled_nodes(), right.settled_nodes()) {
         (Some(a), Some(b)) if a == b => Ok(()),
         _ => Err(bad_merge(format!(
