@@ -1,8 +1,8 @@
 //! Listings, page by page, over as many shards as it takes.
 use super::{ClientError, unexpected};
 use isx_protocol::change::prefix_range;
-use isx_protocol::id::base32;
 use isx_protocol::key::Position;
+use isx_protocol::listing::{ENTITY_CONTINUATION, Listing, continuation_at};
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Request, Response};
 
 /// What a listing should hold.
@@ -10,7 +10,7 @@ use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Request, Response};
 pub struct ListQuery {
     /// Service.
     pub service: String,
-    /// Only keys that begin with this.
+    /// Only keys that begin with this. In a hashed service this and the two bounds below are filters: all entities are read.
     pub prefix: String,
     /// Only keys from this one on; empty: from the first.
     pub from: String,
@@ -24,10 +24,17 @@ pub struct ListQuery {
     pub resume: Option<String>,
 }
 
+impl ListQuery {
+    /// The `resume` of a listing that begins at this entity, whatever the service's key order is.
+    pub fn resume_at(service: &str, key: &str) -> String {
+        continuation_at(&Position::new(service, key), ENTITY_CONTINUATION)
+    }
+}
+
 /// One page of a listing.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ListPage {
-    /// In key order.
+    /// In key order; of a hashed service in the order of hashes.
     pub items: Vec<ListItem>,
     /// What to ask for the next page with; `None` at the end. Survives splits and restarts.
     pub next: Option<String>,
@@ -38,59 +45,38 @@ pub(crate) async fn list<F>(query: &ListQuery, ask: impl Fn(Request) -> F) -> Re
 where
     F: Future<Output = Result<Response, ClientError>>,
 {
-    let first = if query.from > query.prefix {
-        &query.from
-    } else {
-        &query.prefix
-    };
-    let mut from = Position::new(&query.service, first);
-    if let Some(token) = &query.resume {
-        from = from.max(continuation(token, &query.service)?);
-    }
-    let mut to = Position::end_of(&query.service);
+    let mut keys = prefix_range(&query.service, &query.prefix);
+    keys.start = keys.start.max(Position::new(&query.service, &query.from));
     if let Some(key) = &query.to {
-        to = to.min(Position::new(&query.service, key));
+        keys.end = keys.end.min(Position::new(&query.service, key));
     }
-    to = to.min(prefix_range(&query.service, &query.prefix).end);
+    let mut listing = Listing::new(keys);
+    if let Some(token) = &query.resume {
+        let resumed = listing.resume(token, CONTINUATION);
+        listing = resumed.ok_or_else(|| ClientError::Continuation(token.clone()))?;
+    }
     let mut page = ListPage::default();
     let mut room = match query.limit {
         0 => LIST_ITEMS_MAX,
         limit => limit,
     };
-    while from < to {
-        if room == 0 {
-            page.next = Some(format!("c-{}", base32().encode(&from.0)));
-            break;
-        }
-        let request = Request::List {
-            from,
-            to: to.clone(),
-            limit: room.min(LIST_ITEMS_MAX),
-            documents: query.documents,
-        };
-        let Response::Listed { items, next } = ask(request).await? else {
-            return Err(unexpected("list"));
+    while let Some(request) = listing.request(room, query.documents).filter(|_| room > 0) {
+        let items = match ask(request).await {
+            Ok(Response::Listed { items, next }) => listing.took(items, next, room),
+            Ok(_) => return Err(unexpected("list")),
+            Err(ClientError::Refused(error)) if listing.refused(error.code) => continue,
+            Err(error) => return Err(error),
         };
         room = room.saturating_sub(items.len() as u32);
         page.items.extend(items);
-        match next {
-            Some(next) => from = next,
-            None => break,
-        }
         // Without a limit a page is what one answer with entities in it holds.
         if query.limit == 0 && !page.items.is_empty() {
             room = 0;
         }
     }
+    page.next = listing.continuation(CONTINUATION);
     Ok(page)
 }
 
-fn continuation(token: &str, service: &str) -> Result<Position, ClientError> {
-    let bytes = token
-        .strip_prefix("c-")
-        .and_then(|text| base32().decode(text.as_bytes()).ok());
-    match bytes.map(|bytes| Position(bytes.into())) {
-        Some(position) if position.parts().0 == service => Ok(position),
-        _ => Err(ClientError::Continuation(token.to_owned())),
-    }
-}
+/// Begins the continuation of an ordered service.
+const CONTINUATION: &str = "c-";

@@ -14,7 +14,7 @@ use super::{Client, ClientError, unexpected};
 use isx_protocol::change::{
     CHANGES_MAX, CHANGES_WAIT_MS_MAX, Change, Changed, Cursor, TokenError, key_range, prefix_range,
 };
-use isx_protocol::error::Class;
+use isx_protocol::error::{Class, Code};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::{Request, Response};
 
@@ -129,14 +129,14 @@ impl Watch {
     /// Begins with every entity that was ever written: its last change, then those that follow.
     #[must_use]
     pub fn from_start(mut self) -> Self {
-        self.cursor = Cursor::new(self.cursor.scope().clone(), Some(0));
+        self.cursor.rewind();
         self
     }
 
     /// Goes on where another watch of the same entities stopped.
     pub fn resume(mut self, token: &str) -> Result<Self, ClientError> {
         let cursor = Cursor::from_token(token, self.client.cluster()).map_err(ClientError::WatchToken)?;
-        if cursor.scope() != self.cursor.scope() {
+        if !cursor.continues(&self.cursor) {
             return Err(ClientError::WatchToken(TokenError::OtherKeys));
         }
         self.cursor = cursor;
@@ -202,6 +202,16 @@ impl Watch {
         self.polls.remove(&start);
         let mut answer = match result {
             Ok(answer) => answer,
+            Err(ClientError::Refused(error))
+                if error.code == Code::OtherKeyOrder
+                    && let Some(hashed) = self.cursor.hashed() =>
+            {
+                std::mem::take(&mut self.polls)
+                    .values()
+                    .for_each(|poll| poll.task.abort());
+                self.cursor = hashed;
+                return Ok(None);
+            }
             Err(ClientError::Refused(error)) if matches!(error.class(), Class::Refused | Class::Bug) => {
                 return Err(ClientError::Refused(error));
             }
@@ -212,6 +222,7 @@ impl Watch {
             }
         };
         self.learn(&answer.shard);
+        self.cursor.filter(&mut answer);
         let items = VecDeque::from(std::mem::take(&mut answer.items));
         if items.is_empty() {
             self.cursor.took(&answer);

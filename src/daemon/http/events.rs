@@ -68,7 +68,7 @@ pub(super) async fn follow<N: Node>(
         None => Cursor::new(scope, after),
         Some(token) => {
             let known = Cursor::from_token(token, cluster).map_err(|error| wrong(format!("Last-Event-ID: {error}")))?;
-            if *known.scope() != scope {
+            if !known.continues(&Cursor::new(scope, after)) {
                 return Err(wrong("Last-Event-ID: the token is of other keys than these".to_owned()));
             }
             known
@@ -79,9 +79,15 @@ pub(super) async fn follow<N: Node>(
         cursor,
     };
     // The first answer shows whether there is such a service, and whether the caller may read it.
-    let first = match call.ask(feed.question(&feed.cursor.scope().clone(), 0)).await? {
-        Response::Changed(changed) => *changed,
-        other => return Err(unexpected(&other)),
+    let first = loop {
+        match call.ask(feed.question(feed.cursor.scope(), 0)).await {
+            Ok(Response::Changed(changed)) => break *changed,
+            Ok(other) => return Err(unexpected(&other)),
+            Err(problem) => match feed.cursor.hashed() {
+                Some(hashed) if problem.code() == Code::OtherKeyOrder => feed.cursor = hashed,
+                _ => return Err(problem),
+            },
+        }
     };
     let (pieces, body) = mpsc::channel(PIECES_MAX);
     let first = feed.take(first);
@@ -198,7 +204,8 @@ impl<N: Node> Feed<N> {
     }
 
     /// Takes an answer in, and returns what its reader is told.
-    fn take(&mut self, answer: Changed) -> String {
+    fn take(&mut self, mut answer: Changed) -> String {
+        self.cursor.filter(&mut answer);
         let was_begun = !self.cursor.has_unread();
         self.cursor.took(&answer);
         if answer.items.is_empty() && was_begun {

@@ -15,9 +15,9 @@ use super::find::Find;
 use super::problem::Problem;
 use super::target::{Target, encode};
 use isx_protocol::change::prefix_range;
-use isx_protocol::id::base32;
-use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Request, Response};
+use isx_protocol::key::Position;
+use isx_protocol::listing::Listing;
+use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Response};
 use isx_protocol::schema::document::Document;
 use isx_protocol::units::instant_text;
 
@@ -33,7 +33,7 @@ const LINES: &str = "application/jsonl";
 /// Which entities are wanted.
 struct Wanted<'t> {
     /// Of the service, or of the index of `find`.
-    range: KeyRange,
+    listing: Listing,
     limit: u32,
     find: Option<Find>,
     fields: Option<BTreeSet<&'t str>>,
@@ -57,10 +57,10 @@ impl<'t> Wanted<'t> {
         if let Some(to) = to {
             range.end = range.end.min(Position::new(service, &key(to)));
         }
+        let mut listing = Listing::new(range);
         if let Some(next) = next {
-            let at = base32().decode(next.as_bytes()).map(|at| Position(at.into()));
-            let at = at.ok().filter(|at| range.start <= *at && *at <= range.end);
-            range.start = at.ok_or_else(|| wrong(format!("`{next}` is not where an answer to this listing ended")))?;
+            let resumed = listing.resume(next, "").filter(Listing::is_in_range);
+            listing = resumed.ok_or_else(|| wrong(format!("`{next}` is not where an answer to this listing ended")))?;
         }
         let limit = match limit {
             None => ITEMS,
@@ -71,7 +71,7 @@ impl<'t> Wanted<'t> {
         };
         let fields = fields.map(|fields| fields.split(',').collect());
         Ok(Self {
-            range,
+            listing,
             limit,
             find,
             fields,
@@ -79,24 +79,28 @@ impl<'t> Wanted<'t> {
     }
 
     /// The items of one answer, and where the next one begins.
-    async fn page(&self, call: &mut Call<'_, impl Node>) -> Result<(Vec<ListItem>, Option<Position>), Problem> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let mut next = Some(self.range.start.clone()).filter(|start| *start < self.range.end);
-        while let Some(from) = next.take_if(|_| found.len() < self.limit as usize && bytes < BYTES_ENOUGH) {
-            let request = Request::List {
-                from,
-                to: self.range.end.clone(),
-                limit: self.limit - found.len() as u32,
-                documents: self.find.is_none(),
+    async fn page(&self, call: &mut Call<'_, impl Node>) -> Result<(Vec<ListItem>, Option<String>), Problem> {
+        let (mut found, mut bytes, mut listing) = (Vec::new(), 0, self.listing.clone());
+        while found.len() < self.limit as usize && bytes < BYTES_ENOUGH {
+            let room = self.limit - found.len() as u32;
+            let Some(request) = listing.request(room, self.find.is_none()) else {
+                break;
             };
-            let (items, behind) = match call.ask(request).await? {
-                Response::Listed { items, next } => (items, next),
-                other => return Err(unexpected(&other)),
+            let items = match call.ask(request).await {
+                Ok(Response::Listed { items, next }) => listing.took(items, next, room),
+                Ok(other) => return Err(unexpected(&other)),
+                Err(problem) if listing.refused(problem.code()) => continue,
+                Err(problem) => return Err(problem),
             };
+            if listing.is_filtered() {
+                // Most of the answer is thrown away.
+                call.drop_latest();
+            }
             for item in items {
                 let item = match &self.find {
-                    Some(find) if bytes >= BYTES_ENOUGH || bytes > 0 && call.is_half_over() => {
-                        return Ok((found, Some(Position::new(&find.index, &item.key))));
+                    Some(_) if bytes >= BYTES_ENOUGH || bytes > 0 && call.is_half_over() => {
+                        listing.back_to(&item.key);
+                        return Ok((found, listing.continuation("")));
                     }
                     Some(find) => find.entity(call, &item.key).await?,
                     None => Some(item),
@@ -104,9 +108,11 @@ impl<'t> Wanted<'t> {
                 bytes += ITEM_BYTES + item.as_ref().map_or(0, |item| item.key.len() + item.document.len());
                 found.extend(item);
             }
-            next = behind.filter(|behind| *behind < self.range.end);
+            if listing.is_filtered() && call.is_half_over() {
+                break;
+            }
         }
-        Ok((found, next))
+        Ok((found, listing.continuation("")))
     }
 }
 
@@ -130,7 +136,6 @@ pub(super) async fn list(
         write_item(&item, &mut text);
         text.put_u8(b'\n');
     }
-    let next = next.map(|next| base32().encode(&next.0));
     let mut response = match has_lines {
         true => {
             let mut response = HttpResponse::new(Body::from(text.freeze()));

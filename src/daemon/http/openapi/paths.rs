@@ -13,7 +13,7 @@ const JSON: &str = "application/json";
 /// the service's own.
 #[rustfmt::skip]
 const OPERATIONS: [[&str; 5]; 13] = [
-    ["get", "", "list", "Lists entities in key order; with `Accept: text/event-stream` it follows their changes", ".stored"],
+    ["get", "", "list", "Lists entities, in key order unless the service is hashed; with `Accept: text/event-stream` it follows their changes", ".stored"],
     ["post", "", "post", "Creates an entity; the answer has its key", ".document"],
     ["get", "/{key}", "get", "Reads an entity; its ETag is its version", ".stored"],
     ["put", "/{key}", "put", "Replaces an entity, or creates it", ".document"],
