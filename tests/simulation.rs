@@ -257,6 +257,17 @@ fn a_swarm_is_survived() {
     assert!(failures.is_empty(), "{failures:?} failed");
 }
 
+/// All properties hold for hashed services too: with plain messages, and with schemas, parked messages and indexes.
+#[test]
+fn hashed_services_survive() {
+    let (reports, failures) = sweep("hashed_services_survive", seeds(12), |seed| {
+        kinds::Kind::Hashed.run(options(seed, variable("ISX_SIM_SECS", 20)))
+    });
+    assert!(failures.is_empty(), "{failures:?} failed");
+    let done = |kind: usize| reports.iter().map(|report| report.operations[kind]).sum::<usize>();
+    assert!(done(2) > 0, "no shards were merged");
+}
+
 /// Writes are held up for seconds, and answered ones come again; with every third seed after months. Clients restart meanwhile.
 fn straggling(usual: Options) -> Options {
     let mut plan = Plan {

@@ -36,10 +36,12 @@ pub enum Kind {
     Rot,
     /// A disk is slow or nearly full, or all are far apart.
     Sick,
+    /// The keys of both services are hashed.
+    Hashed,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 16] = [
+    pub const ALL: [Kind; 17] = [
         Kind::Sleepers,
         Kind::Laggards,
         Kind::Forsaken,
@@ -56,6 +58,7 @@ impl Kind {
         Kind::Stragglers,
         Kind::Visits,
         Kind::Loss,
+        Kind::Hashed,
     ];
 
     /// The usual run of a seed, made one of this kind.
@@ -133,6 +136,14 @@ impl Kind {
                 }
             }
             Kind::Faults => usual,
+            Kind::Hashed => Options {
+                hashed: true,
+                hurries: true,
+                families: seed % 2 == 1,
+                parks: seed % 2 == 1,
+                indexes: seed % 2 == 1,
+                ..usual
+            },
             Kind::Hedging => Options { hedges: true, ..usual },
             Kind::Families => Options {
                 families: true,

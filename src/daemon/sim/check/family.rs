@@ -170,14 +170,14 @@ impl Family {
         &self,
         wanted: impl Iterator<Item = &'a Combined>,
         texts: &[(String, String)],
-        state_of: impl Fn(&Position) -> Option<&'s dyn State>,
+        state_of: impl Fn(&Position) -> Option<(Position, &'s dyn State)>,
     ) -> Result<(), Violation> {
         let bad = |text: String| Err(Violation::new(Property::Whole, text));
         let document = |position: &Position| -> Result<(u64, Option<bytes::Bytes>), Violation> {
-            let Some(state) = state_of(position) else {
+            let Some((place, state)) = state_of(position) else {
                 return Ok((0, None));
             };
-            let row = row_key(position, RowKind::Head, &[]);
+            let row = row_key(&place, RowKind::Head, &[]);
             let head = state
                 .get(&row)
                 .and_then(|head| head.map(|head| decode_head(&row, &head)).transpose());
@@ -224,7 +224,9 @@ impl Family {
         }
         for key in PARENTS {
             let position = Position::new("campaign", key);
-            let Some(state) = state_of(&position) else { continue };
+            let Some((position, state)) = state_of(&position) else {
+                continue;
+            };
             let (mut sums, keys) = expected.remove(key).unwrap_or_default();
             sums.retain(|_, sum| *sum != 0);
             let found = aggregates(&position, state).map_err(|error| unreadable(&position, &error))?;

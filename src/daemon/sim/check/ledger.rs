@@ -181,10 +181,15 @@ impl Ledger {
 
     /// When all have ended: what holders have taken, and what requesters remember. `state_of` gives the rows of an entity's
     /// leader.
-    pub fn check_ended<'a>(&self, state_of: impl Fn(&Position) -> Option<&'a dyn State>) -> Result<(), Violation> {
+    pub fn check_ended<'a>(
+        &self,
+        state_of: impl Fn(&Position) -> Option<(Position, &'a dyn State)>,
+    ) -> Result<(), Violation> {
         for (holder, pool) in &self.pools {
-            let Some(state) = state_of(holder) else { continue };
-            let (sums, _) = rows_of(holder, state).map_err(|error| unreadable(holder, &error))?;
+            let Some((place, state)) = state_of(holder) else {
+                continue;
+            };
+            let (sums, _) = rows_of(&place, state).map_err(|error| unreadable(holder, &error))?;
             let by_rows = Pool {
                 reserved: sums.reserved,
                 confirmed: sums.confirmed,
@@ -201,8 +206,10 @@ impl Ledger {
         }
         let requesters: BTreeSet<&Position> = self.operations.keys().map(|(requester, _)| requester).collect();
         for requester in requesters {
-            let Some(state) = state_of(requester) else { continue };
-            let all = tentative::operations(requester, state).map_err(|error| unreadable(requester, &error))?;
+            let Some((place, state)) = state_of(requester) else {
+                continue;
+            };
+            let all = tentative::operations(&place, state).map_err(|error| unreadable(requester, &error))?;
             for known in all {
                 let said = self.operations.get(&(requester.clone(), known.operation));
                 let said = said.and_then(|operation| operation.state).map(Stage::Ended);

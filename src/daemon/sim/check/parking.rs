@@ -133,21 +133,22 @@ impl Parking {
     }
 
     /// What is parked and not in the rows of its sender, or not told by the pair's row.
-    pub fn unseen<'a>(&self, state_of: impl Fn(&Position) -> Option<&'a dyn State>) -> Option<String> {
+    pub fn unseen<'a>(&self, state_of: impl Fn(&Position) -> Option<(Position, &'a dyn State)>) -> Option<String> {
         let mut counts: BTreeMap<(Position, Position), u32> = BTreeMap::new();
         for (name, message) in self.messages.iter().filter(|(_, message)| message.ended.is_none()) {
             let (from, to, session, number) = name;
-            let Some(state) = state_of(from) else {
+            let Some((place, state)) = state_of(from) else {
                 return Some(format!("nobody leads {from}"));
             };
-            let row = state.get(&parked_row(from, to, *session, *number));
+            let row = state.get(&parked_row(&place, to, *session, *number));
             if message.parked.is_none() || !matches!(row, Ok(Some(_))) {
                 return Some(format!("{name:?} was refused, and no row tells of it: {message:?}"));
             }
             *counts.entry((from.clone(), to.clone())).or_default() += 1;
         }
         counts.into_iter().find_map(|((from, to), count)| {
-            let partner: Option<Partner> = read_row(&partner_row(&from, &to), state_of(&from)?).ok()?;
+            let (place, state) = state_of(&from)?;
+            let partner: Option<Partner> = read_row(&partner_row(&place, &to), state).ok()?;
             let told = partner.map_or(0, |partner| partner.parked);
             (told != count).then(|| format!("{from} has {count} messages parked for {to}, its row says {told}"))
         })

@@ -5,7 +5,7 @@ use super::task::{Kind, Task};
 use super::{Client, Next, Turn, unexpected};
 use crate::check::{Asked, Moment, Outcome, Property, Record, Violation, What};
 use isx_protocol::error::{Code, Proof, WireError};
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::message::Role;
 use isx_protocol::request::{Change, Condition, ListItem, Request, Response, Write, Written};
 
@@ -239,22 +239,24 @@ impl Client {
         };
         let service = from.parts().0;
         let bad = |text: String| Err(Violation::new(Property::Calm, format!("{request:?}: {text}")));
-        let mut last: Option<&str> = None;
+        // An answer is of one shard, and a hashed service has two at least.
+        let (start, end) = (from.clone(), to.clone());
+        let order = KeyRange { start, end }.order();
+        let mut last = None;
         for item in items {
-            if last.is_some_and(|last| last >= item.key.as_str()) {
-                return bad(format!("`{}` comes after `{}`", item.key, last.unwrap_or_default()));
-            }
-            let position = Position::new(service, &item.key);
+            let position = order.position(service, &item.key);
             if position < *from || position >= *to {
                 return bad(format!("`{}` is outside {from} .. {to}", item.key));
             }
-            last = Some(&item.key);
+            if let Some(last) = last.replace(position.clone()).filter(|last| *last >= position) {
+                return bad(format!("`{}` comes after {last}", item.key));
+            }
         }
         let heard_of = self.heard_of.iter().filter(|(of, key)| {
-            let position = Position::new(of, key);
+            let position = order.position(of, key);
             *from <= position && position < *to
         });
-        let is_missing = |key: &str| items.binary_search_by(|item| item.key.as_str().cmp(key)).is_err();
+        let is_missing = |key: &str| items.iter().all(|item| item.key != key);
         let absent: Vec<String> = heard_of
             .map(|(_, key)| key.clone())
             .filter(|key| is_missing(key))

@@ -6,7 +6,7 @@ use super::{Client, HOLDERS, HOT_KEYS, Next, Turn, VISITED, unexpected};
 use crate::check::Violation;
 use isx_protocol::error::Code;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, RequestId, ShardId};
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyOrder, Position};
 use isx_protocol::message::Role;
 use isx_protocol::op::{Goal, NodeChange, Scope, Settings};
 use isx_protocol::operator::{MarkChange, Order, Pin, PlacementRule, Question, RouterSettings};
@@ -425,6 +425,10 @@ impl Client {
             Position::new(shard.range.service(), &letter.to_string())
         } else {
             known[self.rng.usize(..known.len())].clone()
+        };
+        let at = match shard.range.order() {
+            KeyOrder::Hashed => shard.range.cut(at.parts().1.unwrap_or_default()),
+            KeyOrder::Ordered => at,
         };
         Some(Request::SplitShard {
             shard: shard.id,

@@ -32,10 +32,7 @@ impl World {
         for round in 0..MENDS {
             self.run_until(Property::Drain, DRAIN, |world| world.judges.mail.missing())?;
             self.run_until(Property::Whole, Span::secs(10), |world| {
-                world.judges.parking.unseen(|entity| {
-                    let store: &dyn State = world.store_of(entity)?;
-                    Some(store)
-                })
+                world.judges.parking.unseen(|entity| world.place_of(entity))
             })?;
             let parked = self.judges.parking.open();
             if parked.is_empty() && round > 0 {
@@ -101,8 +98,10 @@ impl World {
                 continue;
             };
             let mut replicas = process.node.replicas();
-            if replicas.any(|replica| replica.is_initialized() && replica.shard.range.contains(&holder)) {
-                Ledger::check_rows(&holder, &process.store)?;
+            if let Some(replica) =
+                replicas.find(|replica| replica.is_initialized() && replica.shard.range.contains(&holder))
+            {
+                Ledger::check_rows(&replica.order().place(holder), &process.store)?;
             }
         }
         Ok(())
@@ -110,10 +109,7 @@ impl World {
 
     /// S3 LEDGER, when all is over.
     pub(super) fn check_ledger(&self) -> Result<(), Violation> {
-        self.judges.ledger.check_ended(|entity| {
-            let store: &dyn State = self.store_of(entity)?;
-            Some(store)
-        })
+        self.judges.ledger.check_ended(|entity| self.place_of(entity))
     }
 
     /// S4 WHOLE of combined objects, when all is over.
@@ -122,10 +118,9 @@ impl World {
             return Ok(());
         }
         let wanted = self.clients.iter().flat_map(|client| &client.combined);
-        self.judges.family.check(wanted, &self.stage.schemas, |entity| {
-            let store: &dyn State = self.store_of(entity)?;
-            Some(store)
-        })
+        self.judges
+            .family
+            .check(wanted, &self.stage.schemas, |entity| self.place_of(entity))
     }
 
     /// Whether every shard's log has the schemas that clients have given the cluster.
@@ -143,7 +138,19 @@ impl World {
 
     /// The document as the nodes have it.
     pub(super) fn document_of(&self, entity: &Position) -> Option<Bytes> {
-        read(entity, self.store_of(entity)?).ok()?.map(|entity| entity.document)
+        let (place, state) = self.place_of(entity)?;
+        read(&place, state).ok()?.map(|entity| entity.document)
+    }
+
+    /// An entity's place, and the rows that it lies among.
+    fn place_of(&self, entity: &Position) -> Option<(Position, &dyn State)> {
+        let shard = self
+            .judges
+            .cover
+            .shards()
+            .find(|shard| shard.range.service() == entity.parts().0);
+        let order = shard.map(|shard| shard.range.order()).unwrap_or_default();
+        Some((order.place(entity.clone()), self.store_of(entity)?))
     }
 
     /// The rows of the node that leads the entity's shard. While the leadership moves: of the whole replica that is furthest along.

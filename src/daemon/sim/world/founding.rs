@@ -20,7 +20,7 @@ use isx_core::planted::{Planted, PlantedBug};
 use isx_core::state::StoreIdentity;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyOrder, even_hashes};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
 /// Clients that send each write several times.
@@ -80,10 +80,16 @@ impl World {
         let even: Vec<String> = (1..options.shards).map(|at| key_at(at, options.shards)).collect();
         let even: Vec<&str> = even.iter().map(String::as_str).collect();
         let cuts = if options.shards == 0 { cuts } else { &even };
+        let hashes = even_hashes(cuts.len().max(1) as u32 + 1);
+        let hashes: Vec<&str> = hashes.iter().map(String::as_str).collect();
         world.make_machines(
             nodes,
             engine,
-            cuts,
+            if options.hashed {
+                (&hashes, KeyOrder::Hashed)
+            } else {
+                (cuts, KeyOrder::Ordered)
+            },
             if nodes > 5 && options.seed.is_multiple_of(2) {
                 5
             } else {
@@ -231,7 +237,13 @@ impl World {
         !self.is_manual && is_about_rows
     }
 
-    pub(super) fn make_machines(&mut self, nodes: usize, engine: Engine, cuts: &[&str], copies: u32) {
+    pub(super) fn make_machines(
+        &mut self,
+        nodes: usize,
+        engine: Engine,
+        (cuts, order): (&[&str], KeyOrder),
+        copies: u32,
+    ) {
         let mut rng = fastrand::Rng::with_seed(stream(self.seed, 5));
         let founders: Vec<NodeInfo> = (1..=nodes as u64)
             .map(|n| NodeInfo {
@@ -253,7 +265,7 @@ impl World {
             .map(|name| ServiceConfig {
                 name: name.clone(),
                 replicas: copies,
-                cuts: cuts.iter().map(|key| Position::new(name, key)).collect(),
+                cuts: cuts.iter().map(|key| order.cut(name, key)).collect(),
             })
             .collect();
         let (cluster, is_manual) = (self.cluster(), self.is_manual);

@@ -30,7 +30,7 @@ impl World {
             ..Weather::CALM
         });
         world.services = vec![service.to_owned()];
-        world.make_machines(nodes, Engine::Model, cuts, nodes.min(3) as u32);
+        world.make_machines(nodes, Engine::Model, (cuts, Default::default()), nodes.min(3) as u32);
         world
     }
 

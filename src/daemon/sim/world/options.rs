@@ -48,6 +48,8 @@ pub struct Options {
     pub orders: bool,
     /// Operators hardly pause, and other clients do: many operations in a cheap run.
     pub hurries: bool,
+    /// The services that the cluster begins with are hashed.
+    pub hashed: bool,
     /// Print every line to standard error.
     pub print: bool,
 }
@@ -72,6 +74,7 @@ impl Options {
             hedges: false,
             orders: false,
             hurries: false,
+            hashed: false,
             print: false,
         }
     }

@@ -80,6 +80,7 @@ impl World {
     /// All pages of a service or an index.
     fn listing(&mut self, service: &str) -> Result<Listing, Violation> {
         let (mut from, mut listing) = (Some(Position::new(service, "")), Listing::new());
+        let mut is_hashed = false;
         while let Some(start) = from {
             let request = Request::List {
                 from: start.clone(),
@@ -95,6 +96,10 @@ impl World {
             }
             listing.extend(items.into_iter().map(|item| (item.key, item.version, item.document)));
             from = next;
+            is_hashed |= from.as_ref().is_some_and(Position::is_hashed);
+        }
+        if is_hashed {
+            listing.sort();
         }
         Ok(listing)
     }
