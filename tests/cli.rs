@@ -252,6 +252,11 @@ fn changes_and_history() {
 }
 
 #[test]
+fn hashed_keys() {
+    Place::with_cluster().check("hashed.txt");
+}
+
+#[test]
 fn schemas_and_children() {
     Place::with_schemas().check("schemas.txt");
 }

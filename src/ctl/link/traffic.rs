@@ -137,8 +137,8 @@ impl Load {
         let range = &cluster.shards.get(&shard)?.range;
         let within = self
             .entities
-            .range(range.start.clone()..)
-            .take_while(|(key, _)| range.contains(key));
+            .range(Position::new(range.service(), "")..Position::end_of(range.service()))
+            .filter(|(key, _)| range.contains(key));
         let (key, rate) = within.max_by(|a, b| a.1.requests.total_cmp(&b.1.requests))?;
         Some((
             key,

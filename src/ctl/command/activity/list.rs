@@ -99,11 +99,14 @@ pub(crate) fn ranges(client: &Client, of: Option<&Side>) -> Result<Vec<(Position
     for shard in map.shards.iter().filter(|shard| !shard.range.service().is_empty()) {
         let (start, end) = (&shard.range.start, &shard.range.end);
         let (from, to) = match &wanted {
-            None => (start, end),
-            Some((from, to)) => (start.max(from), end.min(to)),
+            None => (start.clone(), end.clone()),
+            Some((from, to)) => {
+                let place = |position: &Position| shard.range.order().place(position.clone());
+                (start.clone().max(place(from)), end.clone().min(place(to)))
+            }
         };
         if from < to {
-            ranges.push((from.clone(), to.clone()));
+            ranges.push((from, to));
         }
     }
     ranges.sort();

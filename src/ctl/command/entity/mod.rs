@@ -142,7 +142,7 @@ pub enum EntityCommand {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Keys, versions and times, in key order
+    /// Keys, versions and times, in key order unless the service is hashed
     #[command(
         before_help = "Examples:\n  isxctl campaign list --prefix c-1 --fields name,budget\n  isxctl campaign list --from c-100 --to c-200 -o name"
     )]
@@ -198,7 +198,7 @@ pub enum EntityCommand {
         #[arg(long, value_name = "FILE")]
         rejects: Option<PathBuf>,
     },
-    /// Print all entities as JSON lines, in key order
+    /// Print all entities as JSON lines, in the order of `list`
     Export {
         /// Only keys that begin with this
         #[arg(long, default_value = "")]

@@ -49,7 +49,7 @@ pub enum IndexCommand {
     Verify {
         /// The index, as `index list` names it
         index: String,
-        /// Only entities from this key on
+        /// Only entities from this key on, in the order of `list`
         #[arg(long, default_value = "", value_name = "KEY")]
         from: String,
     },
@@ -391,13 +391,12 @@ fn report(env: &Environment, work: &Work, tally: &Tally, wish: Wish, dry_run: bo
 async fn walk(work: &Arc<Work>, from: &str, tally: &mut Tally, bar: &crate::screen::Progress) -> Result<(), CtlError> {
     let page = |service: &str, documents: bool, resume: Option<String>| ListQuery {
         service: service.to_owned(),
-        from: if documents { from.to_owned() } else { String::new() },
         limit: PAGE,
         documents,
         resume,
         ..ListQuery::default()
     };
-    let mut resume = None;
+    let mut resume = Some(ListQuery::resume_at(&work.service, from));
     while work.field.is_some() {
         let page = work.client.list(&page(&work.service, true, resume.take())).await?;
         look(work, &page.items, true, tally).await?;

@@ -10,13 +10,28 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::files::read_text;
-use isx_client::{Client, ClientError, ListQuery};
+use isx_client::{Client, ClientError};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, base32};
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyOrder, Position, even_hashes};
 use isx_protocol::request::Request;
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::shard_map::ShardSizes;
+
+/// The values of `--key-order`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Order {
+    /// Shards hold ranges of keys
+    Ordered,
+    /// Shards hold ranges of the keys' hashes
+    Hashed,
+}
+
+/// Where a new hashed service is cut. It has two shards at least.
+pub(crate) fn hashed_cuts(service: &str, shards: u32) -> Vec<Position> {
+    let names = even_hashes(shards.max(2));
+    names.iter().map(|name| KeyOrder::Hashed.cut(service, name)).collect()
+}
 
 /// Shards that so many bytes fill to half of the size at which they are split.
 pub(crate) fn shards_for(bytes: u64) -> u32 {
@@ -53,7 +68,7 @@ pub(crate) async fn create(
     if let Some(text) = &schema {
         check_text(&client, &name, text).await?;
     }
-    let shards = cuts.len() + 1;
+    let (shards, order) = (cuts.len() + 1, KeyOrder::of(&cuts));
     let is_up = make(&client, &name, replicas, cuts, dry_run).await?;
     if let Some(text) = schema.filter(|_| !dry_run) {
         let new = NewSchema {
@@ -68,10 +83,12 @@ pub(crate) async fn create(
     if env.wants_document() {
         return env.print_json(
             &json!({"schema": "isx.service.create/1", "service": name, "shards": shards,
-                                      "replicas": replicas, "dryRun": dry_run, "up": is_up}),
+                                      "replicas": replicas, "keyOrder": order.name(), "dryRun": dry_run, "up": is_up}),
         );
     }
-    env.print(&format!("{name}   {shards} shards, {replicas} copies each\n"))?;
+    let hashed = if order == KeyOrder::Hashed { ", keys hashed" } else { "" };
+    let noun = if shards == 1 { "shard" } else { "shards" };
+    env.print(&format!("{name}   {shards} {noun}, {replicas} copies each{hashed}\n"))?;
     if !is_up {
         env.say("its shards have not all elected leaders yet: isxctl shard list");
     }
@@ -104,14 +121,14 @@ async fn wait(client: &Client, name: &str, cuts: &[Position], limit: Duration) -
     let first = Position::new(name, "");
     let starts = std::iter::once(&first).chain(cuts);
     for start in starts {
-        let query = ListQuery {
-            service: name.to_owned(),
-            from: start.parts().1.unwrap_or("").to_owned(),
+        let request = Request::List {
+            from: start.clone(),
+            to: Position::end_of(name),
             limit: 1,
-            ..ListQuery::default()
+            documents: false,
         };
         loop {
-            match client.list(&query).await {
+            match client.request(request.clone()).await {
                 Ok(_) => break,
                 // The node that was asked has not heard of it.
                 Err(ClientError::Refused(error)) if error.code == Code::NoService && Instant::now() < deadline => {

@@ -24,7 +24,7 @@ pub enum ServiceCommand {
     },
     /// A new service
     #[command(
-        before_help = "Examples:\n  isxctl service create advertiser\n  isxctl service create click --presplit 12 --replicas 5"
+        before_help = "Examples:\n  isxctl service create advertiser\n  isxctl service create click --presplit 12 --replicas 5\n  isxctl service create event --key-order hashed --presplit 6"
     )]
     Create {
         /// Its name: a to z, 0 to 9, _ and -
@@ -41,6 +41,15 @@ pub enum ServiceCommand {
         /// Begin with as many shards as this much data fills by half, at most 256
         #[arg(long, value_name = "SIZE", value_parser = size_within(1..=1 << 50), conflicts_with_all = ["presplit", "cuts"])]
         expect_size: Option<u64>,
+        /// `hashed` spreads keys that arrive in sequence over all shards, two at least; listings are then not in key order
+        #[arg(
+            long,
+            value_enum,
+            default_value = "ordered",
+            value_name = "ORDER",
+            conflicts_with = "cuts"
+        )]
+        key_order: create::Order,
         /// Its first schema
         #[arg(long, value_name = "FILE")]
         schema: Option<PathBuf>,
@@ -79,10 +88,15 @@ pub(crate) async fn run(env: &Environment, command: ServiceCommand) -> Ended {
             presplit,
             cuts,
             expect_size,
+            key_order,
             schema,
             dry_run,
         } => {
-            let cuts = create::cuts(&service, expect_size.map_or(presplit, create::shards_for), cuts);
+            let shards = expect_size.map_or(presplit, create::shards_for);
+            let cuts = match key_order {
+                create::Order::Ordered => create::cuts(&service, shards, cuts),
+                create::Order::Hashed => create::hashed_cuts(&service, shards),
+            };
             create::create(env, service, replicas, cuts, schema.as_deref(), dry_run).await
         }
         ServiceCommand::Drop { service, dry_run } => drop::drop(env, &service, dry_run).await,

@@ -9,7 +9,7 @@ use crate::operation::start::{Begin, start_op};
 use crate::operation::watch::watch;
 use crate::render::text::size;
 use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyOrder, even_hashes};
 use isx_protocol::op::{Goal, Scope};
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::{MapView, ShardSizes};
@@ -133,8 +133,14 @@ fn service_rows(replicas: u32, sizes: ShardSizes) -> Vec<(&'static str, String)>
 /// Where a service would have to be cut to have this many parts, even over the keys that posts get, and is not.
 fn missing_cuts(map: &MapView, service: &str, parts: u32) -> Vec<(ShardId, Vec<String>)> {
     let mut cuts: Vec<(ShardId, Vec<String>)> = Vec::new();
-    for key in even_keys(parts) {
-        let position = Position::new(service, &key);
+    let first = map.shards.iter().find(|shard| shard.range.service() == service);
+    let order = first.map(|shard| shard.range.order()).unwrap_or_default();
+    let names = match order {
+        KeyOrder::Ordered => even_keys(parts),
+        KeyOrder::Hashed => even_hashes(parts),
+    };
+    for key in names {
+        let position = order.cut(service, &key);
         let holder = map.shards.iter().find(|shard| shard.range.contains(&position));
         let Some(holder) = holder.filter(|shard| shard.range.start != position) else {
             continue;

@@ -9,6 +9,7 @@ use crate::link::{Amount, Cluster, ShardHealth};
 use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use crate::render::text::size;
+use isx_protocol::key::KeyOrder;
 use isx_protocol::request::ReplicaStatus;
 use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::schema::{Schema, index};
@@ -40,6 +41,11 @@ impl Known<'_> {
     /// Field and service.
     fn children(&self) -> Vec<(&str, &str)> {
         self.relations(|schema| schema.children.iter().map(|r| (&*r.field, &*r.service)).collect())
+    }
+
+    fn order(&self) -> KeyOrder {
+        let first = self.shards.first();
+        first.map(|health| health.shard.range.order()).unwrap_or_default()
     }
 
     fn version(&self) -> String {
@@ -80,6 +86,7 @@ fn listing<'a>() -> Listing<'a, Known<'a>> {
         })
         .column("PARENTS", "parents", move |known| related(known.parents()))
         .column("CHILDREN", "children", move |known| related(known.children()))
+        .wide("KEY ORDER", "keyOrder", |known| known.order().name())
         .wide("PRESPLIT", "presplit", |known| known.info.presplit)
         .wide("BYTES", "bytes", |known| {
             let bytes = known.sum(|r| r.bytes);
@@ -229,6 +236,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
         known.split_at(),
         sizes.min_shards
     );
+    if known.order() == KeyOrder::Hashed {
+        text += "keys      hashed: listings go shard by shard, not in key order\n";
+    }
     let ill: Vec<String> = known
         .shards
         .iter()

@@ -19,12 +19,12 @@ use crate::render::shell::command;
 use crate::render::shell::quote;
 use crate::render::text::{now_ms, size};
 use crate::{args, exit};
-use isx_client::{Client, ListQuery};
+use isx_client::Client;
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
-use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::key::{KeyOrder, KeyRange};
 use isx_protocol::op::Goal;
 use isx_protocol::operator::{MarkChange, Order};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::{LIST_ITEMS_MAX, Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::units::MARK;
 
@@ -33,7 +33,7 @@ use isx_protocol::units::MARK;
 pub struct SplitArgs {
     /// The shard
     shard: ShardId,
-    /// First key of the right half; it need not exist
+    /// First key of the right half; it need not exist. In a hashed service also a hash, such as #80000000
     #[arg(long, value_name = "KEY", required_unless_present_any = ["into", "by", "keys_from"])]
     at: Option<String>,
     /// Into this many parts
@@ -155,8 +155,8 @@ pub(crate) async fn split(env: &Environment, args: SplitArgs) -> Ended {
         Vec::new()
     };
     let cuts = match (&args.at, &args.keys_from, args.by) {
-        (Some(at), ..) => vec![at.clone()],
-        (_, Some(file), _) => keys_from(file)?,
+        (Some(at), ..) => vec![cut_name(&shard, at)?],
+        (_, Some(file), _) => keys_from(file, &shard)?,
         (_, _, Some(SplitBy::Load)) => {
             if samples.len() < SAMPLES_MIN {
                 let message = format!(
@@ -271,13 +271,34 @@ const KNOWN_EVERYWHERE_AFTER: Duration = Duration::from_millis(2_500);
 
 const LOOK_EVERY: Duration = Duration::from_millis(150);
 
-fn keys_from(file: &Path) -> Result<Vec<String>, CtlError> {
+/// The boundary that an operator means, by the name that `shard list` shows for it.
+fn cut_name(shard: &ShardDescriptor, at: &str) -> Result<String, CtlError> {
+    if shard.range.order() == KeyOrder::Ordered {
+        return Ok(at.to_owned());
+    }
+    let cut = shard.range.cut(at);
+    let name = cut.parts().1.unwrap_or(at);
+    let message = if at.starts_with('#') && name != at {
+        format!("`{at}` is no hash: write # and eight digits of 0 to 9 and a to f")
+    } else if name != at && !shard.range.contains(&cut) {
+        format!(
+            "`{at}` has the hash {name}, which is not inside {} {}",
+            shard.id,
+            range(&shard.range)
+        )
+    } else {
+        return Ok(name.to_owned());
+    };
+    Err(CtlError::new(exit::REFUSED, message).next(command!("isxctl shard show {}", shard.id)))
+}
+
+fn keys_from(file: &Path, shard: &ShardDescriptor) -> Result<Vec<String>, CtlError> {
     let mut keys: Vec<String> = read_text(file)?
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty())
-        .map(str::to_owned)
-        .collect();
+        .map(|key| cut_name(shard, key))
+        .collect::<Result<_, _>>()?;
     keys.sort();
     keys.dedup();
     Ok(keys)
@@ -288,7 +309,7 @@ fn parts(shard: &ShardDescriptor, cuts: &[String]) -> Result<Vec<KeyRange>, CtlE
     let mut rest = shard.range.clone();
     let mut parts = Vec::new();
     for cut in cuts {
-        let Some((left, right)) = rest.split(&Position::new(shard.range.service(), cut)) else {
+        let Some((left, right)) = rest.split(&shard.range.cut(cut)) else {
             let message = format!("`{cut}` is not inside {} {}", shard.id, range(&shard.range));
             return Err(CtlError::new(exit::REFUSED, message).next(command!("isxctl shard show {}", shard.id)));
         };
@@ -300,28 +321,24 @@ fn parts(shard: &ShardDescriptor, cuts: &[String]) -> Result<Vec<KeyRange>, CtlE
 }
 
 async fn contents(client: &Client, range: &KeyRange) -> Result<Contents, CtlError> {
-    let key = |position: &Position| match position.parts() {
-        (service, Some(key)) if service == range.service() => Some(key.to_owned()),
-        _ => None,
-    };
-    let mut query = ListQuery {
-        service: range.service().to_owned(),
-        from: key(&range.start).unwrap_or_default(),
-        to: key(&range.end).filter(|key| !key.is_empty()),
-        ..ListQuery::default()
-    };
-    let mut contents = Contents::default();
-    loop {
-        let page = client.list(&query).await?;
-        for item in page.items {
+    let (mut contents, mut next) = (Contents::default(), Some(range.start.clone()));
+    while let Some(from) = next.take_if(|from| *from < range.end) {
+        let request = Request::List {
+            from,
+            to: range.end.clone(),
+            limit: LIST_ITEMS_MAX,
+            documents: false,
+        };
+        let Response::Listed { items, next: behind } = client.request(request).await? else {
+            return Err(unexpected());
+        };
+        for item in items {
             let bytes = item.key.len() as u64 + u64::from(item.bytes);
-            contents.add(item.key, bytes);
+            contents.add(range.order().cut_before(&item.key), bytes);
         }
-        match page.next {
-            Some(next) => query.resume = Some(next),
-            None => return Ok(contents),
-        }
+        next = behind;
     }
+    Ok(contents)
 }
 
 async fn samples(client: &Client, shard: ShardId) -> Result<Vec<String>, CtlError> {
@@ -354,10 +371,9 @@ async fn show(
         let before = |cut: Option<&String>, whole: u64| cut.map_or(whole, |cut| contents.before(cut));
         let begin = if at == 0 { 0 } else { before(cuts.get(at - 1), 0) };
         let bytes = before(cuts.get(at), contents.bytes).saturating_sub(begin);
-        let service = part.service();
         let asked = samples
             .iter()
-            .filter(|key| part.contains(&Position::new(service, key)))
+            .filter(|key| part.contains(&shard.range.cut(key)))
             .count() as u64;
         let rate = rate.filter(|_| samples.len() >= SAMPLES_MIN);
         let share = rate.map(|rate| rate * asked / samples.len() as u64);
