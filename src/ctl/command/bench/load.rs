@@ -34,6 +34,24 @@ pub enum Workload {
     Mix,
     /// One entity sends messages to others of a second service (`--fan-out`), which merge a field.
     Activity,
+    /// Put a new key that is greater than all before it.
+    Append,
+    /// Reserve an amount of one pool, and confirm it when it is set aside.
+    Reserve,
+}
+
+impl Workload {
+    /// As `--workload` takes it.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Workload::Put => "put",
+            Workload::Get => "get",
+            Workload::Mix => "mix",
+            Workload::Activity => "activity",
+            Workload::Append => "append",
+            Workload::Reserve => "reserve",
+        }
+    }
 }
 
 /// Flags of `isxctl bench`.
@@ -80,6 +98,15 @@ pub struct BenchArgs {
     /// Shards of the service that is made for the load, and dropped behind it
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub presplit: u32,
+    /// Key order of that service
+    #[arg(
+        long,
+        value_enum,
+        default_value = "ordered",
+        value_name = "ORDER",
+        conflicts_with = "service"
+    )]
+    pub key_order: crate::command::service::create::Order,
     /// Use this service, which is there already, instead; what is written stays
     #[arg(long, conflicts_with = "presplit")]
     pub service: Option<String>,
@@ -114,13 +141,26 @@ pub fn key(seed: u64, index: u32) -> String {
     RequestId(u128::from(seed) << 64 | u128::from(index)).entity_key()
 }
 
+impl Shared {
+    /// The key of number `index` in this load.
+    fn key(&self, index: u32) -> String {
+        match self.args.workload {
+            Workload::Append => format!("k{}-{index:010}", self.start_ms),
+            _ => key(self.args.seed, index),
+        }
+    }
+}
+
 struct Shared {
     args: BenchArgs,
     services: Services,
     start: Instant,
+    /// Appended keys begin with it, so that they lie behind those of earlier runs. Unit: ms since 1970.
+    start_ms: u64,
     measuring: AtomicBool,
     stop: AtomicBool,
     ticket: AtomicU64,
+    appended: AtomicU64,
     last_success_us: AtomicU64,
     longest_gap_us: AtomicU64,
     recent: Recent,
@@ -176,6 +216,10 @@ pub(crate) async fn prepare(
     services: &Services,
     progress: &crate::screen::Progress,
 ) -> u64 {
+    if args.workload == Workload::Reserve {
+        let is_refused = super::pool::fill(client, services).await.is_err();
+        return u64::from(is_refused) + preload(client, args, &services.main, args.clients, progress).await;
+    }
     let needs_keys = args.workload == Workload::Get && args.service.is_none();
     if !(args.preload || needs_keys) {
         return 0;
@@ -201,9 +245,11 @@ pub(crate) async fn run(
         args: args.clone(),
         services: services.clone(),
         start: Instant::now(),
+        start_ms: crate::render::text::now_ms(),
         measuring: AtomicBool::new(false),
         stop: AtomicBool::new(false),
         ticket: AtomicU64::new(0),
+        appended: AtomicU64::new(0),
         last_success_us: AtomicU64::new(0),
         longest_gap_us: AtomicU64::new(0),
         recent: Recent::new(args.every.map_or(0, |_| args.clients as usize)),
@@ -274,7 +320,7 @@ pub(crate) async fn run(
     told?;
     let mut lost = Vec::new();
     if args.verify {
-        lost = verify(client, args, &services.main, &total).await;
+        lost = verify(client, &shared, &total).await;
     }
     let gap_us = shared.longest_gap_us.load(Relaxed);
     let mut outcome = report(
@@ -364,20 +410,26 @@ async fn work(client: Client, shared: Arc<Shared>, number: u32) -> Worker {
         };
         counter += 1;
         // Each worker has keys of its own when acknowledged writes are to be found again.
-        let index = if args.verify {
+        let index = if args.workload == Workload::Append {
+            shared.appended.fetch_add(1, Relaxed) as u32
+        } else if args.workload == Workload::Reserve {
+            number
+        } else if args.verify {
             let mine = (args.keys / args.clients).max(1);
             number * mine + rng.u32(0..mine)
         } else {
             rng.u32(0..args.keys)
         };
-        let key = key(args.seed, index);
+        let key = shared.key(index);
         let put = match args.workload {
-            Workload::Put => true,
+            Workload::Put | Workload::Append | Workload::Reserve => true,
             Workload::Get => false,
             Workload::Mix => rng.bool(),
             Workload::Activity => true,
         };
-        let result = if put {
+        let result = if args.workload == Workload::Reserve {
+            super::pool::take(&client, &shared.services, &key).await.map(|()| None)
+        } else if put {
             let change = match args.workload {
                 Workload::Activity => send(args, &shared.services.receivers, index, counter),
                 _ => Change::Put(document(index, counter, args.value_size)),
@@ -483,11 +535,11 @@ async fn preload(
 }
 
 /// Reads back every key that was written; names those that are older than what was acknowledged.
-async fn verify(client: &Client, args: &BenchArgs, service: &str, total: &Worker) -> Vec<String> {
+async fn verify(client: &Client, shared: &Shared, total: &Worker) -> Vec<String> {
     let mut lost = Vec::new();
     for (&index, &(version, unknown)) in &total.written {
-        let key = key(args.seed, index);
-        let found = match client.get(service, &key).await {
+        let key = shared.key(index);
+        let found = match client.get(&shared.services.main, &key).await {
             Ok(found) => found.map_or(0, |entity| entity.version),
             Err(error) => {
                 lost.push(format!("{key}: could not be read: {error}"));
@@ -516,24 +568,26 @@ fn report(
 ) -> Outcome {
     let seconds = measured.as_secs_f64();
     let count = total.puts.len() + total.gets.len();
+    let (keys, value_bytes) = match args.workload {
+        Workload::Append => (total.puts.len(), args.value_size),
+        Workload::Reserve => (args.clients.into(), 0),
+        _ => (args.keys.into(), args.value_size),
+    };
     let mut text = format!(
-        "{} for {:.1} s: {} clients, {} keys, {} bytes{}\n",
-        match args.workload {
-            Workload::Put => "put",
-            Workload::Get => "get",
-            Workload::Mix => "mix",
-            Workload::Activity => "activity",
-        },
-        seconds,
+        "{} for {seconds:.1} s: {} clients, {keys} keys, {value_bytes} bytes{}\n",
+        args.workload.name(),
         args.clients,
-        args.keys,
-        args.value_size,
         args.rate
             .map_or_else(|| ", closed loop".to_owned(), |rate| format!(", open loop at {rate}/s")),
     );
     let ms = |us: u64| us as f64 / 1_000.0;
     let mut kinds = serde_json::Map::new();
-    for (name, histogram) in [("put", &total.puts), ("get", &total.gets)] {
+    let written = if args.workload == Workload::Reserve {
+        "reserve"
+    } else {
+        "put"
+    };
+    for (name, histogram) in [(written, &total.puts), ("get", &total.gets)] {
         if histogram.is_empty() {
             continue;
         }
@@ -613,8 +667,8 @@ fn report(
         }
     }
     let json = json!({
-        "schema": "isx.bench/1", "seconds": seconds, "clients": args.clients, "keys": args.keys,
-        "valueBytes": args.value_size, "rate": args.rate, "kinds": kinds, "longestGapUs": gap_us, "wrongDocuments": total.foreign,
+        "schema": "isx.bench/1", "seconds": seconds, "workload": args.workload.name(), "clients": args.clients, "keys": keys,
+        "valueBytes": value_bytes, "rate": args.rate, "kinds": kinds, "longestGapUs": gap_us, "wrongDocuments": total.foreign,
         "errors": {"refused": total.refused, "unknown": total.unknown, "unreachable": total.unreachable,
                    "timedOut": total.timed_out, "other": total.other},
         "cpuUsPerRequest": {"servers": local.then(|| per(server_us)), "client": per(own_us)},

@@ -3,6 +3,7 @@ mod document;
 pub(crate) mod load;
 mod measures;
 mod own;
+mod pool;
 mod soak;
 
 use std::path::PathBuf;
@@ -12,9 +13,23 @@ use crate::error::{Committed, CtlError};
 use crate::{dev, exit, link};
 use isx_client::Client;
 use isx_client::context::Contexts;
-use load::{BenchArgs, Outcome, Services};
+use load::{BenchArgs, Outcome, Services, Workload};
 
 pub(crate) async fn run(env: &Environment, args: &BenchArgs) -> Ended {
+    let (is_reserve, is_append) = (args.workload == Workload::Reserve, args.workload == Workload::Append);
+    let unfit = [
+        ("--service=", is_reserve && args.service.is_some()),
+        ("--verify", is_reserve && args.verify),
+        ("--preload", (is_reserve || is_append) && args.preload),
+    ];
+    if let Some((flag, _)) = unfit.iter().find(|(_, is_unfit)| *is_unfit) {
+        let text = format!(
+            "--workload {} takes no {}",
+            args.workload.name(),
+            flag.trim_end_matches('=')
+        );
+        return Err(CtlError::new(exit::USAGE, text).next(env.again(&[flag], &[])));
+    }
     let (context, local) = place(env)?;
     if local.is_none() {
         let stays = match &args.service {
@@ -37,7 +52,7 @@ pub(crate) async fn run(env: &Environment, args: &BenchArgs) -> Ended {
         }
         None => {
             let services = own::new_names();
-            let measured = match own::create(&client, args, &services).await {
+            let measured = match own::create(env, &client, args, &services).await {
                 Ok(()) => measure(env, &client, args, &services, &servers).await,
                 Err(error) => Err(error),
             };

@@ -7,12 +7,15 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::load::{BenchArgs, Services, Workload};
-use crate::command::service::create::{cuts, make};
+use crate::command::schema::apply_text;
+use crate::command::service::create::{Order, cuts, hashed_cuts, make};
 use crate::command::service::drop::{ask_drop, until_dropped};
+use crate::environment::Environment;
 use crate::error::{Committed, CtlError};
 use crate::exit;
 use isx_client::{Client, ListQuery};
 use isx_protocol::id::RequestId;
+use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::shard_map::Membership;
 
 /// Services for a load that names none: new ones with unused names.
@@ -28,13 +31,18 @@ pub(super) fn new_names() -> Services {
 /// Those of the services that the load needs.
 fn wanted<'a>(args: &BenchArgs, services: &'a Services) -> Vec<&'a str> {
     match args.workload {
-        Workload::Activity => vec![&services.main, &services.receivers],
-        Workload::Put | Workload::Get | Workload::Mix => vec![&services.main],
+        Workload::Activity | Workload::Reserve => vec![&services.main, &services.receivers],
+        Workload::Put | Workload::Get | Workload::Mix | Workload::Append => vec![&services.main],
     }
 }
 
 /// Makes the services, with three copies of each shard where there are as many nodes.
-pub(super) async fn create(client: &Client, args: &BenchArgs, services: &Services) -> Result<(), CtlError> {
+pub(super) async fn create(
+    env: &Environment,
+    client: &Client,
+    args: &BenchArgs,
+    services: &Services,
+) -> Result<(), CtlError> {
     let nodes = client.map().await?.nodes;
     let members = nodes
         .iter()
@@ -42,14 +50,19 @@ pub(super) async fn create(client: &Client, args: &BenchArgs, services: &Service
         .count();
     let replicas = if members < 3 { 1 } else { 3 };
     for service in wanted(args, services) {
-        make(
-            client,
-            service,
-            replicas,
-            cuts(service, args.presplit, Vec::new()),
-            false,
-        )
-        .await?;
+        let cuts = match args.key_order {
+            Order::Ordered => cuts(service, args.presplit, Vec::new()),
+            Order::Hashed => hashed_cuts(service, args.presplit),
+        };
+        make(client, service, replicas, cuts, false).await?;
+    }
+    if args.workload == Workload::Reserve {
+        let new = NewSchema {
+            service: services.receivers.clone(),
+            text: super::pool::schema(&services.receivers),
+            expected: 0,
+        };
+        apply_text(env, client, new, "isxctl bench".to_owned()).await?;
     }
     Ok(())
 }

@@ -1,0 +1,55 @@
+//! `--workload reserve`: many requesters take amounts from one pool.
+use std::time::{Duration, Instant};
+
+use super::load::Services;
+use isx_client::{Client, ClientError};
+use isx_protocol::key::Position;
+use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::tentative::{Stage, Tentative};
+
+/// The key of the entity that has the pool.
+const HOLDER: &str = "pool";
+/// Between two looks at whether the holder has answered.
+const LOOK_EVERY: Duration = Duration::from_millis(2);
+
+/// The schema of the holder's service.
+pub(super) fn schema(service: &str) -> String {
+    format!("service = \"{service}\"\n\n[fields]\nbudget = {{ type = \"integer\" }}\n\n[pool.budget]\n")
+}
+
+/// Makes the holder, with more than any run can take.
+pub(super) async fn fill(client: &Client, services: &Services) -> Result<(), ClientError> {
+    let budget = r#"{"budget":1000000000000}"#;
+    client.put(&services.receivers, HOLDER, budget).await.map(drop)
+}
+
+/// Reserves an amount, waits until it is set aside, and confirms it. Messages of a pair are applied in order, so the answer to the requester's next
+/// reservation shows that the holder has applied this confirmation.
+pub(super) async fn take(client: &Client, services: &Services, requester: &str) -> Result<(), ClientError> {
+    let (service, holder) = (&services.main, Position::new(&services.receivers, HOLDER));
+    let reserve = Tentative::Reserve {
+        holder: holder.clone(),
+        resource: "budget".to_owned(),
+        amount: 1,
+        ttl_ms: 60_000,
+    };
+    let written = client.change(service, requester, Change::Tentative(reserve)).await?;
+    let operation = written.sent.iter().find_map(|sent| sent.operation).unwrap_or_default();
+    let (service, key) = (service.clone(), requester.to_owned());
+    let (look, began) = (Request::Operations { service, key }, Instant::now());
+    while began.elapsed() < client.timeout() {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Response::Operations(all) = client.request(look.clone()).await? else {
+            break;
+        };
+        if !all
+            .iter()
+            .any(|known| (known.operation, known.stage) == (operation, Stage::Asked))
+        {
+            break;
+        }
+    }
+    // Refused unless the amount was set aside.
+    let confirm = Change::Tentative(Tentative::Confirm { holder, operation });
+    client.change(&services.main, requester, confirm).await.map(drop)
+}
