@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures what metrics, sampling, open consoles and HTTP cost, in pairs that take turns.
 
-    ISX_BIN=target/release benches/reach.py switches|console|http [PAIRS [SECONDS]]
+    ISX_BIN=target/release benches/reach.py metrics|sampling|console|http [PAIRS [SECONDS]]
 
 `http` needs wrk. Each line has the medians of both sides, and the median and quartiles of the pairs' ratios.
 """
@@ -20,6 +20,7 @@ import cluster
 
 what, pairs, seconds = sys.argv[1:] + ["9", "3"][len(sys.argv) - 2:]
 KEYS = 10_000
+SWITCHES = {"metrics": "ISX_TELEMETRY_REQUEST_METRICS", "sampling": "ISX_TELEMETRY_SAMPLING"}
 
 
 def compare(title, base, other):
@@ -40,26 +41,32 @@ def cpu(local, workload):
     return bench(local, workload)["cpuUsPerRequest"]["servers"]
 
 
-def switches(local):
-    """One cluster, restarted for each run: two clusters side by side have differed by half without a reason in isx."""
+def switch(local, setting):
+    """Two nodes of one cluster take turns at leading all shards, and one of them has the setting off. Halfway they change roles.
+
+    A machine's speed drifts within seconds, so the two sides of a pair must lie closer together than a restart allows.
+    """
     local.sh("isxctl cluster set --auto-split false --auto-rebalance false --yes")
     bench(local, "put", "--preload")
-    settings = {"all on": "", "metrics": "ISX_TELEMETRY_REQUEST_METRICS=false", "sampling": "ISX_TELEMETRY_SAMPLING=false"}
-    runs = {}
-    for turn in range(int(pairs)):
-        for name in (list(settings) * 2)[turn % 3:][:3]:
-            local.sh(f"isxctl dev down; {settings[name]} isxctl dev up")
-            lead_all(local)
-            for workload in ("put", "get"):
-                runs.setdefault((name, workload), []).append(cpu(local, workload))
-    for (name, workload), off in runs.items():
-        if settings[name]:
-            report(f"CPU us per {workload}, {name} off -> on", list(zip(off, runs["all on", workload])))
+    rows = {"get": [], "put": []}
+    for off, on in (("n1", "n2"), ("n2", "n1")):
+        for node, value in ((off, "false"), (on, "true")):
+            local.sh(f"isxctl dev kill {node}; {setting}={value} isxctl dev start {node}")
+        for workload, found in rows.items():
+            def led_by(node):
+                lead_all(local, node)
+                return cpu(local, workload)
+
+            led_by(off), led_by(on)
+            for turn in range(int(pairs) // 2):
+                found.append((led_by(off), led_by(on)) if turn % 2 else (led_by(on), led_by(off))[::-1])
+    for workload, found in rows.items():
+        report(f"CPU us per {workload}, {setting} false -> true", found)
 
 
-def lead_all(local):
+def lead_all(local, node="n1"):
     """Who leads changes the cost more than what is measured here."""
-    local.sh("for shard in $(isxctl shard list --service campaign -o name); do isxctl shard lead $shard --on n1 --pin 1h; done")
+    local.sh(f"for shard in $(isxctl shard list --service campaign -o name); do isxctl shard lead $shard --on {node} --pin 1h; done")
 
 
 def console(local):
@@ -115,4 +122,7 @@ def over_http(local):
 
 
 with cluster.running() as started:
-    {"switches": switches, "console": console, "http": over_http}[what](started)
+    if what in SWITCHES:
+        switch(started, SWITCHES[what])
+    else:
+        {"console": console, "http": over_http}[what](started)
