@@ -652,7 +652,7 @@ impl Driver {
         };
         self.complete_status(&mut response);
         if let Some(timed) = timed {
-            response = self.ends(timed, &session, response);
+            self.ends(timed, &session, &mut response);
         }
         let frame = ResponseFrame { tag, response, hint };
         if session.answer(&self.shared.counters, &frame) == Appended::First {

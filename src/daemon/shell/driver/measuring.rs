@@ -16,7 +16,7 @@ use isx_core::shares::Held;
 use isx_core::time::{Span, Time};
 use isx_protocol::inspection::{SLOW_MS, SlowRequest};
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, RequestFrame, Response};
+use isx_protocol::request::{NodeStatus, Request, RequestFrame, Response};
 use isx_protocol::target::Target;
 
 /// What only the driver counts.
@@ -27,8 +27,8 @@ pub(super) struct Measured {
     /// The last wait for a turn, and the last time until an answer.
     waited: Observation,
     took: Observation,
-    /// The service and the kind of the last request, which are mostly those of the next one.
-    last: Option<(String, Kind)>,
+    /// The service, the verb and the series of the last request, which are mostly those of the next one.
+    last: Option<(String, &'static str, Series)>,
     /// Requests of the round under way, in order. Most reads are answered in their round and in this order, and never get into their
     /// session's table.
     begun: VecDeque<(SessionId, u64, Timed)>,
@@ -58,13 +58,6 @@ impl Measured {
     }
 }
 
-/// What is the same for all requests of one verb to one service.
-#[derive(Clone, Copy)]
-struct Kind {
-    verb: &'static str,
-    series: Series,
-}
-
 /// A request that has no answer yet.
 pub(super) struct Timed {
     series: Series,
@@ -77,6 +70,18 @@ pub(super) struct Timed {
     is_range: bool,
     is_write: bool,
     wants_metrics: Option<Format>,
+}
+
+impl Timed {
+    fn sample(&self, position: Position, response: &Response, now: Time) -> Sample {
+        Sample {
+            position,
+            is_range: self.is_range,
+            is_write: self.is_write,
+            bytes: self.bytes.saturating_add(response_bytes(response) as u32),
+            took_us: u32::try_from(micros(self.arrived, now)).unwrap_or(u32::MAX),
+        }
+    }
 }
 
 /// What callers hold of a node, under the names that it has for who monitors it.
@@ -118,7 +123,7 @@ impl Driver {
         let request = &frame.request;
         let (service, verb) = (service_of(request), request.counter());
         let series = match &self.measured.last {
-            Some((last, kind)) if std::ptr::eq(kind.verb, verb) && last == service => kind.series,
+            Some((of, last, series)) if std::ptr::eq(*last, verb) && of == service => *series,
             _ => self.series(service, verb),
         };
         let timed = Timed {
@@ -149,9 +154,9 @@ impl Driver {
         let series = self.measured.requests.series(service, verb, exists);
         // A service that is not there may be made.
         if is_own {
-            let (mut name, _) = self.measured.last.take().unzip();
-            service.clone_into(name.get_or_insert_default());
-            self.measured.last = name.zip(Some(Kind { verb, series }));
+            let (of, last, its) = self.measured.last.get_or_insert_with(|| (String::new(), verb, series));
+            service.clone_into(of);
+            (*last, *its) = (verb, series);
         }
         series
     }
@@ -195,15 +200,18 @@ impl Driver {
     }
 
     /// A request is answered.
-    pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: Response) -> Response {
+    pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: &mut Response) {
         let took = self.measured.took.set(micros(timed.arrived, self.measured.now));
-        self.measured.requests.add(timed.series, took, &response);
+        self.measured.requests.add(timed.series, took, response);
         if let Some(position) = timed.position.take() {
-            self.sample(&timed, position, session, &response);
+            self.sample(&timed, position, session, response);
         }
-        let (Response::Status(status), Some(format)) = (&response, timed.wants_metrics) else {
-            return response;
-        };
+        if let (Response::Status(status), Some(format)) = (&*response, timed.wants_metrics) {
+            *response = self.metrics(status, format);
+        }
+    }
+
+    fn metrics(&self, status: &NodeStatus, format: Format) -> Response {
         let counters = &self.shared.counters;
         let held = HELD.map(|(what, name, help)| (name, help, self.shared.accounts.total(what)));
         let sources = Sources {
@@ -228,14 +236,7 @@ impl Driver {
         if let Some(samples) = &mut self.measured.samples
             && samples.draws()
         {
-            let sample = Sample {
-                position,
-                is_range: timed.is_range,
-                is_write: timed.is_write,
-                bytes: timed.bytes.saturating_add(response_bytes(response) as u32),
-                took_us: u32::try_from(took.0 / 1_000).unwrap_or(u32::MAX),
-            };
-            samples.add(sample, self.measured.now);
+            samples.add(timed.sample(position, response, self.measured.now), self.measured.now);
         }
     }
 
