@@ -217,7 +217,7 @@ pub(crate) async fn prepare(
     progress: &crate::screen::Progress,
 ) -> u64 {
     if args.workload == Workload::Reserve {
-        let is_refused = super::pool::fill(client, services).await.is_err();
+        let is_refused = super::pool::fill(client, &services.receivers).await.is_err();
         return u64::from(is_refused) + preload(client, args, &services.main, args.clients, progress).await;
     }
     let needs_keys = args.workload == Workload::Get && args.service.is_none();
@@ -428,7 +428,9 @@ async fn work(client: Client, shared: Arc<Shared>, number: u32) -> Worker {
             Workload::Activity => true,
         };
         let result = if args.workload == Workload::Reserve {
-            super::pool::take(&client, &shared.services, &key).await.map(|()| None)
+            super::pool::take(&client, &shared.services.main, &shared.services.receivers, &key)
+                .await
+                .map(|()| None)
         } else if put {
             let change = match args.workload {
                 Workload::Activity => send(args, &shared.services.receivers, index, counter),

@@ -1,7 +1,6 @@
 //! `--workload reserve`: many requesters take amounts from one pool.
 use std::time::{Duration, Instant};
 
-use super::load::Services;
 use isx_client::{Client, ClientError};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Request, Response};
@@ -18,24 +17,24 @@ pub(super) fn schema(service: &str) -> String {
 }
 
 /// Makes the holder, with more than any run can take.
-pub(super) async fn fill(client: &Client, services: &Services) -> Result<(), ClientError> {
+pub(super) async fn fill(client: &Client, holders: &str) -> Result<(), ClientError> {
     let budget = r#"{"budget":1000000000000}"#;
-    client.put(&services.receivers, HOLDER, budget).await.map(drop)
+    client.put(holders, HOLDER, budget).await.map(drop)
 }
 
 /// Reserves an amount, waits until it is set aside, and confirms it. Messages of a pair are applied in order, so the answer to the requester's next
 /// reservation shows that the holder has applied this confirmation.
-pub(super) async fn take(client: &Client, services: &Services, requester: &str) -> Result<(), ClientError> {
-    let (service, holder) = (&services.main, Position::new(&services.receivers, HOLDER));
+pub(super) async fn take(client: &Client, requesters: &str, holders: &str, requester: &str) -> Result<(), ClientError> {
+    let holder = Position::new(holders, HOLDER);
     let reserve = Tentative::Reserve {
         holder: holder.clone(),
         resource: "budget".to_owned(),
         amount: 1,
         ttl_ms: 60_000,
     };
-    let written = client.change(service, requester, Change::Tentative(reserve)).await?;
+    let written = client.change(requesters, requester, Change::Tentative(reserve)).await?;
     let operation = written.sent.iter().find_map(|sent| sent.operation).unwrap_or_default();
-    let (service, key) = (service.clone(), requester.to_owned());
+    let (service, key) = (requesters.to_owned(), requester.to_owned());
     let (look, began) = (Request::Operations { service, key }, Instant::now());
     while began.elapsed() < client.timeout() {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -51,5 +50,5 @@ pub(super) async fn take(client: &Client, services: &Services, requester: &str) 
     }
     // Refused unless the amount was set aside.
     let confirm = Change::Tentative(Tentative::Confirm { holder, operation });
-    client.change(&services.main, requester, confirm).await.map(drop)
+    client.change(requesters, requester, confirm).await.map(drop)
 }
