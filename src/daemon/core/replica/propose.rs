@@ -134,7 +134,7 @@ impl Replica {
     pub(super) fn is_queue_due(&self) -> bool {
         let can_wait = |queued: &Queued| matches!(queued.command, Command::Acknowledge(_));
         let is_busy = self.is_leader() && !self.proposed.is_empty();
-        !self.queue.is_empty() && !(is_busy && self.queue.iter().all(can_wait))
+        self.queue.iter().any(|queued| !is_busy || !can_wait(queued))
     }
 
     /// Followers learn from the next append or heartbeat that entities' entries are committed: no caller waits for them to apply those. A
