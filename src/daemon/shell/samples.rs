@@ -4,6 +4,7 @@
 //! of its samples, and draws half as often from then on.
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use bytes::BytesMut;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::ShardId;
 use isx_protocol::inspection::{
@@ -18,6 +19,8 @@ const FRESH_MAX: usize = 1_024;
 const FRESH_SLOTS: usize = 7;
 /// The keys of an older slot, each with [`SAMPLE_BYTES`] more. Unit: bytes.
 const OLD_BYTES_MAX: usize = 8 << 10;
+/// Unit: bytes.
+const KEYS_BYTES: usize = 16 << 10;
 const SAMPLE_BYTES: usize = size_of::<Sample>() + 16;
 
 /// One request.
@@ -28,6 +31,13 @@ pub(super) struct Sample {
     pub(super) is_write: bool,
     pub(super) bytes: u32,
     pub(super) took_us: u32,
+}
+
+impl Sample {
+    fn keep_in(&mut self, keys: &mut BytesMut) {
+        keys.extend_from_slice(&self.position.0);
+        self.position = Position(keys.split().freeze());
+    }
 }
 
 struct Slot {
@@ -46,6 +56,8 @@ pub(super) struct Samples {
     skip: u32,
     /// Requests since the last one that was drawn.
     counted: u64,
+    /// Room for the next samples' keys. Kept in their own allocations, they would pin the allocator's pages that all requests use.
+    keys: BytesMut,
     rng: fastrand::Rng,
 }
 
@@ -57,6 +69,7 @@ impl Samples {
             stride: 1,
             skip: 0,
             counted: 0,
+            keys: BytesMut::new(),
             rng: fastrand::Rng::with_seed(seed),
         }
     }
@@ -68,8 +81,12 @@ impl Samples {
     }
 
     /// Adds the request that was drawn.
-    pub(super) fn add(&mut self, sample: Sample, now: Time) {
+    pub(super) fn add(&mut self, mut sample: Sample, now: Time) {
         self.turn(now);
+        if self.keys.capacity() < sample.position.0.len() {
+            self.keys = BytesMut::with_capacity(KEYS_BYTES);
+        }
+        sample.keep_in(&mut self.keys);
         let slot = self.slots.back_mut().expect("a turn leaves one");
         slot.requests += std::mem::take(&mut self.counted);
         slot.samples.push(sample);
@@ -105,6 +122,8 @@ impl Samples {
                 bytes <= OLD_BYTES_MAX
             });
             old.samples.shrink_to_fit();
+            let mut keys = BytesMut::with_capacity(old.samples.iter().map(|sample| sample.position.0.len()).sum());
+            old.samples.iter_mut().for_each(|sample| sample.keep_in(&mut keys));
         }
     }
 
