@@ -368,13 +368,20 @@ fn finds_an_acknowledgement_before_the_sync() {
     );
 }
 
-/// A planted bug: entities forget requests whose callers may still ask again. A copy that is late is then done once more.
+/// A planted bug: entities forget requests whose callers may still ask again. A copy that is late is then done once more, and
+/// `request show` knows nothing of a write that was done.
 #[test]
 fn finds_requests_that_are_forgotten_too_early() {
     finds(
         PlantedBug::ForgetsUnanswered,
         Plan::only(&[Fault::ClientCut, Fault::Pause, Fault::SlowNode, Fault::Flap]),
-        &[Property::Once, Property::Lin, Property::Ver, Property::True],
+        &[
+            Property::Once,
+            Property::Lin,
+            Property::Ver,
+            Property::True,
+            Property::Shown,
+        ],
     );
 }
 
