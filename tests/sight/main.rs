@@ -42,11 +42,14 @@ fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
     place.until("isxctl shard hot", "c-hot", |hot| items(hot).iter().any(is_hot_key));
 
     // Slow, but not so slow that the node gives its leaderships away.
+    let began = std::time::Instant::now();
     place.sh(
         "again isxctl shard lead s-1 --on n2 --pin 1h; isxctl dev chaos slow-disk n2 --delay 100ms; puts 60 c-slow",
     );
     let is_disk = |slow: &Value| slow["mostTime"]["of"] == "n2" && slow["mostTime"]["part"] == "disk";
-    let slow = place.until("isxctl slow --min 95ms", "the disk of n2", is_disk);
+    // The real disk of a busy machine may have been slower under the load before.
+    let command = format!("isxctl slow --min 95ms --since {}s", began.elapsed().as_secs() + 2);
+    let slow = place.until(&command, "the disk of n2", is_disk);
     assert!(
         items(&slow)
             .iter()
