@@ -81,6 +81,8 @@ impl Node {
             }
             Err(error) => Err(StateError::Malformed(format!("it can't be read: {error}"))),
         };
+        // Rows that are taken back keep their memory until the next checkpoint too.
+        self.checkpoint.made(state.made() as u64);
         match applied {
             Err(StateError::Malformed(why)) if !is_shape => {
                 before.restore(replica, state, effects);
@@ -88,7 +90,6 @@ impl Node {
             }
             other => other?,
         }
-        self.checkpoint.made(state.made() as u64);
         state.commit();
         if replica.is_stalled() {
             return Ok(());
