@@ -19,7 +19,7 @@ const FRESH_MAX: usize = 1_024;
 const FRESH_SLOTS: usize = 7;
 /// The keys of an older slot, each with [`SAMPLE_BYTES`] more. Unit: bytes.
 const OLD_BYTES_MAX: usize = 8 << 10;
-/// Unit: bytes.
+/// One block for the keys of new samples. Unit: bytes.
 const KEYS_BYTES: usize = 16 << 10;
 const SAMPLE_BYTES: usize = size_of::<Sample>() + 16;
 
@@ -44,6 +44,14 @@ struct Slot {
     began: Time,
     requests: u64,
     samples: Vec<Sample>,
+}
+
+impl Slot {
+    /// Lets go of the blocks that also hold the keys of dropped samples.
+    fn pack_keys(&mut self) {
+        let mut keys = BytesMut::with_capacity(self.samples.iter().map(|sample| sample.position.0.len()).sum());
+        self.samples.iter_mut().for_each(|sample| sample.keep_in(&mut keys));
+    }
 }
 
 /// The samples of one node.
@@ -92,6 +100,7 @@ impl Samples {
         slot.samples.push(sample);
         if slot.samples.len() >= FRESH_MAX {
             slot.samples.retain(|_| self.rng.bool());
+            slot.pack_keys();
             self.stride = self.stride.saturating_mul(2);
         }
         self.skip = self.rng.u32(..=(self.stride - 1).saturating_mul(2));
@@ -122,8 +131,7 @@ impl Samples {
                 bytes <= OLD_BYTES_MAX
             });
             old.samples.shrink_to_fit();
-            let mut keys = BytesMut::with_capacity(old.samples.iter().map(|sample| sample.position.0.len()).sum());
-            old.samples.iter_mut().for_each(|sample| sample.keep_in(&mut keys));
+            old.pack_keys();
         }
     }
 
