@@ -343,7 +343,12 @@ fn finds_on(engine: Engine, seeds: u64, bug: PlantedBug, plan: Plan, nodes: usiz
 fn search(bug: PlantedBug, count: u64, properties: &[Property], options: impl Fn(u64) -> Options) {
     let thread = std::thread::current();
     let test = thread.name().expect("a test's thread has its name");
-    let found = bugs::search(&format!("{bug:?}"), test, count, |seed| Options {
+    let passed: &[Property] = match bug {
+        // These may notice a forgotten request first. That does not show that a doubled write would be noticed.
+        PlantedBug::ForgetsUnanswered => &[Property::Shown, Property::NoFail],
+        _ => &[],
+    };
+    let found = bugs::search_past(passed, &format!("{bug:?}"), test, count, |seed| Options {
         bug,
         ..options(seed)
     });
@@ -368,20 +373,13 @@ fn finds_an_acknowledgement_before_the_sync() {
     );
 }
 
-/// A planted bug: entities forget requests whose callers may still ask again. A copy that is late is then done once more, and
-/// `request show` knows nothing of a write that was done.
+/// A planted bug: entities forget requests whose callers may still ask again. A copy that is late is then done once more.
 #[test]
 fn finds_requests_that_are_forgotten_too_early() {
     finds(
         PlantedBug::ForgetsUnanswered,
         Plan::only(&[Fault::ClientCut, Fault::Pause, Fault::SlowNode, Fault::Flap]),
-        &[
-            Property::Once,
-            Property::Lin,
-            Property::Ver,
-            Property::True,
-            Property::Shown,
-        ],
+        &[Property::Once, Property::Lin, Property::Ver, Property::True],
     );
 }
 

@@ -27,6 +27,17 @@ pub fn search(
     count: u64,
     options: impl Fn(u64) -> Options,
 ) -> Option<(Option<Property>, String)> {
+    search_past(&[], bug, runs, count, options)
+}
+
+/// The same, where a failure of one of the `passed` properties is not enough.
+pub fn search_past(
+    passed: &[Property],
+    bug: &str,
+    runs: &str,
+    count: u64,
+    options: impl Fn(u64) -> Options,
+) -> Option<(Option<Property>, String)> {
     let (name, updates) = (format!("| `{bug}` | `{runs}` | "), variable("ISX_UPDATE", 0) == 1);
     let known = with_rows(|rows| {
         rows.iter()
@@ -41,7 +52,8 @@ pub fn search(
     let (seed, (broken, text)) = first
         .into_iter()
         .chain(seeds)
-        .find_map(|seed| Some((seed, outcome(&options(seed)).err()?)))?;
+        .filter_map(|seed| Some((seed, outcome(&options(seed)).err()?)))
+        .find(|(_, (broken, _))| broken.is_none_or(|property| !passed.contains(&property)))?;
     let row = format!(
         "{name}{} | {seed} |\n",
         broken.map_or("an assertion".to_owned(), |property| property.to_string())
