@@ -534,6 +534,8 @@ const CHUNK_ROWS: usize = 128;
 
 #[cfg(test)]
 mod tests {
+    use super::super::runs::{block_key, section};
+    use super::super::sections::SectionWriter;
     use super::*;
 
     #[test]
@@ -560,10 +562,11 @@ mod tests {
 
     /// Blocks of all sizes come and go, so that redb moves them and uses their pages again.
     #[test]
-    fn shortcuts_lead_to_nearly_all_blocks() {
+    fn shortcuts_lead_to_nearly_all_blocks_and_never_to_another_one() {
         let shortcuts = Shortcuts::new(redb::backends::InMemoryBackend::new(), None, 64 << 10);
         let file = File::watched(&Database::builder(), shortcuts).expect("made");
-        let key = |n: usize| Bytes::from(format!("block {:04}", n * 7 % 1_000));
+        let start = |n: usize| format!("block {:04}", n * 7 % 1_000);
+        let key = |n: usize| block_key(1, start(n).as_bytes());
         let value = |n: usize| vec![n as u8; n * 131 % 8_100];
         for first in (0..1_000).step_by(100) {
             let written = file.write(true, |tables| {
@@ -577,8 +580,15 @@ mod tests {
         }
         let view = file.view(Table::Blocks).expect("there");
         let found = |&n: &usize| {
-            let part = value(n).len() / 3..value(n).len();
-            let found = view.part(&key(n), part.clone(), |read| (*read == value(n)[part]).then_some(()));
+            let (block, mut list) = (value(n), SectionWriter::default());
+            let (first, second) = block.split_at(block.len() / 3);
+            list.begin(start(n).as_bytes());
+            list.cut(first, b"m");
+            list.cut(&block, b"z");
+            let found = section(&view, 1, (start(n).as_bytes(), list.list()), b"n", |_, rows| {
+                rows == second
+            });
+            assert_ne!(found, Some(false), "block {n}");
             found.is_some()
         };
         assert!((700..1_000).filter(found).count() > 290);
