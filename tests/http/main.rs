@@ -385,7 +385,15 @@ fn changes_are_followed_and_schemas_described() {
         let begun = next_event(&mut body, &mut text).await;
         assert!(begun.0.is_none() && begun.1.is_some(), "{begun:?}");
         // Once it stands at all shards, nothing is missed; before that a change may be told or lie before "now".
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        let (of, mut stands) = (cluster.client().await.cluster(), begun.1);
+        let is_unread = |token: &str| {
+            isx_protocol::change::Cursor::from_token(token, of)
+                .expect("a token")
+                .has_unread()
+        };
+        while stands.as_deref().is_none_or(is_unread) {
+            stands = next_event(&mut body, &mut text).await.1;
+        }
         let keys = ["a", "k", "z"];
         let mut token = None;
         for key in keys {
