@@ -23,7 +23,7 @@ use crate::{dev, exit};
 use faults::{ChaosArgs, TimeArgs};
 use isx_client::{Client, ConnectOptions};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
-use isx_protocol::request::Request;
+use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 use isx_protocol::token::Allowed;
 use place::{DevPlace, directory, lead};
@@ -485,11 +485,19 @@ async fn wait_until_serving(
             .collect();
         let without_leader = |shard: &&ShardDescriptor| !led.contains(&shard.id);
         let leaderless: Vec<&ShardDescriptor> = map.shards.iter().filter(without_leader).collect();
+        let mut unaware = Vec::new();
         if !map.shards.is_empty()
             && statuses.iter().all(|(node, s)| s.is_ok() || !is_own(node.id))
             && leaderless.is_empty()
         {
-            return Ok(client.clone());
+            unaware = without_map(
+                client,
+                statuses.iter().map(|(node, _)| node).filter(|node| is_own(node.id)),
+            )
+            .await;
+            if unaware.is_empty() {
+                return Ok(client.clone());
+            }
         }
         if Instant::now() > deadline {
             let silent = statuses
@@ -500,7 +508,7 @@ async fn wait_until_serving(
                 .take(NAMED_SHARDS)
                 .map(|shard| format!("shard {} has no leader", shard.id));
             let mut error = CtlError::new(exit::UNREACHABLE, "the cluster started and does not serve yet");
-            error.causes = silent.chain(waiting).collect();
+            error.causes = silent.chain(waiting).chain(unaware).collect();
             if has_started {
                 error = error.after_what_was_done();
             }
@@ -512,6 +520,17 @@ async fn wait_until_serving(
         let _ = client.map().await;
         tokio::time::sleep(pause_after(asked.elapsed())).await;
     }
+}
+
+/// A line for each node that has not heard from the directory yet. A command that asked it first would find no service.
+async fn without_map(client: &Client, nodes: impl Iterator<Item = &NodeInfo>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for node in nodes {
+        if !matches!(client.ask(node.id, Request::Map).await, Ok(Response::Map(map)) if map.version > 0) {
+            lines.push(format!("{} has not heard from the directory", node.name));
+        }
+    }
+    lines
 }
 
 fn down(env: &Environment, wipe: bool, place: &DevPlace) -> Ended {
