@@ -192,9 +192,7 @@ fn of_open(error: &OpenError) -> u8 {
         | OpenError::Format { .. }
         | OpenError::Earlier { .. }
         | OpenError::LogBehind { .. } => exit::CONFIG,
-        OpenError::Damaged { .. } | OpenError::Row { .. } | OpenError::Create { .. } | OpenError::Upgrade { .. } => {
-            exit::DISK
-        }
+        OpenError::Damaged { .. } | OpenError::Row { .. } | OpenError::Create { .. } => exit::DISK,
     }
 }
 

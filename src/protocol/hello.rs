@@ -7,9 +7,9 @@ use super::id::{ClusterId, NodeId};
 /// ALPN of every isx connection.
 pub const ALPN: &[u8] = b"isx/1";
 /// Oldest protocol version this build speaks.
-pub const PROTOCOL_OLDEST: u32 = 2;
+pub const PROTOCOL_OLDEST: u32 = 3;
 /// Newest protocol version this build speaks.
-pub const PROTOCOL_NEWEST: u32 = 2;
+pub const PROTOCOL_NEWEST: u32 = 3;
 /// What log entries and messages this build may produce; raised by an operator's command only.
 pub const FEATURE_LEVEL: u32 = 1;
 

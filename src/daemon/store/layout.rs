@@ -57,6 +57,8 @@ pub(super) enum Table {
     Filters = 7,
 }
 
+/// In front of each value of a table. Unit: bytes.
+pub(super) const CHECKSUM_BYTES: usize = 4;
 /// One more than the highest number of a table. Unit: tables.
 pub(super) const TABLES: usize = 8;
 
@@ -156,9 +158,9 @@ pub(super) fn number_key(number: u64) -> Bytes {
 }
 
 /// The format this build writes.
-pub(super) const FORMAT: u32 = 4;
+pub(super) const FORMAT: u32 = 5;
 /// The oldest format it reads.
-pub(super) const FORMAT_OLDEST: u32 = 3;
+pub(super) const FORMAT_OLDEST: u32 = 5;
 pub(super) const FORMAT_KEY: Bytes = Bytes::from_static(b"format");
 pub(super) const LEVELS_KEY: Bytes = Bytes::from_static(b"levels");
 pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(b"checkpoint");

@@ -17,7 +17,7 @@ use super::staging::Staging;
 use super::state::Store;
 use super::tables::File;
 use super::writer::{StateWriter, Written};
-use super::{FileKind, OpenError, merge, segments, upgrade};
+use super::{FileKind, OpenError, merge, segments};
 use isx_core::state::{Recovered, StoreIdentity};
 use isx_protocol::codec;
 use isx_protocol::id::{ClusterId, NodeId};
@@ -187,8 +187,6 @@ pub(super) fn assemble(
     };
     let life = match expected {
         Some(_) => {
-            let path = files.state.clone();
-            upgrade::mark(&state).map_err(|source| OpenError::Upgrade { path, source })?;
             generation += 1;
             read.index.note_generation(generation);
             begin_life(&state, generation, &files.state)?

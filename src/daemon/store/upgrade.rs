@@ -1,12 +1,11 @@
-//! Stores of earlier formats. Format 3 becomes format 4. Older ones are refused as they are.
+//! Stores of earlier formats are refused as they are, with the way out.
 //!
-//! Builds with different encodings of rows and log entries all wrote format 2, so no conversion of such a file can be trusted.
+//! Format 5 packs head rows in another way. A node can't convert its own: replicas have checkpointed at different places of the log, and the
+//! entries behind those places must have the same outcome on all of them.
 use std::path::Path;
 
 use super::OpenError;
-use super::layout::{Cause, FORMAT, FORMAT_KEY, Table};
 use super::paths::exists;
-use super::tables::File;
 
 /// The log of builds before `log.wal`.
 const OLD_LOG: &str = "log.redb";
@@ -20,19 +19,12 @@ pub(super) fn refuse_old_log(dir: &Path, log: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// Gives a state file this build's format number. Format 4 differs from 3 only in that two merges may be under way.
-pub(super) fn mark(file: &File) -> Result<(), Cause> {
-    let format = FORMAT.to_le_bytes();
-    if file.view(Table::About)?.get(&FORMAT_KEY)?.as_deref() == Some(&format) {
-        return Ok(());
-    }
-    file.write(true, |tables| tables.put(Table::About, &FORMAT_KEY, &format))
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use super::super::layout::{FORMAT, FORMAT_KEY, Table};
+    use super::super::tables::File;
     use super::super::tests::CHECK;
     use super::super::{FileKind, open};
     use super::*;
@@ -57,8 +49,8 @@ mod tests {
             });
             written.expect("written");
             let expected = match (format, open(dir, CHECK).map(drop)) {
-                (..3, Err(OpenError::Earlier { .. })) => format,
-                (3..=FORMAT, Ok(())) => FORMAT,
+                (..FORMAT, Err(OpenError::Earlier { .. })) => format,
+                (FORMAT, Ok(())) => FORMAT,
                 (_, Err(OpenError::Format { .. })) if format > FORMAT => format,
                 other => panic!("{other:?}"),
             };
