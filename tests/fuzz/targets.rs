@@ -8,7 +8,6 @@ use bytes::{Bytes, BytesMut};
 use isx::daemon::config::Config;
 use isx::daemon::core::command::{Command, Payload};
 use isx::daemon::core::entity::effects::NoRules;
-use isx::daemon::core::entity::head::Head;
 use isx::daemon::core::entity::machine::{self, Context, Delta};
 use isx::daemon::core::entity::message::{Letter, Parked, Partner, Rejections, Source};
 use isx::daemon::core::state::{State, StateError, Undo};
@@ -56,7 +55,7 @@ pub fn targets() -> Vec<Target> {
         decoded::<SnapshotReply>("snapshot reply"),
         decoded::<SnapshotPart>("snapshot part"),
         decoded::<Payload>("log entry"),
-        decoded::<Head>("head row"),
+        with("head row", |bytes| drop(machine::decode_head(b"", bytes)), 16),
         decoded::<Letter>("outbox row"),
         decoded::<Parked>("parked row"),
         decoded::<Partner>("partner row"),

@@ -68,7 +68,7 @@ impl Subject {
             );
             let head = self.head_mut();
             if head.version > 0 {
-                head.past = past::with(&head.past, &past::current(head));
+                past::keep_current(head);
             }
             head.version += 1;
             head.updated_ms = context.wall_ms;

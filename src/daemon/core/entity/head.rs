@@ -2,14 +2,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::state::StateError;
-use isx_protocol::change::How;
-use isx_protocol::codec::{self, CodecError};
+use isx_protocol::change::{How, Version};
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 
 /// An entity's first row. A deleted entity keeps one, without document: its version must never repeat.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Head {
     /// Grows with each write; 0 for an entity that was never there (a refused request is remembered all the same).
     pub version: u64,
@@ -31,8 +29,8 @@ pub struct Head {
     pub schema: SchemaMark,
     /// How the current version was made; by which request is in `requests`.
     pub how: How,
-    /// What is remembered of the versions before it, see `past`.
-    pub past: Bytes,
+    /// What is remembered of the versions before it, oldest first; see `past`.
+    pub past: Vec<Version>,
     /// When the entity ends by itself.
     pub expires: Option<Expiry>,
     /// As it was put.
@@ -40,7 +38,7 @@ pub struct Head {
 }
 
 /// Which schema a document was judged by; all zero: none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SchemaMark {
     /// The service's version.
     pub version: u64,
@@ -49,7 +47,7 @@ pub struct SchemaMark {
 }
 
 /// When an entity ends by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expiry {
     /// By the shard's clock. Unit: ms.
     pub due_ms: u64,
@@ -74,24 +72,4 @@ pub struct Remembered {
     pub wall_ms: u64,
     /// The shard's clock then. Unit: ms.
     pub shard_time_ms: u64,
-}
-
-impl Head {
-    /// As a row's value.
-    pub fn encode(&self) -> Bytes {
-        codec::encode_about(
-            self,
-            self.document.len() + self.past.len() + 64 * (self.requests.len() + 2),
-        )
-    }
-
-    /// From a row's value.
-    pub fn decode(value: &[u8]) -> Result<Self, CodecError> {
-        codec::decode(value)
-    }
-}
-
-/// A head row's value. Rows carry checksums, so one that does not decode was written by a broken or newer isx.
-pub fn decode_head(row: &[u8], value: &[u8]) -> Result<Head, StateError> {
-    Head::decode(value).map_err(|error| StateError::Malformed(format!("row {}: {error}", row.escape_ascii())))
 }

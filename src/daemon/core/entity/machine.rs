@@ -13,11 +13,11 @@ use bytes::Bytes;
 pub use super::context::{Context, Delta};
 use super::draft::{self, Draft, Lasts, Stop, patched, refuse};
 use super::effects::Rules;
-pub use super::head::decode_head;
 use super::head::{Head, Remembered};
 use super::index;
 use super::message::read_row;
 use super::outbox;
+pub use super::packing::{decode_current, decode_head};
 use super::past;
 use super::subject::Subject;
 use super::tentative;
@@ -130,7 +130,7 @@ pub fn recall(
 pub fn read(position: &Position, state: &dyn State) -> Result<Option<Entity>, StateError> {
     let row = row_key(position, RowKind::Head, &[]);
     let Some(value) = state.get(&row)? else { return Ok(None) };
-    Ok(entity(decode_head(&row, &value)?))
+    Ok(entity(decode_current(&row, &value)?))
 }
 
 /// What a head row means to a reader.
@@ -156,11 +156,8 @@ pub fn history(position: &Position, state: &dyn State) -> Result<Vec<Version>, S
     if head.version == 0 {
         return Ok(Vec::new());
     }
-    let mut versions =
-        past::all(&head.past).map_err(|error| StateError::Malformed(format!("row {}: {error}", row.escape_ascii())))?;
-    versions.push(past::current(&head));
-    versions.reverse();
-    Ok(versions)
+    let current = past::current(&head);
+    Ok([current].into_iter().chain(head.past.into_iter().rev()).collect())
 }
 
 /// What became of a request, if it is still remembered.

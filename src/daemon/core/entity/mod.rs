@@ -10,6 +10,7 @@ pub(super) mod index;
 pub mod machine;
 pub mod message;
 pub mod outbox;
+mod packing;
 pub mod pair;
 pub mod pool;
 pub mod schema;

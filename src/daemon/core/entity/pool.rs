@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::draft::Draft;
 use super::effects::Rules;
-use super::head::decode_head;
 use super::message::read_row;
+use super::packing::decode_head;
 use super::tentative::{self, Reservation, SUMS, Sums};
 use super::timer;
 use crate::budget::Budgeted;

@@ -245,7 +245,7 @@ impl World {
             .rows
             .0
             .get(&row)
-            .map(|value| super::head::Head::decode(value).expect("a head"));
+            .map(|value| super::packing::decode_head(&row, value).expect("a head"));
         head.map_or(0, |head| head.version)
     }
 }

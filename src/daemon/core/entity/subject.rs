@@ -3,7 +3,8 @@ use bytes::Bytes;
 
 use super::context::{Context, Delta};
 use super::draft::Draft;
-use super::head::{Head, decode_head};
+use super::head::Head;
+use super::packing::decode_head;
 use crate::state::{State, StateError};
 use isx_protocol::key::{Position, RowKind, row_key};
 

@@ -120,7 +120,7 @@ impl Reader<'_> {
         let head = self
             .rows
             .get(&row)?
-            .map(|value| machine::decode_head(&row, &value))
+            .map(|value| machine::decode_current(&row, &value))
             .transpose()?;
         let expires = head.as_ref().and_then(|head| head.expires);
         let mut entity = head.and_then(machine::entity);
@@ -193,7 +193,7 @@ impl Reader<'_> {
             if !is_head {
                 return ControlFlow::Continue(());
             }
-            let entity = match machine::decode_head(row, value) {
+            let entity = match machine::decode_current(row, value) {
                 Ok(head) => machine::entity(head),
                 Err(error) => {
                     bad = Some(error);

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::Payload;
 use crate::directory::DirectoryCommand;
-use crate::entity::head::Head;
 use crate::entity::message::{Letter, Parked, Partner, Rejections, Source};
 use crate::entity::schema::{self, ChildRow};
 use crate::entity::tentative::{self, Reservation};
@@ -60,7 +59,6 @@ fn types() -> Vec<Type> {
         of::<message::SnapshotReply>(),
         of::<message::SnapshotPart>(),
         of::<Payload>(),
-        of::<Head>(),
         of::<Letter>(),
         of::<Parked>(),
         of::<Partner>(),
