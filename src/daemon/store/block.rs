@@ -1,13 +1,17 @@
 //! Rows that lie next to each other, in one value of the table of blocks.
 //!
-//! `(key length: u16 | value length + 1, or 0 for a removal: u32 | key | value)* | end | end length: u16`, all little-endian. A block covers
-//! all keys from its own on up to `end`, where the next one begins: so a block that is missing is missed.
+//! ```text
+//! row     key length: u16 | value length + 1, or 0 for a removal: u32 | key | value
+//! block   (row | seal: u32)* | end | end length: u16
+//! ```
+//! All little-endian. A block covers all keys from its own on up to `end`, where the next one begins: so a block that is missing is missed.
+//! Rows in memory have no seal.
 use bytes::Bytes;
 
 /// A row, or that there is none.
 pub(super) type Entry = (Bytes, Option<Bytes>);
 
-/// Adds a row to what will be a block.
+/// Adds a row without a seal.
 ///
 /// # Panics
 /// If the key is longer than any row's.
@@ -36,7 +40,7 @@ pub(super) fn close(block: &mut Vec<u8>, end: &[u8]) {
 }
 
 /// What a block's rows and end take apart from their keys and values. Unit: bytes.
-const ROW_BYTES: usize = 6;
+pub(super) const ROW_BYTES: usize = 6;
 pub(super) const END_BYTES: usize = 2;
 
 /// Rows and end of a block; `None` where it is none.
@@ -56,19 +60,86 @@ pub(super) fn next<'b>(rows: &mut &'b [u8]) -> Option<(&'b [u8], Option<&'b [u8]
     Some((key, value_length.map(|_| value)))
 }
 
-/// What a block's rows say of a key; `None` where they say nothing.
-pub(super) fn find<'b>(mut rows: &'b [u8], key: &[u8]) -> Option<Option<&'b [u8]>> {
-    while let Some((found, value)) = next(&mut rows) {
-        if found >= key {
-            return (found == key).then_some(value);
-        }
+/// A row of a block. Its seal is the row's CRC-32C mixed with the number of its run, so the row can be checked without its block, and what
+/// an earlier run left in the same place of the file does not pass for it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sealed<'b> {
+    pub(super) key: &'b [u8],
+    pub(super) value: Option<&'b [u8]>,
+    row: &'b [u8],
+    /// What the seal says that the row's checksum is.
+    checksum: u32,
+}
+
+/// Unit: bytes.
+pub(super) const SEAL_BYTES: usize = 4;
+
+impl<'b> Sealed<'b> {
+    /// Takes the next one off the front of a run's rows, without checking it.
+    pub(super) fn next(rows: &mut &'b [u8], run: u64) -> Option<Self> {
+        let all = *rows;
+        let (key, value) = next(rows)?;
+        let row = &all[..all.len() - rows.len()];
+        let (seal, rest) = rows.split_first_chunk()?;
+        *rows = rest;
+        let checksum = u32::from_le_bytes(*seal) ^ salt(run);
+        Some(Self {
+            key,
+            value,
+            row,
+            checksum,
+        })
     }
-    None
+
+    pub(super) fn is_sound(&self) -> bool {
+        crc32c::crc32c(self.row) == self.checksum
+    }
+
+    /// Adds it to a block of another run.
+    pub(super) fn copy_to(&self, block: &mut Vec<u8>, run: u64) {
+        block.extend_from_slice(self.row);
+        block.extend_from_slice(&(self.checksum ^ salt(run)).to_le_bytes());
+    }
+}
+
+/// Adds a row to what will be a block of this run.
+pub(super) fn push_sealed(block: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>, run: u64) {
+    let start = block.len();
+    push(block, key, value);
+    let seal = crc32c::crc32c(&block[start..]) ^ salt(run);
+    block.extend_from_slice(&seal.to_le_bytes());
+}
+
+/// All bits of the number count: runs of different starts differ only in the upper half.
+fn salt(run: u64) -> u32 {
+    (run.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32
+}
+
+/// A key's row among those of a block of this run.
+pub(super) fn find<'b>(mut rows: &'b [u8], run: u64, key: &[u8]) -> Option<Sealed<'b>> {
+    let found = std::iter::from_fn(|| Sealed::next(&mut rows, run)).find(|row| row.key >= key)?;
+    (found.key == key).then_some(found)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_seal_fits_only_its_row_in_its_run() {
+        let is_sound = |mut rows: &[u8], run| Sealed::next(&mut rows, run).is_some_and(|row| row.is_sound());
+        let (mut first, mut second) = (Vec::new(), Vec::new());
+        push_sealed(&mut first, b"key", Some(b"value"), 1);
+        Sealed::next(&mut &first[..], 1).expect("a row").copy_to(&mut second, 2);
+        for run in (0..100).flat_map(|start| (0..100).map(move |n| start << 32 | n)) {
+            assert_eq!((is_sound(&first, run), is_sound(&second, run)), (run == 1, run == 2));
+        }
+        for bit in 0..8 * first.len() {
+            let mut flipped = first.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(!is_sound(&flipped, 1), "bit {bit}");
+        }
+    }
 
     #[test]
     fn a_block_gives_back_its_rows_and_nothing_makes_it_panic() {
@@ -79,16 +150,17 @@ mod tests {
         ];
         let mut made = Vec::new();
         for (key, value) in &rows {
-            push(&mut made, key, value.as_deref());
+            push_sealed(&mut made, key, value.as_deref(), 1);
         }
         close(&mut made, b"d");
         let (mut left, end) = split(&made).expect("a block");
         assert_eq!(end, b"d");
-        assert_eq!(find(left, b"b"), Some(None));
-        assert_eq!(find(left, b"c"), Some(Some(&b""[..])));
-        assert_eq!(find(left, b"bb"), None);
+        let find = |rows, run, key: &[u8]| find(rows, run, key).map(|row| row.value);
+        assert_eq!(find(left, 1, b"b"), Some(None));
+        assert_eq!(find(left, 1, b"c"), Some(Some(&b""[..])));
+        assert_eq!(find(left, 1, b"bb"), None);
         let mut found = Vec::new();
-        while let Some((key, value)) = next(&mut left) {
+        while let Some(Sealed { key, value, .. }) = Sealed::next(&mut left, 1) {
             found.push((Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice)));
         }
         assert_eq!(found, rows);
@@ -98,7 +170,7 @@ mod tests {
                 other[at] = byte;
                 for block in [&other[..], &made[..at]] {
                     if let Some((mut rows, _)) = split(block) {
-                        while next(&mut rows).is_some() {}
+                        while Sealed::next(&mut rows, 1).is_some() {}
                     }
                 }
             }

@@ -4,9 +4,7 @@
 //! it has come. Pieces are not synced one by one, and a crash takes back those that were not: the file is whole after every one of them.
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::filter::{Filters, Stretch};
+use super::filter::{BloomWriter, Filters, Stretch};
 use super::layout::{Cause, LEVELS_KEY, ReadFault, Table};
 use super::levels::Levels;
 use super::runs::{LAST, MergedRows, RunWriter, Sizes, block_key};
@@ -16,18 +14,20 @@ use isx_core::slips::{Slip, slips};
 /// A base gets Bloom filters while it is smaller than so many times the memory for them.
 const FILTERED_BASE: u64 = 8;
 
-/// A merge between two syncs of the file: what it reads is as it was at the first of them.
+/// The merge that is worked on.
 pub(super) struct Merge {
     rows: MergedRows,
     writer: RunWriter,
     /// Nothing is older than what is merged: removals need not be remembered.
     is_base: bool,
+    /// All that it has done is in the file, so it may be dropped and made anew.
+    pub(super) is_cut: bool,
     sizes: Sizes,
 }
 
 impl Merge {
     /// Goes on with the merge that is under way.
-    pub(super) fn new(file: &File, levels: &mut Levels, sizes: Sizes) -> Result<Self, ReadFault> {
+    pub(super) fn new(file: &File, levels: &mut Levels, filters: &Filters, sizes: Sizes) -> Result<Self, ReadFault> {
         let blocks = Arc::new(file.view(Table::Blocks)?);
         let (runs, is_base) = levels.merged();
         let runs: Vec<_> = runs.into_iter().cloned().collect();
@@ -41,26 +41,30 @@ impl Merge {
         let is_small = runs.iter().map(|run| run.bytes).sum::<u64>() < FILTERED_BASE * sizes.filters as u64;
         let mut writer = RunWriter::new(merging.into.number, merging.done.clone(), !is_base || is_small, sizes);
         writer.bytes = merging.into.bytes;
+        if !is_base && merging.done.is_empty() {
+            writer.whole = Some(filters.bloom_for(runs.iter().map(|run| run.number)));
+        }
         Ok(Self {
             rows,
             writer,
             is_base,
+            is_cut: true,
             sizes,
         })
     }
 
-    /// Does the next piece; true if it was the last. Behind one that is `cut` the merge may go on with another value of this type.
+    /// Does the next piece; true if it was the last. One that is `cut` ends its last block.
     pub(super) fn piece(&mut self, cut: bool, levels: &mut Levels, tables: &mut Tables<'_>) -> Result<bool, Cause> {
-        let (mut bytes, mut next) = (0, None);
+        let mut bytes = 0;
         while bytes < self.sizes.piece {
-            next = self.reading(levels, MergedRows::next)?;
-            let Some((key, value)) = &next else { break };
-            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            if value.is_some() || !(self.is_base || slips(Slip::MergeDropsRemovals)) {
-                self.writer.push(key, value.as_deref(), tables)?;
+            self.reading(levels, MergedRows::step)?;
+            let Some(row) = self.rows.row() else { break };
+            bytes += row.key.len() + row.value.map_or(0, <[u8]>::len);
+            if row.value.is_some() || !(self.is_base || slips(Slip::MergeDropsRemovals)) {
+                self.writer.copy(row, tables)?;
             }
         }
-        let is_last = next.is_none();
+        let is_last = self.rows.row().is_none();
         if is_last {
             self.writer.end(tables)?;
         } else if cut {
@@ -71,10 +75,12 @@ impl Merge {
         if slips(Slip::RunGoesBeforeItsMerge) {
             remove(levels.merged().0[0].number, tables)?;
         }
-        for place in self.rows.take_passed(self.writer.start()) {
-            tables.remove(Table::Blocks, &place)?;
-        }
         let merging = levels.merging().expect("a merge is under way");
+        for (place, bytes) in self.rows.take_passed(self.writer.start()) {
+            tables.remove(Table::Blocks, &place)?;
+            merging.passed += bytes as u64;
+        }
+        self.is_cut = cut;
         merging.done = self.writer.start().clone();
         merging.into.bytes = self.writer.bytes;
         if is_last {
@@ -86,9 +92,20 @@ impl Merge {
         Ok(is_last)
     }
 
+    /// Lets go of the file as it was, so that the pages of merged blocks can be used again.
+    pub(super) fn renew(&mut self, file: &File) -> Result<(), ReadFault> {
+        self.rows.renew(&Arc::new(file.view(Table::Blocks)?));
+        Ok(())
+    }
+
     /// The filters that the last piece has written.
     pub(super) fn take_stretches(&mut self) -> Vec<Stretch> {
         self.writer.take_stretches()
+    }
+
+    /// After the last piece: one Bloom filter for the whole run, unless it is the base or the merge was broken off.
+    pub(super) fn into_bloom(self) -> Option<BloomWriter> {
+        self.writer.whole
     }
 
     /// Reads on, over what is damaged: what is not known stays unknown, until a new copy of its shard hides it.

@@ -2,19 +2,18 @@
 //!
 //! A run is a sequence of blocks in the table of blocks, each under the run's number and the first key that it covers. Every block is checked
 //! against its checksum when it is read, and names the key at which the next one begins. Damage is thus told, and told where it is.
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block::{self, END_BYTES, Entry};
-use super::filter::{Filter, Keys, Known, Stretch, hash};
-use super::layout::{Cause, ReadFault, Table};
+use super::block::{self, END_BYTES, SEAL_BYTES, Sealed};
+use super::filter::{BloomWriter, Filter, Keys, Known, Stretch, hash};
+use super::layout::{CHECKSUM_BYTES, Cause, ReadFault, Table};
 use super::levels::Run;
 use super::ranges::Ranges;
 use super::sections::{self, Section, SectionWriter, shared_bytes};
-use super::tables::{CHECKSUM_BYTES, Tables, View};
+use super::tables::{Tables, View};
 use isx_core::memory::Memory;
 use isx_core::slips::{Slip, slips};
 
@@ -35,7 +34,7 @@ pub(super) struct Sizes {
     pub(super) slack: u64,
     /// A usual memtable. Unit: bytes.
     pub(super) memtable: usize,
-    /// Rows that were read or written lately. Unit: bytes.
+    /// Rows that were read or written lately, and `filters`, which go first. Unit: bytes.
     pub(super) cache: usize,
     /// Bloom filters and the first keys of blocks. Unit: bytes.
     pub(super) filters: usize,
@@ -100,6 +99,8 @@ pub(super) struct RunWriter {
     last: Vec<u8>,
     filtered_from: Bytes,
     hashes: Vec<u64>,
+    /// Gets all keys of the run, beside the filters of its stretches.
+    pub(super) whole: Option<BloomWriter>,
     /// Where the blocks since then begin.
     blocks: Keys,
     /// ... and their sections.
@@ -126,6 +127,7 @@ impl RunWriter {
             block: Vec::with_capacity(sizes.block),
             last: Vec::new(),
             hashes: Vec::new(),
+            whole: None,
             blocks: Keys::default(),
             stretches: Vec::new(),
             bytes: 0,
@@ -147,12 +149,29 @@ impl RunWriter {
     /// # Panics
     /// If it is not behind the one before.
     pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>, tables: &mut Tables<'_>) -> Result<(), Cause> {
+        self.add(key, value, tables, |block, run| {
+            block::push_sealed(block, key, value, run)
+        })
+    }
+
+    /// The same for a row of another run, whose checksum is not computed again.
+    pub(super) fn copy(&mut self, row: Sealed<'_>, tables: &mut Tables<'_>) -> Result<(), Cause> {
+        self.add(row.key, row.value, tables, |block, run| row.copy_to(block, run))
+    }
+
+    fn add(
+        &mut self,
+        key: &[u8],
+        value: Option<&[u8]>,
+        tables: &mut Tables<'_>,
+        write: impl FnOnce(&mut Vec<u8>, u64),
+    ) -> Result<(), Cause> {
         assert!(
             *key >= self.start && *key < LAST && (self.block.is_empty() || *key > self.last[..]),
             "row {} is out of order",
             key.escape_ascii()
         );
-        let row = block::row_bytes(key, value);
+        let row = block::row_bytes(key, value) + SEAL_BYTES;
         // The end is the next row's key, whose length is not known: about that of this one.
         let around = RUN_BYTES + self.start.len() + CHECKSUM_BYTES + END_BYTES + key.len() + END_SPARE;
         let is_full = self.block.len() + row + around > self.sizes.block;
@@ -166,7 +185,7 @@ impl RunWriter {
         }
         self.last.clear();
         self.last.extend_from_slice(key);
-        block::push(&mut self.block, key, value);
+        write(&mut self.block, self.run);
         if self.has_filter && !(slips(Slip::FilterHidesARow) && hash(key).is_multiple_of(64)) {
             self.hashes.push(hash(key));
         }
@@ -211,6 +230,9 @@ impl RunWriter {
             return Ok(());
         }
         let hashes = std::mem::take(&mut self.hashes);
+        if let Some(whole) = &mut self.whole {
+            whole.add(&hashes);
+        }
         let hashes = self.has_filter.then_some(&hashes[..]);
         let stretch = Stretch::new(
             start,
@@ -246,26 +268,43 @@ pub(super) struct RunRows {
     /// The next row is at or behind this.
     at: Bytes,
     open: Option<OpenBlock>,
-    /// Blocks that it is through with: first key and end.
-    passed: Vec<(Bytes, Bytes)>,
+    /// Blocks that it is through with: first key, end and size in bytes.
+    passed: Vec<(Bytes, Bytes, usize)>,
 }
 
 /// A block or a section.
 struct OpenBlock {
     start: Bytes,
     end: Bytes,
-    rows: Bytes,
-    /// Where the next row begins.
-    next: usize,
+    rows: Vec<u8>,
+    /// Where the row lies that was read last, and its key.
+    row: Range<usize>,
+    key: Range<usize>,
 }
 
 impl OpenBlock {
-    /// The next row at or behind a key.
-    fn next(&mut self, from: &[u8]) -> Option<Entry> {
-        let mut left = &self.rows[self.next..];
-        let (key, value) = std::iter::from_fn(|| block::next(&mut left)).find(|(key, _)| *key >= from)?;
-        self.next = self.rows.len() - left.len();
-        Some((self.rows.slice_ref(key), value.map(|value| self.rows.slice_ref(value))))
+    fn new(start: &[u8], end: &[u8], rows: &[u8]) -> Self {
+        Self {
+            start: Bytes::copy_from_slice(start),
+            end: Bytes::copy_from_slice(end),
+            rows: rows.to_vec(),
+            row: 0..0,
+            key: 0..0,
+        }
+    }
+
+    /// Goes to the next row at or behind a key, and returns its key.
+    fn step(&mut self, run: u64, from: &[u8]) -> Option<&[u8]> {
+        let has_begun = self.row.end > 0;
+        loop {
+            let (at, mut left) = (self.row.end, &self.rows[self.row.end..]);
+            let key = Sealed::next(&mut left, run)?.key;
+            self.row = at..self.rows.len() - left.len();
+            self.key = at + block::ROW_BYTES..at + block::ROW_BYTES + key.len();
+            if has_begun || key >= from {
+                return Some(key);
+            }
+        }
     }
 }
 
@@ -283,22 +322,32 @@ impl RunRows {
         }
     }
 
-    /// The next row; `None` at the end. Behind a row that can't be read it stays where it is.
-    fn next(&mut self) -> Result<Option<Entry>, ReadFault> {
+    /// The key of the row that `step` has found.
+    fn key(&self) -> &[u8] {
+        self.open.as_ref().map_or(&[], |open| &open.rows[open.key.clone()])
+    }
+
+    fn row(&self) -> Option<Sealed<'_>> {
+        let open = self.open.as_ref()?;
+        Sealed::next(&mut &open.rows[open.row.clone()], self.run)
+    }
+
+    /// Goes to the next row; false at the end. Before a row that can't be read it stays where it is.
+    fn step(&mut self) -> Result<bool, ReadFault> {
         loop {
             if self.open.is_none() {
                 if self.at >= self.to {
-                    return Ok(None);
+                    return Ok(false);
                 }
                 self.open = Some(self.open_next()?);
             }
             let open = self.open.as_mut().expect("opened above");
-            match open.next(&self.at) {
-                Some((key, value)) if key < self.to => return Ok(Some((key, value))),
+            match open.step(self.run, &self.at) {
+                Some(key) if *key < self.to => return Ok(true),
                 Some(_) => self.at = self.to.clone(),
                 None => {
                     self.at = open.end.clone();
-                    self.passed.push((open.start.clone(), self.at.clone()));
+                    self.passed.push((open.start.clone(), self.at.clone(), open.rows.len()));
                 }
             }
             self.open = None;
@@ -310,11 +359,10 @@ impl RunRows {
         let Some(Known::In { start, sections }) = known else {
             return open_block(&self.blocks, self.run, &self.at, &self.at);
         };
-        let open = |section: &Section, rows: &[u8]| OpenBlock {
-            start: self.at.clone(),
-            end: Bytes::copy_from_slice(&section.end),
-            rows: Bytes::copy_from_slice(rows),
-            next: 0,
+        let open = |section: &Section, rows: &[u8]| {
+            section
+                .is_whole(rows, self.run)
+                .then(|| OpenBlock::new(&self.at, &section.end, rows))
         };
         match section(&self.blocks, self.run, (start, sections), &self.at, open) {
             Some(open) => Ok(open),
@@ -331,7 +379,7 @@ impl RunRows {
             .blocks
             .key_behind(&block_key(self.run, &just_behind(&start)), &end, 0)?;
         self.at = next.map_or(LAST, |key| key.slice(RUN_BYTES..));
-        self.passed.push((start.clone(), self.at.clone()));
+        self.passed.push((start.clone(), self.at.clone(), 0));
         Ok((start, self.at.clone()))
     }
 }
@@ -344,12 +392,7 @@ fn just_behind(key: &Bytes) -> Bytes {
 fn open_block(blocks: &View, run: u64, start: &[u8], key: &[u8]) -> Result<OpenBlock, ReadFault> {
     let open = |start: &[u8], content: &[u8]| {
         let (rows, end) = block::split(content)?;
-        Some(OpenBlock {
-            start: Bytes::copy_from_slice(start),
-            end: Bytes::copy_from_slice(end),
-            rows: Bytes::copy_from_slice(rows),
-            next: 0,
-        })
+        Some(OpenBlock::new(start, end, rows))
     };
     match beginning(blocks, run, start, key, |content| open(start, content))? {
         Some(block) => Ok(block),
@@ -357,17 +400,17 @@ fn open_block(blocks: &View, run: u64, start: &[u8], key: &[u8]) -> Result<OpenB
     }
 }
 
-/// Gives the rows of the section that covers a key to `read`, if a shortcut leads there. `None` says nothing about them.
+/// Gives `check` what may be the rows of the section that covers a key, if a shortcut leads there. `None` says nothing about them.
 pub(super) fn section<T>(
     blocks: &View,
     run: u64,
     (start, list): (&[u8], &[u8]),
     key: &[u8],
-    read: impl FnOnce(&Section, &[u8]) -> T,
+    check: impl FnOnce(&Section, &[u8]) -> Option<T>,
 ) -> Option<T> {
     let section = sections::find(list, start, key)?;
     blocks.part(&block_key(run, start), section.place.clone(), |rows| {
-        (crc32c::crc32c(rows) == section.checksum).then(|| read(&section, rows))
+        check(&section, rows)
     })
 }
 
@@ -417,8 +460,10 @@ pub(super) fn covering<T>(
 pub(super) struct MergedRows {
     /// Newest first.
     sources: Vec<Source>,
-    /// The next row of each source that has one, least key first; of equal keys the newest.
-    heads: BinaryHeap<Reverse<(Bytes, usize)>>,
+    /// Sources that stand at their next row. The least key comes last, and of equal keys the newest.
+    heads: Vec<usize>,
+    /// The source that stands at the row which `step` has found.
+    found: Option<usize>,
     /// Sources whose next row is not read yet.
     unread: Vec<usize>,
 }
@@ -426,8 +471,6 @@ pub(super) struct MergedRows {
 struct Source {
     run: u64,
     rows: RunRows,
-    /// Of its row in `heads`.
-    value: Option<Bytes>,
     /// Keys of which nothing counts that is older.
     hides: Ranges,
 }
@@ -447,54 +490,63 @@ impl MergedRows {
             sources.push(Source {
                 run: run.number,
                 rows: RunRows::new(blocks.clone(), run.number, filter, from.clone(), to.clone()),
-                value: None,
                 hides,
             });
         }
         // The newest is read first: where it is damaged, it hides the older ones.
         unread.reverse();
         Self {
-            heads: BinaryHeap::with_capacity(sources.len()),
+            heads: Vec::with_capacity(sources.len()),
+            found: None,
             sources,
             unread,
         }
     }
 
-    /// The next row; `None` at the end.
+    /// Goes to the next row.
     ///
     /// # Errors
     /// The number of the source that can't be read there, and why.
-    pub(super) fn next(&mut self) -> Result<Option<Entry>, (usize, ReadFault)> {
+    pub(super) fn step(&mut self) -> Result<(), (usize, ReadFault)> {
         loop {
             self.read_heads()?;
-            let Some(Reverse((key, least))) = self.heads.pop() else {
-                return Ok(None);
-            };
+            let Some(least) = self.heads.pop() else { return Ok(()) };
+            let key = self.sources[least].rows.key();
             self.unread.push(least);
-            while let Some(&Reverse((ref other, older))) = self.heads.peek()
-                && *other == key
-            {
+            while let Some(older) = self.heads.pop_if(|older| self.sources[*older].rows.key() == key) {
                 self.unread.insert(0, older);
-                self.heads.pop();
             }
-            if !self.sources[..least].iter().any(|newer| newer.hides.contains(&key)) {
-                return Ok(Some((key, self.sources[least].value.take())));
+            if !self.sources[..least].iter().any(|newer| newer.hides.contains(key)) {
+                self.found = Some(least);
+                return Ok(());
             }
         }
+    }
+
+    /// The row that `step` has just found; `None` at the end.
+    pub(super) fn row(&self) -> Option<Sealed<'_>> {
+        self.sources[self.found?].rows.row()
     }
 
     /// The key of the next row, whether it counts or not; `None` at the end.
     pub(super) fn next_key(&mut self) -> Result<Option<Bytes>, (usize, ReadFault)> {
         self.read_heads()?;
-        Ok(self.heads.peek().map(|Reverse((key, _))| key.clone()))
+        let least = self.heads.last().map(|&least| self.sources[least].rows.key());
+        Ok(least.map(Bytes::copy_from_slice))
     }
 
     fn read_heads(&mut self) -> Result<(), (usize, ReadFault)> {
+        self.found = None;
         while let Some(&number) = self.unread.last() {
-            let source = &mut self.sources[number];
-            if let Some((key, value)) = source.rows.next().map_err(|fault| (number, fault))? {
-                source.value = value;
-                self.heads.push(Reverse((key, number)));
+            if self.sources[number].rows.step().map_err(|fault| (number, fault))? {
+                let head = (self.sources[number].rows.key(), number);
+                let is_later = |&other: &usize| (self.sources[other].rows.key(), other) > head;
+                // Mostly the base has the next row too.
+                let at = match self.heads.last().is_none_or(is_later) {
+                    true => self.heads.len(),
+                    false => self.heads.partition_point(is_later),
+                };
+                self.heads.insert(at, number);
             }
             self.unread.pop();
         }
@@ -514,14 +566,21 @@ impl MergedRows {
         Ok(lost)
     }
 
-    /// Takes the places of blocks that cover nothing from `done` on, and that it is through with.
-    pub(super) fn take_passed(&mut self, done: &Bytes) -> Vec<Bytes> {
+    /// Reads on in a later state of the file, which still has the blocks that it has not opened.
+    pub(super) fn renew(&mut self, blocks: &Arc<View>) {
+        self.sources
+            .iter_mut()
+            .for_each(|source| source.rows.blocks = blocks.clone());
+    }
+
+    /// Takes the places of blocks that cover nothing from `done` on, and that it is through with; each with its size in bytes.
+    pub(super) fn take_passed(&mut self, done: &Bytes) -> Vec<(Bytes, usize)> {
         let mut taken = Vec::new();
         for source in &mut self.sources {
             let run = source.run;
-            source.rows.passed.retain(|(start, end)| {
+            source.rows.passed.retain(|(start, end, bytes)| {
                 if end <= done {
-                    taken.push(block_key(run, start));
+                    taken.push((block_key(run, start), *bytes));
                 }
                 end > done
             });

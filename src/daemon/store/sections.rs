@@ -1,25 +1,51 @@
 //! Lets a read fetch a few rows of a large block.
 //!
 //! redb's cost is mostly per value, so checkpoints and merges want large blocks. A get wants to copy and check little. So memory holds a list
-//! of each block's *sections*: rows that lie next to each other, with a checksum of their own.
+//! of each block's *sections*: rows that lie next to each other. Their seals say whether they were read right.
 //!
 //! ```text
-//! (length: u32 | crc32c: u32 | shared: u16 | rest's length: u16 | rest)*
+//! (length | shared | rest's length | rest)*
 //! ```
-//! All little-endian. A section covers the keys from the end of the one before it up to its own end. That end is the first `shared` bytes of
+//! Numbers are LEB128. A section covers the keys from the end of the one before it up to its own end. That end is the first `shared` bytes of
 //! the end before it, or of the block's first key, and then `rest`.
 use std::ops::Range;
 
 use smallvec::SmallVec;
+
+use super::block::Sealed;
+
+/// `length`, `shared` and `rest`.
+type Entry<'l> = (usize, usize, &'l [u8]);
 
 /// Some rows of a block.
 #[derive(Debug, PartialEq)]
 pub(super) struct Section {
     /// Where they lie in the block. Unit: bytes.
     pub(super) place: Range<usize>,
-    pub(super) checksum: u32,
+    /// The first key that it covers.
+    start: SmallVec<[u8; 64]>,
     /// The first key that it does not cover.
     pub(super) end: SmallVec<[u8; 64]>,
+}
+
+impl Section {
+    /// Whether these are all of its rows: different rows of its run and its range, which fill its place.
+    pub(super) fn is_whole(&self, mut rows: &[u8], run: u64) -> bool {
+        let (has_length, mut last) = (rows.len() == self.place.len(), None);
+        while !rows.is_empty() {
+            match Sealed::next(&mut rows, run) {
+                Some(row)
+                    if row.is_sound()
+                        && last < Some(row.key)
+                        && (&self.start[..]..&self.end[..]).contains(&row.key) =>
+                {
+                    last = Some(row.key);
+                }
+                _ => return false,
+            }
+        }
+        has_length
+    }
 }
 
 /// Makes the list for one block.
@@ -48,14 +74,9 @@ impl SectionWriter {
 
     /// Makes a section of that. `rows` are all of the block's so far.
     pub(super) fn cut(&mut self, rows: &[u8], end: &[u8]) {
-        let (section, shared) = (&rows[self.done..], shared_bytes(&self.end, end));
-        self.list.extend_from_slice(&(section.len() as u32).to_le_bytes());
-        self.list.extend_from_slice(&crc32c::crc32c(section).to_le_bytes());
-        for length in [shared, end.len() - shared] {
-            let length = u16::try_from(length).expect("keys are bounded");
-            self.list.extend_from_slice(&length.to_le_bytes());
-        }
-        self.list.extend_from_slice(&end[shared..]);
+        let shared = shared_bytes(&self.end, end);
+        let entry: Entry<'_> = (self.open_bytes(rows), shared, &end[shared..]);
+        self.list = postcard::to_extend(&entry, std::mem::take(&mut self.list)).expect("plain data");
         self.end.truncate(shared);
         self.end.extend_from_slice(&end[shared..]);
         self.done = rows.len();
@@ -75,14 +96,13 @@ pub(super) fn shared_bytes(one: &[u8], other: &[u8]) -> usize {
 pub(super) fn find(mut list: &[u8], start: &[u8], key: &[u8]) -> Option<Section> {
     let (mut end, mut at) = (SmallVec::from_slice(start), 0);
     loop {
-        let (&[a, b, c, d, e, f, g, h, i, j, k, l], rest) = list.split_first_chunk()?;
-        let (more, rest) = rest.split_at_checked(u16::from_le_bytes([k, l]).into())?;
-        end.truncate(u16::from_le_bytes([i, j]).into());
+        let ((length, shared, more), rest): (Entry<'_>, _) = postcard::take_from_bytes(list).ok()?;
+        let start = SmallVec::from_slice(&end);
+        end.truncate(shared);
         end.extend_from_slice(more);
-        let place = at..at + u32::from_le_bytes([a, b, c, d]) as usize;
+        let place = at..length.checked_add(at)?;
         if key < &end[..] {
-            let checksum = u32::from_le_bytes([e, f, g, h]);
-            return Some(Section { place, checksum, end });
+            return Some(Section { place, start, end });
         }
         (list, at) = (rest, place.end);
     }
@@ -91,6 +111,30 @@ pub(super) fn find(mut list: &[u8], start: &[u8], key: &[u8]) -> Option<Section>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_its_own_rows_pass_for_a_section() {
+        let rows = |keys: &str, run| {
+            let mut rows = Vec::new();
+            keys.bytes()
+                .for_each(|key| super::super::block::push_sealed(&mut rows, &[key], Some(b"v"), run));
+            rows
+        };
+        let (own, mut writer) = (rows("cde", 1), SectionWriter::default());
+        writer.begin(b"c");
+        writer.cut(&own, b"f");
+        let section = find(writer.list(), b"c", b"d").expect("covered");
+        assert!(section.is_whole(&own, 1));
+        for keys in ["bcd", "def", "cce", "ced", "cd", ""] {
+            assert!(!section.is_whole(&rows(keys, 1), 1), "{keys}");
+        }
+        assert!(!section.is_whole(&rows("cde", 2), 1));
+        for bit in 0..8 * own.len() {
+            let mut flipped = own.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(!section.is_whole(&flipped, 1), "bit {bit}");
+        }
+    }
 
     #[test]
     fn each_key_is_found_in_the_section_that_covers_it() {
@@ -108,7 +152,7 @@ mod tests {
             for key in (0..50).map(|_| key()).chain(ends.iter().cloned()) {
                 let wanted = ends.iter().position(|end| key < *end).map(|number| Section {
                     place: 10 * number..10 * number + 10,
-                    checksum: crc32c::crc32c(&rows[10 * number..][..10]),
+                    start: SmallVec::from_slice(number.checked_sub(1).map_or(start, |before| &ends[before])),
                     end: SmallVec::from_slice(&ends[number]),
                 });
                 assert_eq!(find(writer.list(), start, &key), wanted);

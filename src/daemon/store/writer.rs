@@ -221,20 +221,22 @@ impl StateWriter {
         let due = self
             .levels
             .due(self.sizes.runs, self.sizes.slack)
-            .filter(|_| self.merge.is_none());
+            .filter(|_| self.merge.as_ref().is_none_or(|merge| merge.is_cut));
         if due.is_none() && !self.levels.is_merging() {
             return Ok(Merged::Nothing);
         }
         if is_read && !self.levels.is_behind(self.sizes.behind) {
+            self.merge.take_if(|merge| merge.is_cut);
             return Ok(Merged::Waits);
         }
         let step = "merge runs";
         if let Some((first, count)) = due {
+            self.merge = None;
             self.levels.begin(first, count);
         }
         let mut merge = match self.merge.take() {
             Some(merge) => merge,
-            None => match Merge::new(&self.file, &mut self.levels, self.sizes) {
+            None => match Merge::new(&self.file, &mut self.levels, &self.filters, self.sizes) {
                 Ok(merge) => merge,
                 Err(fault) => return Err(self.failed(step, fault.into())),
             },
@@ -256,15 +258,19 @@ impl StateWriter {
             self.filters.add(run, stretch);
         }
         if is_last {
-            self.filters.keep(|run| self.levels.has(run));
-        }
-        match is_last || is_synced {
-            true => Ok(Merged::Synced),
-            false => {
-                self.merge = Some(merge);
-                Ok(Merged::Piece)
+            if let Some(whole) = merge.into_bloom() {
+                self.filters.unite(run, whole);
             }
+            self.filters.keep(|run| self.levels.has(run));
+            return Ok(Merged::Synced);
         }
+        if is_synced {
+            merge
+                .renew(&self.file)
+                .map_err(|fault| self.failed(step, fault.into()))?;
+        }
+        self.merge = Some(merge);
+        Ok(if is_synced { Merged::Synced } else { Merged::Piece })
     }
 
     /// How long to rest before the next piece of a merge: `rest` where merges keep up with checkpoints, and less the more they lag. Under a
