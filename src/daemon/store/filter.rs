@@ -15,8 +15,7 @@ pub(super) struct Stretch {
     bits: Bytes,
     /// The first key that each block covers, in order.
     blocks: Keys,
-    /// The list of each block's sections, see `sections`. Earlier builds wrote none.
-    #[serde(deserialize_with = "isx_protocol::codec::or_default")]
+    /// The list of each block's sections, see `sections`.
     sections: Keys,
 }
 
@@ -85,8 +84,6 @@ impl<'de> Deserialize<'de> for Keys {
 /// What is known of a key before the file is read.
 #[derive(Debug, PartialEq)]
 pub(super) enum Known<'f> {
-    /// It is not there.
-    Absent,
     /// It may be in this block, and in no other.
     In {
         /// The first key that the block covers.
@@ -100,17 +97,17 @@ pub(super) enum Known<'f> {
 impl Stretch {
     /// `hashes` of all keys that are there; `None` for a stretch that says nothing of them.
     pub(super) fn new(start: Bytes, end: Bytes, hashes: Option<&[u64]>, blocks: Keys, sections: Keys) -> Self {
-        let size = |hashes: &[u64]| (hashes.len() * BITS_PER_KEY).div_ceil(8 * LINE_BYTES).max(1) * LINE_BYTES;
-        let mut bits = vec![0_u8; hashes.map_or(0, size)];
-        for &hash in hashes.unwrap_or_default() {
-            for place in places(hash, bits.len()) {
-                bits[place / 8] |= 1 << (place % 8);
-            }
-        }
+        let mut bloom = BloomWriter(vec![
+            0;
+            hashes.map_or(0, |hashes| bloom_bytes(
+                hashes.len() * BITS_PER_KEY / 8
+            ))
+        ]);
+        bloom.add(hashes.unwrap_or_default());
         Self {
             start,
             end,
-            bits: bits.into(),
+            bits: bloom.0.into(),
             blocks,
             sections,
         }
@@ -121,7 +118,13 @@ impl Stretch {
         self.bits.len() + self.blocks.bytes() + self.sections.bytes()
     }
 
-    fn place(&self, key: &[u8]) -> Known<'_> {
+    /// False only where the key is not there.
+    pub(super) fn may_hold(&self, hash: u64) -> bool {
+        may_hold(&self.bits, hash)
+    }
+
+    /// The block that covers a key, whether the key is there or not.
+    pub(super) fn place(&self, key: &[u8]) -> Known<'_> {
         self.blocks.floor(key).map_or(Known::Nothing, |at| Known::In {
             start: self.blocks.get(at),
             sections: if at < self.sections.count() {
@@ -145,20 +148,13 @@ pub(super) struct Filter {
     /// Where each stretch begins.
     starts: Keys,
     stretches: Vec<Arc<Stretch>>,
-    /// Memory that the stretches take. Unit: bytes.
+    /// Takes the place of the stretches' Bloom filters, see [`Filters::unite`].
+    whole: Bloom,
+    /// Memory that it takes. Unit: bytes.
     bytes: usize,
 }
 
 impl Filter {
-    /// Where a run may hold a key.
-    pub(super) fn find(&self, key: &[u8], hash: u64) -> Known<'_> {
-        match self.covering(key) {
-            Some(stretch) if !may_hold(&stretch.bits, hash) => Known::Absent,
-            Some(stretch) => stretch.place(key),
-            None => Known::Nothing,
-        }
-    }
-
     /// The block that covers a key, whether the key is there or not.
     pub(super) fn place(&self, key: &[u8]) -> Known<'_> {
         self.covering(key).map_or(Known::Nothing, |stretch| stretch.place(key))
@@ -168,24 +164,52 @@ impl Filter {
     pub(super) fn whole(&self, last: &[u8]) -> Bloom {
         match &self.stretches[..] {
             [only] if only.start.is_empty() && only.end == last => Bloom(only.bits.clone()),
-            _ => Bloom::default(),
+            _ => self.whole.clone(),
         }
     }
 
-    fn covering(&self, key: &[u8]) -> Option<&Stretch> {
+    fn count_bytes(&mut self) {
+        self.bytes = self.whole.0.len() + self.stretches.iter().map(|stretch| stretch.bytes()).sum::<usize>();
+    }
+
+    /// The stretch that a key lies in.
+    pub(super) fn covering(&self, key: &[u8]) -> Option<&Stretch> {
         let stretch = &self.stretches[self.starts.floor(key)?];
         (key < stretch.end.as_ref()).then_some(stretch)
     }
 }
 
 /// A Bloom filter that is asked without comparing keys.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Bloom(Bytes);
 
 impl Bloom {
     pub(super) fn may_hold(&self, hash: u64) -> bool {
         may_hold(&self.0, hash)
     }
+
+    /// Reads a little of what `may_hold` will read; see [`super::view`].
+    pub(super) fn touch(&self, hash: u64) -> u8 {
+        self.0.get(line(hash, self.0.len())).copied().unwrap_or_default()
+    }
+}
+
+/// A Bloom filter that keys are added to.
+#[derive(Debug)]
+pub(super) struct BloomWriter(Vec<u8>);
+
+impl BloomWriter {
+    pub(super) fn add(&mut self, hashes: &[u64]) {
+        let bytes = self.0.len();
+        for place in hashes.iter().flat_map(|&hash| places(hash, bytes)) {
+            self.0[place / 8] |= 1 << (place % 8);
+        }
+    }
+}
+
+/// Whole lines, and at least one. Unit: bytes.
+fn bloom_bytes(wanted: usize) -> usize {
+    wanted.max(1).next_multiple_of(LINE_BYTES)
 }
 
 /// The filters of all runs, shared by the writer and all readers.
@@ -207,8 +231,7 @@ impl Filters {
 
     /// Adds the next stretch of a run. Over the memory bound only its Bloom filter is kept, and reads search the file for its blocks.
     pub(super) fn add(&self, run: u64, mut stretch: Stretch) {
-        let mut filters = self.lock();
-        let held: usize = filters.values().map(|filter| filter.bytes).sum();
+        let (held, mut filters) = (self.bytes(), self.lock());
         // A clone has no spare capacity.
         (stretch.blocks, stretch.sections) = match held + stretch.bytes() > self.bytes_max {
             true => Default::default(),
@@ -218,6 +241,33 @@ impl Filters {
         filter.bytes += stretch.bytes();
         filter.starts.push(&stretch.start);
         filter.stretches.push(Arc::new(stretch));
+    }
+
+    /// An empty Bloom filter with room for the keys of all these runs.
+    pub(super) fn bloom_for(&self, runs: impl Iterator<Item = u64>) -> BloomWriter {
+        let bits = |filter: Arc<Filter>| {
+            filter.stretches.iter().map(|stretch| stretch.bits.len()).sum::<usize>() + filter.whole.0.len()
+        };
+        BloomWriter(vec![
+            0;
+            bloom_bytes(runs.filter_map(|run| self.of(run)).map(bits).sum())
+        ])
+    }
+
+    /// Replaces the Bloom filters of a merged run's stretches by one, until the next start. Gets then pass the run by without a search.
+    pub(super) fn unite(&self, run: u64, whole: BloomWriter) {
+        let mut filters = self.lock();
+        let filter = Arc::make_mut(filters.entry(run).or_default());
+        for stretch in &mut filter.stretches {
+            Arc::make_mut(stretch).bits = Bytes::new();
+        }
+        filter.whole = Bloom(whole.0.into());
+        filter.count_bytes();
+    }
+
+    /// Memory that they take. Unit: bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.lock().values().map(|filter| filter.bytes).sum()
     }
 
     /// Forgets what a merge has passed of a run, which makes room for the filter of the new run.
@@ -233,7 +283,7 @@ impl Filters {
         let filter = Arc::make_mut(filter);
         filter.stretches.retain(|stretch| !is_passed(stretch));
         filter.starts = filter.stretches.iter().map(|stretch| &stretch.start).collect();
-        filter.bytes = filter.stretches.iter().map(|stretch| stretch.bytes()).sum();
+        filter.count_bytes();
     }
 
     /// Forgets those of runs that are gone.
@@ -256,20 +306,26 @@ pub(super) fn hash(key: &[u8]) -> u64 {
         hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         hash ^= hash >> 32;
     }
-    hash
+    // Or the last bytes would not reach the lowest bits.
+    hash = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    hash ^ hash >> 32
 }
 
 /// Where the bits of a key lie: all in one line of the processor's cache, since looking at a line costs more than looking at its bits.
 fn places(hash: u64, bytes: usize) -> impl Iterator<Item = usize> {
-    let line = ((hash & 0xffff_ffff) * (bytes / LINE_BYTES) as u64) >> 32;
-    let first = line as usize * LINE_BYTES * 8;
-    let (at, step) = (hash >> 32, hash >> 48 | 1);
-    (0..PLACES).map(move |n| first + at.wrapping_add(step.wrapping_mul(n)) as usize % (LINE_BYTES * 8))
+    let first = line(hash, bytes) * 8;
+    let mixed = (hash ^ hash >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    (1..=PLACES).map(move |n| first + (mixed >> (64 - 9 * n)) as usize % (LINE_BYTES * 8))
 }
 
-/// With [`PLACES`] one key in some 300 is looked for in vain.
+/// Where that line begins. Unit: bytes.
+fn line(hash: u64, bytes: usize) -> usize {
+    (((hash & 0xffff_ffff) * (bytes / LINE_BYTES) as u64) >> 32) as usize * LINE_BYTES
+}
+
+/// With [`PLACES`] one key in some 800 is looked for in vain.
 const BITS_PER_KEY: usize = 16;
-const PLACES: u64 = 5;
+const PLACES: u64 = 6;
 /// Unit: bytes.
 const LINE_BYTES: usize = 64;
 
@@ -282,11 +338,23 @@ mod tests {
     }
 
     #[test]
-    fn a_stretch_of_an_earlier_build_is_read() {
-        let (start, end, blocks) = (Bytes::from("a"), Bytes::from("z"), Keys::from_iter(["a", "m"]));
-        let stored = isx_protocol::codec::encode(&(start, end, Bytes::new(), blocks));
-        let stretch: Stretch = isx_protocol::codec::decode(&stored).expect("readable");
-        assert_eq!(stretch.place(b"n"), within(b"m"));
+    fn a_merged_run_is_passed_by_with_one_filter_of_the_same_size() {
+        let (filters, last) = (Filters::new(1 << 20), Bytes::from("z"));
+        let hashes: Vec<u64> = (0..8_000_u32).map(|n| hash(&n.to_be_bytes())).collect();
+        let (there, others) = hashes.split_at(4_000);
+        for (hashes, (start, end)) in there.chunks(2_000).zip([("", "m"), ("m", "z")]) {
+            filters.add(
+                1,
+                Stretch::new(start.into(), end.into(), Some(hashes), Keys::default(), Keys::default()),
+            );
+        }
+        let (before, mut whole) = (filters.bytes(), filters.bloom_for([1].into_iter()));
+        whole.add(there);
+        filters.unite(1, whole);
+        let whole = filters.of(1).expect("added").whole(&last);
+        assert!(there.iter().all(|&hash| whole.may_hold(hash)));
+        assert!(others.iter().filter(|&&hash| whole.may_hold(hash)).count() < 20);
+        assert_eq!(filters.bytes(), before);
     }
 
     #[test]
@@ -298,11 +366,12 @@ mod tests {
         let filters = Filters::new(1 << 20);
         filters.add(1, Stretch::new(start, end, Some(&hashes), blocks, Keys::default()));
         let filter = filters.of(1).expect("added");
-        let find = |n| filter.find(key(n).as_bytes(), hash(key(n).as_bytes()));
-        let may_hold = |n| find(n) != Known::Absent;
+        let find = |n| filter.place(key(n).as_bytes());
+        let stretch = filter.covering(key(0).as_bytes()).expect("added");
+        let may_hold = |n| stretch.may_hold(hash(key(n).as_bytes()));
         assert!((0..8_000).all(|n| may_hold(2 * n)));
         let wrong = (0..8_000).filter(|n| may_hold(2 * n + 1)).count();
-        assert!(wrong < 60, "{wrong} of 8,000 keys that are not there");
+        assert!(wrong < 25, "{wrong} of 8,000 keys that are not there");
         assert_eq!(find(39 * 20), within(key(39 * 20).as_bytes()));
         assert_eq!(find(40 * 20 - 2), within(key(39 * 20).as_bytes()));
         assert_eq!(find(16_001), Known::Nothing, "nothing is known of what lies behind");
@@ -327,7 +396,7 @@ mod tests {
         let filter = filters.of(1).expect("added");
         let held: usize = filter.stretches.iter().map(|stretch| stretch.bytes()).sum();
         assert!((250_000..=500_000).contains(&held), "{held}");
-        assert_eq!(filter.find(&key(79), 0), Known::Nothing, "the file is searched");
+        assert_eq!(filter.place(&key(79)), Known::Nothing, "the file is searched");
         filters.forget_before(1, &key(10));
         filters.add(
             2,
@@ -340,7 +409,7 @@ mod tests {
             ),
         );
         for (run, n) in [(2, 0), (1, 10)] {
-            assert_eq!(filters.of(run).expect("added").find(&key(n), 0), within(&key(n)));
+            assert_eq!(filters.of(run).expect("added").place(&key(n)), within(&key(n)));
         }
     }
 }

@@ -23,7 +23,7 @@
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
 //! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable`, `cache` and `arena` (rows in memory) and `view` (as the file
-//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `sections` and `shortcut` (a part of a block with one read),
+//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `row_shortcut`, `sections` and `shortcut` (a part of a block with one read),
 //! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
 use std::io::ErrorKind;
@@ -59,6 +59,7 @@ mod paths;
 mod ranges;
 #[cfg(test)]
 mod rot_tests;
+mod row_shortcut;
 mod runs;
 mod sections;
 mod segments;
@@ -277,17 +278,6 @@ pub enum OpenError {
         /// The file.
         path: PathBuf,
     },
-    /// A state file of the format before this one could not be marked.
-    #[error(
-        "cannot write the new format number into `{path}`; its rows are as they were, and the next start tries again"
-    )]
-    Upgrade {
-        /// The state file.
-        path: PathBuf,
-        /// Why not.
-        #[source]
-        source: Cause,
-    },
     /// A new store could not be made.
     #[error("cannot make the new store file `{path}`; what was begun is removed at the next start")]
     Create {
@@ -319,8 +309,7 @@ impl OpenError {
             | OpenError::Foreign { .. }
             | OpenError::Swapped { .. }
             | OpenError::Format { .. }
-            | OpenError::Earlier { .. }
-            | OpenError::Upgrade { .. } => NEEDED,
+            | OpenError::Earlier { .. } => NEEDED,
             OpenError::Create { .. } => "what was begun is removed by the next start; delete nothing else",
             OpenError::Half { .. }
             | OpenError::Unrelated { .. }

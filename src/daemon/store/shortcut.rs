@@ -15,12 +15,16 @@ use redb::{BackendError, StorageBackend};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::filter::hash;
+use super::layout::CHECKSUM_BYTES;
 use super::page::pairs;
+use super::row_shortcut::RowShortcuts;
 use super::verify::Verifier;
 
 /// A note is `offset | part of the key's hash`, which reaches over the first 16 TiB of a file. Unit: bits.
 const TAG_BITS: u32 = 20;
 const OFFSET_BITS: u32 = 64 - TAG_BITS;
+/// Notes of blocks get one part in so many of the memory, and those of rows the rest.
+const BLOCKS_SHARE: usize = 8;
 /// What a thread keeps of its buffer. Unit: bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -47,6 +51,7 @@ pub(super) struct Shortcuts {
     /// The same file, where it is a real one.
     file: Option<std::fs::File>,
     sets: Vec<Set>,
+    pub(super) rows: RowShortcuts,
     is_open: AtomicBool,
 }
 
@@ -59,8 +64,9 @@ impl Shortcuts {
             backend: Box::new(backend),
             file: file.filter(can_tell),
             sets: std::iter::repeat_with(Set::default)
-                .take(bytes.div_ceil(size_of::<Set>()))
+                .take((bytes / BLOCKS_SHARE).div_ceil(size_of::<Set>()))
                 .collect(),
+            rows: RowShortcuts::new(bytes - bytes / BLOCKS_SHARE),
             is_open: AtomicBool::new(false),
         })
     }
@@ -78,10 +84,20 @@ impl Shortcuts {
             .iter()
             .map(|note| note.load(Relaxed))
             .find(|note| tag_of(*note) == tag)?;
+        self.read_checked((note >> TAG_BITS) + part.start as u64, part.len(), check)
+    }
+
+    /// Gives `check` some bytes of the file.
+    pub(super) fn read_checked<T>(
+        &self,
+        offset: u64,
+        length: usize,
+        check: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Option<T> {
         BUFFER.with_borrow_mut(|buffer| {
-            buffer.resize(buffer.len().max(part.len()), 0);
-            let bytes = &mut buffer[..part.len()];
-            let read = self.read_at((note >> TAG_BITS) + part.start as u64, bytes);
+            buffer.resize(buffer.len().max(length), 0);
+            let bytes = &mut buffer[..length];
+            let read = self.read_at(offset, bytes);
             let checked = read.ok().and_then(|()| check(bytes));
             buffer.truncate(BUFFER_BYTES);
             buffer.shrink_to(BUFFER_BYTES);
@@ -115,6 +131,17 @@ impl Shortcuts {
                 if note == 0 || tag_of(note) == tag {
                     break;
                 }
+            }
+        }
+    }
+
+    /// Notes the rows of a leaf of blocks that was written.
+    fn note_rows(&self, offset: u64, page: &[u8]) {
+        for (key, value) in pairs(page).filter(|_| self.is_open.load(Relaxed)) {
+            let block = value.start + CHECKSUM_BYTES..value.end;
+            if let (Some(run), Some(rows)) = (key.first_chunk(), page.get(block.clone())) {
+                self.rows
+                    .written(offset + block.start as u64, u64::from_be_bytes(*run), rows);
             }
         }
     }
@@ -165,7 +192,9 @@ impl StorageBackend for Watched {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.0.backend.write(offset, data)?;
-        self.1.note(offset, data);
+        if self.1.note(offset, data) {
+            self.0.note_rows(offset, data);
+        }
         self.0.note(offset, data);
         Ok(())
     }

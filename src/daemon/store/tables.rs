@@ -12,8 +12,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{Database, Durability, ReadOnlyTable, ReadableDatabase, WriteTransaction};
 
-use super::layout::{Cause, ReadFault, TABLES, Table};
+use super::block::Sealed;
+use super::layout::{CHECKSUM_BYTES, Cause, ReadFault, TABLES, Table};
 use super::model::{ModelHandle, Op};
+use super::row_shortcut::{RowNote, RowShortcuts};
 use super::shortcut::{Shortcuts, Watched};
 
 /// redb met something that it takes for impossible, which is how it meets some kinds of damage.
@@ -98,7 +100,14 @@ impl File {
     /// Opens a redb file whose blocks can be read by shortcuts. An empty file becomes a new database.
     pub(super) fn watched(builder: &redb::Builder, shortcuts: Arc<Shortcuts>) -> Result<Self, redb::DatabaseError> {
         let watched = Watched::new(shortcuts.clone(), |key, sealed| {
-            checked(Table::Blocks, key, sealed).is_ok()
+            // The first row mostly tells, at a hundredth of the cost.
+            let first = || {
+                Sealed::next(
+                    &mut sealed.get(CHECKSUM_BYTES..)?,
+                    u64::from_be_bytes(*key.first_chunk()?),
+                )
+            };
+            first().is_some_and(|row| row.is_sound()) || checked(Table::Blocks, key, sealed).is_ok()
         })?;
         let database = Some(builder.create_with_backend(watched)?);
         shortcuts.opened();
@@ -325,6 +334,24 @@ impl View {
         }
     }
 
+    /// Where rows were last seen; the model has no such notes.
+    pub(super) fn row_shortcuts(&self) -> Option<&RowShortcuts> {
+        self.shortcuts().map(|shortcuts| &shortcuts.rows)
+    }
+
+    /// Gives `check` the bytes that a note leads to. They may be anything.
+    pub(super) fn noted<T>(&self, note: RowNote, check: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        let (offset, length) = note.place();
+        self.shortcuts()?.read_checked(offset, length, check)
+    }
+
+    fn shortcuts(&self) -> Option<&Shortcuts> {
+        match self {
+            View::Redb { shortcuts, .. } => shortcuts.as_deref(),
+            View::Model { .. } => None,
+        }
+    }
+
     /// Gives the last value with `from <= key <= to` to `read`, with its key; `None` where there is none.
     pub(super) fn last<T>(
         &self,
@@ -527,8 +554,6 @@ fn checked<'v>(table: Table, key: &[u8], sealed: &'v [u8]) -> Result<&'v [u8], R
     })
 }
 
-/// In front of each value. Unit: bytes.
-pub(super) const CHECKSUM_BYTES: usize = 4;
 /// How far a `SharedRange` reads ahead. Unit: rows.
 const CHUNK_ROWS: usize = 128;
 
@@ -567,7 +592,14 @@ mod tests {
         let file = File::watched(&Database::builder(), shortcuts).expect("made");
         let start = |n: usize| format!("block {:04}", n * 7 % 1_000);
         let key = |n: usize| block_key(1, start(n).as_bytes());
-        let value = |n: usize| vec![n as u8; n * 131 % 8_100];
+        let row = |key: &[u8], n: usize| {
+            let mut row = Vec::new();
+            super::super::block::push_sealed(&mut row, key, Some(&vec![n as u8; n * 131 % 4_000]), 1);
+            row
+        };
+        // Each block has rows of its own range, as in a run.
+        let within = |n: usize, rest: &str| format!("{} {rest}", start(n)).into_bytes();
+        let value = |n: usize| [row(&within(n, "a"), n), row(&within(n, "n"), n)].concat();
         for first in (0..1_000).step_by(100) {
             let written = file.write(true, |tables| {
                 (first..first + 100).try_for_each(|n: usize| {
@@ -581,13 +613,17 @@ mod tests {
         let view = file.view(Table::Blocks).expect("there");
         let found = |&n: &usize| {
             let (block, mut list) = (value(n), SectionWriter::default());
-            let (first, second) = block.split_at(block.len() / 3);
+            let (first, second) = block.split_at(block.len() / 2);
             list.begin(start(n).as_bytes());
-            list.cut(first, b"m");
-            list.cut(&block, b"z");
-            let found = section(&view, 1, (start(n).as_bytes(), list.list()), b"n", |_, rows| {
-                rows == second
-            });
+            list.cut(first, &within(n, "m"));
+            list.cut(&block, &within(n, "z"));
+            let found = section(
+                &view,
+                1,
+                (start(n).as_bytes(), list.list()),
+                &within(n, "n"),
+                |section, rows| section.is_whole(rows, 1).then_some(rows == second),
+            );
             assert_ne!(found, Some(false), "block {n}");
             found.is_some()
         };

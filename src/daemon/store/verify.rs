@@ -85,8 +85,8 @@ impl Verifier {
             .ok_or_else(|| damaged(offset))
     }
 
-    /// Notes what redb has written.
-    pub(super) fn note(&self, offset: u64, page: &[u8]) {
+    /// Notes what redb has written. Returns whether it is a leaf of blocks.
+    pub(super) fn note(&self, offset: u64, page: &[u8]) -> bool {
         let has_blocks = page::pairs(page).any(|(key, value)| (self.is_block)(key, &page[value]));
         let known = (offset != 0 && !has_blocks).then(|| Expected::Known(crc32c::crc32c(page)));
         let mut pages = self.lock();
@@ -94,6 +94,7 @@ impl Verifier {
             pages.remove(&overwritten);
         }
         pages.extend(known.map(|known| (offset, known)));
+        has_blocks
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Expected>> {

@@ -1,15 +1,21 @@
 //! The rows of the state file as they are in one moment.
+//!
+//! A get looks at one line of each run's Bloom filter and at its key's note, and none of them is in the processor's cache. It first *touches*
+//! them all in a loop without branches, so that the processor fetches them together.
 use std::collections::VecDeque;
+use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::block;
+use super::block::{self, Sealed};
 use super::filter::{Bloom, Filter, Filters, Known};
 use super::layout::{LEVELS_KEY, ReadFault, Table};
 use super::levels::{Levels, Run};
 use super::ranges::Ranges;
+use super::row_shortcut::RowNote;
 use super::runs::{LAST, MergedRows, Reading, beginning, covering, section};
+use super::sections::Section;
 use super::tables::{File, View};
 use isx_protocol::codec;
 
@@ -25,6 +31,8 @@ struct Part {
     start: Bytes,
     /// Newest first.
     layers: Vec<Layer>,
+    /// One for each layer.
+    blooms: Vec<Bloom>,
     /// Keys of which it is not known what they should hold.
     unknown: Ranges,
 }
@@ -32,20 +40,22 @@ struct Part {
 struct Layer {
     run: Run,
     filter: Option<Arc<Filter>>,
-    bloom: Bloom,
 }
 
 impl StateView {
     pub(super) fn new(file: &File, filters: &Filters) -> Result<Self, ReadFault> {
         let [about, blocks] = file.views([Table::About, Table::Blocks])?;
         let levels = read_levels(&about)?;
-        let layer = |run: &Run| {
-            let filter = filters.of(run.number);
-            Layer {
-                bloom: filter.as_ref().map(|filter| filter.whole(&LAST)).unwrap_or_default(),
-                filter,
-                run: run.clone(),
-            }
+        let layer = |run: &Run| Layer {
+            filter: filters.of(run.number),
+            run: run.clone(),
+        };
+        let bloom = |layer: &Layer| {
+            layer
+                .filter
+                .as_ref()
+                .map(|filter| filter.whole(&LAST))
+                .unwrap_or_default()
         };
         let part = |(start, runs): (Bytes, Vec<&Run>)| {
             let mut unknown = Ranges::default();
@@ -53,9 +63,11 @@ impl StateView {
                 unknown.remove_all(&run.clears);
                 unknown.add_all(&run.lost);
             }
+            let layers: Vec<Layer> = runs.into_iter().map(layer).collect();
             Part {
                 start,
-                layers: runs.into_iter().map(layer).collect(),
+                blooms: layers.iter().map(bloom).collect(),
+                layers,
                 unknown,
             }
         };
@@ -67,14 +79,19 @@ impl StateView {
 
     /// The value of a row; `hash` is that of its key.
     pub(super) fn get(&self, key: &[u8], hash: u64) -> Result<Option<Bytes>, ReadFault> {
-        let part = self.parts.iter().rev().find(|part| part.start.as_ref() <= key);
-        let layers = part.map(|part| &part.layers[..]).unwrap_or_default();
-        for Layer { run, filter, bloom } in layers {
-            if bloom.may_hold(hash) && run.has_rows() {
-                let known = filter.as_ref().map_or(Known::Nothing, |filter| filter.find(key, hash));
-                if let Some(value) = self.get_in(run.number, known, key)? {
-                    return Ok(value);
-                }
+        let Some(part) = self.parts.iter().rev().find(|part| part.start.as_ref() <= key) else {
+            return Ok(None);
+        };
+        let rows = self.blocks.row_shortcuts();
+        let touched = part.blooms.iter().map(|bloom| bloom.touch(hash));
+        black_box(touched.fold(rows.map_or(0, |rows| rows.touch(hash)), |all, byte| all | byte));
+        let note = rows.and_then(|rows| rows.find(hash));
+        for (layer @ Layer { run, .. }, bloom) in part.layers.iter().zip(&part.blooms) {
+            if bloom.may_hold(hash)
+                && run.has_rows()
+                && let Some(value) = self.get_in(layer, note, key, hash)?
+            {
+                return Ok(value);
             }
             if run.lost.contains(key) {
                 return Err(ReadFault::Checksum {
@@ -89,17 +106,39 @@ impl StateView {
     }
 
     /// What one run says of a key; `None` where it says nothing.
-    fn get_in(&self, run: u64, known: Known<'_>, key: &[u8]) -> Result<Option<Option<Bytes>>, ReadFault> {
-        let in_rows = |rows: &[u8]| block::find(rows, key).map(|value| value.map(Bytes::copy_from_slice));
-        let in_block = |content: &[u8]| Some(in_rows(block::split(content)?.0));
-        let found = match known {
-            Known::Absent => return Ok(None),
-            Known::In { start, sections } => {
-                match section(&self.blocks, run, (start, sections), key, |_, rows| in_rows(rows)) {
-                    None => beginning(&self.blocks, run, start, key, in_block)?,
-                    found => found,
-                }
-            }
+    fn get_in(
+        &self,
+        layer: &Layer,
+        note: Option<RowNote>,
+        key: &[u8],
+        hash: u64,
+    ) -> Result<Option<Option<Bytes>>, ReadFault> {
+        let run = layer.run.number;
+        let value = |row: Sealed<'_>| row.value.map(Bytes::copy_from_slice);
+        let noted = note.filter(|note| note.is_of(run)).and_then(|note| {
+            self.blocks.noted(note, |mut rows| {
+                Sealed::next(&mut rows, run)
+                    .filter(|row| row.key == key && row.is_sound())
+                    .map(value)
+            })
+        });
+        if noted.is_some() {
+            return Ok(noted);
+        }
+        let stretch = layer.filter.as_ref().and_then(|filter| filter.covering(key));
+        if stretch.is_some_and(|stretch| !stretch.may_hold(hash)) {
+            return Ok(None);
+        }
+        let in_section = |section: &Section, rows: &[u8]| match block::find(rows, run, key) {
+            Some(row) => row.is_sound().then(|| Some(value(row))),
+            None => section.is_whole(rows, run).then_some(None),
+        };
+        let in_block = |content: &[u8]| Some(block::find(block::split(content)?.0, run, key).map(value));
+        let found = match stretch.map_or(Known::Nothing, |stretch| stretch.place(key)) {
+            Known::In { start, sections } => match section(&self.blocks, run, (start, sections), key, in_section) {
+                None => beginning(&self.blocks, run, start, key, in_block)?,
+                found => found,
+            },
             Known::Nothing => None,
         };
         // Where it is damaged, the search among all blocks says so.
@@ -116,7 +155,7 @@ impl StateView {
             if from >= to {
                 continue;
             }
-            let runs = part.layers.iter().map(|Layer { run, filter, .. }| {
+            let runs = part.layers.iter().map(|Layer { run, filter }| {
                 let filter = filter.clone().filter(|_| reading == Reading::Sections);
                 (run, run.hides().within(&from, &to), filter)
             });
@@ -152,18 +191,18 @@ impl Iterator for StateRows {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let part = self.parts.front_mut()?;
-            let row = part.rows.next();
-            let is_unknown = |unknown: &Bytes| !matches!(&row, Ok(Some((key, _))) if key < unknown);
+            let row = part.rows.step().map(|()| part.rows.row());
+            let is_unknown = |unknown: &Bytes| !matches!(&row, Ok(Some(row)) if row.key < &unknown[..]);
             if let Some(key) = part.unknown.front().filter(|unknown| is_unknown(unknown)).cloned() {
                 self.parts.clear();
                 return Some(Err(ReadFault::Checksum { key }));
             }
             match row {
-                // Copied, or a caller that keeps a short value would keep its whole block.
-                Ok(Some((key, Some(value)))) => {
-                    return Some(Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))));
+                Ok(Some(Sealed { key, value, .. })) => {
+                    if let Some(value) = value {
+                        return Some(Ok((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+                    }
                 }
-                Ok(Some((_, None))) => {}
                 Ok(None) => drop(self.parts.pop_front()),
                 Err((_, fault)) => {
                     self.parts.clear();
