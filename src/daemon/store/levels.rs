@@ -48,6 +48,8 @@ pub(super) struct Merging {
     pub(super) into: Run,
     /// Keys before this one are in the new run.
     pub(super) done: Bytes,
+    /// What is gone of the old runs. Unit: bytes.
+    pub(super) passed: u64,
 }
 
 impl Merging {
@@ -135,7 +137,7 @@ impl Levels {
         let lag = |merging: &Merging| {
             let merged = bytes_of(&self.runs[merging.places()]).max(1);
             let newer = bytes_of(&self.runs[merging.places().end..]);
-            newer as f64 / (merged / 3).max(slack) as f64 - merging.into.bytes as f64 / merged as f64
+            newer as f64 / (merged / 2).max(slack) as f64 - merging.passed as f64 / merged as f64
         };
         self.merging.iter().map(lag).fold(0.0, f64::max)
     }
@@ -150,11 +152,12 @@ impl Levels {
 
     /// Which runs should be merged: from which one on, and how many.
     ///
-    /// All of them once the newer ones weigh half of the base. So a row is written anew a bounded number of times, however many there
-    /// are, and what is out of date takes at most half as much room as what counts.
+    /// All of them once the newer ones weigh as much as the base. So a row is written anew a bounded number of times, however many
+    /// there are, and what is out of date takes about as much room as what counts. Merging at half the base would save a quarter of the disk,
+    /// and double the work of merges: a twentieth of all puts per second.
     ///
     /// Each run costs every read a look at its filter, so the smallest neighbours are merged too: beyond `runs_max` runs where they are
-    /// under `cheap` bytes together, and beyond three times as many runs in any case.
+    /// under `cheap` bytes together, and at four times as many runs in any case.
     pub(super) fn due(&self, runs_max: usize, cheap: u64) -> Option<(usize, usize)> {
         let first = match &self.merging[..] {
             [] if self.is_base_due() => return Some((0, self.runs.len())),
@@ -165,7 +168,7 @@ impl Levels {
         let free = self.runs.get(first..).filter(|free| free.len() > runs_max)?;
         let windows = free.windows(runs_max).enumerate();
         let (at, runs) = windows.min_by_key(|(_, runs)| bytes_of(runs))?;
-        (bytes_of(runs) < cheap || free.len() > 3 * runs_max).then_some((first + at, runs.len()))
+        (bytes_of(runs) < cheap || free.len() >= 4 * runs_max).then_some((first + at, runs.len()))
     }
 
     fn is_base_due(&self) -> bool {
@@ -174,15 +177,25 @@ impl Levels {
         };
         let cleared: u64 = newer.iter().map(|run| run.cleared_bytes).sum();
         let has_clears = newer.iter().any(|run| !run.clears.is_empty());
-        (newer.len() > 1 || has_clears) && bytes_of(newer) + CLEARED_WEIGHT * cleared >= base.bytes / 2
+        (newer.len() > 1 || has_clears) && bytes_of(newer) + CLEARED_WEIGHT * cleared >= base.bytes
     }
 
-    /// Whether what is newer than the base weighs twice as much as it should before it is merged, and more than `bytes`.
+    /// Whether what is newer than the base weighs half as much again as it should before it is merged, and more than `bytes`. What has gone into
+    /// the next base does not count.
     pub(super) fn is_behind(&self, bytes: u64) -> bool {
         let Some((base, newer)) = self.runs.split_first() else {
             return false;
         };
-        bytes_of(newer) > base.bytes.max(bytes)
+        let gone = |merging: &Merging| {
+            let merged = bytes_of(&self.runs[merging.places()]).max(1);
+            (merged - base.bytes.min(merged)) as f64 * merging.passed as f64 / merged as f64
+        };
+        let gone = self
+            .merging
+            .first()
+            .filter(|merging| merging.first == 0)
+            .map_or(0.0, gone);
+        bytes_of(newer).saturating_sub(gone as u64) > (base.bytes + base.bytes / 2).max(bytes)
     }
 
     /// Begins to merge `count` runs from `first` on.
@@ -205,6 +218,7 @@ impl Levels {
             count: count as u32,
             into,
             done: Bytes::new(),
+            passed: 0,
         });
     }
 
@@ -243,7 +257,7 @@ fn bytes_of(runs: &[Run]) -> u64 {
 }
 
 /// How much more room that is hidden weighs than room that is used: disks that are full wait for it.
-const CLEARED_WEIGHT: u64 = 4;
+const CLEARED_WEIGHT: u64 = 8;
 
 #[cfg(test)]
 mod tests {
@@ -285,7 +299,7 @@ mod tests {
         (most, written as f64 / (checkpoints * RUN) as f64)
     }
 
-    /// Two rewrites go into the base. Small runs add more as the base grows: 2.6 at 20 GiB.
+    /// One rewrite goes into the base. Small runs add more as the base grows.
     #[test]
     fn runs_and_rewrites_are_bounded_up_to_20_gib() {
         for base in [600 << 20, 6 << 30, 20 << 30] {
