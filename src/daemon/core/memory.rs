@@ -40,9 +40,9 @@ impl Memory {
         4 * self.memtable()
     }
 
-    /// Rows that were read or written lately. Unit: bytes.
+    /// Rows that were read or written lately. [`Self::filters`] take what they need of this. Unit: bytes.
     pub const fn row_cache(self) -> usize {
-        28 * self.percent
+        26 * self.percent
     }
 
     /// redb's page cache. Unit: bytes.
@@ -50,33 +50,34 @@ impl Memory {
         4 * self.percent
     }
 
-    /// Where blocks lie in the state file. Unit: bytes.
+    /// Where blocks and rows lie in the state file. Unit: bytes.
     pub const fn shortcuts(self) -> usize {
-        self.percent
+        8 * self.percent
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
     pub const fn filters(self) -> usize {
-        20 * self.percent
+        22 * self.percent
     }
 
     /// Applied log entries of all replicas that no follower is known to need. Unit: bytes.
     pub const fn log_tails(self) -> usize {
-        8 * self.percent
+        6 * self.percent
     }
 
     /// The latest changes of all shards, for watches. Unit: bytes.
     pub const fn changes(self) -> usize {
-        6 * self.percent
+        4 * self.percent
     }
 }
 
 /// Code, stacks and the buffers of a few connections. Unit: bytes.
 const PROGRAM_BYTES: u64 = 32 << 20;
 
-// The shares leave some room for what the allocator holds back.
+// The shares leave a quarter for the memtables' indexes and what the allocator holds back.
 const _: () = {
     let memory = Memory::USUAL;
-    let caches = memory.row_cache() + memory.page_cache() + memory.shortcuts() + memory.filters();
-    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 95 * memory.percent);
+    let caches = memory.row_cache() + memory.page_cache() + memory.shortcuts();
+    assert!(memory.filters() < memory.row_cache());
+    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 75 * memory.percent);
 };

@@ -12,6 +12,8 @@ pub(super) struct RowCache {
     arena: Arena,
     /// For the arena. Unit: bytes.
     bytes_max: usize,
+    /// What others use of that. Unit: bytes.
+    lent: usize,
 }
 
 /// One line of the processor's cache. Each note is `chunk | offset | part of the key's hash`, or 0. No two have the same part.
@@ -34,6 +36,7 @@ impl RowCache {
             sets,
             arena: Arena::new(bytes_max / CHUNKS_MIN),
             bytes_max,
+            lent: 0,
         }
     }
 
@@ -78,13 +81,22 @@ impl RowCache {
         self.shrink();
     }
 
+    /// Others take so many bytes of the cache's memory from now on. A little is always left.
+    pub(super) fn lend(&mut self, bytes: usize) {
+        self.lent = bytes;
+    }
+
     pub(super) fn clear(&mut self) {
         self.sets.fill(Set::default());
         self.arena = Arena::new(self.bytes_max / CHUNKS_MIN);
     }
 
     fn shrink(&mut self) {
-        self.arena.shrink_to(self.bytes_max);
+        self.arena.shrink_to(
+            self.bytes_max
+                .saturating_sub(self.lent)
+                .max(self.bytes_max / CHUNKS_MIN),
+        );
         if self.arena.open_chunk() >= CHUNKS_MAX {
             self.clear();
         }
@@ -119,6 +131,24 @@ mod tests {
 
     use super::super::filter::hash;
     use super::*;
+
+    #[test]
+    fn what_is_lent_is_not_used() {
+        let mut cache = RowCache::new(1 << 20);
+        for (lent, held) in [
+            (0, 900_000..1 << 20),
+            (600_000, 300_000..450_000),
+            (9 << 20, 1..260_000),
+        ] {
+            cache.lend(lent);
+            (0..9_000_u64).for_each(|n| cache.keep(&n.to_le_bytes(), Some(&[0; 300]), n));
+            assert!(
+                (held.start * 9 / 10..held.end).contains(&cache.arena.bytes()),
+                "{lent}: {}",
+                cache.arena.bytes()
+            );
+        }
+    }
 
     #[test]
     fn rows_that_fit_stay_however_often_others_are_written() {

@@ -153,6 +153,7 @@ impl Store {
         // What was put since would be taken for what the file has.
         let frozen = self.frozen.take().expect("a checkpoint has ended that was not begun");
         self.refresh();
+        self.cache.get_mut().lend(self.filters.bytes());
         self.cache.get_mut().written(&frozen);
     }
 
