@@ -163,7 +163,7 @@ impl Filter {
     /// One Bloom filter for all keys up to `last`, as most runs of checkpoints have; or else one that rules nothing out.
     pub(super) fn whole(&self, last: &[u8]) -> Bloom {
         match &self.stretches[..] {
-            [only] if only.start.is_empty() && only.end == last => Bloom(only.bits.clone()),
+            [only] if self.whole.0.is_empty() && only.start.is_empty() && only.end == last => Bloom(only.bits.clone()),
             _ => self.whole.clone(),
         }
     }
@@ -339,10 +339,15 @@ mod tests {
 
     #[test]
     fn a_merged_run_is_passed_by_with_one_filter_of_the_same_size() {
+        united(&[("", "m"), ("m", "z")]);
+        united(&[("", "z")]);
+    }
+
+    fn united(stretches: &[(&'static str, &'static str)]) {
         let (filters, last) = (Filters::new(1 << 20), Bytes::from("z"));
         let hashes: Vec<u64> = (0..8_000_u32).map(|n| hash(&n.to_be_bytes())).collect();
         let (there, others) = hashes.split_at(4_000);
-        for (hashes, (start, end)) in there.chunks(2_000).zip([("", "m"), ("m", "z")]) {
+        for (hashes, &(start, end)) in there.chunks(4_000 / stretches.len()).zip(stretches) {
             filters.add(
                 1,
                 Stretch::new(start.into(), end.into(), Some(hashes), Keys::default(), Keys::default()),
