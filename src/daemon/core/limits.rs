@@ -31,7 +31,7 @@ pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Entries applied from one ready. Unit: bytes.
 pub const APPLY_BYTES_MAX: u64 = TURN_BYTES_MAX as u64 / 2;
 /// Entries applied in one turn, with what comes behind in the next: in between a node answers its peers, even when it has just started
-/// and has minutes of work to catch up with. Some 10 ms of work on a large store right after a start. Unit: bytes.
+/// and has minutes of work to catch up with. Unit: bytes.
 pub const TURN_BYTES_MAX: usize = 96 << 10;
 /// Log that a leader keeps in memory for followers that are behind; one further behind gets a snapshot. Unit: bytes.
 pub const LOG_TAIL_BYTES_MAX: usize = 16 << 20;
@@ -96,7 +96,7 @@ pub const MESSAGE_DEPTH_MAX: u8 = 16;
 /// What the entries that a leader has proposed and not applied may write, as far as that can be told beforehand: patches of
 /// large documents are small in the log. Beyond it the leader is busy. Unit: bytes.
 pub const PROPOSED_MADE_BYTES_MAX: u64 = 128 << 20;
-/// Versions of which an entity remembers when and how they were made, the current one included. 8 to 22 bytes each, in the
+/// Versions of which an entity remembers when and how they were made, the current one included. About 8 to 22 bytes each, in the
 /// row that every write writes anew. Unit: versions.
 pub const HEAD_VERSIONS_MAX: usize = 8;
 /// Writes are refused when free space falls below this; deletes go on. Unit: bytes.

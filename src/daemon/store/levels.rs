@@ -154,7 +154,7 @@ impl Levels {
     ///
     /// All of them once the newer ones weigh as much as the base. So a row is written anew a bounded number of times, however many
     /// there are, and what is out of date takes about as much room as what counts. Merging at half the base would save a quarter of the disk,
-    /// and double the work of merges: a twentieth of all puts per second.
+    /// and double the work of merges.
     ///
     /// Each run costs every read a look at its filter, so the smallest neighbours are merged too: beyond `runs_max` runs where they are
     /// under `cheap` bytes together, and at four times as many runs in any case.
