@@ -49,14 +49,49 @@ mod tests {
     use super::*;
     use crate::limits::HEAD_VERSIONS_MAX;
 
+    fn version(n: u64) -> Version {
+        let how = match n % 5 {
+            0 => How::Message {
+                from: "profile/p-1".into(),
+                number: n,
+            },
+            1 => How::Delete,
+            _ => How::Put,
+        };
+        Version {
+            version: n,
+            updated_ms: 1_700_000_000_000 + n,
+            how,
+            bytes: 100,
+            request: (!n.is_multiple_of(5)).then(|| RequestId(u128::MAX - u128::from(n))),
+        }
+    }
+
     #[test]
     fn the_latest_are_remembered_within_a_bound() {
-        let mut head = Head::default();
+        let mut head = Head {
+            document: vec![0; 100].into(),
+            ..Head::default()
+        };
         for n in 1..=100 {
-            head.version = n;
+            let made = version(n);
+            (head.version, head.updated_ms, head.how) = (n, made.updated_ms, made.how);
+            head.requests = Vec::from_iter(made.request.map(|id| Remembered {
+                id,
+                digest: 0,
+                version: n,
+                refused: None,
+                sent: false,
+                wall_ms: 0,
+                shard_time_ms: 0,
+            }));
             keep_current(&mut head);
             let kept = (HEAD_VERSIONS_MAX as u64 - 1).min(n);
-            assert!(head.past.iter().map(|past| past.version).eq(n - kept + 1..=n));
+            let expected: Vec<Version> = (n - kept + 1..=n).map(version).collect();
+            let stored = crate::entity::machine::decode_head(b"", &head.encode());
+            assert_eq!(stored.map(|head| head.past), Ok(expected));
         }
+        let bytes = head.encode().len() - head.document.len();
+        assert!(bytes < 40 * HEAD_VERSIONS_MAX, "{bytes} bytes");
     }
 }
