@@ -1,7 +1,10 @@
 //! Rows that are not in the file yet.
+//!
+//! Puts and gets need no order, and keeping it in a tree was most of a put's cost here. So keys are only listed until a reader first asks
+//! for their order, which is usually the checkpoint, on its own thread. Later keys go into a tree.
 use std::collections::BTreeMap;
-use std::ops::Bound;
-use std::sync::Arc;
+use std::ops::{Bound, RangeBounds};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -27,9 +30,13 @@ pub(super) struct Slot {
 pub(super) struct Memtable {
     /// One for each key that was ever put.
     slots: Vec<Slot>,
-    /// The number of each key's slot.
+    /// Numbers of slots, in the order of their first puts. Each of them is in `sets`.
+    listed: Vec<u32>,
+    /// The same in the order of their keys. Once it is made, no key is listed any more.
+    sorted: OnceLock<Vec<u32>>,
+    /// The numbers of all other slots.
     ordered: BTreeMap<Key, u32>,
-    /// The same by hash: gets and overwrites don't search the tree. A key whose set is full is only in the tree.
+    /// All slots by hash, except that a key whose set is full is only in the tree.
     sets: Vec<Set>,
     /// Holds overwritten rows too.
     arena: Arena,
@@ -52,6 +59,8 @@ impl Memtable {
     pub(super) fn new(bytes: usize) -> Self {
         Self {
             slots: Vec::new(),
+            listed: Vec::new(),
+            sorted: OnceLock::new(),
             ordered: BTreeMap::new(),
             sets: vec![Set::default()],
             arena: Arena::new(bytes / CHUNKS),
@@ -73,25 +82,33 @@ impl Memtable {
         }
         let number = self.slots.len();
         self.slots.push(slot);
-        self.ordered.insert(Key::from_slice(key), number as u32);
         if self.slots.len() > self.sets.len() * SLOTS_PER_SET {
+            // Each set is split in two, so a key that had room still has it.
             self.sets = vec![Set::default(); 2 * self.sets.len()];
-            (0..number).for_each(|number| self.note(number));
+            (0..number).for_each(|number| _ = self.note(number));
         }
-        self.note(number);
+        if self.note(number) && self.sorted.get().is_none() && self.listed.len() < LISTED_MAX {
+            self.listed.push(number as u32);
+        } else {
+            self.ordered.insert(Key::from_slice(key), number as u32);
+        }
         None
     }
 
     /// Takes back the last put of a key.
-    pub(super) fn restore(&mut self, key: &[u8], before: Option<Slot>) {
-        let slot = &mut self.slots[self.ordered[key] as usize];
+    ///
+    /// # Panics
+    /// If there was none.
+    pub(super) fn restore(&mut self, key: &[u8], hash: u64, before: Option<Slot>) {
+        let number = self.find(key, hash).expect("the key was put");
+        let slot = &mut self.slots[number];
         *slot = before.unwrap_or(Slot { bytes: 0, ..*slot });
     }
 
     /// Forgets the rows with `start <= key < end`.
     pub(super) fn forget(&mut self, start: &[u8], end: &[u8]) {
-        let bounds = (Bound::Included(start), Bound::Excluded(end));
-        for (_, &number) in self.ordered.range::<[u8], _>(bounds) {
+        let numbers: Vec<u32> = self.numbers(Bound::Included(start), Bound::Excluded(end)).collect();
+        for number in numbers {
             self.slots[number as usize].bytes = 0;
         }
     }
@@ -104,20 +121,20 @@ impl Memtable {
 
     /// All rows, in order.
     pub(super) fn rows(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        let slots = self.ordered.values().map(|&number| &self.slots[number as usize]);
-        slots.filter(|slot| !slot.is_void()).map(|slot| self.row(slot))
+        let slots = self.within(Bound::Unbounded, Bound::Unbounded);
+        slots.map(|slot| self.row(slot))
     }
 
     /// Copies of the rows with `start <= key < end`, in order.
     pub(super) fn copied(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = Entry> {
         let copy = |(key, value): (_, Option<_>)| (Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
-        let slots = self.within(Bound::Included(start), end);
+        let slots = self.within(Bound::Included(start), Bound::Excluded(end));
         slots.map(move |slot| copy(self.row(slot)))
     }
 
     /// The same without copying, for readers that don't keep the rows: see [`Arena::share`].
     pub(super) fn shared(&self, start: Bound<&[u8]>, end: &[u8]) -> impl Iterator<Item = Entry> {
-        self.within(start, end).map(|slot| {
+        self.within(start, Bound::Excluded(end)).map(|slot| {
             let ((key, value), share) = (self.row(slot), |part| self.arena.share(slot.place, part));
             (share(key), value.map(share))
         })
@@ -139,10 +156,35 @@ impl Memtable {
         self.slots().count()
     }
 
-    fn within<'m>(&'m self, start: Bound<&[u8]>, end: &[u8]) -> impl Iterator<Item = &'m Slot> + use<'m> {
-        let numbers = self.ordered.range::<[u8], _>((start, Bound::Excluded(end)));
-        let slots = numbers.map(|(_, &number)| &self.slots[number as usize]);
+    fn within<'m>(&'m self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = &'m Slot> + use<'m> {
+        let slots = self.numbers(start, end).map(|number| &self.slots[number as usize]);
         slots.filter(|slot| !slot.is_void())
+    }
+
+    /// Of the slots whose keys are within the bounds, in the order of the keys.
+    fn numbers<'m>(&'m self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = u32> + use<'m> {
+        // Rather twice than that the core waits for the checkpoint's thread, which has a low priority.
+        let made = self.sorted.get().is_none().then(|| self.sort());
+        let sorted = self.sorted.get_or_init(|| made.unwrap_or_default());
+        let is_before = |bounds: (_, _), number: &u32| !RangeBounds::<[u8]>::contains(&bounds, self.key(*number));
+        let from = sorted.partition_point(|number| is_before((start, Bound::Unbounded), number));
+        let count = sorted[from..].partition_point(|number| !is_before((Bound::Unbounded, end), number));
+        let mut listed = sorted[from..from + count].iter().copied().peekable();
+        let mut others = self.ordered.range::<[u8], _>((start, end)).peekable();
+        std::iter::from_fn(move || {
+            let is_next = |&number: &u32| others.peek().is_none_or(|(other, _)| self.key(number) < &other[..]);
+            listed.next_if(is_next).or_else(|| Some(*others.next()?.1))
+        })
+    }
+
+    fn sort(&self) -> Vec<u32> {
+        let mut keys: Vec<_> = self.listed.iter().map(|&number| (self.key(number), number)).collect();
+        keys.sort_unstable();
+        keys.iter().map(|&(_, number)| number).collect()
+    }
+
+    fn key(&self, number: u32) -> &[u8] {
+        self.row(&self.slots[number as usize]).0
     }
 
     /// The number of a key's slot.
@@ -153,18 +195,18 @@ impl Memtable {
             if note == 0 {
                 return None;
             }
-            if note >> 32 == tag && self.row(&self.slots[number]).0 == key {
+            if note >> 32 == tag && self.key(note as u32) == key {
                 return Some(number);
             }
         }
         self.ordered.get(key).map(|&number| number as usize)
     }
 
-    fn note(&mut self, number: usize) {
+    /// Returns whether the set had room.
+    fn note(&mut self, number: usize) -> bool {
         let (set, tag) = self.place(self.slots[number].hash);
-        if let Some(note) = self.sets[set].0.iter_mut().find(|note| **note == 0) {
-            *note = tag << 32 | number as u64;
-        }
+        let free = self.sets[set].0.iter_mut().find(|note| **note == 0);
+        free.map(|note| *note = tag << 32 | number as u64).is_some()
     }
 
     /// The set and the tag of a hash.
@@ -212,6 +254,8 @@ impl Iterator for FrozenRows {
 const CHUNKS: usize = 16;
 /// On average, at most. One set in twenty is full then. Unit: slots.
 const SLOTS_PER_SET: usize = 4;
+/// The core may have to sort them for a scan, which takes about 10 ms. Unit: keys.
+const LISTED_MAX: usize = if cfg!(test) { 300 } else { 50_000 };
 /// Unit: rows.
 const AHEAD_ROWS: usize = 128;
 
@@ -233,9 +277,9 @@ mod tests {
                 let value = rng.bool().then(|| Bytes::from(vec![rng.u8(..); rng.usize(..700)]));
                 let before = memtable.put(&one, value.as_deref(), hash(&one));
                 match rng.u32(..500) {
-                    0..50 => memtable.restore(&one, before),
+                    0..50 => memtable.restore(&one, hash(&one), before),
                     50 if one <= other => {
-                        memtable.restore(&one, before);
+                        memtable.restore(&one, hash(&one), before);
                         memtable.forget(&one, &other);
                         map.retain(|key, _| !(&one..&other).contains(&key));
                     }

@@ -381,7 +381,7 @@ impl State for Store {
 
     fn undo(&mut self) {
         while let Some((key, before)) = self.undo.pop() {
-            self.active.restore(&key, before);
+            self.active.restore(&key, hash(&key), before);
         }
         self.undo.clear();
     }
