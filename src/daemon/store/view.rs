@@ -31,8 +31,8 @@ struct Part {
     start: Bytes,
     /// Newest first.
     layers: Vec<Layer>,
-    /// One for each layer.
-    blooms: Vec<Bloom>,
+    /// For each layer its Bloom filter, and whether it hides any keys. A get that passes a layer by looks at nothing else of it.
+    gates: Vec<(Bloom, bool)>,
     /// Keys of which it is not known what they should hold.
     unknown: Ranges,
 }
@@ -57,6 +57,7 @@ impl StateView {
                 .map(|filter| filter.whole(&LAST))
                 .unwrap_or_default()
         };
+        let hides = |run: &Run| !run.lost.is_empty() || !run.clears.is_empty();
         let part = |(start, runs): (Bytes, Vec<&Run>)| {
             let mut unknown = Ranges::default();
             for run in runs.iter().rev() {
@@ -66,7 +67,7 @@ impl StateView {
             let layers: Vec<Layer> = runs.into_iter().map(layer).collect();
             Part {
                 start,
-                blooms: layers.iter().map(bloom).collect(),
+                gates: layers.iter().map(|layer| (bloom(layer), hides(&layer.run))).collect(),
                 layers,
                 unknown,
             }
@@ -83,22 +84,22 @@ impl StateView {
             return Ok(None);
         };
         let rows = self.blocks.row_shortcuts();
-        let touched = part.blooms.iter().map(|bloom| bloom.touch(hash));
+        let touched = part.gates.iter().map(|(bloom, _)| bloom.touch(hash));
         black_box(touched.fold(rows.map_or(0, |rows| rows.touch(hash)), |all, byte| all | byte));
         let note = rows.and_then(|rows| rows.find(hash));
-        for (layer @ Layer { run, .. }, bloom) in part.layers.iter().zip(&part.blooms) {
+        for (layer @ Layer { run, .. }, (bloom, hides)) in part.layers.iter().zip(&part.gates) {
             if bloom.may_hold(hash)
                 && run.has_rows()
                 && let Some(value) = self.get_in(layer, note, key, hash)?
             {
                 return Ok(value);
             }
-            if run.lost.contains(key) {
+            if *hides && run.lost.contains(key) {
                 return Err(ReadFault::Checksum {
                     key: Bytes::copy_from_slice(key),
                 });
             }
-            if run.clears.contains(key) {
+            if *hides && run.clears.contains(key) {
                 return Ok(None);
             }
         }
