@@ -3,10 +3,11 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quinn::{AsyncUdpSocket, Runtime as _, TokioRuntime};
 
-use super::read_ahead::COLD_READS;
+use super::read_ahead::cold_wait;
 use isx_core::limits::LOG_TAIL_ENTRIES_MAX;
 use isx_core::memory::Memory;
 use isx_core::state::{LogBatch, LogSeq};
@@ -63,8 +64,8 @@ pub(super) trait Machine: Clone + Send + 'static {
         LOG_TAIL_ENTRIES_MAX
     }
 
-    /// This many slow reads turn read-ahead on.
-    fn cold_reads(&self) -> u64 {
-        COLD_READS
+    /// Reads that wait so long for the device turn read-ahead on.
+    fn cold_wait(&self) -> Duration {
+        cold_wait()
     }
 }

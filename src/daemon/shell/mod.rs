@@ -515,7 +515,7 @@ fn start(
 
     let system = |what| move |source| StartError::System { what, source };
     let inbox = Arc::new(Inbox::default());
-    let read_ahead = ReadAhead::start(store.reader(), machine.cold_reads());
+    let read_ahead = ReadAhead::start(store.reader(), machine.cold_wait());
     let mut faults = faults::FaultFile::new(config.faults.clone());
     // Damage that was caused before this start is in the store.
     faults.read();

@@ -3,7 +3,7 @@
 //! The core reads rows synchronously. While the state file is in the kernel's page cache that takes microseconds, and this module does
 //! nothing. Once reads wait for the device, other threads load the entities of requests before the core sees the requests, and the
 //! entities of log entries before the core hears that the entries are synced. Listings and an entity's other rows are not loaded ahead.
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,16 +17,22 @@ use isx_core::command::{Command, Payload};
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::key::{KeyOrder, Position, RowKind, row_key};
 use isx_protocol::request::{Change, Request};
-use isx_store::FileReader;
+use isx_store::{FileReader, Reads};
 
 /// Reads under way at once, for callers and again for the log. Unit: threads.
 const THREADS: usize = 8;
-/// Fewer are not worth another thread. Unit: rows.
-const ROWS_PER_THREAD_MIN: usize = 4;
-/// How often the store is asked how many reads have waited.
+/// A thread gets as many rows as will make it wait so often: waking a thread costs more than several rows that are in memory. Unit: reads.
+const WAITS_PER_THREAD: usize = 4;
+/// Callers take turns after so many at the latest. Unit: rows.
+const ROWS_PER_THREAD_MAX: usize = 64;
+/// How often the store is asked how long reads have waited.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Fewer between two looks cost the core less than loading ahead would. Unit: reads.
-pub(super) const COLD_READS: u64 = 20;
+/// Reads that wait so long between two looks turn loading ahead on.
+const COLD_WAIT: Duration = Duration::from_millis(4);
+/// The same where no core is to spare. Loading ahead takes about 5 us for each row, and there the core's thread would have had that time.
+const COLD_WAIT_ON_FEW_CORES: Duration = Duration::from_millis(25);
+/// Unit: cores.
+const FEW_CORES: usize = 3;
 /// Rows are loaded ahead for so long after the last such reads. Unit: looks.
 const COLD_FOR: u32 = 4;
 
@@ -34,6 +40,8 @@ const COLD_FOR: u32 = 4;
 pub(super) struct ReadAhead {
     reader: FileReader,
     is_cold: AtomicBool,
+    /// See [`WAITS_PER_THREAD`]. Unit: rows.
+    rows_per_thread: AtomicUsize,
     /// Callers share these; the log never waits for them.
     pub(super) threads: Arc<Semaphore>,
     runtime: Handle,
@@ -41,14 +49,15 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     /// Starts to watch the store's reads, for as long as the result lives.
-    pub(super) fn start(reader: FileReader, cold_reads: u64) -> Arc<Self> {
+    pub(super) fn start(reader: FileReader, cold_wait: Duration) -> Arc<Self> {
         let this = Arc::new(Self {
             reader,
             is_cold: AtomicBool::new(false),
+            rows_per_thread: AtomicUsize::new(WAITS_PER_THREAD),
             threads: Arc::new(Semaphore::new(THREADS)),
             runtime: Handle::current(),
         });
-        tokio::spawn(watch(Arc::downgrade(&this), cold_reads));
+        tokio::spawn(watch(Arc::downgrade(&this), cold_wait));
         this
     }
 
@@ -67,7 +76,7 @@ impl ReadAhead {
         }
         let mut reads = JoinSet::new();
         // Small parts, so that callers take turns.
-        for part in rows.chunks(ROWS_PER_THREAD_MIN) {
+        for part in rows.chunks(self.rows_per_thread.load(Ordering::Relaxed)) {
             let _place = account.reading.lock().await;
             let permit = self.threads.clone().acquire_owned().await;
             reads.spawn_blocking(self.job(part, permit));
@@ -83,7 +92,8 @@ impl ReadAhead {
         let rows = rows_of_entries(batches);
         // Nothing is sent: the receiver returns when the last job has dropped its sender.
         let (running, ended) = std::sync::mpsc::channel::<()>();
-        for part in rows.chunks(rows.len().div_ceil(THREADS).max(ROWS_PER_THREAD_MIN)) {
+        let least = self.rows_per_thread.load(Ordering::Relaxed);
+        for part in rows.chunks(rows.len().div_ceil(THREADS).max(least)) {
             self.runtime.spawn_blocking(self.job(part, running.clone()));
         }
         Some(move || _ = ended.recv())
@@ -102,10 +112,20 @@ impl ReadAhead {
     }
 }
 
-async fn watch(ahead: Weak<ReadAhead>, cold_reads: u64) {
+/// How long reads may wait for the device between two looks before rows are loaded ahead.
+pub(super) fn cold_wait() -> Duration {
+    match std::thread::available_parallelism() {
+        Ok(cores) if cores.get() <= FEW_CORES => COLD_WAIT_ON_FEW_CORES,
+        _ => COLD_WAIT,
+    }
+}
+
+async fn watch(ahead: Weak<ReadAhead>, cold_wait: Duration) {
     let mut cold_for = 0_u32;
     while let Some(ahead) = ahead.upgrade() {
-        cold_for = match ahead.reader.take_waits() >= cold_reads {
+        let reads = ahead.reader.take_reads();
+        ahead.rows_per_thread.store(rows_per_thread(reads), Ordering::Relaxed);
+        cold_for = match reads.waited >= cold_wait {
             true => COLD_FOR,
             false => cold_for.saturating_sub(1),
         };
@@ -113,6 +133,11 @@ async fn watch(ahead: Weak<ReadAhead>, cold_reads: u64) {
         drop(ahead);
         tokio::time::sleep(LOOK_EVERY).await;
     }
+}
+
+fn rows_per_thread(Reads { rows, waits, .. }: Reads) -> usize {
+    let rows_per_wait = (rows / waits.max(1)) as usize;
+    (rows_per_wait * WAITS_PER_THREAD).clamp(WAITS_PER_THREAD, ROWS_PER_THREAD_MAX)
 }
 
 fn head_row(entity: &Position) -> Bytes {

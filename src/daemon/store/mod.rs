@@ -46,6 +46,7 @@ mod files;
 mod filter;
 mod layout;
 mod levels;
+mod loaded;
 pub mod log;
 mod log_file;
 mod memtable;
@@ -86,7 +87,7 @@ pub use sim_disk::{SimDisk, SimFile};
 pub use slice::KeptSlice;
 pub use snapshot::SnapshotRows;
 pub use staging::{Stage, StageError, Staging};
-pub use state::{FileReader, Store};
+pub use state::{FileReader, Reads, Store};
 pub use tables::is_guarded;
 pub use writer::{CheckpointJob, InstallJob, Merged, StateWriter};
 

@@ -10,6 +10,7 @@ use std::ops::{Bound, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::{Duration, Instant};
 
 use redb::{BackendError, StorageBackend};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
@@ -31,12 +32,12 @@ const BUFFER_BYTES: usize = 64 << 10;
 thread_local! {
     /// Used again and again, so that it stays in the processor's cache.
     static BUFFER: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
-    static HAS_WAITED: Cell<bool> = const { Cell::new(false) };
+    static WAITED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Whether this thread has read from the device, and not from the page cache, since the last call.
-pub(super) fn has_waited() -> bool {
-    HAS_WAITED.take()
+/// How long this thread has waited for the device, and not read from the page cache, since the last call.
+pub(super) fn take_waited() -> Duration {
+    WAITED.take()
 }
 
 /// One line of the processor's cache, newest note first. Threads that race may lose a note.
@@ -106,13 +107,16 @@ impl Shortcuts {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if let Some(file) = &self.file {
-            if read_cached(file, offset, out) == Ok(out.len()) {
-                return Ok(());
-            }
-            HAS_WAITED.set(true);
+        let Some(file) = &self.file else {
+            return self.backend.read(offset, out);
+        };
+        if read_cached(file, offset, out) == Ok(out.len()) {
+            return Ok(());
         }
-        self.backend.read(offset, out)
+        let began = Instant::now();
+        let read = self.backend.read(offset, out);
+        WAITED.set(WAITED.get() + began.elapsed());
+        read
     }
 
     fn note(&self, offset: u64, page: &[u8]) {

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -66,29 +67,63 @@ pub struct Store {
     appended: Arc<AtomicU64>,
 }
 
-/// Lets other threads bring rows of the state file into the page cache, so that the store's own thread does not wait for the disk.
+/// Lets other threads read rows of the state file ahead, so that the store's own thread does not wait for the disk.
 #[derive(Clone)]
 pub struct FileReader {
     view: Arc<Mutex<Weak<StateView>>>,
-    waits: Arc<AtomicU64>,
+    counts: Arc<ReadCounts>,
+}
+
+/// See [`Reads`].
+#[derive(Default)]
+struct ReadCounts {
+    rows: AtomicU64,
+    waits: AtomicU64,
+    waited_us: AtomicU64,
+}
+
+/// Reads of the state file in some span of time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reads {
+    /// Rows that were looked for.
+    pub rows: u64,
+    /// How many of them had to wait for the device.
+    pub waits: u64,
+    /// For how long, in all threads together.
+    pub waited: Duration,
 }
 
 impl FileReader {
-    /// Reads the blocks that a get of this row would read, and returns whether the file has the row. Damage is left to that get.
+    /// Reads a row for a get that will follow, and returns whether the file has it. Damage is left to that get.
     pub fn load(&self, key: &[u8]) -> bool {
-        let view = self.lock().upgrade();
-        view.is_some_and(|view| matches!(self.get(&view, key, hash(key)), Ok(Some(_))))
+        let Some(view) = self.lock().upgrade() else {
+            return false;
+        };
+        let Ok(value) = self.get(&view, key, hash(key)) else {
+            return false;
+        };
+        let is_there = value.is_some();
+        view.loaded.add(key, value);
+        is_there
     }
 
-    /// Gets and loads that had to wait for the device since the last call.
-    pub fn take_waits(&self) -> u64 {
-        self.waits.swap(0, Ordering::Relaxed)
+    /// What gets and loads have read of the file since the last call.
+    pub fn take_reads(&self) -> Reads {
+        let take = |count: &AtomicU64| count.swap(0, Ordering::Relaxed);
+        Reads {
+            rows: take(&self.counts.rows),
+            waits: take(&self.counts.waits),
+            waited: Duration::from_micros(take(&self.counts.waited_us)),
+        }
     }
 
     fn get(&self, view: &StateView, key: &[u8], hash: u64) -> Result<Option<Bytes>, ReadFault> {
         let found = view.get(key, hash);
-        if super::shortcut::has_waited() {
-            self.waits.fetch_add(1, Ordering::Relaxed);
+        let (counts, waited) = (&self.counts, super::shortcut::take_waited());
+        counts.rows.fetch_add(1, Ordering::Relaxed);
+        if !waited.is_zero() {
+            counts.waits.fetch_add(1, Ordering::Relaxed);
+            counts.waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
         }
         found
     }
@@ -112,7 +147,7 @@ impl Store {
         Ok(Self {
             reader: FileReader {
                 view: Arc::new(Mutex::new(Arc::downgrade(&view))),
-                waits: Arc::default(),
+                counts: Arc::default(),
             },
             active: Memtable::new(sizes.memtable),
             memtable_bytes: sizes.memtable,
@@ -321,7 +356,10 @@ impl State for Store {
             return Ok(value.map(Bytes::copy_from_slice));
         }
         self.readable()?;
-        let value = self.reader.get(&self.view, key, hash)?;
+        let value = match self.view.loaded.take(key) {
+            Some(value) => value,
+            None => self.reader.get(&self.view, key, hash)?,
+        };
         // An entry reads most rows in order to replace them.
         if value.is_none() || !self.undo.is_begun() {
             cache.keep(key, value.as_deref(), hash);

@@ -863,6 +863,8 @@ impl World {
         let expected = self.live[&shard].rows_at(self.applied(shard));
         for n in 0..40 {
             let key = row_of(shard, n);
+            // Some of these are asked for at once, and some only after other checkpoints and installs.
+            self.opened.store.reader().load(&row_of(shard, n * 7 % 40));
             assert_eq!(
                 self.opened.store.get(&key).unwrap().as_ref(),
                 expected.get(&key),

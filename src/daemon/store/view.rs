@@ -12,6 +12,7 @@ use super::block::{self, Sealed};
 use super::filter::{Bloom, Filter, Filters, Known};
 use super::layout::{LEVELS_KEY, ReadFault, Table};
 use super::levels::{Levels, Run};
+use super::loaded::Loaded;
 use super::ranges::Ranges;
 use super::row_shortcut::RowNote;
 use super::runs::{LAST, MergedRows, Reading, beginning, covering, section};
@@ -24,6 +25,8 @@ pub(super) struct StateView {
     blocks: Arc<View>,
     /// One, and another for each merge under way.
     parts: Vec<Part>,
+    /// What other threads have read from this view for the store's own thread.
+    pub(super) loaded: Loaded,
 }
 
 /// The rows of some keys: those behind the part before it, and before the next one.
@@ -74,6 +77,7 @@ impl StateView {
         };
         Ok(Self {
             blocks: Arc::new(blocks),
+            loaded: Loaded::default(),
             parts: levels.parts().into_iter().map(part).collect(),
         })
     }

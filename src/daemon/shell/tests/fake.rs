@@ -6,6 +6,7 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -66,8 +67,8 @@ impl Machine for FakeMachine {
         LOG_TAIL
     }
 
-    fn cold_reads(&self) -> u64 {
-        if self.is_cold { 0 } else { u64::MAX }
+    fn cold_wait(&self) -> Duration {
+        if self.is_cold { Duration::ZERO } else { Duration::MAX }
     }
 }
 
