@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::keys::Keys;
+
 /// The keys from one on up to another.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Stretch {
@@ -17,68 +19,6 @@ pub(super) struct Stretch {
     blocks: Keys,
     /// The list of each block's sections, see `sections`.
     sections: Keys,
-}
-
-/// Byte strings in one allocation, mostly keys in order. On disk it is a list of byte strings.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Keys {
-    text: Vec<u8>,
-    /// Where each key ends in `text`.
-    ends: Vec<u32>,
-}
-
-impl Keys {
-    pub(super) fn push(&mut self, key: &[u8]) {
-        self.text.extend_from_slice(key);
-        let end = u32::try_from(self.text.len()).expect("keys and their number are bounded");
-        self.ends.push(end);
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.ends.len()
-    }
-
-    fn get(&self, number: usize) -> &[u8] {
-        let start = number.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.text[start as usize..self.ends[number] as usize]
-    }
-
-    /// The number of the last key that is not greater than `key`.
-    fn floor(&self, key: &[u8]) -> Option<usize> {
-        let (mut low, mut high) = (0, self.count());
-        while low < high {
-            let middle = low.midpoint(high);
-            match self.get(middle) <= key {
-                true => low = middle + 1,
-                false => high = middle,
-            }
-        }
-        low.checked_sub(1)
-    }
-
-    fn bytes(&self) -> usize {
-        self.text.len() + size_of_val(&self.ends[..])
-    }
-}
-
-impl<K: AsRef<[u8]>> FromIterator<K> for Keys {
-    fn from_iter<I: IntoIterator<Item = K>>(all: I) -> Self {
-        let mut keys = Self::default();
-        all.into_iter().for_each(|key| keys.push(key.as_ref()));
-        keys
-    }
-}
-
-impl Serialize for Keys {
-    fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_seq((0..self.count()).map(|number| self.get(number)))
-    }
-}
-
-impl<'de> Deserialize<'de> for Keys {
-    fn deserialize<D: serde::Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
-        Ok(Vec::<Bytes>::deserialize(input)?.into_iter().collect())
-    }
 }
 
 /// What is known of a key before the file is read.
@@ -233,13 +173,13 @@ impl Filters {
     pub(super) fn add(&self, run: u64, mut stretch: Stretch) {
         let (held, mut filters) = (self.bytes(), self.lock());
         // A clone has no spare capacity.
-        (stretch.blocks, stretch.sections) = match held + stretch.bytes() > self.bytes_max {
-            true => Default::default(),
-            false => (stretch.blocks.clone(), stretch.sections.clone()),
-        };
+        (stretch.blocks, stretch.sections) = (stretch.blocks.searchable(), stretch.sections.clone());
+        if held + stretch.bytes() > self.bytes_max {
+            (stretch.blocks, stretch.sections) = Default::default();
+        }
         let filter = Arc::make_mut(filters.entry(run).or_default());
         filter.bytes += stretch.bytes();
-        filter.starts.push(&stretch.start);
+        filter.starts.push_searchable(&stretch.start);
         filter.stretches.push(Arc::new(stretch));
     }
 
@@ -282,7 +222,7 @@ impl Filters {
         };
         let filter = Arc::make_mut(filter);
         filter.stretches.retain(|stretch| !is_passed(stretch));
-        filter.starts = filter.stretches.iter().map(|stretch| &stretch.start).collect();
+        filter.starts = Keys::from_iter(filter.stretches.iter().map(|stretch| &stretch.start)).searchable();
         filter.count_bytes();
     }
 

@@ -22,8 +22,8 @@
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
-//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable`, `cache` and `arena` (rows in memory) and `view` (as the file
-//! has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `ranges` (runs), `row_shortcut`, `sections` and `shortcut` (a part of a block with one read),
+//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable`, `cache` and `arena` (rows in memory) and `view` with `loaded` (as
+//! the file has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter`, `keys` and `ranges` (runs), `row_shortcut`, `sections` and `shortcut` (a part of a block with one read),
 //! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
 use std::io::ErrorKind;
@@ -44,6 +44,7 @@ mod damage_tests;
 mod fault;
 mod files;
 mod filter;
+mod keys;
 mod layout;
 mod levels;
 mod loaded;

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::block::{self, END_BYTES, SEAL_BYTES, Sealed};
-use super::filter::{BloomWriter, Filter, Keys, Known, Stretch, hash};
+use super::filter::{BloomWriter, Filter, Known, Stretch, hash};
+use super::keys::Keys;
 use super::layout::{CHECKSUM_BYTES, Cause, ReadFault, Table};
 use super::levels::Run;
 use super::ranges::Ranges;
