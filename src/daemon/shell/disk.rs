@@ -26,6 +26,9 @@ const COMMIT_WRITES_MAX: usize = 1024;
 /// Between two pieces of a merge, each some milliseconds of work: it takes a tenth of a core, and the log hardly feels it.
 const MERGE_REST: Duration = Duration::from_millis(40);
 
+/// For so long after a checkpoint the node counts as being under load.
+const LOAD_LASTS: Duration = Duration::from_secs(5);
+
 /// Until a merge that others hold up is tried again.
 const READERS_WAIT: Duration = Duration::from_secs(1);
 
@@ -207,6 +210,7 @@ fn write_state(
     let mut is_closed = false;
     // There may be runs to merge, after a rest.
     let mut rest = Some(MERGE_REST);
+    let mut checkpointed = None;
     while !is_closed || !installs.is_empty() {
         // Between two pieces of an install a checkpoint may be written: others' memtables must not wait for it.
         let job = match rest {
@@ -222,6 +226,7 @@ fn write_state(
                 let began = Instant::now();
                 let trim = machine.checkpoint(&mut state, job)?;
                 counters.checkpoint.add(began.elapsed());
+                checkpointed = Some(Instant::now());
                 reports.push(DiskReport::Checkpointed(trim));
                 state.catch_up(|| reports.push(DiskReport::Merged))?;
             }
@@ -233,10 +238,10 @@ fn write_state(
                 rest = match state.merge()? {
                     Merged::Nothing => None,
                     Merged::Waits => Some(READERS_WAIT),
-                    Merged::Piece => Some(state.merge_rest(MERGE_REST)),
+                    Merged::Piece => Some(merge_rest(&state, checkpointed)),
                     Merged::Synced => {
                         reports.push(DiskReport::Merged);
-                        Some(state.merge_rest(MERGE_REST))
+                        Some(merge_rest(&state, checkpointed))
                     }
                 };
                 continue;
@@ -244,7 +249,7 @@ fn write_state(
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => is_closed = true,
         }
-        rest = Some(state.merge_rest(MERGE_REST));
+        rest = Some(merge_rest(&state, checkpointed));
         if let Some((shard, job)) = installs.front_mut() {
             let shard = *shard;
             if let Some(trim) = machine.install(&mut state, job)? {
@@ -254,6 +259,10 @@ fn write_state(
         }
     }
     Ok(())
+}
+
+fn merge_rest(state: &StateWriter, checkpointed: Option<Instant>) -> Duration {
+    state.merge_rest(MERGE_REST, checkpointed.is_some_and(|at| at.elapsed() < LOAD_LASTS))
 }
 
 /// Where a thread reports, its own death included.

@@ -131,15 +131,15 @@ impl Levels {
         !self.merging.is_empty()
     }
 
-    /// How far merges lag behind checkpoints, as a share of a whole merge: 0 where each ends before the next one is due. Runs of up to
-    /// `slack` bytes may always come while a merge lasts.
+    /// How far merges lag behind checkpoints, as a share of a whole merge: 0 where one ends just when the next is due, and less
+    /// where all end sooner. Runs of up to `slack` bytes may always come while a merge lasts.
     pub(super) fn lag(&self, slack: u64) -> f64 {
         let lag = |merging: &Merging| {
             let merged = bytes_of(&self.runs[merging.places()]).max(1);
             let newer = bytes_of(&self.runs[merging.places().end..]);
             newer as f64 / (merged / 2).max(slack) as f64 - merging.passed as f64 / merged as f64
         };
-        self.merging.iter().map(lag).fold(0.0, f64::max)
+        self.merging.iter().map(lag).reduce(f64::max).unwrap_or(0.0)
     }
 
     /// The runs that are merged, newest first, and whether nothing is older than they are.
@@ -157,8 +157,10 @@ impl Levels {
     /// and double the work of merges.
     ///
     /// Each run costs every read a look at its filter, so the smallest neighbours are merged too: beyond `runs_max` runs where they are
-    /// under `cheap` bytes together, and at four times as many runs in any case.
-    pub(super) fn due(&self, runs_max: usize, cheap: u64) -> Option<(usize, usize)> {
+    /// under `cheap` bytes together, and at four times as many runs in any case. Where the base is so large that most checkpoints would come
+    /// to that, the newest are merged whenever there are twice `runs_max`, which leaves fewer runs for less work. A usual checkpoint has
+    /// `memtable` bytes.
+    pub(super) fn due(&self, runs_max: usize, cheap: u64, memtable: u64) -> Option<(usize, usize)> {
         let first = match &self.merging[..] {
             [] if self.is_base_due() => return Some((0, self.runs.len())),
             [] => 1,
@@ -166,9 +168,17 @@ impl Levels {
             _ => return None,
         };
         let free = self.runs.get(first..).filter(|free| free.len() > runs_max)?;
+        let (mut free, mut most) = (free, 4 * runs_max);
+        if self.runs[0].bytes / memtable >= 12 * runs_max as u64 {
+            let small = free.iter().rev().take_while(|run| run.bytes < 3 * memtable).count();
+            if small >= 2 * runs_max {
+                return Some((self.runs.len() - small, small));
+            }
+            (free, most) = (&free[..free.len() - small], most - 3 * runs_max / 2);
+        }
         let windows = free.windows(runs_max).enumerate();
         let (at, runs) = windows.min_by_key(|(_, runs)| bytes_of(runs))?;
-        (bytes_of(runs) < cheap || free.len() >= 4 * runs_max).then_some((first + at, runs.len()))
+        (bytes_of(runs) < cheap || free.len() >= most).then_some((first + at, runs.len()))
     }
 
     fn is_base_due(&self) -> bool {
@@ -277,7 +287,7 @@ mod tests {
                 ..Run::default()
             });
             for _ in 0..6 {
-                if let Some((first, count)) = levels.due(8, 64 << 20) {
+                if let Some((first, count)) = levels.due(8, 64 << 20, RUN) {
                     levels.begin(first, count);
                 }
                 let (runs, is_base) = levels.merged();
@@ -302,9 +312,12 @@ mod tests {
     /// One rewrite goes into the base. Small runs add more as the base grows.
     #[test]
     fn runs_and_rewrites_are_bounded_up_to_20_gib() {
-        for base in [600 << 20, 6 << 30, 20 << 30] {
+        for (base, rewrites_max) in [(600 << 20, 1.1), (6 << 30, 2.0), (20 << 30, 2.6)] {
             let (runs, rewrites) = steady_load(base);
-            assert!(runs < 70 && rewrites < 5.0, "{base}: {runs} runs, {rewrites} rewrites");
+            assert!(
+                runs < 70 && rewrites < rewrites_max,
+                "{base}: {runs} runs, {rewrites} rewrites"
+            );
         }
     }
 }

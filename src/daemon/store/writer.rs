@@ -220,7 +220,7 @@ impl StateWriter {
         // Another merge can begin only where the one under way has ended a block.
         let due = self
             .levels
-            .due(self.sizes.runs, self.sizes.slack)
+            .due(self.sizes.runs, self.sizes.slack, self.sizes.memtable as u64)
             .filter(|_| self.merge.as_ref().is_none_or(|merge| merge.is_cut));
         if due.is_none() && !self.levels.is_merging() {
             return Ok(Merged::Nothing);
@@ -273,10 +273,11 @@ impl StateWriter {
         Ok(if is_synced { Merged::Synced } else { Merged::Piece })
     }
 
-    /// How long to rest before the next piece of a merge: `rest` where merges keep up with checkpoints, and less the more they lag. Under a
-    /// steady load merges then run at a steady pace.
-    pub fn merge_rest(&self, rest: Duration) -> Duration {
-        rest.mul_f64((-self.levels.lag(self.sizes.slack) / LAG_HALVES_REST).exp2())
+    /// How long to rest before the next piece of a merge: `rest` where merges just keep up with checkpoints, and less the more they lag.
+    /// While checkpoints come, a merge that is ahead rests longer. Under a steady load merges then never pause, and never hurry.
+    pub fn merge_rest(&self, rest: Duration, checkpoints_come: bool) -> Duration {
+        let least = if checkpoints_come { -LEAD_MAX } else { 0.0 };
+        rest.mul_f64((-self.levels.lag(self.sizes.slack).max(least) / LAG_HALVES_REST).exp2())
     }
 
     /// Call after each checkpoint. Where merges are far behind, merges several times what the checkpoint added, without a rest: the next
@@ -439,5 +440,7 @@ const OWN_READERS: usize = 2;
 const CATCH_UP_FACTOR: u64 = 6;
 /// Unit: share of a whole merge.
 const LAG_HALVES_REST: f64 = 0.125;
+/// A merge that is further ahead does not rest longer still. Unit: share of a whole merge.
+const LEAD_MAX: f64 = 0.25;
 /// In one transaction. Unit: blocks.
 const BLOCKS_REMOVED: usize = 16;
