@@ -53,8 +53,19 @@ impl Stretch {
         }
     }
 
+    /// How one Bloom filter for a whole run is stored: as a stretch behind all others, which covers no key.
+    pub(super) fn of_whole_run(behind: Bytes, whole: BloomWriter) -> Self {
+        Self {
+            start: behind.clone(),
+            end: behind,
+            bits: whole.0.into(),
+            blocks: Keys::default(),
+            sections: Keys::default(),
+        }
+    }
+
     /// Memory that it takes. Unit: bytes.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         self.bits.len() + self.blocks.bytes() + self.sections.bytes()
     }
 
@@ -171,6 +182,9 @@ impl Filters {
 
     /// Adds the next stretch of a run. Over the memory bound only its Bloom filter is kept, and reads search the file for its blocks.
     pub(super) fn add(&self, run: u64, mut stretch: Stretch) {
+        if stretch.start == stretch.end {
+            return self.unite(run, Bloom(stretch.bits));
+        }
         let (held, mut filters) = (self.bytes(), self.lock());
         // A clone has no spare capacity.
         (stretch.blocks, stretch.sections) = (stretch.blocks.searchable(), stretch.sections.clone());
@@ -194,14 +208,14 @@ impl Filters {
         ])
     }
 
-    /// Replaces the Bloom filters of a merged run's stretches by one, until the next start. Gets then pass the run by without a search.
-    pub(super) fn unite(&self, run: u64, whole: BloomWriter) {
+    /// Replaces the Bloom filters of a merged run's stretches by one. Gets then pass the run by without a search.
+    fn unite(&self, run: u64, whole: Bloom) {
         let mut filters = self.lock();
         let filter = Arc::make_mut(filters.entry(run).or_default());
         for stretch in &mut filter.stretches {
             Arc::make_mut(stretch).bits = Bytes::new();
         }
-        filter.whole = Bloom(whole.0.into());
+        filter.whole = whole;
         filter.count_bytes();
     }
 
@@ -295,7 +309,7 @@ mod tests {
         }
         let (before, mut whole) = (filters.bytes(), filters.bloom_for([1].into_iter()));
         whole.add(there);
-        filters.unite(1, whole);
+        filters.add(1, Stretch::of_whole_run(last.clone(), whole));
         let whole = filters.of(1).expect("added").whole(&last);
         assert!(there.iter().all(|&hash| whole.may_hold(hash)));
         assert!(others.iter().filter(|&&hash| whole.may_hold(hash)).count() < 20);

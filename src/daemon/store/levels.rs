@@ -86,6 +86,11 @@ impl Levels {
         self.runs.push(run);
     }
 
+    /// Size of all runs. Unit: bytes.
+    pub(super) fn bytes(&self) -> u64 {
+        bytes_of(&self.runs)
+    }
+
     pub(super) fn newest_bytes(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.bytes)
     }

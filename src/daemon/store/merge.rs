@@ -4,7 +4,7 @@
 //! it has come. Pieces are not synced one by one, and a crash takes back those that were not: the file is whole after every one of them.
 use std::sync::Arc;
 
-use super::filter::{BloomWriter, Filters, Stretch};
+use super::filter::{Filters, Stretch};
 use super::layout::{Cause, LEVELS_KEY, ReadFault, Table};
 use super::levels::Levels;
 use super::runs::{LAST, MergedRows, RunWriter, Sizes, block_key};
@@ -20,8 +20,8 @@ pub(super) struct Merge {
     writer: RunWriter,
     /// Nothing is older than what is merged: removals need not be remembered.
     is_base: bool,
-    /// All that it has done is in the file, so it may be dropped and made anew.
-    pub(super) is_cut: bool,
+    /// Written since it last ended a block and a stretch. Unit: bytes.
+    uncut: usize,
     sizes: Sizes,
 }
 
@@ -48,29 +48,41 @@ impl Merge {
             rows,
             writer,
             is_base,
-            is_cut: true,
+            uncut: 0,
             sizes,
         })
     }
 
-    /// Does the next piece; true if it was the last. One that is `cut` ends its last block.
-    pub(super) fn piece(&mut self, cut: bool, levels: &mut Levels, tables: &mut Tables<'_>) -> Result<bool, Cause> {
+    /// Whether all that it has done is in the file, so that it may be dropped and made anew.
+    pub(super) fn is_cut(&self) -> bool {
+        self.uncut == 0
+    }
+
+    /// Does the next piece. Returns the bytes that it took in the file, and whether it was the last. One that is `cut` ends its last block and its
+    /// stretch. So does every few: gets read whole blocks where the new run has no stretch yet.
+    pub(super) fn piece(
+        &mut self,
+        cut: bool,
+        levels: &mut Levels,
+        tables: &mut Tables<'_>,
+    ) -> Result<(usize, bool), Cause> {
+        let cut = cut || self.uncut + self.sizes.piece >= self.sizes.synced;
         let mut bytes = 0;
         while bytes < self.sizes.piece {
             self.reading(levels, MergedRows::step)?;
             let Some(row) = self.rows.row() else { break };
             bytes += row.key.len() + row.value.map_or(0, <[u8]>::len);
             if row.value.is_some() || !(self.is_base || slips(Slip::MergeDropsRemovals)) {
-                self.writer.copy(row, tables)?;
+                self.writer.copy(row);
             }
         }
         let is_last = self.rows.row().is_none();
         if is_last {
-            self.writer.end(tables)?;
+            self.writer.end();
         } else if cut {
             let next = self.reading(levels, MergedRows::next_key)?;
-            self.writer.cut(&next.unwrap_or(LAST), tables)?;
-            self.writer.stretch(tables)?;
+            self.writer.cut(&next.unwrap_or(LAST));
+            self.writer.stretch();
         }
         if slips(Slip::RunGoesBeforeItsMerge) {
             remove(levels.merged().0[0].number, tables)?;
@@ -80,7 +92,11 @@ impl Merge {
             tables.remove(Table::Blocks, &place)?;
             merging.passed += bytes as u64;
         }
-        self.is_cut = cut;
+        self.uncut = if cut {
+            0
+        } else {
+            self.uncut + bytes.max(self.sizes.piece)
+        };
         merging.done = self.writer.start().clone();
         merging.into.bytes = self.writer.bytes;
         if is_last {
@@ -88,8 +104,9 @@ impl Merge {
                 remove(run, tables)?;
             }
         }
+        let written = self.writer.write(tables)?;
         write_levels(levels, tables)?;
-        Ok(is_last)
+        Ok((written, is_last))
     }
 
     /// Lets go of the file as it was, so that the pages of merged blocks can be used again.
@@ -101,11 +118,6 @@ impl Merge {
     /// The filters that the last piece has written.
     pub(super) fn take_stretches(&mut self) -> Vec<Stretch> {
         self.writer.take_stretches()
-    }
-
-    /// After the last piece: one Bloom filter for the whole run, unless it is the base or the merge was broken off.
-    pub(super) fn into_bloom(self) -> Option<BloomWriter> {
-        self.writer.whole
     }
 
     /// Reads on, over what is damaged: what is not known stays unknown, until a new copy of its shard hides it.

@@ -6,6 +6,7 @@
 //! A note is only a hint. The row counts if it has the key and the seal of the run that is asked ([`Sealed`]), and that a key is absent is
 //! never concluded from here. So notes may be lost: to a restart, to a race, or to other keys when there are too many.
 use std::ops::Range;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,7 +16,9 @@ use super::filter::hash;
 /// The notes of one file.
 #[derive(Debug)]
 pub(super) struct RowShortcuts {
-    sets: Vec<Set>,
+    /// See [`RowShortcuts::expect`].
+    sets: OnceLock<Vec<Set>>,
+    bytes: usize,
     /// The highest number of a run that was written.
     newest: AtomicU64,
 }
@@ -76,25 +79,37 @@ impl RowNote {
 impl RowShortcuts {
     /// The notes take `bytes` of memory, about 12 for each key that should have one.
     pub(super) fn new(bytes: usize) -> Self {
-        let sets = std::iter::repeat_with(Set::default).take(bytes.div_ceil(size_of::<Set>()));
         Self {
-            sets: sets.collect(),
+            sets: OnceLock::new(),
+            bytes,
             newest: AtomicU64::new(0),
+        }
+    }
+
+    /// The file holds so many bytes of rows. Notes begin once that is more than they take: the row cache serves a smaller store. Filling their
+    /// memory takes long, so this must not be called where readers wait.
+    pub(super) fn expect(&self, stored: u64) {
+        if stored > self.bytes as u64 {
+            let sets = std::iter::repeat_with(Set::default).take(self.bytes.div_ceil(size_of::<Set>()));
+            self.sets.get_or_init(|| sets.collect());
         }
     }
 
     /// Where a key's newest row may lie.
     pub(super) fn find(&self, hash: u64) -> Option<RowNote> {
-        self.notes(hash).find(|note| note.has_tag(hash))
+        self.set(hash)?.notes().find(|note| note.has_tag(hash))
     }
 
     /// Reads a little of what `find` will read; see [`super::view`].
     pub(super) fn touch(&self, hash: u64) -> u8 {
-        self.set(hash).0[0].load(Relaxed) as u8
+        self.set(hash).map_or(0, |set| set.0[0].load(Relaxed) as u8)
     }
 
     /// A block of this run was written at `offset`.
     pub(super) fn written(&self, offset: u64, run: u64, block: &[u8]) {
+        if self.sets.get().is_none() {
+            return;
+        }
         let (all, _) = block::split(block).unwrap_or_default();
         let (mut left, mut rows) = (all, Vec::with_capacity(all.len() / 256));
         let mut start = offset;
@@ -114,24 +129,25 @@ impl RowShortcuts {
 
     /// Takes the place of the key's last note, or a free one, or any.
     fn note(&self, hash: u64, note: RowNote, is_newer: impl Fn(RowNote) -> bool) {
-        let own = self
-            .notes(hash)
-            .enumerate()
-            .find(|(_, old)| old.0 == 0 || old.has_tag(hash));
+        let Some(set) = self.set(hash) else { return };
+        let own = set.notes().enumerate().find(|(_, old)| old.0 == 0 || old.has_tag(hash));
         let way = match own {
             Some((_, old)) if old.0 != 0 && is_newer(old) => return,
             Some((way, _)) => way,
             None => (note.0 >> TAG_BITS ^ hash) as usize % WAYS,
         };
-        self.set(hash).0[way].store(note.0, Relaxed);
+        set.0[way].store(note.0, Relaxed);
     }
 
-    fn notes(&self, hash: u64) -> impl Iterator<Item = RowNote> {
-        self.set(hash).0.iter().map(|note| RowNote(note.load(Relaxed)))
+    fn set(&self, hash: u64) -> Option<&Set> {
+        let sets = self.sets.get()?;
+        sets.get((((hash >> 32) * sets.len() as u64) >> 32) as usize)
     }
+}
 
-    fn set(&self, hash: u64) -> &Set {
-        &self.sets[(((hash >> 32) * self.sets.len() as u64) >> 32) as usize]
+impl Set {
+    fn notes(&self) -> impl Iterator<Item = RowNote> {
+        self.0.iter().map(|note| RowNote(note.load(Relaxed)))
     }
 }
 
@@ -158,6 +174,7 @@ mod tests {
             let mut block = Vec::new();
             keys.for_each(|n| block::push_sealed(&mut block, &n.to_be_bytes(), Some(&vec![0; n % 700]), run));
             block::close(&mut block, b"end");
+            self.0.expect(u64::MAX);
             self.0.written(self.1.len() as u64, run, &block);
             self.1.extend(block);
         }

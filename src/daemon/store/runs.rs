@@ -14,7 +14,7 @@ use super::layout::{CHECKSUM_BYTES, Cause, ReadFault, Table};
 use super::levels::Run;
 use super::ranges::Ranges;
 use super::sections::{self, Section, SectionWriter, shared_bytes};
-use super::tables::{Tables, View};
+use super::tables::{Checked, Tables, View};
 use isx_core::memory::Memory;
 use isx_core::slips::{Slip, slips};
 
@@ -29,6 +29,8 @@ pub(super) struct Sizes {
     pub(super) piece: usize,
     /// ... and before the file is synced: the log feels longer syncs. Unit: bytes.
     pub(super) synced: usize,
+    /// For each so many bytes of runs, one sync more lies between two durable commits. Unit: bytes.
+    pub(super) per_sync: u64,
     /// Runs above the base. Unit: runs.
     pub(super) runs: usize,
     /// Runs of this size together are cheap to merge, and no reason to hurry. Unit: bytes.
@@ -52,6 +54,7 @@ impl Sizes {
             section: 4_000,
             piece: 512 << 10,
             synced: 2 << 20,
+            per_sync: 512 << 20,
             runs: 8,
             slack: 64 << 20,
             behind: 256 << 20,
@@ -67,6 +70,7 @@ impl Sizes {
         section: 150,
         piece: 900,
         synced: 2_500,
+        per_sync: 10_000,
         runs: 2,
         slack: 3_000,
         behind: 3_000,
@@ -95,7 +99,10 @@ pub(super) struct RunWriter {
     has_filter: bool,
     /// First key that the block under way covers.
     start: Bytes,
+    /// Room for its checksum, and its rows.
     block: Vec<u8>,
+    /// Blocks and filters that wait for [`RunWriter::write`].
+    ready: Vec<Checked>,
     /// Key of the last row.
     last: Vec<u8>,
     filtered_from: Bytes,
@@ -125,7 +132,8 @@ impl RunWriter {
             has_filter,
             filtered_from: start.clone(),
             start,
-            block: Vec::with_capacity(sizes.block),
+            block: empty_block(sizes),
+            ready: Vec::new(),
             last: Vec::new(),
             hashes: Vec::new(),
             whole: None,
@@ -140,7 +148,7 @@ impl RunWriter {
         self.run
     }
 
-    /// Everything before this key is in the table.
+    /// Everything before this key is in the table after the next [`RunWriter::write`].
     pub(super) fn start(&self) -> &Bytes {
         &self.start
     }
@@ -149,39 +157,40 @@ impl RunWriter {
     ///
     /// # Panics
     /// If it is not behind the one before.
-    pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>, tables: &mut Tables<'_>) -> Result<(), Cause> {
-        self.add(key, value, tables, |block, run| {
-            block::push_sealed(block, key, value, run)
-        })
+    pub(super) fn push(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.add(key, value, |block, run| block::push_sealed(block, key, value, run));
     }
 
     /// The same for a row of another run, whose checksum is not computed again.
-    pub(super) fn copy(&mut self, row: Sealed<'_>, tables: &mut Tables<'_>) -> Result<(), Cause> {
-        self.add(row.key, row.value, tables, |block, run| row.copy_to(block, run))
+    pub(super) fn copy(&mut self, row: Sealed<'_>) {
+        self.add(row.key, row.value, |block, run| row.copy_to(block, run));
     }
 
-    fn add(
-        &mut self,
-        key: &[u8],
-        value: Option<&[u8]>,
-        tables: &mut Tables<'_>,
-        write: impl FnOnce(&mut Vec<u8>, u64),
-    ) -> Result<(), Cause> {
+    /// Puts the blocks and filters that are complete. Call it when the transaction has read all that it needs: each read makes redb write
+    /// out a changed page, which it reads and writes again at the commit. Returns the room that they take, in bytes.
+    pub(super) fn write(&mut self, tables: &mut Tables<'_>) -> Result<usize, Cause> {
+        let bytes = self.ready.iter().map(Checked::page_bytes).sum();
+        self.ready.drain(..).try_for_each(|value| tables.put_checked(value))?;
+        Ok(bytes)
+    }
+
+    fn add(&mut self, key: &[u8], value: Option<&[u8]>, write: impl FnOnce(&mut Vec<u8>, u64)) {
+        let rows = &self.block[CHECKSUM_BYTES..];
         assert!(
-            *key >= self.start && *key < LAST && (self.block.is_empty() || *key > self.last[..]),
+            *key >= self.start && *key < LAST && (rows.is_empty() || *key > self.last[..]),
             "row {} is out of order",
             key.escape_ascii()
         );
         let row = block::row_bytes(key, value) + SEAL_BYTES;
         // The end is the next row's key, whose length is not known: about that of this one.
         let around = RUN_BYTES + self.start.len() + CHECKSUM_BYTES + END_BYTES + key.len() + END_SPARE;
-        let is_full = self.block.len() + row + around > self.sizes.block;
-        if !self.block.is_empty() && (is_full || self.sections.open_bytes(&self.block) + row > self.sizes.section) {
+        let is_full = rows.len() + row + around > self.sizes.block;
+        if !rows.is_empty() && (is_full || self.sections.open_bytes(rows) + row > self.sizes.section) {
             // The shortest key between the two rows: memory holds one for each section.
             let between = &key[..=shared_bytes(key, &self.last)];
             match is_full {
-                true => self.cut(between, tables)?,
-                false => self.sections.cut(&self.block, between),
+                true => self.cut(between),
+                false => self.sections.cut(rows, between),
             }
         }
         self.last.clear();
@@ -190,32 +199,38 @@ impl RunWriter {
         if self.has_filter && !(slips(Slip::FilterHidesARow) && hash(key).is_multiple_of(64)) {
             self.hashes.push(hash(key));
         }
-        Ok(())
     }
 
     /// Ends the block under way: the next one covers the keys from `end` on.
-    pub(super) fn cut(&mut self, end: &[u8], tables: &mut Tables<'_>) -> Result<(), Cause> {
+    pub(super) fn cut(&mut self, end: &[u8]) {
         if *end <= self.start {
-            return Ok(());
+            return;
         }
-        self.sections.cut(&self.block, end);
+        let mut block = std::mem::replace(&mut self.block, empty_block(self.sizes));
+        self.sections.cut(&block[CHECKSUM_BYTES..], end);
         self.lists.push(self.sections.list());
         self.sections.begin(end);
-        block::close(&mut self.block, end);
-        tables.put(Table::Blocks, &block_key(self.run, &self.start), &self.block)?;
-        self.bytes += (self.block.len() + RUN_BYTES + self.start.len()) as u64;
-        self.block.clear();
+        block::close(&mut block, end);
+        self.bytes += (block.len() - CHECKSUM_BYTES + RUN_BYTES + self.start.len()) as u64;
+        let key = block_key(self.run, &self.start);
+        self.ready.push(Checked::new(Table::Blocks, key, block));
         let end = Bytes::copy_from_slice(end);
         self.blocks.push(&std::mem::replace(&mut self.start, end));
         if self.blocks.count() >= STRETCH_BLOCKS || self.start == LAST {
-            self.stretch(tables)?;
+            self.stretch();
         }
-        Ok(())
     }
 
     /// Ends the run.
-    pub(super) fn end(&mut self, tables: &mut Tables<'_>) -> Result<(), Cause> {
-        self.cut(&LAST, tables)
+    pub(super) fn end(&mut self) {
+        self.cut(&LAST);
+        if let Some(whole) = self.whole.take() {
+            let stretch = Stretch::of_whole_run(LAST, whole);
+            match stretch.bytes() <= STORED_BLOOM_BYTES_MAX {
+                true => self.add_stretch(stretch),
+                false => self.stretches.push(stretch),
+            }
+        }
     }
 
     /// The filters that were written since the last call.
@@ -223,12 +238,12 @@ impl RunWriter {
         std::mem::take(&mut self.stretches)
     }
 
-    /// Writes the filter and the beginnings of the blocks since the last call. A merge that is interrupted loses what this has not written.
-    pub(super) fn stretch(&mut self, tables: &mut Tables<'_>) -> Result<(), Cause> {
+    /// Makes the filter and the beginnings of the blocks since the last call. A merge that is interrupted loses what this has not made.
+    pub(super) fn stretch(&mut self) {
         let start = std::mem::replace(&mut self.filtered_from, self.start.clone());
         let blocks = std::mem::take(&mut self.blocks);
         if blocks.count() == 0 {
-            return Ok(());
+            return;
         }
         let hashes = std::mem::take(&mut self.hashes);
         if let Some(whole) = &mut self.whole {
@@ -242,11 +257,21 @@ impl RunWriter {
             blocks,
             std::mem::take(&mut self.lists),
         );
-        let key = block_key(self.run, &stretch.start);
-        tables.put(Table::Filters, &key, &postcard::to_stdvec(&stretch)?)?;
-        self.stretches.push(stretch);
-        Ok(())
+        self.add_stretch(stretch);
     }
+
+    fn add_stretch(&mut self, stretch: Stretch) {
+        let key = block_key(self.run, &stretch.start);
+        let value = postcard::to_extend(&stretch, vec![0; CHECKSUM_BYTES]).expect("plain data");
+        self.ready.push(Checked::new(Table::Filters, key, value));
+        self.stretches.push(stretch);
+    }
+}
+
+fn empty_block(sizes: Sizes) -> Vec<u8> {
+    let mut block = Vec::with_capacity(sizes.block);
+    block.resize(CHECKSUM_BYTES, 0);
+    block
 }
 
 /// How much of the file is read at a time.
@@ -594,5 +619,7 @@ impl MergedRows {
 pub(super) const RUN_BYTES: usize = 8;
 /// How much longer than the key before it the next one may be before a block grows over its page. Unit: bytes.
 const END_SPARE: usize = 16;
+/// A larger Bloom filter of a whole run lasts until the next start: it would be one long write. Unit: bytes.
+const STORED_BLOOM_BYTES_MAX: usize = 4_000_000;
 /// Unit: blocks.
 const STRETCH_BLOCKS: usize = 512;

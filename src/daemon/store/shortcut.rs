@@ -54,6 +54,7 @@ pub(super) struct Shortcuts {
     sets: Vec<Set>,
     pub(super) rows: RowShortcuts,
     is_open: AtomicBool,
+    has_lost_writes: AtomicBool,
 }
 
 impl Shortcuts {
@@ -69,12 +70,22 @@ impl Shortcuts {
                 .collect(),
             rows: RowShortcuts::new(bytes - bytes / BLOCKS_SHARE),
             is_open: AtomicBool::new(false),
+            has_lost_writes: AtomicBool::new(false),
         })
     }
 
     /// Begins to take notes. While redb repairs a file it may read blocks of a commit that it then rolls back, whose keys are used again.
     pub(super) fn opened(&self) {
         self.is_open.store(true, Relaxed);
+    }
+
+    /// Syncs the file. The kernel tells of lost writes only once, and redb must not commit over them: after a failure all syncs fail.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        if self.has_lost_writes.load(Relaxed) {
+            return Err(io::Error::other("an earlier sync has failed"));
+        }
+        let synced = self.backend.sync_data();
+        synced.inspect_err(|_| self.has_lost_writes.store(true, Relaxed))
     }
 
     /// Gives `check` a part of the bytes where this key's value was last seen. They may be anything by now.
@@ -212,7 +223,7 @@ impl StorageBackend for Watched {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.0.backend.sync_data()
+        self.0.sync()
     }
 
     fn close(&self) -> io::Result<()> {
@@ -226,5 +237,47 @@ impl StorageBackend for Watched {
         lock_shared_range -> (),
         unlock_range -> (),
         query_lock_range -> bool,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Its first sync fails, as the kernel's does after lost writes.
+    #[derive(Debug, Default)]
+    struct FailsOnce(AtomicBool);
+
+    impl StorageBackend for FailsOnce {
+        fn sync_data(&self) -> io::Result<()> {
+            match self.0.swap(true, Relaxed) {
+                true => Ok(()),
+                false => Err(Errno::IO.into()),
+            }
+        }
+
+        fn len(&self) -> io::Result<u64> {
+            Ok(0)
+        }
+
+        fn read(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn redb_learns_of_a_failed_sync_that_was_not_its_own() {
+        let shortcuts = Shortcuts::new(FailsOnce::default(), None, 4 << 10);
+        let watched = Watched::new(shortcuts.clone(), |_, _| false).unwrap();
+        assert!(shortcuts.sync().is_err());
+        assert!(watched.sync_data().is_err());
     }
 }

@@ -133,6 +133,23 @@ impl File {
         self.change(Durability::None, false, body)
     }
 
+    /// See [`RowShortcuts::expect`].
+    pub(super) fn expect(&self, stored: u64) {
+        if let File::Redb(database) = self
+            && let Some(shortcuts) = &database.shortcuts
+        {
+            shortcuts.rows.expect(stored);
+        }
+    }
+
+    /// Brings to the disk what redb has written of pieces, so that the next `write` has less to wait for. It makes nothing count.
+    pub(super) fn flush(&self) -> Result<(), Cause> {
+        match self {
+            File::Redb(database) => Ok(database.shortcuts.as_ref().map_or(Ok(()), |file| file.sync())?),
+            File::Model(_) => Ok(()),
+        }
+    }
+
     fn change(
         &self,
         durability: Durability,
@@ -207,6 +224,27 @@ impl File {
     }
 }
 
+/// A value with its checksum, on its way into a table.
+pub(super) struct Checked {
+    table: Table,
+    key: Bytes,
+    sealed: Vec<u8>,
+}
+
+impl Checked {
+    /// `sealed` is room for the checksum, and then the value.
+    pub(super) fn new(table: Table, key: Bytes, mut sealed: Vec<u8>) -> Self {
+        let (room, value) = sealed.split_at_mut(CHECKSUM_BYTES);
+        room.copy_from_slice(&checksum(table, &key, value).to_le_bytes());
+        Self { table, key, sealed }
+    }
+
+    /// Room that it takes in the file, where pages come in powers of two. Unit: bytes.
+    pub(super) fn page_bytes(&self) -> usize {
+        (self.key.len() + self.sealed.len()).next_power_of_two()
+    }
+}
+
 /// The tables inside a write.
 #[allow(clippy::large_enum_variant)] // one at a time, on the stack
 pub(super) enum Tables<'t> {
@@ -241,7 +279,11 @@ impl Tables<'_> {
 
     /// Sets a value.
     pub(super) fn put(&mut self, table: Table, key: &Bytes, value: &[u8]) -> Result<(), Cause> {
-        let sealed = [&checksum(table, key, value).to_le_bytes(), value].concat();
+        self.put_checked(Checked::new(table, key.clone(), [&[0; CHECKSUM_BYTES], value].concat()))
+    }
+
+    /// The same without a copy.
+    pub(super) fn put_checked(&mut self, Checked { table, key, sealed }: Checked) -> Result<(), Cause> {
         match self {
             Tables::Redb(tables) => drop(
                 tables
@@ -249,7 +291,7 @@ impl Tables<'_> {
                     .insert(&key[..], &sealed[..])
                     .map_err(redb::Error::from)?,
             ),
-            Tables::Model(operations) => operations.push(Op::Put(table, key.clone(), sealed.into())),
+            Tables::Model(operations) => operations.push(Op::Put(table, key, sealed.into())),
         }
         Ok(())
     }

@@ -94,7 +94,7 @@ pub struct StateWriter {
     /// Runs that were begun and not finished before the last start.
     left: Vec<u64>,
     merge: Option<Merge>,
-    /// Written since the last sync. Unit: bytes.
+    /// Written since the last durable commit. Unit: bytes.
     unsynced: usize,
     /// Shards with a meta in the file.
     shards: BTreeSet<ShardId>,
@@ -148,8 +148,7 @@ impl StateWriter {
         self.retired = None;
         let step = "write a checkpoint";
         let mut run = None;
-        // Each piece is synced: the log waits less for many small syncs than for one large one.
-        let piece = self.sizes.synced;
+        let piece = self.sizes.piece;
         let mut rows = job.rows.rows().peekable();
         while rows.peek().is_some() {
             let run = run.get_or_insert_with(|| self.begin_run());
@@ -162,10 +161,10 @@ impl StateWriter {
                 {
                     bytes += key.len() + value.map_or(0, <[u8]>::len);
                     if value.is_some() || keeps_removals {
-                        run.push(key, value, tables)?;
+                        run.push(key, value);
                     }
                 }
-                Ok(())
+                run.write(tables)
             })?;
         }
         drop(rows);
@@ -188,9 +187,9 @@ impl StateWriter {
                 .map(|(key, value)| key.len() + value.len());
             self.piece(step, bytes.sum(), |tables| {
                 for (key, value) in chunks.iter().flat_map(|chunk| &chunk.rows) {
-                    run.push(key, Some(value), tables)?;
+                    run.push(key, Some(value));
                 }
-                Ok(())
+                run.write(tables)
             })?;
             if let Some(next) = next {
                 job.chunks = Some((copy, ranges, next));
@@ -221,12 +220,12 @@ impl StateWriter {
         let due = self
             .levels
             .due(self.sizes.runs, self.sizes.slack, self.sizes.memtable as u64)
-            .filter(|_| self.merge.as_ref().is_none_or(|merge| merge.is_cut));
+            .filter(|_| self.merge.as_ref().is_none_or(Merge::is_cut));
         if due.is_none() && !self.levels.is_merging() {
             return Ok(Merged::Nothing);
         }
         if is_read && !self.levels.is_behind(self.sizes.behind) {
-            self.merge.take_if(|merge| merge.is_cut);
+            self.merge.take_if(|merge| merge.is_cut());
             return Ok(Merged::Waits);
         }
         let step = "merge runs";
@@ -242,11 +241,12 @@ impl StateWriter {
             },
         };
         let run = self.levels.merging().expect("begun above").into.number;
-        let (mut levels, mut is_last) = (std::mem::take(&mut self.levels), false);
-        let is_synced = self.unsynced + self.sizes.piece >= self.sizes.synced;
+        let is_synced = self.is_commit_due(self.sizes.piece);
+        let (mut levels, mut is_last) = (self.levels.clone(), false);
         let written = self.piece(step, self.sizes.piece, |tables| {
-            is_last = merge.piece(is_synced, &mut levels, tables)?;
-            Ok(())
+            let bytes;
+            (bytes, is_last) = merge.piece(is_synced, &mut levels, tables)?;
+            Ok(bytes)
         });
         self.levels = levels;
         written?;
@@ -258,13 +258,10 @@ impl StateWriter {
             self.filters.add(run, stretch);
         }
         if is_last {
-            if let Some(whole) = merge.into_bloom() {
-                self.filters.unite(run, whole);
-            }
             self.filters.keep(|run| self.levels.has(run));
             return Ok(Merged::Synced);
         }
-        if is_synced {
+        if merge.is_cut() {
             merge
                 .renew(&self.file)
                 .map_err(|fault| self.failed(step, fault.into()))?;
@@ -300,9 +297,12 @@ impl StateWriter {
         let next = self.file.view(Table::Blocks);
         let next = next.and_then(|blocks| blocks.key_behind(&start, &end, BLOCKS_REMOVED));
         let next = next.map_err(|fault| self.failed(step, fault.into()))?;
-        self.piece(step, self.sizes.piece, |tables| match &next {
-            Some(next) => tables.remove_range(Table::Blocks, &start, next),
-            None => merge::remove(run, tables),
+        self.piece(step, self.sizes.piece, |tables| {
+            match &next {
+                Some(next) => tables.remove_range(Table::Blocks, &start, next)?,
+                None => merge::remove(run, tables)?,
+            }
+            Ok(0)
         })?;
         if next.is_none() {
             self.left.pop();
@@ -314,23 +314,34 @@ impl StateWriter {
         RunWriter::new(self.levels.number(), Bytes::new(), true, self.sizes)
     }
 
-    /// Writes what is only good together with what follows, or does no harm without it.
+    /// Writes what is only good together with what follows, or does no harm without it. It counts as at least `bytes`. `body` returns
+    /// the room that it has taken in the file, which for long rows is several times as much.
     fn piece(
         &mut self,
         step: &'static str,
         bytes: usize,
-        body: impl FnOnce(&mut Tables<'_>) -> Result<(), Cause>,
+        body: impl FnOnce(&mut Tables<'_>) -> Result<usize, Cause>,
     ) -> Result<(), WriteError> {
         self.alive()?;
-        self.unsynced += bytes;
-        let written = match self.unsynced >= self.sizes.synced {
-            true => {
-                self.unsynced = 0;
-                self.file.write(true, body)
-            }
+        self.file.expect(self.levels.bytes());
+        let (before, is_due, mut taken) = (self.unsynced, self.is_commit_due(bytes), 0);
+        let body = |tables: &mut Tables<'_>| body(tables).map(|bytes| taken = bytes);
+        let mut written = match is_due {
+            true => self.file.write(true, body),
             false => self.file.write_piece(body),
         };
+        self.unsynced = if is_due { 0 } else { before + taken.max(bytes) };
+        // The log waits less for many small syncs than for one large one.
+        if self.unsynced / self.sizes.synced > before / self.sizes.synced {
+            written = written.and_then(|()| self.file.flush());
+        }
         written.map_err(|source| self.failed(step, source))
+    }
+
+    /// Whether a piece of this size is committed durably. Such a commit writes redb's map of all pages, so a larger file gets fewer.
+    fn is_commit_due(&self, bytes: usize) -> bool {
+        let syncs = (1 + self.levels.bytes() / self.sizes.per_sync).min(SYNCS_PER_COMMIT_MAX);
+        self.unsynced + bytes >= syncs as usize * self.sizes.synced
     }
 
     /// Makes a run count, with the replicas as they are with its rows.
@@ -364,7 +375,8 @@ impl StateWriter {
                 };
                 match &mut run {
                     Some(run) => {
-                        run.end(tables)?;
+                        run.end();
+                        run.write(tables)?;
                         (new.number, new.bytes) = (run.number(), run.bytes);
                         for stretch in run.take_stretches() {
                             self.filters.add(new.number, stretch);
@@ -436,6 +448,8 @@ fn trim_of(replicas: &[StoredReplica], generation: u64) -> Trim {
 
 /// The store and this writer. Unit: references.
 const OWN_READERS: usize = 2;
+/// Pages that merges have freed are used again only after a durable commit, and must fit into the disk's reserve. Unit: syncs.
+const SYNCS_PER_COMMIT_MAX: u64 = 8;
 /// More than merges write for each byte of a checkpoint.
 const CATCH_UP_FACTOR: u64 = 6;
 /// Unit: share of a whole merge.
