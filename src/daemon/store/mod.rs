@@ -40,6 +40,8 @@ mod block;
 mod cache;
 mod chunk;
 #[cfg(test)]
+mod cost_tests;
+#[cfg(test)]
 mod damage_tests;
 mod fault;
 mod files;

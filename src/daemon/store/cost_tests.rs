@@ -1,0 +1,101 @@
+//! What the store reads and writes, in bytes and pieces. It would give the right rows without any of this, so no other test would notice.
+use std::time::Duration;
+
+use bytes::Bytes;
+use fastrand::Rng;
+
+use super::tests::{CHECK, meta, row_of};
+use super::*;
+use isx_core::memory::Memory;
+use isx_core::state::State;
+
+const SHARD: ShardId = ShardId(1);
+
+fn checkpoint(opened: &mut Opened, rows: impl Iterator<Item = (u64, Bytes)>) {
+    rows.for_each(|(n, value)| opened.store.put(row_of(SHARD, n), Some(value)));
+    let job = opened.store.checkpoint(vec![meta(SHARD, 1)]);
+    opened.writer.checkpoint(job).unwrap();
+    opened.store.checkpointed();
+}
+
+/// What this thread's system calls read for each of these rows. Unit: bytes.
+fn read_per_row(opened: &Opened, rows: std::ops::Range<u64>) -> u64 {
+    let read = || {
+        let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counts.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
+    };
+    let (reader, before) = (opened.store.reader(), read());
+    assert!(rows.clone().all(|n| reader.load(&row_of(SHARD, n))));
+    (read() - before) / (rows.end - rows.start)
+}
+
+#[test]
+fn a_get_reads_one_row_and_after_a_start_one_section() {
+    let dir = tempfile::tempdir().unwrap();
+    isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+    let open = || open_telling(dir.path(), CHECK, Memory::of(Memory::BYTES_MIN), |_, _| {}).unwrap();
+    let (mut opened, value) = (open(), Bytes::from(vec![7; 450]));
+    // Ten runs that all reach over the same keys. The last five lie beyond the size at which notes begin.
+    for run in 0..10 {
+        let rows = (run * 10_000..(run + 1) * 10_000).map(|n| (n, value.clone()));
+        checkpoint(&mut opened, rows.chain([(0, value.clone()), (999_999, value.clone())]));
+    }
+    let noted = read_per_row(&opened, 60_000..100_000);
+    assert!((450..700).contains(&noted), "{noted} bytes");
+    drop(opened);
+    let opened = open();
+    // The first get in each block reads all of it, and learns where it lies.
+    read_per_row(&opened, 60_000..100_000);
+    let searched = read_per_row(&opened, 60_000..100_000);
+    assert!((450..4_200).contains(&searched), "{searched} bytes");
+}
+
+#[test]
+fn a_row_that_was_loaded_ahead_is_not_read_again() {
+    let disk = SimDisk::modelled();
+    checkpoint(&mut disk.open(CHECK).unwrap(), [(1, "one".into())].into_iter());
+    disk.crash(0);
+    let store = disk.open(CHECK).unwrap().store;
+    let (reader, rows) = (store.reader(), [1, 2].map(|n| row_of(SHARD, n)));
+    assert_eq!(rows.each_ref().map(|row| reader.load(row)), [true, false]);
+    assert_eq!(rows.map(|row| store.get(&row).unwrap()), [Some("one".into()), None]);
+    assert_eq!(reader.take_reads().rows, 2);
+}
+
+/// One checkpoint each second of a clock that only rests move. Returns the pieces of merges in each second, once the store has its size.
+fn pieces_under_load(rows_per_second: u64) -> Vec<u32> {
+    const ROWS: u64 = 4_000;
+    let (mut opened, mut rng) = (SimDisk::modelled().open(CHECK).unwrap(), Rng::with_seed(1));
+    let value = Bytes::from(vec![0; 100]);
+    checkpoint(&mut opened, (0..ROWS).map(|n| (n, value.clone())));
+    let (mut now, mut pieces) = (Duration::ZERO, Vec::new());
+    for second in 1..=6 * ROWS / rows_per_second {
+        checkpoint(
+            &mut opened,
+            (0..rows_per_second).map(|_| (rng.u64(..ROWS), value.clone())),
+        );
+        opened
+            .writer
+            .catch_up(|| panic!("far behind in second {second}"))
+            .unwrap();
+        let mut count = 0;
+        while now < Duration::from_secs(second) {
+            count += u32::from(opened.writer.merge().unwrap() != Merged::Nothing);
+            now += opened.writer.merge_rest(Duration::from_millis(10), true);
+        }
+        opened.store.merged();
+        pieces.push(count);
+    }
+    pieces.split_off(pieces.len() / 2)
+}
+
+#[test]
+fn merges_follow_a_steady_load_at_a_steady_pace() {
+    // Under less load they reach their longest rest, and pause between merges.
+    for rows_per_second in [100, 200] {
+        let mut pieces = pieces_under_load(rows_per_second);
+        pieces.sort_unstable();
+        let (low, high) = (pieces[pieces.len() / 5], pieces[pieces.len() * 4 / 5]);
+        assert!(high <= 2 * low, "{rows_per_second} rows a second: {pieces:?}");
+    }
+}
