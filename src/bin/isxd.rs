@@ -184,6 +184,8 @@ fn answer(text: &str) -> Result<(), RunError> {
 fn main() -> ExitCode {
     // Whatever starts it: what this process makes is for its user only. Certificates, which all may read, say so.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    // Half-used huge pages took a quarter of `runtime.memory`, for 2 % more speed. A kernel that refuses this only costs that memory.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let command = Cli::parse().command;
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for told in names.filter_map(|name| misspelt(&name)) {

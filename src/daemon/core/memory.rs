@@ -47,12 +47,15 @@ impl Memory {
 
     /// redb's page cache. Unit: bytes.
     pub const fn page_cache(self) -> usize {
-        4 * self.percent
+        match 4 * self.percent {
+            share @ ..PAGE_CACHE_BYTES_MAX => share,
+            _ => PAGE_CACHE_BYTES_MAX,
+        }
     }
 
     /// Where blocks and rows lie in the state file. Unit: bytes.
     pub const fn shortcuts(self) -> usize {
-        8 * self.percent
+        18 * self.percent
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
@@ -74,10 +77,13 @@ impl Memory {
 /// Code, stacks and the buffers of a few connections. Unit: bytes.
 const PROGRAM_BYTES: u64 = 32 << 20;
 
-// The shares leave a quarter for the memtables' indexes and what the allocator holds back.
+/// redb holds back half as many changed pages for a commit, and the log waits while they are synced. Unit: bytes.
+const PAGE_CACHE_BYTES_MAX: usize = 16 << 20;
+
+// The shares leave a sixth for the memtables' indexes and what the allocator holds back.
 const _: () = {
     let memory = Memory::USUAL;
     let caches = memory.row_cache() + memory.page_cache() + memory.shortcuts();
     assert!(memory.filters() < memory.row_cache());
-    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 75 * memory.percent);
+    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 84 * memory.percent);
 };
