@@ -78,8 +78,8 @@ impl Switch {
         Ok(())
     }
 
-    /// Before a sync.
-    pub(super) fn sync(&mut self, generation: u64) -> SyncOutcome {
+    /// Before a sync. The power goes off only at one that `is_counted`.
+    pub(super) fn sync(&mut self, generation: u64, is_counted: bool) -> SyncOutcome {
         if let Err(error) = self.check(generation) {
             return SyncOutcome::Failed(error);
         }
@@ -91,7 +91,7 @@ impl Switch {
             true => SyncOutcome::Skipped,
             false => SyncOutcome::Synced,
         };
-        match &mut self.power_off_at_sync {
+        match self.power_off_at_sync.as_mut().filter(|_| is_counted) {
             Some(0) => {
                 self.broken = true;
                 SyncOutcome::Failed(io::Error::other("simulated power failure"))

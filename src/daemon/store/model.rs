@@ -192,7 +192,7 @@ impl ModelHandle {
         let mut content = self.file.lock();
         content.switch.write(self.generation)?;
         content.live.apply(operations);
-        match content.switch.sync(self.generation) {
+        match content.switch.sync(self.generation, true) {
             // Its commits have one sync: one that is left out is a commit that is lost, which is another bug.
             SyncOutcome::Synced | SyncOutcome::Skipped => {
                 content.synced = content.live.clone();

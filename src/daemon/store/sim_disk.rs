@@ -140,7 +140,8 @@ impl SimDisk {
     }
 
     /// The power goes off at the sync of `file` behind `syncs` good ones: that sync and all that follows fails until
-    /// [`SimDisk::crash`]. A log append is one sync; a checkpoint is two or more on redb, one in the model.
+    /// [`SimDisk::crash`]. A log append is one sync; a checkpoint is two or more on redb, one in the model. Syncs between
+    /// redb's commits do not count: they would draw the cut away from where it can do harm.
     pub fn power_off_at_sync(&self, file: SimFile, syncs: u32) {
         self.switch(file, |switch| switch.power_off_at_sync(syncs));
     }
@@ -293,7 +294,10 @@ impl Medium {
         match self {
             Medium::Modelled(file) => Ok(File::Model(file.handle())),
             Medium::Sectors(sectors) => {
-                let backend = Backend::of(sectors);
+                let backend = Backend {
+                    is_redb: true,
+                    ..Backend::of(sectors)
+                };
                 let opened = super::tables::guarded(
                     || {
                         File::watched(
@@ -404,6 +408,8 @@ impl Bytes {
 struct Backend {
     sectors: Arc<Sectors>,
     generation: u64,
+    /// Each sync of a commit then follows a write to the first sector.
+    is_redb: bool,
 }
 
 impl Backend {
@@ -411,6 +417,7 @@ impl Backend {
         Self {
             sectors: sectors.clone(),
             generation: sectors.lock().switch.generation(),
+            is_redb: false,
         }
     }
 }
@@ -476,7 +483,8 @@ impl StorageBackend for Backend {
 
     fn sync_data(&self) -> Result<(), io::Error> {
         let mut bytes = self.sectors.lock();
-        match bytes.switch.sync(self.generation) {
+        let is_counted = !self.is_redb || bytes.unsynced.contains_key(&0);
+        match bytes.switch.sync(self.generation, is_counted) {
             SyncOutcome::Synced => {
                 bytes.unsynced.clear();
                 bytes.synced_length = bytes.length;
