@@ -83,6 +83,13 @@ fn kind_of(slip: Slip) -> Option<Kind> {
 
 fn plant(slip: Slip, run: &mut Options) {
     run.slip = Some(slip);
+    if slip == Slip::DoubledForwardsAreServed {
+        // It takes a second copy that comes when the first has been refused. Most usual runs double no frame.
+        let mut plan = run.faults();
+        (plan.weather.duplication, plan.weather.ordered) = (300, false);
+        (plan.weather.spikes, plan.weather.spike_max) = (50, Span::millis(300));
+        run.plan = Some(plan);
+    }
     if slip == Slip::RegistersOverOrders {
         // It takes a restart just behind an order for that node, which one usual run in a hundred has.
         run.plan = Some(Plan {
