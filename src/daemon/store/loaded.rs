@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_that_nobody_takes_do_not_pile_up() {
+    fn unused_rows_take_a_bounded_amount_of_memory() {
         for length in [0, 300, 100_000, 3 << 20] {
             let (loaded, value) = (Loaded::default(), Bytes::from(vec![0; length]));
             (0..50_000_u32).for_each(|n| loaded.add(&n.to_be_bytes(), Some(value.clone())));
