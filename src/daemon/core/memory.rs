@@ -55,7 +55,7 @@ impl Memory {
 
     /// Where blocks and rows lie in the state file. Unit: bytes.
     pub const fn shortcuts(self) -> usize {
-        18 * self.percent
+        10 * self.percent
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
@@ -80,10 +80,10 @@ const PROGRAM_BYTES: u64 = 32 << 20;
 /// redb holds back half as many changed pages for a commit, and the log waits while they are synced. Unit: bytes.
 const PAGE_CACHE_BYTES_MAX: usize = 16 << 20;
 
-// The shares leave a sixth for the memtables' indexes and what the allocator holds back.
+// The shares leave a quarter for the memtables' indexes and what the allocator holds back.
 const _: () = {
     let memory = Memory::USUAL;
     let caches = memory.row_cache() + memory.page_cache() + memory.shortcuts();
     assert!(memory.filters() < memory.row_cache());
-    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 84 * memory.percent);
+    assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 75 * memory.percent);
 };

@@ -25,7 +25,7 @@ use super::verify::Verifier;
 const TAG_BITS: u32 = 20;
 const OFFSET_BITS: u32 = 64 - TAG_BITS;
 /// Notes of blocks get one part in so many of the memory, and those of rows the rest.
-const BLOCKS_SHARE: usize = 16;
+const BLOCKS_SHARE: usize = 8;
 /// What a thread keeps of its buffer. Unit: bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
