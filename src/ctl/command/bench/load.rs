@@ -82,7 +82,7 @@ pub struct BenchArgs {
     /// How long to run before measuring
     #[arg(long, default_value = "2s", value_parser = seconds, value_name = "SPAN")]
     pub warmup: u64,
-    /// Seed of keys and documents
+    /// Seed of the set of keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Put every key once before the load starts; always with `--workload activity`, whose messages need both ends, and with
@@ -396,7 +396,8 @@ impl Delivered {
 async fn work(client: Client, shared: Arc<Shared>, number: u32) -> Worker {
     let args = &shared.args;
     let mut worker = Worker::new();
-    let mut rng = fastrand::Rng::with_seed(args.seed ^ (u64::from(number) << 32 | 0x5bd1));
+    // Not from `--seed`: a second run would ask for the keys in the order of the first, and find them in caches.
+    let mut rng = fastrand::Rng::new();
     let mut counter: u64 = 0;
     while !shared.stop.load(Relaxed) {
         let intended = match args.rate {
