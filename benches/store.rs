@@ -60,6 +60,7 @@ fn write_out(opened: &mut Opened) -> (Duration, Duration) {
     opened.store.checkpointed();
     let between = cpu();
     loop {
+        opened.writer.refill().expect("the disk has it");
         match opened.writer.merge().expect("the disk takes it") {
             Merged::Nothing | Merged::Waits => return (between - began, cpu() - between),
             Merged::Synced => opened.store.merged(),

@@ -6,8 +6,10 @@
 /// The memory for a node's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
-    /// A hundredth of what the program itself leaves. Unit: bytes.
+    /// A hundredth of what the program itself and `more_notes` leave. Unit: bytes.
     percent: usize,
+    /// For the notes of a large store, beyond their share. A small store does not use it. Unit: bytes.
+    more_notes: usize,
 }
 
 impl Memory {
@@ -24,8 +26,13 @@ impl Memory {
     /// Outside [`Self::BYTES_MIN`] to [`Self::BYTES_MAX`].
     pub const fn of(bytes: u64) -> Self {
         assert!(Self::BYTES_MIN <= bytes && bytes <= Self::BYTES_MAX);
+        let more_notes = match bytes.saturating_sub(SHARED_BYTES_MIN) {
+            over if over < bytes / 2 => over,
+            _ => bytes / 2,
+        };
         Self {
-            percent: ((bytes - PROGRAM_BYTES) / 100) as usize,
+            percent: ((bytes - more_notes - PROGRAM_BYTES) / 100) as usize,
+            more_notes: more_notes as usize,
         }
     }
 
@@ -53,9 +60,14 @@ impl Memory {
         }
     }
 
-    /// Where blocks and rows lie in the state file. Unit: bytes.
-    pub const fn shortcuts(self) -> usize {
-        10 * self.percent
+    /// Where blocks lie in the state file. Unit: bytes.
+    pub const fn block_notes(self) -> usize {
+        self.percent
+    }
+
+    /// Where rows lie in the state file. They take only what the store's size calls for. Unit: bytes.
+    pub const fn row_notes(self) -> usize {
+        9 * self.percent + self.more_notes
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
@@ -77,13 +89,16 @@ impl Memory {
 /// Code, stacks and the buffers of a few connections. Unit: bytes.
 const PROGRAM_BYTES: u64 = 32 << 20;
 
+/// What a setting has beyond this, up to half of it, is kept for notes. They do more for a large store than any cache. Unit: bytes.
+const SHARED_BYTES_MIN: u64 = 256 << 20;
+
 /// redb holds back half as many changed pages for a commit, and the log waits while they are synced. Unit: bytes.
 const PAGE_CACHE_BYTES_MAX: usize = 16 << 20;
 
 // The shares leave a quarter for the memtables' indexes and what the allocator holds back.
 const _: () = {
     let memory = Memory::USUAL;
-    let caches = memory.row_cache() + memory.page_cache() + memory.shortcuts();
+    let caches = memory.row_cache() + memory.page_cache() + memory.block_notes() + memory.row_notes();
     assert!(memory.filters() < memory.row_cache());
     assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 75 * memory.percent);
 };

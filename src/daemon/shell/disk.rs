@@ -235,6 +235,7 @@ fn write_state(
                 continue;
             }
             Err(TryRecvError::Empty) if installs.is_empty() => {
+                let is_refilling = state.refill()?;
                 rest = match state.merge()? {
                     Merged::Nothing => None,
                     Merged::Waits => Some(READERS_WAIT),
@@ -244,6 +245,9 @@ fn write_state(
                         Some(merge_rest(&state, checkpointed))
                     }
                 };
+                if is_refilling {
+                    rest = Some(rest.map_or(MERGE_REST, |rest| rest.min(MERGE_REST)));
+                }
                 continue;
             }
             Err(TryRecvError::Empty) => {}

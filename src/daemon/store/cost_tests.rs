@@ -29,25 +29,33 @@ fn read_per_row(opened: &Opened, rows: std::ops::Range<u64>) -> u64 {
     (read() - before) / (rows.end - rows.start)
 }
 
+fn refill(opened: &mut Opened) {
+    while opened.writer.refill().unwrap() {}
+}
+
 #[test]
-fn a_get_reads_one_row_and_after_a_start_one_section() {
+fn a_get_reads_one_row_while_the_store_grows_and_after_a_start() {
     let dir = tempfile::tempdir().unwrap();
     isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
     let open = || open_telling(dir.path(), CHECK, Memory::of(Memory::BYTES_MIN), |_, _| {}).unwrap();
     let (mut opened, value) = (open(), Bytes::from(vec![7; 450]));
-    // Ten runs that all reach over the same keys. The last five lie beyond the size at which notes begin.
+    // Runs that all reach over the same keys, and overwrite a part of the one before.
     for run in 0..10 {
-        let rows = (run * 10_000..(run + 1) * 10_000).map(|n| (n, value.clone()));
+        let rows = (run * 10_000..(run + 1) * 10_000 + 3_000).map(|n| (n, value.clone()));
         checkpoint(&mut opened, rows.chain([(0, value.clone()), (999_999, value.clone())]));
+        refill(&mut opened);
     }
-    let noted = read_per_row(&opened, 60_000..100_000);
+    let noted = read_per_row(&opened, 0..100_000);
     assert!((450..700).contains(&noted), "{noted} bytes");
     drop(opened);
-    let opened = open();
+    let mut opened = open();
     // The first get in each block reads all of it, and learns where it lies.
     read_per_row(&opened, 60_000..100_000);
     let searched = read_per_row(&opened, 60_000..100_000);
-    assert!((450..4_200).contains(&searched), "{searched} bytes");
+    assert!((2_000..4_200).contains(&searched), "{searched} bytes");
+    refill(&mut opened);
+    let refilled = read_per_row(&opened, 0..100_000);
+    assert!((450..700).contains(&refilled), "{refilled} bytes");
 }
 
 #[test]

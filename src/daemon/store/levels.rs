@@ -81,6 +81,11 @@ impl Levels {
         self.next = self.next.max(number);
     }
 
+    /// New runs get numbers from `least` on. Their last bits go on as before: notes of rows tell by them which run is newer.
+    pub(super) fn skip_to(&mut self, least: u64) {
+        self.seen(least + self.next % (1 << 16));
+    }
+
     /// Adds the newest run.
     pub(super) fn add(&mut self, run: Run) {
         self.runs.push(run);
@@ -107,6 +112,15 @@ impl Levels {
     pub(super) fn numbers(&self) -> impl Iterator<Item = u64> {
         let into = self.merging.iter().map(|merging| merging.into.number);
         self.runs.iter().map(|run| run.number).chain(into)
+    }
+
+    /// The numbers of all runs. Of two that have a key, the one with the newer row comes later.
+    pub(super) fn oldest_first(&self) -> Vec<u64> {
+        let mut numbers: Vec<u64> = self.runs.iter().map(|run| run.number).collect();
+        for merging in self.merging.iter().rev() {
+            numbers.insert(merging.places().end, merging.into.number);
+        }
+        numbers
     }
 
     /// From each of these keys on up to the next one, the runs that count, newest first.

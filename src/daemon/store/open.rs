@@ -199,7 +199,7 @@ pub(super) fn assemble(
     };
     let (mut levels, filters, left) = merge::open(&state, sizes).map_err(damaged)?;
     // A crash leaves blocks of an uncommitted run in free pages. If its number were used again, a lost write would make them valid.
-    levels.seen(life.saturating_sub(1) << RUNS_PER_LIFE_BITS);
+    levels.skip_to(life.saturating_sub(1) << RUNS_PER_LIFE_BITS);
     let written = Written {
         levels,
         left,

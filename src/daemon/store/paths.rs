@@ -10,7 +10,7 @@ use super::OpenError;
 use super::layout::Cause;
 use super::log_file::LogFile;
 use super::segments::Segments;
-use super::shortcut::Shortcuts;
+use super::shortcut::{NoteRoom, Shortcuts};
 use super::tables::{File, guarded};
 use isx_core::memory::Memory;
 
@@ -50,13 +50,12 @@ pub(super) fn open_file(
     builder
         .set_cache_size(memory.page_cache())
         .set_repair_callback(move |session| progress(name, session.progress()));
+    let room = NoteRoom {
+        blocks: memory.block_notes(),
+        rows: memory.row_notes(),
+    };
     let opened = guarded(
-        || {
-            Ok(File::watched(
-                &builder,
-                Shortcuts::new(backend, Some(same), memory.shortcuts()),
-            ))
-        },
+        || Ok(File::watched(&builder, Shortcuts::new(backend, Some(same), room))),
         |source| OpenError::Damaged {
             path: path.to_owned(),
             source,

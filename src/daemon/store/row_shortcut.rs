@@ -4,11 +4,13 @@
 //! it is waiting for memory: the search takes five steps, one after the other, and a section is ten rows. A note takes one step.
 //!
 //! A note is only a hint. The row counts if it has the key and the seal of the run that is asked ([`Sealed`]), and that a key is absent is
-//! never concluded from here. So notes may be lost: to a restart, to a race, or to other keys when there are too many.
+//! never concluded from here. So notes may be lost: to a race, or to other keys when there are too many.
+//!
+//! The table of notes grows with the store. A new table is empty, also after a start, and `refill` reads the file to fill it.
 use std::ops::Range;
-use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use super::block::{self, Sealed};
 use super::filter::hash;
@@ -16,9 +18,11 @@ use super::filter::hash;
 /// The notes of one file.
 #[derive(Debug)]
 pub(super) struct RowShortcuts {
-    /// See [`RowShortcuts::expect`].
-    sets: OnceLock<Vec<Set>>,
-    bytes: usize,
+    /// See [`RowShortcuts::fit`].
+    sets: RwLock<Vec<Set>>,
+    bytes_max: usize,
+    /// Unit: notes.
+    used: AtomicUsize,
     /// The highest number of a run that was written.
     newest: AtomicU64,
 }
@@ -77,72 +81,113 @@ impl RowNote {
 }
 
 impl RowShortcuts {
-    /// The notes take `bytes` of memory, about 12 for each key that should have one.
-    pub(super) fn new(bytes: usize) -> Self {
+    /// The notes take at most `bytes_max` of memory, and 12 to 18 bytes for each key.
+    pub(super) fn new(bytes_max: usize) -> Self {
         Self {
-            sets: OnceLock::new(),
-            bytes,
+            sets: RwLock::default(),
+            bytes_max,
+            used: AtomicUsize::new(0),
             newest: AtomicU64::new(0),
         }
     }
 
-    /// The file holds so many bytes of rows. Notes begin once that is more than they take: the row cache serves a smaller store. Filling their
-    /// memory takes long, so this must not be called where readers wait.
-    pub(super) fn expect(&self, stored: u64) {
-        if stored > self.bytes as u64 {
-            let sets = std::iter::repeat_with(Set::default).take(self.bytes.div_ceil(size_of::<Set>()));
-            self.sets.get_or_init(|| sets.collect());
+    /// Begins a larger, empty table where one is due, and returns its size in bytes. The file holds `stored` bytes of rows. Only the writer may
+    /// call it.
+    pub(super) fn fit(&self, stored: u64) -> Option<usize> {
+        let count = self.sets().len();
+        let wanted = match count {
+            0 if stored > STORED_BYTES_MIN.min(self.bytes_max) as u64 => stored as usize / STORED_PER_SET + 1,
+            // Notes of keys that are gone stay, and must not make it grow for ever.
+            _ if stored / STORED_PER_SET_MIN < count as u64 => return None,
+            _ if 3 * self.used.load(Relaxed) > 2 * count * WAYS => count + count.div_ceil(2),
+            _ => return None,
+        };
+        // A last step of a few per cent would not be worth reading the file again.
+        let most = self.bytes_max.div_ceil(size_of::<Set>());
+        let wanted = if wanted + wanted / 4 > most { most } else { wanted };
+        if wanted == count {
+            return None;
         }
+        // The two tables are never there together, and readers wait neither for freeing nor for zeroing.
+        let replace = |sets| std::mem::replace(&mut *self.sets.write().unwrap_or_else(PoisonError::into_inner), sets);
+        drop(replace(Vec::new()));
+        replace(std::iter::repeat_with(Set::default).take(wanted).collect());
+        self.used.store(0, Relaxed);
+        Some(wanted * size_of::<Set>())
     }
 
-    /// Where a key's newest row may lie.
-    pub(super) fn find(&self, hash: u64) -> Option<RowNote> {
-        self.set(hash)?.notes().find(|note| note.has_tag(hash))
+    /// Where a key's newest row may lie. `meanwhile` runs while the note is fetched; see [`super::view`]. Taking and leaving the lock would
+    /// each wait for all that is being fetched.
+    pub(super) fn find(&self, hash: u64, meanwhile: impl FnOnce() -> u8) -> Option<RowNote> {
+        let sets = self.sets();
+        std::hint::black_box(touch(&sets, hash) | meanwhile());
+        set_of(&sets, hash)?.notes().find(|note| note.has_tag(hash))
     }
 
-    /// Reads a little of what `find` will read; see [`super::view`].
-    pub(super) fn touch(&self, hash: u64) -> u8 {
-        self.set(hash).map_or(0, |set| set.0[0].load(Relaxed) as u8)
-    }
-
-    /// A block of this run was written at `offset`.
+    /// A block of this run was written at `offset`. A row takes the place of its key's last note, or a free one, or any.
     pub(super) fn written(&self, offset: u64, run: u64, block: &[u8]) {
-        if self.sets.get().is_none() {
+        let newest = self.newest.fetch_max(run, Relaxed).max(run);
+        self.note(offset, run, block, |hash, note, own| match own {
+            // A merge must not hide what a checkpoint has written while it was under way.
+            Some((_, old)) if old.0 != 0 && old.age(newest) < last(newest - run, RUN_BITS) => None,
+            Some((way, _)) => Some(way),
+            None => Some((note.0 >> TAG_BITS ^ hash) as usize % WAYS),
+        });
+    }
+
+    /// A block of this run was found at `offset`, after those of all newer runs. Its rows take only free places.
+    pub(super) fn found(&self, offset: u64, run: u64, block: &[u8]) {
+        self.newest.fetch_max(run, Relaxed);
+        self.note(offset, run, block, |_, _, own| {
+            own.filter(|(_, old)| old.0 == 0).map(|(way, _)| way)
+        });
+    }
+
+    /// `choose` gets a row's hash, its note, and the place of its key's last note or else a free one. It returns where the note goes.
+    fn note(
+        &self,
+        offset: u64,
+        run: u64,
+        block: &[u8],
+        choose: impl Fn(u64, RowNote, Option<(usize, RowNote)>) -> Option<usize>,
+    ) {
+        let sets = self.sets();
+        if sets.is_empty() {
             return;
         }
         let (all, _) = block::split(block).unwrap_or_default();
         let (mut left, mut rows) = (all, Vec::with_capacity(all.len() / 256));
-        let mut start = offset;
+        let (mut start, mut added) = (offset, 0);
         while let Some(row) = Sealed::next(&mut left, run) {
             let (end, hash) = (offset + (all.len() - left.len()) as u64, hash(row.key));
             rows.extend(RowNote::new(start..end, run, hash).map(|note| (hash, note)));
             start = end;
         }
-        let newest = self.newest.fetch_max(run, Relaxed).max(run);
-        // A merge must not hide what a checkpoint has written while it was under way.
-        let is_newer = |old: RowNote| old.age(newest) < newest - run;
         for rows in rows.chunks(TOUCHED_ROWS) {
-            std::hint::black_box(rows.iter().fold(0, |all, &(hash, _)| all | self.touch(hash)));
-            rows.iter().for_each(|&(hash, note)| self.note(hash, note, is_newer));
+            std::hint::black_box(rows.iter().fold(0, |all, &(hash, _)| all | touch(&sets, hash)));
+            for &(hash, note) in rows {
+                let set = set_of(&sets, hash).expect("there are sets");
+                let own = set.notes().enumerate().find(|(_, old)| old.0 == 0 || old.has_tag(hash));
+                if let Some(way) = choose(hash, note, own) {
+                    added += usize::from(set.0[way].load(Relaxed) == 0);
+                    set.0[way].store(note.0, Relaxed);
+                }
+            }
         }
+        self.used.fetch_add(added, Relaxed);
     }
 
-    /// Takes the place of the key's last note, or a free one, or any.
-    fn note(&self, hash: u64, note: RowNote, is_newer: impl Fn(RowNote) -> bool) {
-        let Some(set) = self.set(hash) else { return };
-        let own = set.notes().enumerate().find(|(_, old)| old.0 == 0 || old.has_tag(hash));
-        let way = match own {
-            Some((_, old)) if old.0 != 0 && is_newer(old) => return,
-            Some((way, _)) => way,
-            None => (note.0 >> TAG_BITS ^ hash) as usize % WAYS,
-        };
-        set.0[way].store(note.0, Relaxed);
+    fn sets(&self) -> RwLockReadGuard<'_, Vec<Set>> {
+        self.sets.read().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    fn set(&self, hash: u64) -> Option<&Set> {
-        let sets = self.sets.get()?;
-        sets.get((((hash >> 32) * sets.len() as u64) >> 32) as usize)
-    }
+fn set_of(sets: &[Set], hash: u64) -> Option<&Set> {
+    sets.get((((hash >> 32) * sets.len() as u64) >> 32) as usize)
+}
+
+fn touch(sets: &[Set], hash: u64) -> u8 {
+    set_of(sets, hash).map_or(0, |set| set.0[0].load(Relaxed) as u8)
 }
 
 impl Set {
@@ -153,6 +198,12 @@ impl Set {
 
 /// Sets that are fetched at once. Unit: rows.
 const TOUCHED_ROWS: usize = 64;
+/// The row cache serves a smaller store. Unit: bytes.
+const STORED_BYTES_MIN: usize = 32 << 20;
+/// The first table is made for four rows of a usual length in each set. Unit: bytes.
+const STORED_PER_SET: usize = 2_000;
+/// What a set's rows take where they are very short. Unit: bytes.
+const STORED_PER_SET_MIN: u64 = 400;
 
 fn tag(hash: u64) -> u64 {
     last(hash, TAG_BITS).max(1)
@@ -174,14 +225,14 @@ mod tests {
             let mut block = Vec::new();
             keys.for_each(|n| block::push_sealed(&mut block, &n.to_be_bytes(), Some(&vec![0; n % 700]), run));
             block::close(&mut block, b"end");
-            self.0.expect(u64::MAX);
+            self.0.fit(1 << 40);
             self.0.written(self.1.len() as u64, run, &block);
             self.1.extend(block);
         }
 
         fn found(&self, run: u64, keys: Range<usize>) -> usize {
             let is_found = |key: &[u8]| {
-                let (offset, length) = self.0.find(hash(key)).filter(|note| note.is_of(run))?.place();
+                let (offset, length) = self.0.find(hash(key), || 0).filter(|note| note.is_of(run))?.place();
                 let mut rows = &self.1[offset as usize..self.1.len().min(offset as usize + length)];
                 Sealed::next(&mut rows, run).filter(|row| row.key == key && row.is_sound())
             };
@@ -204,6 +255,31 @@ mod tests {
             file.add(((first >> 32) + 1) << 32, 0..10_000);
             assert!(file.found(((first >> 32) + 1) << 32, 0..10_000) > 9_600);
         }
+    }
+
+    #[test]
+    fn the_table_grows_with_the_keys_up_to_its_bound() {
+        let (notes, mut block, mut sizes) = (RowShortcuts::new(4 << 20), Vec::new(), Vec::new());
+        assert_eq!(notes.fit(1 << 20), None, "the row cache serves it");
+        for keys in (10_000..=500_000_usize).step_by(10_000) {
+            (keys - 10_000..keys).for_each(|n| block::push_sealed(&mut block, &n.to_be_bytes(), None, 1));
+            let whole = [&block[..], &[0; block::END_BYTES]].concat();
+            notes.found(1, 1, &whole);
+            assert_eq!(notes.fit(5 * keys as u64), None, "most of its keys are gone");
+            while let Some(bytes) = notes.fit(450 * keys as u64) {
+                sizes.push(bytes);
+                notes.found(1, 1, &whole);
+            }
+            let bytes = sizes[sizes.len() - 1];
+            assert!(
+                bytes == 4 << 20 || (11..20).contains(&(bytes / keys)),
+                "{bytes} for {keys}"
+            );
+        }
+        assert!(
+            sizes.is_sorted() && sizes.len() < 10 && sizes.ends_with(&[4 << 20]),
+            "{sizes:?}"
+        );
     }
 
     #[test]

@@ -24,8 +24,6 @@ use super::verify::Verifier;
 /// A note is `offset | part of the key's hash`, which reaches over the first 16 TiB of a file. Unit: bits.
 const TAG_BITS: u32 = 20;
 const OFFSET_BITS: u32 = 64 - TAG_BITS;
-/// Notes of blocks get one part in so many of the memory, and those of rows the rest.
-const BLOCKS_SHARE: usize = 8;
 /// What a thread keeps of its buffer. Unit: bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
@@ -45,6 +43,21 @@ pub(super) fn take_waited() -> Duration {
 #[repr(align(64))]
 struct Set([AtomicU64; 8]);
 
+/// Memory for notes. Unit: bytes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NoteRoom {
+    pub(super) blocks: usize,
+    pub(super) rows: usize,
+}
+
+impl NoteRoom {
+    /// For the simulator.
+    pub(super) const SMALL: Self = Self {
+        blocks: 512,
+        rows: 3_584,
+    };
+}
+
 /// A file, and where values were last seen in it.
 #[derive(Debug)]
 pub(super) struct Shortcuts {
@@ -58,17 +71,16 @@ pub(super) struct Shortcuts {
 }
 
 impl Shortcuts {
-    /// The notes take `bytes` of memory.
-    pub(super) fn new(backend: impl StorageBackend, file: Option<std::fs::File>, bytes: usize) -> Arc<Self> {
+    pub(super) fn new(backend: impl StorageBackend, file: Option<std::fs::File>, room: NoteRoom) -> Arc<Self> {
         // Not every file system can say whether a read would wait.
         let can_tell = |file: &std::fs::File| matches!(read_cached(file, 0, &mut [0]), Ok(_) | Err(Errno::AGAIN));
         Arc::new(Self {
             backend: Box::new(backend),
             file: file.filter(can_tell),
             sets: std::iter::repeat_with(Set::default)
-                .take((bytes / BLOCKS_SHARE).div_ceil(size_of::<Set>()))
+                .take(room.blocks.div_ceil(size_of::<Set>()))
                 .collect(),
-            rows: RowShortcuts::new(bytes - bytes / BLOCKS_SHARE),
+            rows: RowShortcuts::new(room.rows),
             is_open: AtomicBool::new(false),
             has_lost_writes: AtomicBool::new(false),
         })
@@ -90,13 +102,21 @@ impl Shortcuts {
 
     /// Gives `check` a part of the bytes where this key's value was last seen. They may be anything by now.
     pub(super) fn read<T>(&self, key: &[u8], part: Range<usize>, check: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        self.read_checked(self.offset_of(key)? + part.start as u64, part.len(), check)
+    }
+
+    /// Notes the rows of a block that was just read through redb, where their keys have no notes.
+    pub(super) fn found(&self, key: &[u8], block: &[u8]) {
+        if let (Some(run), Some(offset)) = (key.first_chunk(), self.offset_of(key)) {
+            self.rows
+                .found(offset + CHECKSUM_BYTES as u64, u64::from_be_bytes(*run), block);
+        }
+    }
+
+    fn offset_of(&self, key: &[u8]) -> Option<u64> {
         let (set, tag) = self.place(key);
-        let note = set
-            .0
-            .iter()
-            .map(|note| note.load(Relaxed))
-            .find(|note| tag_of(*note) == tag)?;
-        self.read_checked((note >> TAG_BITS) + part.start as u64, part.len(), check)
+        let mut notes = set.0.iter().map(|note| note.load(Relaxed));
+        Some(notes.find(|note| tag_of(*note) == tag)? >> TAG_BITS)
     }
 
     /// Gives `check` some bytes of the file.
@@ -275,7 +295,7 @@ mod tests {
 
     #[test]
     fn redb_learns_of_a_failed_sync_that_was_not_its_own() {
-        let shortcuts = Shortcuts::new(FailsOnce::default(), None, 4 << 10);
+        let shortcuts = Shortcuts::new(FailsOnce::default(), None, NoteRoom::SMALL);
         let watched = Watched::new(shortcuts.clone(), |_, _| false).unwrap();
         assert!(shortcuts.sync().is_err());
         assert!(watched.sync_data().is_err());

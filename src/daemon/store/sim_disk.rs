@@ -25,7 +25,7 @@ use super::model::ModelFile;
 use super::open::{self, Opened, StoreIdentityCheck};
 use super::runs::Sizes;
 use super::segments::{self, Segments};
-use super::shortcut::Shortcuts;
+use super::shortcut::{NoteRoom, Shortcuts};
 use super::tables::File;
 use super::{FileKind, OpenError};
 
@@ -302,7 +302,7 @@ impl Medium {
                     || {
                         File::watched(
                             Database::builder().set_cache_size(CACHE_BYTES),
-                            Shortcuts::new(backend, None, 4 << 10),
+                            Shortcuts::new(backend, None, NoteRoom::SMALL),
                         )
                         .map_err(|error| Box::new(error) as _)
                     },

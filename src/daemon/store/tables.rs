@@ -133,12 +133,11 @@ impl File {
         self.change(Durability::None, false, body)
     }
 
-    /// See [`RowShortcuts::expect`].
-    pub(super) fn expect(&self, stored: u64) {
-        if let File::Redb(database) = self
-            && let Some(shortcuts) = &database.shortcuts
-        {
-            shortcuts.rows.expect(stored);
+    /// See [`RowShortcuts::fit`].
+    pub(super) fn fit_notes(&self, stored: u64) -> Option<usize> {
+        match self {
+            File::Redb(database) => database.shortcuts.as_ref()?.rows.fit(stored),
+            File::Model(_) => None,
         }
     }
 
@@ -387,7 +386,7 @@ impl View {
         self.shortcuts()?.read_checked(offset, length, check)
     }
 
-    fn shortcuts(&self) -> Option<&Shortcuts> {
+    pub(super) fn shortcuts(&self) -> Option<&Shortcuts> {
         match self {
             View::Redb { shortcuts, .. } => shortcuts.as_deref(),
             View::Model { .. } => None,
@@ -603,6 +602,7 @@ const CHUNK_ROWS: usize = 128;
 mod tests {
     use super::super::runs::{block_key, section};
     use super::super::sections::SectionWriter;
+    use super::super::shortcut::NoteRoom;
     use super::*;
 
     #[test]
@@ -630,7 +630,11 @@ mod tests {
     /// Blocks of all sizes come and go, so that redb moves them and uses their pages again.
     #[test]
     fn shortcuts_lead_to_nearly_all_blocks_and_never_to_another_one() {
-        let shortcuts = Shortcuts::new(redb::backends::InMemoryBackend::new(), None, 64 << 10);
+        let room = NoteRoom {
+            blocks: 8 << 10,
+            rows: 0,
+        };
+        let shortcuts = Shortcuts::new(redb::backends::InMemoryBackend::new(), None, room);
         let file = File::watched(&Database::builder(), shortcuts).expect("made");
         let start = |n: usize| format!("block {:04}", n * 7 % 1_000);
         let key = |n: usize| block_key(1, start(n).as_bytes());

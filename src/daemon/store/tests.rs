@@ -826,6 +826,7 @@ impl World {
             self.disk.power_off_at_sync(SimFile::State, syncs);
         }
         for _ in 0..self.rng.u32(1..12) {
+            self.opened.writer.refill().unwrap();
             match self.opened.writer.merge() {
                 Ok(Merged::Synced) => self.opened.store.merged(),
                 Ok(_) => {}

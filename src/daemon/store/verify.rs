@@ -180,7 +180,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::super::layout::Cause;
-    use super::super::shortcut::Shortcuts;
+    use super::super::shortcut::{NoteRoom, Shortcuts};
     use super::super::tables::File;
     use super::*;
 
@@ -192,7 +192,7 @@ mod tests {
             let backend = redb::backends::FileBackend::new(handle.reopen().unwrap()).unwrap();
             File::watched(
                 redb::Builder::new().set_cache_size(0),
-                Shortcuts::new(backend, None, 64),
+                Shortcuts::new(backend, None, NoteRoom::SMALL),
             )
         };
         let put = |step| {

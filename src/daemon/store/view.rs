@@ -3,7 +3,6 @@
 //! A get looks at one line of each run's Bloom filter and at its key's note, and none of them is in the processor's cache. It first *touches*
 //! them all in a loop without branches, so that the processor fetches them together.
 use std::collections::VecDeque;
-use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -89,8 +88,7 @@ impl StateView {
         };
         let rows = self.blocks.row_shortcuts();
         let touched = part.gates.iter().map(|(bloom, _)| bloom.touch(hash));
-        black_box(touched.fold(rows.map_or(0, |rows| rows.touch(hash)), |all, byte| all | byte));
-        let note = rows.and_then(|rows| rows.find(hash));
+        let note = rows.and_then(|rows| rows.find(hash, || touched.fold(0, |all, byte| all | byte)));
         for (layer @ Layer { run, .. }, (bloom, hides)) in part.layers.iter().zip(&part.gates) {
             if bloom.may_hold(hash)
                 && run.has_rows()

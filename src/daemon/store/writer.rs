@@ -14,6 +14,7 @@ use super::levels::{Levels, Run};
 use super::memtable::Memtable;
 use super::merge::{self, Merge, write_levels};
 use super::ranges::Ranges;
+use super::refill::Refill;
 use super::runs::{RunWriter, Sizes, block_key};
 use super::staging::Staging;
 use super::tables::{File, Tables};
@@ -94,6 +95,7 @@ pub struct StateWriter {
     /// Runs that were begun and not finished before the last start.
     left: Vec<u64>,
     merge: Option<Merge>,
+    refill: Option<Refill>,
     /// Written since the last durable commit. Unit: bytes.
     unsynced: usize,
     /// Shards with a meta in the file.
@@ -134,6 +136,7 @@ impl StateWriter {
             readers,
             left: written.left,
             merge: None,
+            refill: None,
             unsynced: 0,
             shards: written.shards,
             covered: written.covered,
@@ -211,6 +214,7 @@ impl StateWriter {
     /// Does a piece of what keeps the file small and quick to read: some milliseconds of work.
     pub fn merge(&mut self) -> Result<Merged, WriteError> {
         self.retired.take_if(|rows| Arc::strong_count(rows) == 1);
+        self.fit_notes();
         if let Some(&run) = self.left.last() {
             return self.remove_left(run);
         }
@@ -270,6 +274,23 @@ impl StateWriter {
         Ok(if is_synced { Merged::Synced } else { Merged::Piece })
     }
 
+    /// Does a piece of what lets a get find its row with one short read: some milliseconds of work. Returns whether there is more to do. It
+    /// writes nothing, and gives way to a merge that lags.
+    pub fn refill(&mut self) -> Result<bool, WriteError> {
+        self.alive()?;
+        self.fit_notes();
+        if self.levels.lag(self.sizes.slack) > 2.0 * LAG_HALVES_REST {
+            return Ok(self.refill.is_some());
+        }
+        let Some(mut refill) = self.refill.take() else {
+            return Ok(false);
+        };
+        let is_left = refill.piece(&self.file, REFILL_PIECES * self.sizes.piece);
+        let is_left = is_left.map_err(|fault| self.failed("read the runs", fault.into()))?;
+        self.refill = is_left.then_some(refill);
+        Ok(is_left)
+    }
+
     /// How long to rest before the next piece of a merge: `rest` where merges just keep up with checkpoints, and less the more they lag.
     /// While checkpoints come, a merge that is ahead rests longer. Under a steady load merges then never pause, and never hurry.
     pub fn merge_rest(&self, rest: Duration, checkpoints_come: bool) -> Duration {
@@ -289,6 +310,12 @@ impl StateWriter {
             }
         }
         Ok(())
+    }
+
+    fn fit_notes(&mut self) {
+        if let Some(table_bytes) = self.file.fit_notes(self.levels.bytes()) {
+            self.refill = Some(Refill::new(&self.levels, table_bytes));
+        }
     }
 
     fn remove_left(&mut self, run: u64) -> Result<Merged, WriteError> {
@@ -323,7 +350,6 @@ impl StateWriter {
         body: impl FnOnce(&mut Tables<'_>) -> Result<usize, Cause>,
     ) -> Result<(), WriteError> {
         self.alive()?;
-        self.file.expect(self.levels.bytes());
         let (before, is_due, mut taken) = (self.unsynced, self.is_commit_due(bytes), 0);
         let body = |tables: &mut Tables<'_>| body(tables).map(|bytes| taken = bytes);
         let mut written = match is_due {
@@ -458,3 +484,5 @@ const LAG_HALVES_REST: f64 = 0.125;
 const LEAD_MAX: f64 = 0.25;
 /// In one transaction. Unit: blocks.
 const BLOCKS_REMOVED: usize = 16;
+/// Reading so many costs about as much as merging one. Unit: pieces.
+const REFILL_PIECES: usize = 8;

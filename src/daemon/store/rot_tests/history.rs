@@ -11,7 +11,7 @@ use crate::area::Area;
 use crate::layout::{Cause, Files};
 use crate::runs::Sizes;
 use crate::segments::Segments;
-use crate::shortcut::Shortcuts;
+use crate::shortcut::{NoteRoom, Shortcuts};
 use crate::tables::{File, guarded};
 use crate::tests::{CHECK, batch, meta, row_of, staged, write};
 use crate::{FileKind, Merged, Opened, Recovered, WriteError, open};
@@ -69,7 +69,7 @@ impl Disk {
 
     /// Without a page cache, so that each read meets the damage.
     pub(super) fn state_file(&self) -> Result<File, Cause> {
-        let shortcuts = Shortcuts::new(self.state.clone(), None, 4 << 10);
+        let shortcuts = Shortcuts::new(self.state.clone(), None, NoteRoom::SMALL);
         guarded(
             || Ok(File::watched(redb::Builder::new().set_cache_size(0), shortcuts)?),
             |cause| cause,
@@ -173,6 +173,7 @@ fn noise(rng: &mut Rng, bytes_max: usize) -> Bytes {
 /// Returns whether all merges have ended.
 pub(super) fn merge(opened: &mut Opened, pieces: usize) -> Result<bool, WriteError> {
     for _ in 0..pieces {
+        opened.writer.refill()?;
         match opened.writer.merge()? {
             Merged::Nothing => return Ok(true),
             Merged::Piece | Merged::Waits => {}
