@@ -21,9 +21,9 @@ pub(super) fn limit() -> Option<u64> {
     machine_bytes().into_iter().chain(cgroup_bytes()).min()
 }
 
-/// A hundredth of the machine: the kernel's page cache makes good use of the rest. At most a quarter of a container's limit.
+/// A fiftieth of the machine: the kernel's page cache makes good use of the rest. At most a quarter of a container's limit.
 fn share(machine: Option<u64>, cgroup: Option<u64>) -> u64 {
-    let share = (machine.unwrap_or(0) / 100).min(cgroup.unwrap_or(u64::MAX) / 4);
+    let share = (machine.unwrap_or(0) / 50).min(cgroup.unwrap_or(u64::MAX) / 4);
     share.clamp(Memory::BYTES_MIN, Memory::BYTES_MAX)
 }
 
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn the_default_follows_the_machine_within_a_containers_limit() {
-        assert_eq!(share(Some(100 << 30), None), 1 << 30);
+        assert_eq!(share(Some(100 << 30), None), 2 << 30);
         assert_eq!(share(Some(100 << 30), Some(1 << 30)), 256 << 20);
         assert_eq!(share(Some(1 << 30), None), Memory::BYTES_MIN);
         assert_eq!(share(None, None), Memory::BYTES_MIN);
