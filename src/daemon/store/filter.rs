@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::keys::Keys;
+use super::summary::Summaries;
 
 /// The keys from one on up to another.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -159,7 +160,7 @@ impl BloomWriter {
 }
 
 /// Whole lines, and at least one. Unit: bytes.
-fn bloom_bytes(wanted: usize) -> usize {
+pub(super) fn bloom_bytes(wanted: usize) -> usize {
     wanted.max(1).next_multiple_of(LINE_BYTES)
 }
 
@@ -167,13 +168,29 @@ fn bloom_bytes(wanted: usize) -> usize {
 #[derive(Debug, Clone)]
 pub(super) struct Filters {
     runs: Arc<Mutex<BTreeMap<u64, Arc<Filter>>>>,
+    summaries: Arc<Mutex<Summaries>>,
     bytes_max: usize,
 }
 
 impl Filters {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let runs = Arc::default();
-        Self { runs, bytes_max }
+        Self {
+            runs: Arc::default(),
+            summaries: Arc::default(),
+            bytes_max,
+        }
+    }
+
+    /// The summaries as they are now.
+    pub(super) fn summaries(&self) -> Summaries {
+        self.summaries.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Changes the summaries while readers go on. `change` also gets the memory that is free, in bytes. Only the writer may call it.
+    pub(super) fn summarise(&self, change: impl FnOnce(&mut Summaries, usize)) {
+        let mut summaries = self.summaries();
+        change(&mut summaries, self.bytes_max.saturating_sub(self.bytes()));
+        *self.summaries.lock().unwrap_or_else(PoisonError::into_inner) = summaries;
     }
 
     pub(super) fn of(&self, run: u64) -> Option<Arc<Filter>> {
@@ -221,7 +238,7 @@ impl Filters {
 
     /// Memory that they take. Unit: bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.lock().values().map(|filter| filter.bytes).sum()
+        self.summaries().bytes() + self.lock().values().map(|filter| filter.bytes).sum::<usize>()
     }
 
     /// Forgets what a merge has passed of a run, which makes room for the filter of the new run.
@@ -243,6 +260,7 @@ impl Filters {
     /// Forgets those of runs that are gone.
     pub(super) fn keep(&self, counts: impl Fn(u64) -> bool) {
         self.lock().retain(|&run, _| counts(run));
+        self.summarise(|summaries, _| summaries.keep(counts));
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Filter>>> {
@@ -266,14 +284,14 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 }
 
 /// Where the bits of a key lie: all in one line of the processor's cache, since looking at a line costs more than looking at its bits.
-fn places(hash: u64, bytes: usize) -> impl Iterator<Item = usize> {
+pub(super) fn places(hash: u64, bytes: usize) -> impl Iterator<Item = usize> {
     let first = line(hash, bytes) * 8;
     let mixed = (hash ^ hash >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     (1..=PLACES).map(move |n| first + (mixed >> (64 - 9 * n)) as usize % (LINE_BYTES * 8))
 }
 
 /// Where that line begins. Unit: bytes.
-fn line(hash: u64, bytes: usize) -> usize {
+pub(super) fn line(hash: u64, bytes: usize) -> usize {
     (((hash & 0xffff_ffff) * (bytes / LINE_BYTES) as u64) >> 32) as usize * LINE_BYTES
 }
 

@@ -96,6 +96,10 @@ impl Levels {
         bytes_of(&self.runs)
     }
 
+    pub(super) fn base_bytes(&self) -> u64 {
+        self.runs.first().map_or(0, |run| run.bytes)
+    }
+
     pub(super) fn newest_bytes(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.bytes)
     }
@@ -227,10 +231,11 @@ impl Levels {
         bytes_of(newer).saturating_sub(gone as u64) > (base.bytes + base.bytes / 2).max(bytes)
     }
 
-    /// Begins to merge `count` runs from `first` on.
-    pub(super) fn begin(&mut self, first: usize, count: usize) {
+    /// Begins to merge `count` runs from `first` on. Returns the number of the new run.
+    pub(super) fn begin(&mut self, first: usize, count: usize) -> u64 {
+        let number = self.number();
         let mut into = Run {
-            number: self.number(),
+            number,
             ..Run::default()
         };
         for run in &self.runs[first..first + count] {
@@ -249,6 +254,7 @@ impl Levels {
             done: Bytes::new(),
             passed: 0,
         });
+        number
     }
 
     /// Everything is in the new run: it takes the place of the others. Returns their numbers.

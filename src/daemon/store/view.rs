@@ -1,8 +1,10 @@
 //! The rows of the state file as they are in one moment.
 //!
-//! A get looks at one line of each run's Bloom filter and at its key's note, and none of them is in the processor's cache. It first *touches*
-//! them all in a loop without branches, so that the processor fetches them together.
+//! A get looks at its key's note and at one line of several Bloom filters, and none of them is in the processor's cache. It *touches* them in
+//! a loop, so that the processor fetches them together: first the note and the summaries, then the filters of the runs that those leave open.
+//! Prefetch instructions were no faster: most of the wait is for the translation of addresses, and they wait for that too.
 use std::collections::VecDeque;
+use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +18,7 @@ use super::ranges::Ranges;
 use super::row_shortcut::RowNote;
 use super::runs::{LAST, MergedRows, Reading, beginning, covering, section};
 use super::sections::Section;
+use super::summary::Summary;
 use super::tables::{File, View};
 use isx_protocol::codec;
 
@@ -33,10 +36,19 @@ struct Part {
     start: Bytes,
     /// Newest first.
     layers: Vec<Layer>,
-    /// For each layer its Bloom filter, and whether it hides any keys. A get that passes a layer by looks at nothing else of it.
-    gates: Vec<(Bloom, bool)>,
+    /// One for each layer.
+    gates: Vec<Gate>,
+    /// Each with a bit for each layer that it covers.
+    summaries: Vec<(Summary, u128)>,
     /// Keys of which it is not known what they should hold.
     unknown: Ranges,
+}
+
+/// All that a get looks at of a layer which it passes by.
+struct Gate {
+    run: u64,
+    bloom: Bloom,
+    hides: bool,
 }
 
 struct Layer {
@@ -52,24 +64,24 @@ impl StateView {
             filter: filters.of(run.number),
             run: run.clone(),
         };
-        let bloom = |layer: &Layer| {
-            layer
-                .filter
-                .as_ref()
-                .map(|filter| filter.whole(&LAST))
-                .unwrap_or_default()
+        let gate = |Layer { run, filter }: &Layer| Gate {
+            run: run.number,
+            bloom: filter.as_ref().map(|filter| filter.whole(&LAST)).unwrap_or_default(),
+            hides: !run.lost.is_empty() || !run.clears.is_empty(),
         };
-        let hides = |run: &Run| !run.lost.is_empty() || !run.clears.is_empty();
+        let summaries = filters.summaries();
         let part = |(start, runs): (Bytes, Vec<&Run>)| {
             let mut unknown = Ranges::default();
             for run in runs.iter().rev() {
                 unknown.remove_all(&run.clears);
                 unknown.add_all(&run.lost);
             }
+            let numbers: Vec<u64> = runs.iter().map(|run| run.number).collect();
             let layers: Vec<Layer> = runs.into_iter().map(layer).collect();
             Part {
                 start,
-                gates: layers.iter().map(|layer| (bloom(layer), hides(&layer.run))).collect(),
+                gates: layers.iter().map(gate).collect(),
+                summaries: summaries.over(&numbers),
                 layers,
                 unknown,
             }
@@ -86,26 +98,46 @@ impl StateView {
         let Some(part) = self.parts.iter().rev().find(|part| part.start.as_ref() <= key) else {
             return Ok(None);
         };
-        let rows = self.blocks.row_shortcuts();
-        let touched = part.gates.iter().map(|(bloom, _)| bloom.touch(hash));
-        let note = rows.and_then(|rows| rows.find(hash, || touched.fold(0, |all, byte| all | byte)));
-        for (layer @ Layer { run, .. }, (bloom, hides)) in part.layers.iter().zip(&part.gates) {
-            if bloom.may_hold(hash)
-                && run.has_rows()
-                && let Some(value) = self.get_in(layer, note, key, hash)?
+        let touch = || part.summaries.iter().fold(0, |all, (one, _)| all | one.touch(hash));
+        let note = self.blocks.row_shortcuts().and_then(|rows| rows.find(hash, touch));
+        let noted = note.and_then(|note| part.gates.iter().rposition(|gate| note.is_of(gate.run)));
+        let ruled_out = part.summaries.iter().filter(|(summary, _)| !summary.may_hold(hash));
+        let ruled_out = ruled_out.fold(0, |all, (_, layers)| all | layers);
+        let is_open = |at: usize| ruled_out.unbounded_shr(at as u32) & 1 == 0;
+        let newer = (0..noted.unwrap_or(part.gates.len())).filter(|&at| is_open(at));
+        black_box(newer.fold(0, |all, at| all | part.gates[at].bloom.touch(hash)));
+        for (at, (gate, layer @ Layer { run, .. })) in part.gates.iter().zip(&part.layers).enumerate() {
+            // The noted run's own filter would nearly always agree.
+            if noted == Some(at)
+                && let Some(value) = note.and_then(|note| self.get_noted(note, gate.run, key))
             {
                 return Ok(value);
             }
-            if *hides && run.lost.contains(key) {
+            if is_open(at)
+                && gate.bloom.may_hold(hash)
+                && run.has_rows()
+                && let Some(value) = self.get_in(layer, note.filter(|_| noted != Some(at)), key, hash)?
+            {
+                return Ok(value);
+            }
+            if gate.hides && run.lost.contains(key) {
                 return Err(ReadFault::Checksum {
                     key: Bytes::copy_from_slice(key),
                 });
             }
-            if *hides && run.clears.contains(key) {
+            if gate.hides && run.clears.contains(key) {
                 return Ok(None);
             }
         }
         Ok(None)
+    }
+
+    /// The row that a note leads to, if it is this key's in this run.
+    fn get_noted(&self, note: RowNote, run: u64, key: &[u8]) -> Option<Option<Bytes>> {
+        self.blocks.noted(note, |mut rows| {
+            let row = Sealed::next(&mut rows, run).filter(|row| row.key == key && row.is_sound())?;
+            Some(row.value.map(Bytes::copy_from_slice))
+        })
     }
 
     /// What one run says of a key; `None` where it says nothing.
@@ -118,15 +150,9 @@ impl StateView {
     ) -> Result<Option<Option<Bytes>>, ReadFault> {
         let run = layer.run.number;
         let value = |row: Sealed<'_>| row.value.map(Bytes::copy_from_slice);
-        let noted = note.filter(|note| note.is_of(run)).and_then(|note| {
-            self.blocks.noted(note, |mut rows| {
-                Sealed::next(&mut rows, run)
-                    .filter(|row| row.key == key && row.is_sound())
-                    .map(value)
-            })
-        });
-        if noted.is_some() {
-            return Ok(noted);
+        let noted = note.filter(|note| note.is_of(run));
+        if let Some(value) = noted.and_then(|note| self.get_noted(note, run, key)) {
+            return Ok(Some(value));
         }
         let stretch = layer.filter.as_ref().and_then(|filter| filter.covering(key));
         if stretch.is_some_and(|stretch| !stretch.may_hold(hash)) {

@@ -171,6 +171,13 @@ impl StateWriter {
             })?;
         }
         drop(rows);
+        if let Some(run) = &run {
+            let hashes: Vec<u64> = job.rows.slots().map(|slot| slot.hash).collect();
+            let bytes: u64 = job.rows.slots().map(|slot| u64::from(slot.bytes)).sum();
+            let base_share = (self.levels.base_bytes() / bytes) as usize;
+            self.filters
+                .summarise(|summaries, free| summaries.add(run.number(), &hashes, base_share, free));
+        }
         let trim = self.finish(step, &job.replicas, run, None)?;
         self.retired = Some(job.rows);
         Ok(trim)
@@ -235,7 +242,10 @@ impl StateWriter {
         let step = "merge runs";
         if let Some((first, count)) = due {
             self.merge = None;
-            self.levels.begin(first, count);
+            let into = self.levels.begin(first, count);
+            let runs: Vec<u64> = self.levels.merged().0.iter().map(|run| run.number).collect();
+            self.filters
+                .summarise(|summaries, _| summaries.merging(&runs, into, first == 0));
         }
         let mut merge = match self.merge.take() {
             Some(merge) => merge,
