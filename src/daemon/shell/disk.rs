@@ -27,7 +27,7 @@ const COMMIT_WRITES_MAX: usize = 1024;
 const MERGE_REST: Duration = Duration::from_millis(40);
 
 /// For so long after a checkpoint the node counts as being under load.
-const LOAD_LASTS: Duration = Duration::from_secs(5);
+const LOAD_LASTS: Duration = Duration::from_secs(15);
 
 /// Until a merge that others hold up is tried again.
 const READERS_WAIT: Duration = Duration::from_secs(1);
@@ -210,7 +210,8 @@ fn write_state(
     let mut is_closed = false;
     // There may be runs to merge, after a rest.
     let mut rest = Some(MERGE_REST);
-    let mut checkpointed = None;
+    // When the last checkpoint ended, and how long after the one before it.
+    let mut checkpointed: Option<(Instant, Duration)> = None;
     while !is_closed || !installs.is_empty() {
         // Between two pieces of an install a checkpoint may be written: others' memtables must not wait for it.
         let job = match rest {
@@ -226,7 +227,8 @@ fn write_state(
                 let began = Instant::now();
                 let trim = machine.checkpoint(&mut state, job)?;
                 counters.checkpoint.add(began.elapsed());
-                checkpointed = Some(Instant::now());
+                let every = checkpointed.map_or(Duration::ZERO, |(last, _)| last.elapsed());
+                checkpointed = Some((Instant::now(), every));
                 reports.push(DiskReport::Checkpointed(trim));
                 state.catch_up(|| reports.push(DiskReport::Merged))?;
             }
@@ -265,8 +267,9 @@ fn write_state(
     Ok(())
 }
 
-fn merge_rest(state: &StateWriter, checkpointed: Option<Instant>) -> Duration {
-    state.merge_rest(MERGE_REST, checkpointed.is_some_and(|at| at.elapsed() < LOAD_LASTS))
+fn merge_rest(state: &StateWriter, checkpointed: Option<(Instant, Duration)>) -> Duration {
+    let lately = checkpointed.filter(|(at, _)| at.elapsed() < LOAD_LASTS);
+    state.merge_rest(MERGE_REST, lately.map(|(_, every)| every))
 }
 
 /// Where a thread reports, its own death included.

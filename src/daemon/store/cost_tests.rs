@@ -89,7 +89,9 @@ fn pieces_under_load(rows_per_second: u64) -> Vec<u32> {
         let mut count = 0;
         while now < Duration::from_secs(second) {
             count += u32::from(opened.writer.merge().unwrap() != Merged::Nothing);
-            now += opened.writer.merge_rest(Duration::from_millis(10), true);
+            now += opened
+                .writer
+                .merge_rest(Duration::from_millis(10), Some(Duration::from_secs(1)));
         }
         opened.store.merged();
         pieces.push(count);
@@ -106,4 +108,14 @@ fn merges_follow_a_steady_load_at_a_steady_pace() {
         let (low, high) = (pieces[pieces.len() / 5], pieces[pieces.len() * 4 / 5]);
         assert!(high <= 2 * low, "{rows_per_second} rows a second: {pieces:?}");
     }
+}
+
+#[test]
+fn a_merge_begins_at_the_pace_of_the_load() {
+    let (mut opened, rest) = (SimDisk::modelled().open(CHECK).unwrap(), Duration::from_millis(10));
+    checkpoint(&mut opened, (0..100).map(|n| (n, Bytes::from(vec![0; 100]))));
+    let rests = |every_ms| opened.writer.merge_rest(rest, Some(Duration::from_millis(every_ms)));
+    assert_eq!(rests(0), rest);
+    assert!(rest < rests(600) && rests(600) < rests(900));
+    assert_eq!(rests(u64::MAX), 4 * rest);
 }

@@ -160,9 +160,20 @@ impl Levels {
         let lag = |merging: &Merging| {
             let merged = bytes_of(&self.runs[merging.places()]).max(1);
             let newer = bytes_of(&self.runs[merging.places().end..]);
-            newer as f64 / (merged / 2).max(slack) as f64 - merging.passed as f64 / merged as f64
+            newer as f64 / self.allowed(merging).max(slack).max(1) as f64 - merging.passed as f64 / merged as f64
         };
         self.merging.iter().map(lag).reduce(f64::max).unwrap_or(0.0)
+    }
+
+    /// How much may be added while a merge lasts. The next merge of the base is due at the size of the new base: half of what is merged
+    /// where keys are overwritten, and all of it where they are new. Unit: bytes.
+    fn allowed(&self, merging: &Merging) -> u64 {
+        let merged = bytes_of(&self.runs[merging.places()]);
+        let kept = match (merging.first, merging.passed) {
+            (0, passed @ 1..) => merging.into.bytes as f64 / passed as f64,
+            _ => 0.5,
+        };
+        (merged as f64 * kept.clamp(0.5, 1.0)) as u64
     }
 
     /// The runs that are merged, newest first, and whether nothing is older than they are.
@@ -192,7 +203,7 @@ impl Levels {
         };
         let free = self.runs.get(first..).filter(|free| free.len() > runs_max)?;
         let (mut free, mut most) = (free, 4 * runs_max);
-        if self.runs[0].bytes / memtable >= 12 * runs_max as u64 {
+        if self.is_large(runs_max, memtable) {
             let small = free.iter().rev().take_while(|run| run.bytes < 3 * memtable).count();
             if small >= 2 * runs_max {
                 return Some((self.runs.len() - small, small));
@@ -202,6 +213,11 @@ impl Levels {
         let windows = free.windows(runs_max).enumerate();
         let (at, runs) = windows.min_by_key(|(_, runs)| bytes_of(runs))?;
         (bytes_of(runs) < cheap || free.len() >= most).then_some((first + at, runs.len()))
+    }
+
+    /// Whether the newest runs are merged with each other before they go into the base; see [`Levels::due`].
+    pub(super) fn is_large(&self, runs_max: usize, memtable: u64) -> bool {
+        self.base_bytes() / memtable >= 12 * runs_max as u64
     }
 
     fn is_base_due(&self) -> bool {
@@ -214,21 +230,20 @@ impl Levels {
     }
 
     /// Whether what is newer than the base weighs half as much again as it should before it is merged, and more than `bytes`. What has gone into
-    /// the next base does not count.
+    /// the next base does not count, and what that has grown by does.
     pub(super) fn is_behind(&self, bytes: u64) -> bool {
         let Some((base, newer)) = self.runs.split_first() else {
             return false;
         };
-        let gone = |merging: &Merging| {
+        let (mut gone, mut grown) = (0.0, 0.0);
+        if let Some(merging) = self.merging.first().filter(|merging| merging.first == 0) {
             let merged = bytes_of(&self.runs[merging.places()]).max(1);
-            (merged - base.bytes.min(merged)) as f64 * merging.passed as f64 / merged as f64
-        };
-        let gone = self
-            .merging
-            .first()
-            .filter(|merging| merging.first == 0)
-            .map_or(0.0, gone);
-        bytes_of(newer).saturating_sub(gone as u64) > (base.bytes + base.bytes / 2).max(bytes)
+            let done = merging.passed as f64 / merged as f64;
+            gone = (merged - base.bytes.min(merged)) as f64 * done;
+            grown = (merging.into.bytes as f64 - base.bytes as f64 * done).max(0.0);
+        }
+        let base = base.bytes + grown as u64;
+        bytes_of(newer).saturating_sub(gone as u64) > (base + base / 2).max(bytes)
     }
 
     /// Begins to merge `count` runs from `first` on. Returns the number of the new run.
@@ -332,6 +347,32 @@ mod tests {
             most = most.max(levels.runs.len());
         }
         (most, written as f64 / (checkpoints * RUN) as f64)
+    }
+
+    /// Whether its keys are new or overwritten, a merge that ends when the next one is due neither lags nor holds up checkpoints.
+    #[test]
+    fn a_merge_of_the_base_has_time_until_the_next_is_due() {
+        const BASE: u64 = 1_000_000;
+        for next_base in [BASE, 3 * BASE / 2, 2 * BASE] {
+            let mut levels = Levels::default();
+            let add = |levels: &mut Levels, bytes| {
+                levels.add(Run {
+                    bytes,
+                    ..Run::default()
+                })
+            };
+            (0..2).for_each(|_| add(&mut levels, BASE));
+            levels.begin(0, 2);
+            for _ in 0..100 {
+                add(&mut levels, next_base / 100);
+                let merging = levels.merging().expect("begun");
+                merging.passed += 2 * BASE / 100;
+                merging.into.bytes += next_base / 100;
+                assert!(levels.lag(0).abs() < 0.01 && !levels.is_behind(0), "{levels:?}");
+            }
+            add(&mut levels, next_base * 6 / 10);
+            assert!(levels.lag(0) > 0.5 && levels.is_behind(0), "{next_base}");
+        }
     }
 
     /// One rewrite goes into the base. Small runs add more as the base grows.

@@ -302,10 +302,20 @@ impl StateWriter {
     }
 
     /// How long to rest before the next piece of a merge: `rest` where merges just keep up with checkpoints, and less the more they lag.
-    /// While checkpoints come, a merge that is ahead rests longer. Under a steady load merges then never pause, and never hurry.
-    pub fn merge_rest(&self, rest: Duration, checkpoints_come: bool) -> Duration {
-        let least = if checkpoints_come { -LEAD_MAX } else { 0.0 };
-        rest.mul_f64((-self.levels.lag(self.sizes.slack).max(least) / LAG_HALVES_REST).exp2())
+    ///
+    /// `every` is the time between checkpoints, while they come. Then a merge rests as long as that load allows, up to four times
+    /// `rest`. Under a steady load merges never pause, and never hurry.
+    pub fn merge_rest(&self, rest: Duration, every: Option<Duration>) -> Duration {
+        let lag = self.levels.lag(self.sizes.slack);
+        let rests = |lag: f64| (-lag / LAG_HALVES_REST).exp2();
+        let Some(every) = every else {
+            return rest.mul_f64(rests(lag.max(0.0)));
+        };
+        // For each byte of a checkpoint, merges read it and a byte of the base. In a large store they read it once more.
+        let read = 2 + u64::from(self.levels.is_large(self.sizes.runs, self.sizes.memtable as u64));
+        let pieces = (read * self.levels.newest_bytes()).div_ceil(self.sizes.piece as u64);
+        let usual = (every.div_duration_f64(rest) / pieces.max(1) as f64).clamp(1.0, RESTS_MAX);
+        rest.mul_f64((usual * rests(lag)).min(RESTS_MAX))
     }
 
     /// Call after each checkpoint. Where merges are far behind, merges several times what the checkpoint added, without a rest: the next
@@ -490,8 +500,8 @@ const SYNCS_PER_COMMIT_MAX: u64 = 8;
 const CATCH_UP_FACTOR: u64 = 6;
 /// Unit: share of a whole merge.
 const LAG_HALVES_REST: f64 = 0.125;
-/// A merge that is further ahead does not rest longer still. Unit: share of a whole merge.
-const LEAD_MAX: f64 = 0.25;
+/// A merge does not rest longer, however far it is ahead. Unit: usual rests.
+const RESTS_MAX: f64 = 4.0;
 /// In one transaction. Unit: blocks.
 const BLOCKS_REMOVED: usize = 16;
 /// Reading so many costs about as much as merging one. Unit: pieces.
