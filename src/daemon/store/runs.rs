@@ -492,6 +492,8 @@ pub(super) struct MergedRows {
     found: Option<usize>,
     /// Sources whose next row is not read yet.
     unread: Vec<usize>,
+    /// Whether any source hides keys.
+    hides: bool,
 }
 
 struct Source {
@@ -524,6 +526,7 @@ impl MergedRows {
         Self {
             heads: Vec::with_capacity(sources.len()),
             found: None,
+            hides: sources.iter().any(|source| !source.hides.is_empty()),
             sources,
             unread,
         }
@@ -542,7 +545,7 @@ impl MergedRows {
             while let Some(older) = self.heads.pop_if(|older| self.sources[*older].rows.key() == key) {
                 self.unread.insert(0, older);
             }
-            if !self.sources[..least].iter().any(|newer| newer.hides.contains(key)) {
+            if !(self.hides && self.sources[..least].iter().any(|newer| newer.hides.contains(key))) {
                 self.found = Some(least);
                 return Ok(());
             }
@@ -586,6 +589,7 @@ impl MergedRows {
         let mut lost = Ranges::default();
         lost.add(&start, &end);
         self.sources[number].hides.add(&start, &end);
+        self.hides = true;
         for newer in &self.sources[..number] {
             lost.remove_all(&newer.hides);
         }
