@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::bloom::{bloom_bytes, line, places};
 use super::keys::Keys;
 use super::summary::Summaries;
 
@@ -159,11 +160,6 @@ impl BloomWriter {
     }
 }
 
-/// Whole lines, and at least one. Unit: bytes.
-pub(super) fn bloom_bytes(wanted: usize) -> usize {
-    wanted.max(1).next_multiple_of(LINE_BYTES)
-}
-
 /// The filters of all runs, shared by the writer and all readers.
 #[derive(Debug, Clone)]
 pub(super) struct Filters {
@@ -283,23 +279,8 @@ pub(super) fn hash(key: &[u8]) -> u64 {
     hash ^ hash >> 32
 }
 
-/// Where the bits of a key lie: all in one line of the processor's cache, since looking at a line costs more than looking at its bits.
-pub(super) fn places(hash: u64, bytes: usize) -> impl Iterator<Item = usize> {
-    let first = line(hash, bytes) * 8;
-    let mixed = (hash ^ hash >> 29).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    (1..=PLACES).map(move |n| first + (mixed >> (64 - 9 * n)) as usize % (LINE_BYTES * 8))
-}
-
-/// Where that line begins. Unit: bytes.
-pub(super) fn line(hash: u64, bytes: usize) -> usize {
-    (((hash & 0xffff_ffff) * (bytes / LINE_BYTES) as u64) >> 32) as usize * LINE_BYTES
-}
-
-/// With [`PLACES`] one key in some 800 is looked for in vain.
+/// One key in some 800 is looked for in vain.
 const BITS_PER_KEY: usize = 16;
-const PLACES: u64 = 6;
-/// Unit: bytes.
-const LINE_BYTES: usize = 64;
 
 #[cfg(test)]
 mod tests {

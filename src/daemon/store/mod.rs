@@ -23,7 +23,7 @@
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
 //! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable`, `cache` and `arena` (rows in memory) and `view` with `loaded` (as
-//! the file has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter`, `summary`, `keys` and `ranges` (runs), `row_shortcut` with `refill`, `sections` and `shortcut` (a part of a block with one read),
+//! the file has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `summary` over `bloom`, `keys` and `ranges` (runs), `row_shortcut` with `refill`, `sections` and `shortcut` (a part of a block with one read),
 //! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
 use std::io::ErrorKind;
@@ -37,6 +37,7 @@ use isx_protocol::id::{ClusterId, NodeId, ShardId};
 mod area;
 mod arena;
 mod block;
+mod bloom;
 mod cache;
 mod chunk;
 #[cfg(test)]

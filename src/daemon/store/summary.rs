@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::filter::{bloom_bytes, line, places};
+use super::bloom::{bloom_bytes, line, places};
 
 /// Holds all keys of some runs. It gets more keys while it is read, which never rules one out.
 ///
