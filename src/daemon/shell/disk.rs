@@ -29,6 +29,9 @@ const MERGE_REST: Duration = Duration::from_millis(40);
 /// For so long after a checkpoint the node counts as being under load.
 const LOAD_LASTS: Duration = Duration::from_secs(15);
 
+/// After a start the log is replayed first. Then the runs are read for their notes.
+const REFILL_AFTER: Duration = Duration::from_secs(3);
+
 /// Until a merge that others hold up is tried again.
 const READERS_WAIT: Duration = Duration::from_secs(1);
 
@@ -210,6 +213,7 @@ fn write_state(
     let mut is_closed = false;
     // There may be runs to merge, after a rest.
     let mut rest = Some(MERGE_REST);
+    let started = Instant::now();
     // When the last checkpoint ended, and how long after the one before it.
     let mut checkpointed: Option<(Instant, Duration)> = None;
     while !is_closed || !installs.is_empty() {
@@ -237,7 +241,7 @@ fn write_state(
                 continue;
             }
             Err(TryRecvError::Empty) if installs.is_empty() => {
-                let is_refilling = state.refill()?;
+                let is_refilling = started.elapsed() < REFILL_AFTER || state.refill()?;
                 rest = match state.merge()? {
                     Merged::Nothing => None,
                     Merged::Waits => Some(READERS_WAIT),
