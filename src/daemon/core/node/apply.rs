@@ -556,9 +556,10 @@ impl Node {
             let Some(mut replica) = self.shards.replicas.remove(&shard) else {
                 return Ok(());
             };
-            let before = replica.reached();
+            let before = self.shards.applied_bytes;
             let result = self.settle_replica(&mut replica, seq, batch, state, effects);
-            let is_done = replica.reached() == before;
+            // Not by its index: a replica whose rows are written off first passes over entries that it has applied before.
+            let is_done = self.shards.applied_bytes == before;
             self.put_back(replica);
             result?;
             if is_done {

@@ -58,6 +58,10 @@ impl Shards {
 
     /// How it stands with the replica that a message is for, where it is not here.
     pub(super) fn missing(&mut self, now: Time, raft: &RaftMessage) -> Missing {
+        // The wait begins when the logs are replayed: until then a parent may just not have come to its split.
+        if self.are_replaying() {
+            self.unknown_since.remove(&raft.shard);
+        }
         let since = *self.unknown_since.entry(raft.shard).or_insert(now);
         let from_leader = matches!(
             raft.message.msg_type,

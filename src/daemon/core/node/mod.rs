@@ -275,6 +275,7 @@ impl Node {
     pub fn settle(&mut self, clock: Clock, state: &mut dyn State, effects: &mut Effects) {
         self.clock = clock;
         self.shards.applied_bytes = 0;
+        self.shards.count_replays();
         self.shards.touched.append(&mut self.requests.begin_turn());
         if let Err(error) = self.heed_skips(state, effects) {
             return self.halt(error.to_string(), effects);
@@ -338,11 +339,12 @@ impl Node {
         let seq = self.checkpoint.next_write();
         let mut batch = LogBatch::default();
         let mut before = std::mem::take(&mut self.shards.touched);
-        let mut work = before.split_off(&std::mem::take(&mut self.shards.left_at));
+        let mut next = std::mem::take(&mut self.shards.left_at);
+        let (mut work, mut later) = (before.split_off(&next), Vec::new());
         while let Some(shard) = work.pop_first().or_else(|| before.pop_first()) {
             if self.shards.is_turn_over(self.config.turn_bytes) {
                 reached(Mark::TurnIsCut);
-                self.shards.left_at = shard;
+                self.shards.left_at = next;
                 self.shards.touched.insert(shard);
                 self.shards.touched.append(&mut work);
                 self.shards.touched.append(&mut before);
@@ -357,6 +359,11 @@ impl Node {
             };
             replica.allow_snapshots(self.shards.may_send_snapshots());
             let result = self.settle_replica(&mut replica, seq, &mut batch, state, effects);
+            // A replica with a long log must not keep those behind it from voting and answering.
+            next = ShardId(shard.0.saturating_add(1));
+            if replica.is_replaying() && shard != DIRECTORY_SHARD && self.shards.touched.remove(&shard) {
+                later.push(shard);
+            }
             if cfg!(debug_assertions) || seq.0.is_multiple_of(REPLICAS_CHECKED_EVERY) {
                 assert_eq!(replica.check(), Ok(()));
             }
@@ -367,6 +374,7 @@ impl Node {
             }
             work.append(&mut self.shards.touched);
         }
+        self.shards.touched.extend(later);
         for (shard, waiting, error) in std::mem::take(&mut self.requests.unread) {
             self.unreadable(shard, waiting, &error, effects);
         }
@@ -406,6 +414,11 @@ impl Node {
     /// The node's copies of shards, for status and for checks.
     pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
         self.shards.replicas.values()
+    }
+
+    /// Sets [`NodeConfig::turn_bytes`]. The core has no clock within a turn, so only the driver knows when turns take too long.
+    pub fn set_turn_bytes(&mut self, bytes: usize) {
+        self.config.turn_bytes = bytes;
     }
 
     /// Committed entries that the last turn had no time to apply.
@@ -466,7 +479,9 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
-        let now = self.clock.now;
+        let (now, bytes) = (self.clock.now, self.config.turn_bytes / 2);
+        let share = self.shards.replay_share(replica, bytes);
+        replica.set_apply_bytes(share.unwrap_or(bytes) as u64);
         for round in 0.. {
             let mut failed = Vec::new();
             replica.propose_queued(now, self.clock.wall_ms, &mut failed);
@@ -478,7 +493,7 @@ impl Node {
             self.answer_out_of_sight(replica, effects);
             let applied = !committed.is_empty();
             for entry in committed {
-                self.shards.applied_bytes += entry.data.len();
+                self.shards.applied_bytes += entry.data.len().max(1);
                 self.apply(replica, &entry, seq, batch, state, effects)?;
                 if replica.is_stalled()
                     || replica.blocked().is_some()
@@ -501,7 +516,7 @@ impl Node {
             if !replica.has_work() {
                 break;
             }
-            if round == SETTLE_ROUNDS_MAX || self.shards.is_turn_over(self.config.turn_bytes) {
+            if round == SETTLE_ROUNDS_MAX || share.is_some() || self.shards.is_turn_over(self.config.turn_bytes) {
                 self.shards.touched.insert(replica.shard.id);
                 break;
             }

@@ -134,6 +134,16 @@ impl Replica {
         self.raft.raft.set_max_committed_size_per_ready(bytes);
     }
 
+    /// The replica begins on this node, perhaps with a log from before the start.
+    pub(crate) fn begin_replay(&mut self) {
+        self.replays_to = self.committed();
+    }
+
+    /// Whether entries from before the start are left to apply.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.reached() < self.replays_to && self.has_work()
+    }
+
     /// The entry that this copy stands before, because it can't apply it.
     pub fn blocked(&self) -> Option<&Blocked> {
         self.blocked.as_ref()

@@ -166,6 +166,8 @@ pub struct Replica {
     blocked: Option<Blocked>,
     /// It stands no more, and what has been committed meanwhile is to be applied.
     goes_on: bool,
+    /// What was known to be committed when the node started. Unit: log index.
+    replays_to: u64,
     /// What was found to be wrong with the rows, where something was.
     damage: Option<String>,
     /// The rows are known to be wrong: nothing is applied to them or read from them. The log is sound, and goes on.
@@ -292,6 +294,7 @@ impl Replica {
             stalled: false,
             blocked: None,
             goes_on: false,
+            replays_to: 0,
             damage: None,
             written_off: meta.written_off,
             shaped: meta.shaped,

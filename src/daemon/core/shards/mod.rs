@@ -1,6 +1,7 @@
 //! The replicas that this node has, and those that come and go.
 //!
 //! * [`start`]: what a start finds in the store; how a replica begins.
+//! * [`replay`]: how replicas share the turns after a start.
 //! * [`births`]: replicas of new services.
 //! * [`watch`]: which replicas have something to do.
 //! * [`hibernation`]: which sleep and wake, and when.
@@ -23,6 +24,7 @@ pub(crate) mod merge;
 mod progress;
 mod refusals;
 pub(crate) mod removal;
+mod replay;
 mod replicas;
 pub(crate) mod seal;
 pub(crate) mod snapshots;
@@ -63,6 +65,7 @@ pub(crate) struct Shards {
     pub(crate) applied_bytes: usize,
     /// Where the last turn had no time left: the next one begins there.
     pub(crate) left_at: ShardId,
+    replays: replay::Replays,
     pub(crate) watch: Watch,
     sleep_queue: SleepQueue,
     /// Log writes found at start for shards that have no meta yet.

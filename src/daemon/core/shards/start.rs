@@ -148,7 +148,8 @@ impl Shards {
         );
         let mut replica = Box::new(Replica::new(meta, log, id, config.node, seed));
         replica.set_tail(config.log_tail_entries);
-        replica.set_apply_bytes(config.turn_bytes as u64 / 2);
+        replica.begin_replay();
+        self.replays.all += usize::from(replica.is_replaying());
         if replica.is_initialized() {
             self.by_start.insert(replica.shard.range.start.clone(), shard);
         }

@@ -1,44 +1,105 @@
 //! A node that has much to apply does so in turns: in between it hears its peers and answers them, from the first moment of its life on.
 use super::*;
 use crate::limits::{APPLY_BYTES_MAX, TURN_BYTES_MAX};
+use crate::replica::Replica;
 
 const DOCUMENTS: u128 = 200;
 /// Unit: bytes.
 const SIZE: usize = 32 << 10;
+
+/// Puts a document of about `size` bytes through a node.
+fn fill(cluster: &mut Cluster, key: String, id: u128, size: usize) {
+    let write = Write {
+        service: "campaign".into(),
+        key,
+        id: RequestId(id),
+        condition: Condition::Always,
+        change: Change::Put(format!(r#"{{"fill":"{}"}}"#, "x".repeat(size)).into()),
+    };
+    let answer = cluster.ask(1, Request::Write(write));
+    assert!(matches!(answer, Response::Written(_)), "{answer:?}");
+}
+
+/// Takes a node out of the cluster, and starts it with nothing but its log.
+fn restarted(cluster: &mut Cluster, id: NodeId) -> (Node, Rows) {
+    let (before, _) = cluster.nodes.remove(&id).expect("a member");
+    let log = cluster.logs[&id].clone();
+    let recovered = Recovered {
+        last_seq: log.last().expect("written").0,
+        log,
+        ..Recovered::default()
+    };
+    let (mut rows, config) = (Rows::default(), before.config.clone());
+    let node = Node::new(config, recovered, cluster.clock(), &mut rows, &mut Effects::new());
+    (node.expect("a sound log"), rows)
+}
+
+/// Three nodes that have just started, each with a long log of each of six shards.
+fn replaying_cluster() -> Cluster {
+    let mut cluster = Cluster::cut_at(&["b", "c", "d", "e", "f"], 3);
+    cluster.holds_checkpoints = true;
+    cluster.run(60);
+    for (id, start) in (1..2_400).zip("abcdef".chars().cycle()) {
+        fill(&mut cluster, format!("{start}{id}"), id, 200);
+    }
+    let ids = [1, 2, 3].map(NodeId);
+    for id in ids {
+        let (mut node, rows) = restarted(&mut cluster, id);
+        node.set_turn_bytes(4_000);
+        cluster.nodes.insert(id, (node, rows));
+        let peers = ids.into_iter().filter(|&peer| peer != id);
+        let connected = peers.map(|peer| (id, Input::Connected { peer, up: true }));
+        cluster.inbox.extend(connected);
+    }
+    cluster
+}
+
+#[test]
+fn no_shard_waits_for_the_replay_of_another() {
+    let mut cluster = replaying_cluster();
+    cluster.run(1);
+    for (node, _) in cluster.nodes.values() {
+        let applied: Vec<u64> = node.replicas().skip(1).map(Replica::applied).collect();
+        assert!(applied.iter().all(|applied| (3..200).contains(applied)), "{applied:?}");
+    }
+}
+
+#[test]
+fn leaders_replay_before_followers() {
+    let mut cluster = replaying_cluster();
+    let (mut led, mut followed, mut effects) = (0, 0, Effects::new());
+    // Elections need no replay, and here they get the time for it.
+    cluster.nodes.values_mut().for_each(|(node, _)| node.set_turn_bytes(1));
+    cluster.run(30);
+    let clock = cluster.clock();
+    for (node, rows) in cluster.nodes.values_mut() {
+        node.set_turn_bytes(32_000);
+        let is_waited_for = |replica: &Replica| replica.is_leader() && replica.is_replaying();
+        let applied = |node: &Node, leads| {
+            let replicas = node.replicas().filter(|replica| replica.is_leader() == leads);
+            replicas.map(Replica::applied).sum::<u64>()
+        };
+        let before = [true, false].map(|leads| applied(node, leads));
+        while node.replicas().any(is_waited_for) {
+            node.settle(clock, rows, &mut effects);
+        }
+        led += applied(node, true) - before[0];
+        followed += applied(node, false) - before[1];
+        while node.entries_left() > 0 {
+            node.settle(clock, rows, &mut effects);
+        }
+        assert!(!node.replicas().any(Replica::is_replaying));
+    }
+    assert!(led > 500 && followed < led / 3, "{led} led, {followed} followed");
+}
 
 #[test]
 fn a_start_applies_a_long_log_in_bounded_turns() {
     let mut cluster = Cluster::new(1);
     cluster.holds_checkpoints = true;
     cluster.run(60);
-    for id in 1..=DOCUMENTS {
-        let document = format!(r#"{{"fill":"{}"}}"#, "x".repeat(SIZE));
-        let write = Write {
-            service: "campaign".into(),
-            key: format!("k{id}"),
-            id: RequestId(id),
-            condition: Condition::Always,
-            change: Change::Put(document.into()),
-        };
-        let answer = cluster.ask(1, Request::Write(write));
-        assert!(matches!(answer, Response::Written(_)), "{answer:?}");
-    }
-    let (before, _) = cluster.nodes.remove(&NodeId(1)).expect("a member");
-    let log = cluster.logs[&NodeId(1)].clone();
-    let recovered = Recovered {
-        last_seq: log.last().expect("written").0,
-        log,
-        ..Recovered::default()
-    };
-    let (mut rows, mut effects) = (Rows::default(), Effects::new());
-    let node = Node::new(
-        before.config.clone(),
-        recovered,
-        cluster.clock(),
-        &mut rows,
-        &mut effects,
-    );
-    let mut node = node.expect("a sound log");
+    (1..=DOCUMENTS).for_each(|id| fill(&mut cluster, format!("k{id}"), id, SIZE));
+    let ((mut node, mut rows), mut effects) = (restarted(&mut cluster, NodeId(1)), Effects::new());
     let held = |rows: &Rows| rows.0.values().map(Bytes::len).sum::<usize>();
     let (mut turns, mut most, mut at) = (0, 0, held(&rows));
     // Of the last ones the log does not say yet that they are committed.
@@ -58,4 +119,30 @@ fn a_start_applies_a_long_log_in_bounded_turns() {
         most <= TURN_BYTES_MAX + APPLY_BYTES_MAX as usize + 2 * SIZE,
         "{most} bytes in one turn"
     );
+}
+
+#[test]
+fn a_child_is_not_overdue_while_its_parent_is_replayed() {
+    let mut cluster = Cluster::new(3);
+    cluster.holds_checkpoints = true;
+    cluster.run(60);
+    (1..3_000).for_each(|id| fill(&mut cluster, format!("a{id}"), id, 1));
+    cluster.split("m", 9_000);
+    fill(&mut cluster, "z".into(), 3_000, 1);
+    cluster.run(10);
+    let (mut node, rows) = restarted(&mut cluster, NodeId(3));
+    node.set_turn_bytes(1);
+    cluster.nodes.insert(NodeId(3), (node, rows));
+    let connected = [1, 2].map(NodeId).map(|peer| Input::Connected { peer, up: true });
+    cluster.inbox.extend(connected.map(|input| (NodeId(3), input)));
+    let mut ticks = 0;
+    while cluster.nodes[&NodeId(3)].0.replicas().count() < 3 {
+        cluster.run(1);
+        ticks += 1;
+        assert!(ticks < 3_000, "the child is not born again");
+    }
+    assert!(Span(TICK.0 * ticks) > Span::secs(3), "{ticks} ticks");
+    cluster.run(60);
+    let mut replicas = cluster.nodes.values().flat_map(|(node, _)| node.replicas());
+    assert!(replicas.all(|replica| !replica.is_quarantined()));
 }
