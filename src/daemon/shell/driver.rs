@@ -172,7 +172,7 @@ impl Driver {
         let mut members_due = start;
         let mut watchdog_due = start;
         let mut reports = Vec::new();
-        let mut replay = Some(starting::Replay::new());
+        let mut replay = Some(starting::Replay::new(&mut self.node));
         // What the node wants done before anything has happened.
         self.drain();
         loop {
@@ -226,7 +226,7 @@ impl Driver {
             self.node.settle(clock, &mut self.store, &mut self.effects);
             self.shared.copy_pace.set(self.node.copy_rate());
             self.drain();
-            replay.take_if(|replay| replay.ends_with(now.elapsed(), &self.node, &self.notifier));
+            replay.take_if(|replay| replay.ends_with(now.elapsed(), &mut self.node, &self.notifier));
             // Until the log is replayed, the map may have tokens that were revoked.
             if replay.is_none() {
                 self.learn_tokens(now >= members_due);
