@@ -6,10 +6,10 @@
 /// The memory for a node's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Memory {
-    /// A hundredth of what the program itself and `more_notes` leave. Unit: bytes.
+    /// A hundredth of what the program itself and `more` leave. Unit: bytes.
     percent: usize,
-    /// For the notes of a large store, beyond their share. A small store does not use it. Unit: bytes.
-    more_notes: usize,
+    /// For the notes and rows of a large store, beyond their shares. A small store does not use it. Unit: bytes.
+    more: usize,
 }
 
 impl Memory {
@@ -26,13 +26,13 @@ impl Memory {
     /// Outside [`Self::BYTES_MIN`] to [`Self::BYTES_MAX`].
     pub const fn of(bytes: u64) -> Self {
         assert!(Self::BYTES_MIN <= bytes && bytes <= Self::BYTES_MAX);
-        let more_notes = match bytes.saturating_sub(SHARED_BYTES_MIN) {
-            over if over < bytes / 2 => over,
-            _ => bytes / 2,
+        let more = match bytes.saturating_sub(SHARED_BYTES_MIN) {
+            over if over < bytes / 4 * 3 => over,
+            _ => bytes / 4 * 3,
         };
         Self {
-            percent: ((bytes - more_notes - PROGRAM_BYTES) / 100) as usize,
-            more_notes: more_notes as usize,
+            percent: ((bytes - more - PROGRAM_BYTES) / 100) as usize,
+            more: more as usize,
         }
     }
 
@@ -65,9 +65,9 @@ impl Memory {
         self.percent
     }
 
-    /// Where rows lie in the state file. They take only what the store's size calls for. Unit: bytes.
+    /// Where rows lie in the state file. They take what the store's size calls for, and the row cache may use the rest. Unit: bytes.
     pub const fn row_notes(self) -> usize {
-        9 * self.percent + self.more_notes
+        9 * self.percent + self.more
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
@@ -89,7 +89,7 @@ impl Memory {
 /// Code, stacks and the buffers of a few connections. Unit: bytes.
 const PROGRAM_BYTES: u64 = 32 << 20;
 
-/// What a setting has beyond this, up to half of it, is kept for notes. They do more for a large store than any cache. Unit: bytes.
+/// What a setting has beyond this, up to three quarters of it, is kept for notes and rows. Unit: bytes.
 const SHARED_BYTES_MIN: u64 = 256 << 20;
 
 /// redb holds back half as many changed pages for a commit, and the log waits while they are synced. Unit: bytes.

@@ -2,8 +2,6 @@
 //!
 //! A row that has an allocation of its own is freed long after it was made, and the allocator then hands out memory that is in no cache of
 //! the processor. Appending to a chunk touches memory in order, and a chunk is freed as a whole.
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 
 use super::block;
@@ -19,11 +17,7 @@ pub(super) struct Place {
 /// Numbered chunks of rows in the format of [`block`].
 #[derive(Debug)]
 pub(super) struct Arena {
-    /// The number of the first chunk in `full`.
-    first: u32,
-    /// Each with the memory that it takes. Unit: bytes.
-    full: VecDeque<(Bytes, usize)>,
-    full_bytes: usize,
+    full: Vec<Bytes>,
     /// The chunk behind them.
     open: Vec<u8>,
     chunk_bytes: usize,
@@ -36,9 +30,7 @@ impl Arena {
     /// Rows that are longer than `chunk_bytes` get a chunk of their own.
     pub(super) fn new(chunk_bytes: usize) -> Self {
         Self {
-            first: 0,
-            full: VecDeque::new(),
-            full_bytes: 0,
+            full: Vec::new(),
             open: Vec::new(),
             chunk_bytes: chunk_bytes.min(CHUNK_BYTES_MAX),
         }
@@ -53,26 +45,23 @@ impl Arena {
             self.open = Vec::with_capacity(if is_long { length } else { self.chunk_bytes });
         }
         let place = Place {
-            chunk: self.open_chunk(),
+            chunk: self.full.len() as u32,
             at: self.open.len() as u32,
         };
         block::push(&mut self.open, key, value);
         place
     }
 
-    /// The key and the value of a row; `None` where its chunk is gone.
-    pub(super) fn row(&self, place: Place) -> Option<(&[u8], Option<&[u8]>)> {
-        let chunk = match self.full.get(place.chunk.checked_sub(self.first)? as usize) {
-            Some((full, _)) => &full[..],
-            None => &self.open,
-        };
-        block::next(&mut chunk.get(place.at as usize..)?)
+    /// The key and the value of a row.
+    pub(super) fn row(&self, place: Place) -> (&[u8], Option<&[u8]>) {
+        let chunk = self.full.get(place.chunk as usize).map_or(&self.open[..], |full| full);
+        block::next(&mut &chunk[place.at as usize..]).expect("a row was pushed there")
     }
 
     /// A part of the row at `place`. It keeps the row's whole chunk in memory, and saves a copy.
     pub(super) fn share(&self, place: Place, part: &[u8]) -> Bytes {
-        match self.full.get((place.chunk - self.first) as usize) {
-            Some((full, _)) => full.slice_ref(part),
+        match self.full.get(place.chunk as usize) {
+            Some(full) => full.slice_ref(part),
             None => Bytes::copy_from_slice(part),
         }
     }
@@ -81,39 +70,7 @@ impl Arena {
     pub(super) fn close(&mut self) {
         let open = std::mem::take(&mut self.open);
         if !open.is_empty() {
-            let bytes = open.capacity();
-            self.full_bytes += bytes;
-            self.full.push_back((open.into(), bytes));
+            self.full.push(open.into());
         }
-    }
-
-    /// Shares the chunks of a closed arena. Returns by how much their numbers are greater here.
-    pub(super) fn adopt(&mut self, other: &Self) -> u32 {
-        assert!(other.open.is_empty() && other.first == 0, "the arena is in use");
-        self.close();
-        let first = self.open_chunk();
-        self.full.extend(other.full.iter().cloned());
-        self.full_bytes += other.full_bytes;
-        first
-    }
-
-    /// Drops the oldest full chunks until the rest takes at most so many bytes.
-    pub(super) fn shrink_to(&mut self, bytes: usize) {
-        while self.bytes() > bytes
-            && let Some((_, bytes)) = self.full.pop_front()
-        {
-            self.full_bytes -= bytes;
-            self.first += 1;
-        }
-    }
-
-    /// The number of the chunk that takes the next row, if that fits.
-    pub(super) fn open_chunk(&self) -> u32 {
-        self.first + self.full.len() as u32
-    }
-
-    /// Memory that it takes. Unit: bytes.
-    pub(super) fn bytes(&self) -> usize {
-        self.full_bytes + self.open.capacity()
     }
 }

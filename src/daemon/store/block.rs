@@ -16,12 +16,26 @@ pub(super) type Entry = (Bytes, Option<Bytes>);
 /// # Panics
 /// If the key is longer than any row's.
 pub(super) fn push(block: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
-    let key_length = u16::try_from(key.len()).expect("keys are bounded");
-    let value_length = value.map_or(0, |value| value.len() as u32 + 1);
-    block.extend_from_slice(&key_length.to_le_bytes());
-    block.extend_from_slice(&value_length.to_le_bytes());
+    block.extend_from_slice(&lengths(key, value));
     block.extend_from_slice(key);
     block.extend_from_slice(value.unwrap_or_default());
+}
+
+/// The same at the front of some room.
+///
+/// # Panics
+/// Also if the room is too small.
+pub(super) fn write(room: &mut [u8], key: &[u8], value: Option<&[u8]>) {
+    let (front, rest) = room[..row_bytes(key, value)].split_at_mut(ROW_BYTES);
+    front.copy_from_slice(&lengths(key, value));
+    rest[..key.len()].copy_from_slice(key);
+    rest[key.len()..].copy_from_slice(value.unwrap_or_default());
+}
+
+fn lengths(key: &[u8], value: Option<&[u8]>) -> [u8; ROW_BYTES] {
+    let [a, b] = u16::try_from(key.len()).expect("keys are bounded").to_le_bytes();
+    let [c, d, e, f] = value.map_or(0, |value| value.len() as u32 + 1).to_le_bytes();
+    [a, b, c, d, e, f]
 }
 
 /// What [`push`] adds. Unit: bytes.

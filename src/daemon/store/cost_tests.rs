@@ -25,7 +25,7 @@ fn read_per_row(opened: &Opened, rows: std::ops::Range<u64>) -> u64 {
         counts.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
     };
     let (reader, before) = (opened.store.reader(), read());
-    assert!(rows.clone().all(|n| reader.load(&row_of(SHARD, n))));
+    assert!(rows.clone().all(|n| reader.load_from_file(&row_of(SHARD, n))));
     (read() - before) / (rows.end - rows.start)
 }
 
@@ -56,6 +56,30 @@ fn a_get_reads_one_row_while_the_store_grows_and_after_a_start() {
     refill(&mut opened);
     let refilled = read_per_row(&opened, 0..100_000);
     assert!((450..700).contains(&refilled), "{refilled} bytes");
+}
+
+#[test]
+fn memory_that_notes_leave_holds_rows() {
+    const ROWS: u64 = 50_000;
+    let value = Bytes::from(vec![7; 2_000]);
+    // The rows take 100 MB, and the cache's own share is 60 MB with either setting.
+    for (setting, missed) in [(256 << 20, ROWS / 8..ROWS), (512 << 20, 0..ROWS / 50)] {
+        let dir = tempfile::tempdir().unwrap();
+        isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+        let mut opened = open_telling(dir.path(), CHECK, Memory::of(setting), |_, _| {}).unwrap();
+        for run in 0..10 {
+            checkpoint(&mut opened, (run..ROWS).step_by(10).map(|n| (n, value.clone())));
+        }
+        let reader = opened.store.reader();
+        assert!((0..ROWS).all(|n| reader.load(&row_of(SHARD, n))));
+        assert!(
+            missed.contains(&reader.take_reads().rows),
+            "cached rows are not loaded ahead"
+        );
+        (0..ROWS).for_each(|n| assert_eq!(opened.store.get(&row_of(SHARD, n)).unwrap().as_ref(), Some(&value)));
+        let read = reader.take_reads().rows;
+        assert!(missed.contains(&read), "{read} rows were read with {setting} bytes");
+    }
 }
 
 #[test]

@@ -234,7 +234,8 @@ impl Filters {
 
     /// Memory that they take. Unit: bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.summaries().bytes() + self.lock().values().map(|filter| filter.bytes).sum::<usize>()
+        let summaries = self.summaries.lock().unwrap_or_else(PoisonError::into_inner).bytes();
+        summaries + self.lock().values().map(|filter| filter.bytes).sum::<usize>()
     }
 
     /// Forgets what a merge has passed of a run, which makes room for the filter of the new run.

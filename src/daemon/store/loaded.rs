@@ -3,6 +3,7 @@
 //! Each view of the file has its own, so a row is never taken for that of another moment.
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -14,7 +15,8 @@ pub(super) struct Loaded(Mutex<Rows>);
 
 #[derive(Default)]
 struct Rows {
-    values: HashMap<Box<[u8]>, Option<Bytes>>,
+    /// Each with the time that its read has waited for the device.
+    values: HashMap<Box<[u8]>, (Option<Bytes>, Duration)>,
     /// All that was added since it was last empty. Unit: bytes.
     bytes: usize,
 }
@@ -25,7 +27,7 @@ const BYTES_MAX: usize = 2 << 20;
 const ROW_EXTRA_BYTES: usize = 128;
 
 impl Loaded {
-    pub(super) fn add(&self, key: &[u8], value: Option<Bytes>) {
+    pub(super) fn add(&self, key: &[u8], value: Option<Bytes>, waited: Duration) {
         let bytes = row_bytes(key, value.as_deref()) + ROW_EXTRA_BYTES;
         if bytes > BYTES_MAX / 16 {
             return;
@@ -36,10 +38,10 @@ impl Loaded {
             rows.bytes = 0;
         }
         rows.bytes += bytes;
-        rows.values.insert(key.into(), value);
+        rows.values.insert(key.into(), (value, waited));
     }
 
-    pub(super) fn take(&self, key: &[u8]) -> Option<Option<Bytes>> {
+    pub(super) fn take(&self, key: &[u8]) -> Option<(Option<Bytes>, Duration)> {
         let mut rows = self.lock();
         // Nearly always, and it saves hashing the key.
         if rows.values.is_empty() {
@@ -62,7 +64,7 @@ mod tests {
     fn unused_rows_take_a_bounded_amount_of_memory() {
         for length in [0, 300, 100_000, 3 << 20] {
             let (loaded, value) = (Loaded::default(), Bytes::from(vec![0; length]));
-            (0..50_000_u32).for_each(|n| loaded.add(&n.to_be_bytes(), Some(value.clone())));
+            (0..50_000_u32).for_each(|n| loaded.add(&n.to_be_bytes(), Some(value.clone()), Duration::ZERO));
             let held = (0..50_000_u32).filter_map(|n| loaded.take(&n.to_be_bytes())).count();
             assert!(held * (length + ROW_EXTRA_BYTES) <= BYTES_MAX, "{held} of {length}");
             assert_eq!(held > 0, length < BYTES_MAX);

@@ -144,12 +144,8 @@ impl Memtable {
         self.slots.iter().filter(|slot| !slot.is_void())
     }
 
-    pub(super) fn arena(&self) -> &Arena {
-        &self.arena
-    }
-
     pub(super) fn row(&self, slot: &Slot) -> (&[u8], Option<&[u8]>) {
-        self.arena.row(slot.place).expect("a memtable drops no chunk")
+        self.arena.row(slot.place)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -22,7 +22,7 @@
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
 //! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
-//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable`, `cache` and `arena` (rows in memory) and `view` with `loaded` (as
+//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable` with `arena` and `cache` with `cache_index` and `slab` (rows in memory), and `view` with `loaded` (as
 //! the file has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `summary` over `bloom`, `keys` and `ranges` (runs), `row_shortcut` with `refill`, `sections` and `shortcut` (a part of a block with one read),
 //! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
 //! and for the simulator `sim_disk`, `model` and `fault`.
@@ -39,6 +39,7 @@ mod arena;
 mod block;
 mod bloom;
 mod cache;
+mod cache_index;
 mod chunk;
 #[cfg(test)]
 mod cost_tests;
@@ -71,6 +72,7 @@ mod sections;
 mod segments;
 mod shortcut;
 mod sim_disk;
+mod slab;
 mod slice;
 mod snapshot;
 mod staging;

@@ -21,6 +21,8 @@ pub(super) struct RowShortcuts {
     /// See [`RowShortcuts::fit`].
     sets: RwLock<Vec<Set>>,
     bytes_max: usize,
+    /// The length of `sets`, without their lock.
+    count: AtomicUsize,
     /// Unit: notes.
     used: AtomicUsize,
     /// The highest number of a run that was written.
@@ -81,11 +83,12 @@ impl RowNote {
 }
 
 impl RowShortcuts {
-    /// The notes take at most `bytes_max` of memory, and 12 to 18 bytes for each key.
+    /// The notes take at most `bytes_max` of memory: at first 3 % of the store's size, and 12 to 18 bytes for each key where that is more.
     pub(super) fn new(bytes_max: usize) -> Self {
         Self {
             sets: RwLock::default(),
             bytes_max,
+            count: AtomicUsize::new(0),
             used: AtomicUsize::new(0),
             newest: AtomicU64::new(0),
         }
@@ -94,17 +97,15 @@ impl RowShortcuts {
     /// Begins a larger, empty table where one is due, and returns its size in bytes. The file holds `stored` bytes of rows. Only the writer may
     /// call it.
     pub(super) fn fit(&self, stored: u64) -> Option<usize> {
-        let count = self.sets().len();
+        let count = self.count.load(Relaxed);
         let wanted = match count {
             0 if stored > STORED_BYTES_MIN.min(self.bytes_max) as u64 => stored as usize / STORED_PER_SET + 1,
             // Notes of keys that are gone stay, and must not make it grow for ever.
             _ if stored / STORED_PER_SET_MIN < count as u64 => return None,
-            _ if 3 * self.used.load(Relaxed) > 2 * count * WAYS => count + count.div_ceil(2),
+            _ if 3 * self.used.load(Relaxed) > 2 * count * WAYS => grown(count),
             _ => return None,
         };
-        // A last step of a few per cent would not be worth reading the file again.
-        let most = self.bytes_max.div_ceil(size_of::<Set>());
-        let wanted = if wanted + wanted / 4 > most { most } else { wanted };
+        let wanted = self.bounded(wanted);
         if wanted == count {
             return None;
         }
@@ -113,7 +114,20 @@ impl RowShortcuts {
         drop(replace(Vec::new()));
         replace(std::iter::repeat_with(Set::default).take(wanted).collect());
         self.used.store(0, Relaxed);
+        self.count.store(wanted, Relaxed);
         Some(wanted * size_of::<Set>())
+    }
+
+    /// The size of the next table. Unit: bytes.
+    pub(super) fn next_bytes(&self) -> usize {
+        self.bounded(grown(self.count.load(Relaxed))) * size_of::<Set>()
+    }
+
+    /// Unit: sets.
+    fn bounded(&self, wanted: usize) -> usize {
+        // A last step of a few per cent would not be worth reading the file again.
+        let most = self.bytes_max.div_ceil(size_of::<Set>());
+        if wanted + wanted / 4 > most { most } else { wanted }
     }
 
     /// Where a key's newest row may lie. `meanwhile` runs while the note is fetched; see [`super::view`]. Taking and leaving the lock would
@@ -180,6 +194,10 @@ impl RowShortcuts {
     fn sets(&self) -> RwLockReadGuard<'_, Vec<Set>> {
         self.sets.read().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn grown(sets: usize) -> usize {
+    sets + sets.div_ceil(2)
 }
 
 fn set_of(sets: &[Set], hash: u64) -> Option<&Set> {

@@ -2,6 +2,7 @@
 //!
 //! A run is a sequence of blocks in the table of blocks, each under the run's number and the first key that it covers. Every block is checked
 //! against its checksum when it is read, and names the key at which the next one begins. Damage is thus told, and told where it is.
+use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -39,10 +40,14 @@ pub(super) struct Sizes {
     pub(super) memtable: usize,
     /// Rows that were read or written lately, and `filters`, which go first. Unit: bytes.
     pub(super) cache: usize,
+    /// Notes of rows. The cache gets what they leave. Unit: bytes.
+    pub(super) notes: usize,
     /// Bloom filters and the first keys of blocks. Unit: bytes.
     pub(super) filters: usize,
     /// A reader of an old view holds up merges until this much waits for them. Unit: bytes.
     pub(super) behind: u64,
+    /// Decides where keys lie in the row cache. A secret of this process, except in the simulator.
+    pub(super) seed: u64,
 }
 
 impl Sizes {
@@ -58,9 +63,12 @@ impl Sizes {
             runs: 8,
             slack: 64 << 20,
             behind: 256 << 20,
-            memtable: memory.memtable() as usize,
+            // With more memory, the length of the log decides when a checkpoint is due.
+            memtable: memory.memtable().min(Memory::USUAL.memtable()) as usize,
             cache: memory.row_cache(),
+            notes: memory.row_notes(),
             filters: memory.filters(),
+            seed: RandomState::new().hash_one(()),
         }
     }
 
@@ -76,7 +84,9 @@ impl Sizes {
         behind: 3_000,
         memtable: 16_000,
         cache: 2_000,
+        notes: 3_584,
         filters: 4_000,
+        seed: 0,
     };
 }
 

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! get    active, frozen, cache, then the file       the first that knows the row (a removal counts as knowing)
-//! put    active
+//! put    active, and the cache
 //! checkpoint()     active becomes frozen; a job carries it to the writer's thread
-//! checkpointed()   the file has it: frozen joins the cache, reads see the file as it is now
+//! checkpointed()   the file has it: frozen goes, reads see the file as it is now
 //! install()        the range's rows leave active at once; a job carries the new ones
 //! installed()      reads see the file as it is now
 //! merged()         the same: runs were merged meanwhile, and their old pages can be used again
@@ -14,7 +14,6 @@
 //! still holds rows of a range for which `install` was called does no harm either: it is written before, and the
 //! install removes them; reads of that range between `install` and `installed` see the old rows or nothing, and the core
 //! must not ask. Nothing may be put there in that time.
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -46,10 +45,7 @@ pub struct Store {
     active: Memtable,
     undo: Undo<Slot>,
     frozen: Option<Arc<Memtable>>,
-    /// Of a usual memtable. Unit: bytes.
-    memtable_bytes: usize,
-    /// Rows as `view` has them.
-    cache: RefCell<RowCache>,
+    sizes: Sizes,
     view: Arc<StateView>,
     reader: FileReader,
     /// Slices that wait to be summed up.
@@ -72,7 +68,12 @@ pub struct Store {
 pub struct FileReader {
     view: Arc<Mutex<Weak<StateView>>>,
     counts: Arc<ReadCounts>,
+    /// Never differs from what the memtables and the store's view say. Other threads only look whether it has a row.
+    cache: Arc<Mutex<RowCache>>,
 }
+
+/// A read counts for at most so long: one stall of the device or the process does not show that the file is out of memory.
+const WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// See [`Reads`].
 #[derive(Default)]
@@ -89,21 +90,26 @@ pub struct Reads {
     pub rows: u64,
     /// How many of them had to wait for the device.
     pub waits: u64,
-    /// For how long, in all threads together.
+    /// For how long, in all threads together. A row that was loaded ahead counts when it is needed.
     pub waited: Duration,
 }
 
 impl FileReader {
-    /// Reads a row for a get that will follow, and returns whether the file has it. Damage is left to that get.
+    /// Reads a row for a get that will follow, unless the cache has it. Returns whether there is such a row. Damage is left to that get.
     pub fn load(&self, key: &[u8]) -> bool {
+        let cached = self.cache().get(key, hash(key)).map(|value| value.is_some());
+        cached.unwrap_or_else(|| self.load_from_file(key))
+    }
+
+    pub(super) fn load_from_file(&self, key: &[u8]) -> bool {
         let Some(view) = self.lock().upgrade() else {
             return false;
         };
-        let Ok(value) = self.get(&view, key, hash(key)) else {
+        let Ok((value, waited)) = self.get(&view, key, hash(key)) else {
             return false;
         };
         let is_there = value.is_some();
-        view.loaded.add(key, value);
+        view.loaded.add(key, value, waited);
         is_there
     }
 
@@ -117,15 +123,19 @@ impl FileReader {
         }
     }
 
-    fn get(&self, view: &StateView, key: &[u8], hash: u64) -> Result<Option<Bytes>, ReadFault> {
+    /// A row, and how long its read has waited for the device.
+    fn get(&self, view: &StateView, key: &[u8], hash: u64) -> Result<(Option<Bytes>, Duration), ReadFault> {
         let found = view.get(key, hash);
         let (counts, waited) = (&self.counts, super::shortcut::take_waited());
         counts.rows.fetch_add(1, Ordering::Relaxed);
         if !waited.is_zero() {
             counts.waits.fetch_add(1, Ordering::Relaxed);
-            counts.waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
         }
-        found
+        Ok((found?, waited.min(WAIT_MAX)))
+    }
+
+    fn cache(&self) -> MutexGuard<'_, RowCache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Weak<StateView>> {
@@ -148,12 +158,12 @@ impl Store {
             reader: FileReader {
                 view: Arc::new(Mutex::new(Arc::downgrade(&view))),
                 counts: Arc::default(),
+                cache: Arc::new(Mutex::new(RowCache::new(sizes.cache + sizes.notes, sizes.seed))),
             },
             active: Memtable::new(sizes.memtable),
-            memtable_bytes: sizes.memtable,
+            sizes,
             undo: Undo::default(),
             frozen: None,
-            cache: RefCell::new(RowCache::new(sizes.cache)),
             view,
             kept: BTreeMap::new(),
             installing: BTreeMap::new(),
@@ -175,7 +185,7 @@ impl Store {
         assert!(self.frozen.is_none(), "one checkpoint at a time");
         self.undo.clear();
         assert_eq!(self.check(), Ok(()));
-        let rows = std::mem::replace(&mut self.active, Memtable::new(self.memtable_bytes)).freeze();
+        let rows = std::mem::replace(&mut self.active, Memtable::new(self.sizes.memtable)).freeze();
         self.frozen = Some(rows.clone());
         CheckpointJob::new(rows, self.stored(replicas))
     }
@@ -185,11 +195,8 @@ impl Store {
     /// # Panics
     /// If no checkpoint is under way.
     pub fn checkpointed(&mut self) {
-        // What was put since would be taken for what the file has.
-        let frozen = self.frozen.take().expect("a checkpoint has ended that was not begun");
+        self.frozen.take().expect("a checkpoint has ended that was not begun");
         self.refresh();
-        self.cache.get_mut().lend(self.filters.bytes());
-        self.cache.get_mut().written(&frozen);
     }
 
     /// Drops the memtable's rows in the replica's old and new ranges; the job replaces those in the file. Until
@@ -201,6 +208,7 @@ impl Store {
         let rows: Vec<(Bytes, Bytes)> = clear.iter().flat_map(KeyRange::row_ranges_sorted).collect();
         for (start, end) in &rows {
             self.active.forget(start, end);
+            self.reader.cache().forget(start.clone(), end.clone());
         }
         let shard = install.meta.shard.id;
         let before = self.installing.insert(shard, rows);
@@ -208,7 +216,6 @@ impl Store {
             before.is_none(),
             "{shard} is installed while an install of it is under way"
         );
-        self.cache.get_mut().clear();
         let replicas = self.stored(std::iter::once(install.meta).chain(install.also).collect());
         InstallJob::new(&clear, &range, install.rows, replicas)
     }
@@ -219,9 +226,10 @@ impl Store {
     /// If it was not asked for.
     pub fn installed(&mut self, shard: ShardId) {
         let ranges = self.installing.remove(&shard);
-        assert!(ranges.is_some(), "{shard} is installed, and was not to be");
         // A read may have cached rows of the range meanwhile.
-        self.cache.get_mut().clear();
+        for (start, end) in ranges.unwrap_or_else(|| panic!("{shard} is installed, and was not to be")) {
+            self.reader.cache().forget(start, end);
+        }
         self.refresh();
     }
 
@@ -332,9 +340,21 @@ impl Store {
             Ok(view) => {
                 self.view = Arc::new(view);
                 *self.reader.lock() = Arc::downgrade(&self.view);
+                self.reader.cache().allow(self.cache_bytes());
+                self.reader.cache().shrink();
             }
             Err(fault) => self.broken = Some(fault.into()),
         }
+    }
+
+    /// What filters and notes leave for the row cache. Rows that are not there must not fill more of it than a small store needs. Unit: bytes.
+    fn cache_bytes(&self) -> usize {
+        let (cache, view) = (self.sizes.cache, &self.view);
+        let spare = self.sizes.notes.saturating_sub(view.notes_bytes());
+        let wanted = (view.stored_bytes + view.stored_bytes / 4) as usize;
+        (cache + spare.min(wanted))
+            .saturating_sub(view.filter_bytes)
+            .max(cache / 8)
     }
 
     /// Whether the file can still be read.
@@ -349,17 +369,24 @@ impl Store {
 impl State for Store {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let hash = hash(key);
-        let mut cache = self.cache.borrow_mut();
         let frozen = self.frozen.as_ref().filter(|_| !slips(Slip::FrozenRowsAreNotRead));
-        let in_memory = self.active.get(key, hash).or_else(|| frozen?.get(key, hash));
-        if let Some(value) = in_memory.or_else(|| cache.get(key, hash)) {
-            return Ok(value.map(Bytes::copy_from_slice));
+        let copy = |value: Option<&[u8]>| value.map(Bytes::copy_from_slice);
+        let in_memtable = self.active.get(key, hash).or_else(|| frozen?.get(key, hash));
+        let cached = || self.reader.cache().get(key, hash).map(copy);
+        if let Some(value) = in_memtable.map(copy).or_else(cached) {
+            return Ok(value);
         }
         self.readable()?;
-        let value = match self.view.loaded.take(key) {
-            Some(value) => value,
+        let (value, waited) = match self.view.loaded.take(key) {
+            Some(loaded) => loaded,
             None => self.reader.get(&self.view, key, hash)?,
         };
+        if !waited.is_zero() {
+            let waited_us = &self.reader.counts.waited_us;
+            waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
+        }
+        let mut cache = self.reader.cache();
+        cache.allow(self.cache_bytes());
         // An entry reads most rows in order to replace them.
         if value.is_none() || !self.undo.is_begun() {
             cache.keep(key, value.as_deref(), hash);
@@ -401,7 +428,9 @@ impl State for Store {
             meets.map(|(shard, _)| shard)
         );
         let length = value.as_ref().map_or(0, Bytes::len);
-        let before = self.active.put(&key, value.as_deref(), hash(&key));
+        let hash = hash(&key);
+        let before = self.active.put(&key, value.as_deref(), hash);
+        self.reader.cache().changed(&key, value.as_deref(), hash);
         self.undo.note(key, length, before);
     }
 
@@ -420,6 +449,7 @@ impl State for Store {
     fn undo(&mut self) {
         while let Some((key, before)) = self.undo.pop() {
             self.active.restore(&key, hash(&key), before);
+            self.reader.cache().changed(&key, None, hash(&key));
         }
         self.undo.clear();
     }

@@ -152,10 +152,10 @@ fn a_new_store_is_empty_and_keeps_what_it_is_given() {
         assert_eq!(opened.store.get(&row_of(shard, 2)).unwrap().unwrap(), "two");
         assert_eq!(opened.store.get(&row_of(shard, 1)).unwrap(), None);
         let reader = opened.store.reader();
-        assert!(!reader.load(&row_of(shard, 2)));
+        assert!(!reader.load_from_file(&row_of(shard, 2)));
         let trim = opened.writer.checkpoint(job).unwrap();
         opened.store.checkpointed();
-        assert!(reader.load(&row_of(shard, 2)), "a reader follows checkpoints");
+        assert!(reader.load_from_file(&row_of(shard, 2)), "a reader follows checkpoints");
         opened.log.trim(trim).unwrap();
         assert_eq!(rows(&opened.store), [(row_of(shard, 2), Bytes::from("two"))]);
         assert!(opened.store.bytes() > 0);

@@ -29,6 +29,10 @@ pub(super) struct StateView {
     parts: Vec<Part>,
     /// What other threads have read from this view for the store's own thread.
     pub(super) loaded: Loaded,
+    /// Size of all runs. Unit: bytes.
+    pub(super) stored_bytes: u64,
+    /// Memory that filters took in that moment. Unit: bytes.
+    pub(super) filter_bytes: usize,
 }
 
 /// The rows of some keys: those behind the part before it, and before the next one.
@@ -89,8 +93,15 @@ impl StateView {
         Ok(Self {
             blocks: Arc::new(blocks),
             loaded: Loaded::default(),
+            stored_bytes: levels.bytes(),
+            filter_bytes: filters.bytes(),
             parts: levels.parts().into_iter().map(part).collect(),
         })
+    }
+
+    /// Memory that the notes of rows take, or will after they have grown once more. Unit: bytes.
+    pub(super) fn notes_bytes(&self) -> usize {
+        self.blocks.row_shortcuts().map_or(0, |rows| rows.next_bytes())
     }
 
     /// The value of a row; `hash` is that of its key.
