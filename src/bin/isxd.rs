@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use isx::daemon::config::Config;
 use isx::daemon::error::RunError;
 use isx::daemon::inspect::{InspectError, Inspection, Tail};
-use isx::daemon::shell::{EnrollError, Enrolment, check_files, enroll};
+use isx::daemon::shell::{EnrollError, Enrolment, check_files, enroll, has_room_for_huge_pages};
 use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
@@ -184,8 +184,6 @@ fn answer(text: &str) -> Result<(), RunError> {
 fn main() -> ExitCode {
     // Whatever starts it: what this process makes is for its user only. Certificates, which all may read, say so.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    // Half-used huge pages took a quarter of `runtime.memory`, for 2 % more speed. A kernel that refuses this only costs that memory.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let command = Cli::parse().command;
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for told in names.filter_map(|name| misspelt(&name)) {
@@ -213,6 +211,10 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::Run { file, skip_entry } => {
             let mut config = Config::load(&file.config)?;
             config.skip_entries.extend(skip_entry);
+            // A kernel that refuses this only costs some memory.
+            if !has_room_for_huge_pages(config.memory) {
+                let _ = rustix::thread::disable_transparent_huge_pages(true);
+            }
             isx::daemon::run(config)
         }
         Command::CheckConfig { file, settings_only } => {

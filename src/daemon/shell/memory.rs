@@ -16,6 +16,12 @@ pub(super) fn bytes(setting: Option<u64>) -> u64 {
     setting.unwrap_or_else(|| share(machine_bytes(), cgroup_bytes()))
 }
 
+/// Whether a node with this setting should use transparent huge pages. Half-used ones take about 55 MiB, which is too much of a small
+/// setting. In a large cache they save most of the time that the processor needs to translate addresses.
+pub fn has_room_for_huge_pages(setting: Option<u64>) -> bool {
+    bytes(setting) >= 1 << 30
+}
+
 /// The most that this process can have. Unit: bytes.
 pub(super) fn limit() -> Option<u64> {
     machine_bytes().into_iter().chain(cgroup_bytes()).min()
