@@ -1,15 +1,16 @@
 #!/usr/bin/env python3
 """Measures puts on a large and ageing cluster against puts on 100,000 fresh keys, on a machine whose speed drifts.
 
-    ISX_BIN=target/release benches/fade.py KEYS ROWS [--hold]
+    ISX_BIN=target/release benches/fade.py KEYS ROWS [--hold] [--memory SETTING]
 
 A shared machine's speed changes by a third within seconds, which hides the effect that is measured here. So two clusters take turns every
 tenth of a second. The one that waits is stopped together with its load, and gains no time for merges. Each row is 10 s of running for both
 and has a new small cluster. The large one stays under load between the rows. Latencies are left to size.sh: the stops would distort them.
 
 Some virtual machines drop the page cache although memory is free. The last column shows that. With `--hold` this script maps
-the large cluster's state files, which keeps them in the page cache as on other machines.
+the large cluster's state files, which keeps them in the page cache as on other machines. `--memory` sets `runtime.memory` of both clusters.
 """
+import argparse
 import contextlib
 import mmap
 import os
@@ -78,8 +79,8 @@ def hold(home):
 
 
 @contextlib.contextmanager
-def preloaded(keys, is_held=False):
-    with cluster.running() as local:
+def preloaded(keys, memory, is_held=False):
+    with cluster.running(ISX_RUNTIME_MEMORY=memory) as local:
         if is_held:
             threading.Thread(target=hold, args=[local.home], daemon=True).start()
         bench = f"isxctl bench --service campaign --keys {keys} --warmup 0"
@@ -110,12 +111,12 @@ def take_turns(*sides):
     return [side.since(counts, ROW_SECONDS + 0.5) for side, counts in zip(sides, before)]
 
 
-def main(keys, rows, is_held):
+def main(keys, rows, memory, is_held):
     ratios = []
-    with preloaded(keys, is_held) as large, loaded(*large) as large:
+    with preloaded(keys, memory, is_held) as large, loaded(*large) as large:
         print("million puts  large/s  fresh/s  ratio  cpu us: large  fresh  read from disk, bytes/put", flush=True)
         for _ in range(rows):
-            with preloaded(FRESH_KEYS) as fresh, loaded(*fresh) as fresh:
+            with preloaded(FRESH_KEYS, memory) as fresh, loaded(*fresh) as fresh:
                 read = large.disk_bytes()
                 (rate, cpu), (fresh_rate, fresh_cpu) = take_turns(large, fresh)
                 read = (large.disk_bytes() - read) / (rate * ROW_SECONDS)
@@ -125,4 +126,10 @@ def main(keys, rows, is_held):
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), int(sys.argv[2]), "--hold" in sys.argv[3:])
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("keys", type=int)
+    parser.add_argument("rows", type=int)
+    parser.add_argument("--hold", action="store_true")
+    parser.add_argument("--memory", default="auto")
+    given = parser.parse_args()
+    main(given.keys, given.rows, given.memory, given.hold)
