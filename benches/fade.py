@@ -61,6 +61,7 @@ class Side:
     def since(self, before, seconds):
         """Puts per second of running, and CPU us per put."""
         first, cpu = before
+        assert self.load.poll() is None, f"{self.load.args} has ended with {self.load.returncode}"
         rate = 2 * statistics.mean(self.rates[first + 1:])
         return rate, (self.counts()[1] - cpu) * 1e6 / (rate * seconds)
 
@@ -91,7 +92,7 @@ def preloaded(keys, memory, is_held=False):
 @contextlib.contextmanager
 def loaded(local, bench):
     command = f"{bench} --clients 64 --duration 80000 --every 1".split()
-    with subprocess.Popen(command, env=local.env, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as load:
+    with subprocess.Popen(command, env=local.env, stdout=subprocess.PIPE, text=True) as load:
         side = Side(local, load)
         try:
             yield side
