@@ -83,6 +83,17 @@ fn memory_that_notes_leave_holds_rows() {
 }
 
 #[test]
+fn the_cache_forgets_what_is_taken_back() {
+    let mut opened = SimDisk::modelled().open(CHECK).unwrap();
+    checkpoint(&mut opened, [(1, "kept".into())].into_iter());
+    let (store, rows) = (&mut opened.store, [1, 2].map(|n| row_of(SHARD, n)));
+    store.begin();
+    rows.iter().for_each(|row| store.put(row.clone(), Some("gone".into())));
+    store.undo();
+    assert_eq!(rows.map(|row| store.get(&row).unwrap()), [Some("kept".into()), None]);
+}
+
+#[test]
 fn a_row_that_was_loaded_ahead_is_not_read_again() {
     let disk = SimDisk::modelled();
     checkpoint(&mut disk.open(CHECK).unwrap(), [(1, "one".into())].into_iter());
