@@ -65,6 +65,18 @@ fn no_shard_waits_for_the_replay_of_another() {
 }
 
 #[test]
+fn a_turn_begins_behind_the_shard_that_ended_the_last_one() {
+    let mut cluster = replaying_cluster();
+    let (clock, mut effects) = (cluster.clock(), Effects::new());
+    let (node, rows) = cluster.nodes.get_mut(&NodeId(1)).expect("a member");
+    // Each entry ends its turn.
+    node.set_turn_bytes(1);
+    (0..70).for_each(|_| node.settle(clock, rows, &mut effects));
+    let applied: Vec<u64> = node.replicas().skip(1).map(Replica::applied).collect();
+    assert!(applied.iter().all(|applied| (8..20).contains(applied)), "{applied:?}");
+}
+
+#[test]
 fn leaders_replay_before_followers() {
     let mut cluster = replaying_cluster();
     let (mut led, mut followed, mut effects) = (0, 0, Effects::new());
