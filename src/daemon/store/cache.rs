@@ -1,7 +1,7 @@
 //! The current values of rows that were read or written lately, found by one look instead of one into each run.
 //!
 //! A put changes its row here in place, so each key takes memory once, however often it is written. With enough memory the cache holds the
-//! whole store, and requests do not depend on the kernel's page cache. A cache from a crate would allocate each row; `slab` says why not.
+//! whole store, except rows of over 16 KiB. Listings don't use it. A cache from a crate would allocate each row; `slab` says why not.
 //!
 //! ```text
 //! slot    fingerprint and epoch: u64 | the row, as in `block`
@@ -57,7 +57,7 @@ impl RowCache {
         self.allowed = bytes;
     }
 
-    /// Comes nearer to its bound, also where no rows come: a few milliseconds of work at most.
+    /// Comes nearer to its bound, also where no rows come: by [`SHRINK_BYTES`] at most, which are up to 16,384 rows.
     pub(super) fn shrink(&mut self) {
         self.evict(self.bytes().saturating_sub(SHRINK_BYTES).max(self.allowed));
     }

@@ -68,7 +68,7 @@ pub struct Store {
 pub struct FileReader {
     view: Arc<Mutex<Weak<StateView>>>,
     counts: Arc<ReadCounts>,
-    /// Never differs from what the memtables and the store's view say. Other threads only look whether it has a row.
+    /// Never differs from what the memtables and the store's view say. Other threads look rows up in it, and change no value.
     cache: Arc<Mutex<RowCache>>,
 }
 
