@@ -8,7 +8,7 @@
 pub struct Memory {
     /// A hundredth of what the program itself and `more` leave. Unit: bytes.
     percent: usize,
-    /// For the notes and rows of a large store, beyond their shares. A small store does not use it. Unit: bytes.
+    /// For the notes, filters and rows of a large store, beyond their shares. A small store does not use it. Unit: bytes.
     more: usize,
 }
 
@@ -26,9 +26,9 @@ impl Memory {
     /// Outside [`Self::BYTES_MIN`] to [`Self::BYTES_MAX`].
     pub const fn of(bytes: u64) -> Self {
         assert!(Self::BYTES_MIN <= bytes && bytes <= Self::BYTES_MAX);
-        let more = match bytes.saturating_sub(SHARED_BYTES_MIN) {
-            over if over < bytes / 4 * 3 => over,
-            _ => bytes / 4 * 3,
+        let more = match bytes / SHARED_ONE_IN {
+            ..SHARED_BYTES_MIN => bytes.saturating_sub(SHARED_BYTES_MIN),
+            shared => bytes - shared,
         };
         Self {
             percent: ((bytes - more - PROGRAM_BYTES) / 100) as usize,
@@ -49,7 +49,7 @@ impl Memory {
 
     /// Rows that were read or written lately. [`Self::filters`] take what they need of this. Unit: bytes.
     pub const fn row_cache(self) -> usize {
-        26 * self.percent
+        26 * self.percent + self.more_filters()
     }
 
     /// redb's page cache. Unit: bytes.
@@ -67,12 +67,12 @@ impl Memory {
 
     /// Where rows lie in the state file. They take what the store's size calls for, and the row cache may use the rest. Unit: bytes.
     pub const fn row_notes(self) -> usize {
-        9 * self.percent + self.more
+        9 * self.percent + self.more - self.more_filters()
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
     pub const fn filters(self) -> usize {
-        22 * self.percent
+        22 * self.percent + self.more_filters()
     }
 
     /// Applied log entries of all replicas that no follower is known to need. Unit: bytes.
@@ -84,13 +84,21 @@ impl Memory {
     pub const fn changes(self) -> usize {
         4 * self.percent
     }
+
+    const fn more_filters(self) -> usize {
+        self.more / 32
+    }
 }
 
 /// Code, stacks and the buffers of a few connections. Unit: bytes.
 const PROGRAM_BYTES: u64 = 32 << 20;
 
-/// What a setting has beyond this, up to three quarters of it, is kept for notes and rows. Unit: bytes.
+/// What a setting has beyond this is kept for a large store. So a small one takes as little memory on a large machine as on a small one.
+/// Unit: bytes.
 const SHARED_BYTES_MIN: u64 = 256 << 20;
+
+/// The other shares get one part in so many of a setting, where that is more.
+const SHARED_ONE_IN: u64 = 32;
 
 /// redb holds back half as many changed pages for a commit, and the log waits while they are synced. Unit: bytes.
 const PAGE_CACHE_BYTES_MAX: usize = 16 << 20;
@@ -102,3 +110,33 @@ const _: () = {
     assert!(memory.filters() < memory.row_cache());
     assert!(3 * memory.memtable() as usize + caches + memory.log_tails() + memory.changes() < 75 * memory.percent);
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What fills up under any load, whatever the store holds.
+    fn filled_by_load(memory: Memory) -> usize {
+        3 * memory.memtable() as usize
+            + memory.page_cache()
+            + memory.block_notes()
+            + memory.log_tails()
+            + memory.changes()
+    }
+
+    #[test]
+    fn every_setting_holds_its_shares_and_a_larger_one_goes_to_a_large_store() {
+        for bytes in (Memory::BYTES_MIN..=Memory::BYTES_MAX).step_by(32 << 20) {
+            let memory = Memory::of(bytes);
+            let all = filled_by_load(memory) + memory.row_cache() + memory.row_notes();
+            assert!(
+                all as u64 + PROGRAM_BYTES < bytes && memory.filters() < memory.row_cache(),
+                "{bytes}"
+            );
+            assert!(
+                bytes > 8 << 30 || filled_by_load(memory) <= filled_by_load(Memory::USUAL),
+                "{bytes}"
+            );
+        }
+    }
+}

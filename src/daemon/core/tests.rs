@@ -161,7 +161,7 @@ fn config(founder: &NodeInfo, founders: &[NodeInfo], conducts: bool) -> NodeConf
         }],
         conducts,
         requests_max: super::limits::PENDING_REQUESTS_MAX,
-        memory: crate::memory::Memory::of(2 << 30),
+        memory: crate::memory::Memory::of(16 << 30),
         turn_bytes: crate::limits::TURN_BYTES_MAX,
         log_tail_entries: super::limits::LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: Span::secs(5),
