@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use isx::daemon::config::Config;
 use isx::daemon::error::RunError;
 use isx::daemon::inspect::{InspectError, Inspection, Tail};
-use isx::daemon::shell::{EnrollError, Enrolment, check_files, enroll, has_room_for_huge_pages};
+use isx::daemon::shell::{EnrollError, Enrolment, check_files, defer_huge_pages, enroll};
 use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
@@ -211,10 +211,7 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::Run { file, skip_entry } => {
             let mut config = Config::load(&file.config)?;
             config.skip_entries.extend(skip_entry);
-            // A kernel that refuses this only costs some memory.
-            if !has_room_for_huge_pages(config.memory) {
-                let _ = rustix::thread::disable_transparent_huge_pages(true);
-            }
+            defer_huge_pages(config.memory);
             isx::daemon::run(config)
         }
         Command::CheckConfig { file, settings_only } => {

@@ -65,7 +65,7 @@ pub(super) const KEYS: [(&str, &str); 28] = [
     ),
     (
         "runtime.memory",
-        "Memory for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a fiftieth of the machine. A node uses what its data needs of it. [What it holds](../performance.md#memory)",
+        "Memory for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a quarter of the machine. A node uses what its data needs of it. [What it holds](../performance.md#memory)",
     ),
     (
         "runtime.stop_timeout_s",

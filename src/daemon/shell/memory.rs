@@ -1,8 +1,18 @@
-//! How much memory a node takes where `runtime.memory` is not set.
+//! How much memory a node takes where `runtime.memory` is not set, and in which pages.
 use std::fs::read_to_string;
 use std::path::Path;
+use std::time::Duration;
 
+use rustix::thread::disable_transparent_huge_pages;
+
+use crate::metrics::resident_bytes;
 use isx_core::memory::Memory;
+
+/// A smaller setting has no room for half-used huge pages. Unit: bytes.
+const HUGE_PAGES_SETTING_MIN: u64 = 1 << 30;
+/// A node with a small store stays below this. Unit: bytes.
+const HUGE_PAGES_RESIDENT_MIN: u64 = 256 << 20;
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The setting in bytes, or else a share of this machine.
 pub(super) fn of(setting: Option<u64>) -> Memory {
@@ -16,10 +26,18 @@ pub(super) fn bytes(setting: Option<u64>) -> u64 {
     setting.unwrap_or_else(|| share(machine_bytes(), cgroup_bytes()))
 }
 
-/// Whether a node with this setting should use transparent huge pages. Half-used ones take about 55 MiB, which is too much of a small
-/// setting. In a large cache they save most of the time that the processor needs to translate addresses.
-pub fn has_room_for_huge_pages(setting: Option<u64>) -> bool {
-    bytes(setting) >= 1 << 30
+/// Keeps transparent huge pages off for this process until its store is large. Half-used ones take about 55 MiB. In a large cache they save
+/// most of the time that the processor needs to translate addresses. A failure here only costs some memory or speed.
+pub fn defer_huge_pages(setting: Option<u64>) {
+    if disable_transparent_huge_pages(true).is_err() || bytes(setting) < HUGE_PAGES_SETTING_MIN {
+        return;
+    }
+    let _ = std::thread::Builder::new().name("isx-pages".to_owned()).spawn(|| {
+        while resident_bytes().is_some_and(|resident| resident < HUGE_PAGES_RESIDENT_MIN) {
+            std::thread::sleep(LOOK_EVERY);
+        }
+        let _ = disable_transparent_huge_pages(false);
+    });
 }
 
 /// The most that this process can have. Unit: bytes.
@@ -27,9 +45,9 @@ pub(super) fn limit() -> Option<u64> {
     machine_bytes().into_iter().chain(cgroup_bytes()).min()
 }
 
-/// A fiftieth of the machine: the kernel's page cache makes good use of the rest. At most a quarter of a container's limit.
+/// A quarter of the machine, or of a container's limit. Only a large store uses it, and the kernel's page cache has the rest.
 fn share(machine: Option<u64>, cgroup: Option<u64>) -> u64 {
-    let share = (machine.unwrap_or(0) / 50).min(cgroup.unwrap_or(u64::MAX) / 4);
+    let share = machine.into_iter().chain(cgroup).min().unwrap_or(0) / 4;
     share.clamp(Memory::BYTES_MIN, Memory::BYTES_MAX)
 }
 
@@ -55,9 +73,10 @@ mod tests {
 
     #[test]
     fn the_default_follows_the_machine_within_a_containers_limit() {
-        assert_eq!(share(Some(100 << 30), None), 2 << 30);
+        assert_eq!(share(Some(100 << 30), None), 25 << 30);
         assert_eq!(share(Some(100 << 30), Some(1 << 30)), 256 << 20);
-        assert_eq!(share(Some(1 << 30), None), Memory::BYTES_MIN);
+        assert_eq!(share(Some(1 << 40), None), Memory::BYTES_MAX);
+        assert_eq!(share(Some(256 << 20), None), Memory::BYTES_MIN);
         assert_eq!(share(None, None), Memory::BYTES_MIN);
     }
 }

@@ -59,7 +59,7 @@ mod unread;
 mod wire;
 
 pub use self::enroll::{EnrollError, Enrolled, Enrolment, enroll};
-pub use self::memory::has_room_for_huge_pages;
+pub use self::memory::defer_huge_pages;
 pub use self::telemetry::log_to_stderr;
 
 use std::io;
