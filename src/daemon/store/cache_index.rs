@@ -16,8 +16,9 @@ const TAG_BITS: u32 = 26;
 const CLASS_BITS: u32 = 6;
 /// Unit: entries.
 const WAYS: usize = 16;
-/// A table doubles at so many entries for each set. One row in a hundred then finds its set full. Unit: entries.
-const LOAD_MAX: usize = 10;
+/// A table doubles at so many entries for each set. One row in a thousand then finds its set full, and another may have to be read from the
+/// disk again. Unit: entries.
+const LOAD_MAX: usize = 7;
 /// A table is halved at so many. Unit: entries.
 const LOAD_MIN: usize = 2;
 /// The clock spares at most so many rows in a turn. Unit: rows.
@@ -222,8 +223,8 @@ mod tests {
                     rows.push((print, spot));
                 }
             }
-            assert!(bits != u64::MAX || rows.len() > 19_600, "{}", rows.len());
-            assert!(index.bytes() < 27 * rows.len());
+            assert!(bits != u64::MAX || rows.len() > 19_950, "{}", rows.len());
+            assert!(index.bytes() < 37 * rows.len());
             for (print, spot) in rows {
                 assert_eq!(index.find(print, |found| found == spot), Some(spot));
                 index.remove(print, spot);
