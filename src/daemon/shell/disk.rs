@@ -32,6 +32,9 @@ const LOAD_LASTS: Duration = Duration::from_secs(15);
 /// After a start the log is replayed first. Then the runs are read for their notes.
 const REFILL_AFTER: Duration = Duration::from_secs(3);
 
+/// Under load a refill waits for gets that need it.
+const REFILL_LOOK_EVERY: Duration = Duration::from_millis(200);
+
 /// Until a merge that others hold up is tried again.
 const READERS_WAIT: Duration = Duration::from_secs(1);
 
@@ -215,7 +218,7 @@ fn write_state(
     let mut rest = Some(MERGE_REST);
     let started = Instant::now();
     // When the last checkpoint ended, and how long after the one before it.
-    let mut checkpointed: Option<(Instant, Duration)> = None;
+    let mut checkpointed: Option<(Instant, Option<Duration>)> = None;
     while !is_closed || !installs.is_empty() {
         // Between two pieces of an install a checkpoint may be written: others' memtables must not wait for it.
         let job = match rest {
@@ -231,7 +234,7 @@ fn write_state(
                 let began = Instant::now();
                 let trim = machine.checkpoint(&mut state, job)?;
                 counters.checkpoint.add(began.elapsed());
-                let every = checkpointed.map_or(Duration::ZERO, |(last, _)| last.elapsed());
+                let every = checkpointed.map(|(last, _)| last.elapsed());
                 checkpointed = Some((Instant::now(), every));
                 reports.push(DiskReport::Checkpointed(trim));
                 state.catch_up(|| reports.push(DiskReport::Merged))?;
@@ -241,25 +244,28 @@ fn write_state(
                 continue;
             }
             Err(TryRecvError::Empty) if installs.is_empty() => {
-                let is_refilling = started.elapsed() < REFILL_AFTER || state.refill()?;
+                let is_put_off = load(checkpointed).is_some() && !state.is_refill_earned();
+                let is_refilling = started.elapsed() < REFILL_AFTER || (!is_put_off && state.refill()?);
                 rest = match state.merge()? {
                     Merged::Nothing => None,
                     Merged::Waits => Some(READERS_WAIT),
-                    Merged::Piece => Some(merge_rest(&state, checkpointed)),
+                    Merged::Piece => Some(state.merge_rest(MERGE_REST, load(checkpointed))),
                     Merged::Synced => {
                         reports.push(DiskReport::Merged);
-                        Some(merge_rest(&state, checkpointed))
+                        Some(state.merge_rest(MERGE_REST, load(checkpointed)))
                     }
                 };
                 if is_refilling {
                     rest = Some(rest.map_or(MERGE_REST, |rest| rest.min(MERGE_REST)));
+                } else if is_put_off {
+                    rest = rest.or(Some(REFILL_LOOK_EVERY));
                 }
                 continue;
             }
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => is_closed = true,
         }
-        rest = Some(merge_rest(&state, checkpointed));
+        rest = Some(state.merge_rest(MERGE_REST, load(checkpointed)));
         if let Some((shard, job)) = installs.front_mut() {
             let shard = *shard;
             if let Some(trim) = machine.install(&mut state, job)? {
@@ -271,9 +277,9 @@ fn write_state(
     Ok(())
 }
 
-fn merge_rest(state: &StateWriter, checkpointed: Option<(Instant, Duration)>) -> Duration {
-    let lately = checkpointed.filter(|(at, _)| at.elapsed() < LOAD_LASTS);
-    state.merge_rest(MERGE_REST, lately.map(|(_, every)| every))
+/// The time between checkpoints, while they come.
+fn load(checkpointed: Option<(Instant, Option<Duration>)>) -> Option<Duration> {
+    checkpointed.filter(|(at, _)| at.elapsed() < LOAD_LASTS)?.1
 }
 
 /// Where a thread reports, its own death included.

@@ -53,6 +53,9 @@ fn a_get_reads_one_row_while_the_store_grows_and_after_a_start() {
     read_per_row(&opened, 60_000..100_000);
     let searched = read_per_row(&opened, 60_000..100_000);
     assert!((2_000..4_200).contains(&searched), "{searched} bytes");
+    assert!(opened.writer.is_refill_earned() && !opened.writer.is_refill_earned());
+    (0..1_000).for_each(|_| assert!(opened.store.get(&row_of(SHARD, 0)).unwrap().is_some()));
+    assert!(!opened.writer.is_refill_earned(), "the cache has served these");
     refill(&mut opened);
     let refilled = read_per_row(&opened, 0..100_000);
     assert!((450..700).contains(&refilled), "{refilled} bytes");
@@ -105,13 +108,14 @@ fn a_row_that_was_loaded_ahead_is_not_read_again() {
     assert_eq!(reader.take_reads().rows, 2);
 }
 
-/// One checkpoint each second of a clock that only rests move. Returns the pieces of merges in each second, once the store has its size.
-fn pieces_under_load(rows_per_second: u64) -> Vec<u32> {
+/// One checkpoint each second of a clock that only rests move. Returns the bytes that merges read and write in each second, once the store
+/// has its size.
+fn moved_under_load(rows_per_second: u64) -> Vec<u32> {
     const ROWS: u64 = 4_000;
     let (mut opened, mut rng) = (SimDisk::modelled().open(CHECK).unwrap(), Rng::with_seed(1));
     let value = Bytes::from(vec![0; 100]);
     checkpoint(&mut opened, (0..ROWS).map(|n| (n, value.clone())));
-    let (mut now, mut pieces) = (Duration::ZERO, Vec::new());
+    let (mut now, mut moved) = (Duration::ZERO, Vec::new());
     for second in 1..=6 * ROWS / rows_per_second {
         checkpoint(
             &mut opened,
@@ -121,27 +125,29 @@ fn pieces_under_load(rows_per_second: u64) -> Vec<u32> {
             .writer
             .catch_up(|| panic!("far behind in second {second}"))
             .unwrap();
-        let mut count = 0;
+        let mut bytes = 0;
         while now < Duration::from_secs(second) {
-            count += u32::from(opened.writer.merge().unwrap() != Merged::Nothing);
+            if opened.writer.merge().unwrap() != Merged::Nothing {
+                bytes += opened.writer.piece_moves() as u32;
+            }
             now += opened
                 .writer
                 .merge_rest(Duration::from_millis(10), Some(Duration::from_secs(1)));
         }
         opened.store.merged();
-        pieces.push(count);
+        moved.push(bytes);
     }
-    pieces.split_off(pieces.len() / 2)
+    moved.split_off(moved.len() / 2)
 }
 
 #[test]
 fn merges_follow_a_steady_load_at_a_steady_pace() {
     // Under less load they reach their longest rest, and pause between merges.
     for rows_per_second in [100, 200] {
-        let mut pieces = pieces_under_load(rows_per_second);
-        pieces.sort_unstable();
-        let (low, high) = (pieces[pieces.len() / 5], pieces[pieces.len() * 4 / 5]);
-        assert!(high <= 2 * low, "{rows_per_second} rows a second: {pieces:?}");
+        let mut moved = moved_under_load(rows_per_second);
+        moved.sort_unstable();
+        let (low, high) = (moved[moved.len() / 5], moved[moved.len() * 4 / 5]);
+        assert!(high <= 2 * low, "{rows_per_second} rows a second: {moved:?}");
     }
 }
 
@@ -150,7 +156,7 @@ fn a_merge_begins_at_the_pace_of_the_load() {
     let (mut opened, rest) = (SimDisk::modelled().open(CHECK).unwrap(), Duration::from_millis(10));
     checkpoint(&mut opened, (0..100).map(|n| (n, Bytes::from(vec![0; 100]))));
     let rests = |every_ms| opened.writer.merge_rest(rest, Some(Duration::from_millis(every_ms)));
-    assert_eq!(rests(0), rest);
+    assert_eq!(rests(0), rest / 4);
     assert!(rest < rests(600) && rests(600) < rests(900));
     assert_eq!(rests(u64::MAX), 4 * rest);
 }

@@ -159,7 +159,9 @@ impl Levels {
     pub(super) fn lag(&self, slack: u64) -> f64 {
         let lag = |merging: &Merging| {
             let merged = bytes_of(&self.runs[merging.places()]).max(1);
-            let newer = bytes_of(&self.runs[merging.places().end..]);
+            // Runs that were there when it began are no reason to hurry.
+            let later = self.runs.iter().filter(|run| run.number > merging.into.number);
+            let newer: u64 = later.map(|run| run.bytes).sum();
             newer as f64 / self.allowed(merging).max(slack).max(1) as f64 - merging.passed as f64 / merged as f64
         };
         self.merging.iter().map(lag).reduce(f64::max).unwrap_or(0.0)
@@ -174,6 +176,12 @@ impl Levels {
             _ => 0.5,
         };
         (merged as f64 * kept.clamp(0.5, 1.0)) as u64
+    }
+
+    /// What the merge that is worked on has read so far for each byte that it wrote: 1 where keys are new, and 2 where they are overwritten.
+    pub(super) fn read_per_byte_written(&self) -> f64 {
+        let ratio = |merging: &Merging| merging.passed as f64 / merging.into.bytes.max(1) as f64;
+        self.merging.last().map_or(1.0, ratio).clamp(1.0, 2.0)
     }
 
     /// The runs that are merged, newest first, and whether nothing is older than they are.
@@ -313,6 +321,15 @@ const CLEARED_WEIGHT: u64 = 8;
 mod tests {
     use super::*;
 
+    fn add(levels: &mut Levels, bytes: u64) {
+        let number = levels.number();
+        levels.add(Run {
+            number,
+            bytes,
+            ..Run::default()
+        });
+    }
+
     /// Checkpoints of 20 MiB over a base of this size, with merges that write six times as fast. Returns the most runs that a read looks at
     /// and the bytes that merges write per byte of checkpoints.
     fn steady_load(base: u64) -> (usize, f64) {
@@ -320,15 +337,12 @@ mod tests {
         let (mut levels, mut most, mut written) = (Levels::default(), 0, 0);
         let checkpoints = 3 * base / RUN;
         for bytes in [base].into_iter().chain((0..checkpoints).map(|_| RUN)) {
-            let number = levels.number();
-            levels.add(Run {
-                number,
-                bytes,
-                ..Run::default()
-            });
+            add(&mut levels, bytes);
             for _ in 0..6 {
                 if let Some((first, count)) = levels.due(8, 64 << 20, RUN) {
+                    let lag = levels.lag(0).max(0.0);
                     levels.begin(first, count);
+                    assert!(levels.lag(0) <= lag, "{base}: a merge lags when it begins");
                 }
                 let (runs, is_base) = levels.merged();
                 let whole = if is_base {
@@ -355,12 +369,6 @@ mod tests {
         const BASE: u64 = 1_000_000;
         for next_base in [BASE, 3 * BASE / 2, 2 * BASE] {
             let mut levels = Levels::default();
-            let add = |levels: &mut Levels, bytes| {
-                levels.add(Run {
-                    bytes,
-                    ..Run::default()
-                })
-            };
             (0..2).for_each(|_| add(&mut levels, BASE));
             levels.begin(0, 2);
             for _ in 0..100 {
@@ -378,7 +386,7 @@ mod tests {
     /// One rewrite goes into the base. Small runs add more as the base grows.
     #[test]
     fn runs_and_rewrites_are_bounded_up_to_20_gib() {
-        for (base, rewrites_max) in [(600 << 20, 1.1), (6 << 30, 2.0), (20 << 30, 2.6)] {
+        for (base, rewrites_max) in [(600 << 20, 1.1), (1_500 << 20, 2.0), (6 << 30, 2.0), (20 << 30, 2.6)] {
             let (runs, rewrites) = steady_load(base);
             assert!(
                 runs < 70 && rewrites < rewrites_max,

@@ -27,6 +27,8 @@ pub(super) struct RowShortcuts {
     used: AtomicUsize,
     /// The highest number of a run that was written.
     newest: AtomicU64,
+    /// See [`RowShortcuts::take_asked`]. Unit: gets.
+    asked: AtomicUsize,
 }
 
 /// One line of the processor's cache, filled from the front.
@@ -91,6 +93,7 @@ impl RowShortcuts {
             count: AtomicUsize::new(0),
             used: AtomicUsize::new(0),
             newest: AtomicU64::new(0),
+            asked: AtomicUsize::new(0),
         }
     }
 
@@ -133,9 +136,15 @@ impl RowShortcuts {
     /// Where a key's newest row may lie. `meanwhile` runs while the note is fetched; see [`super::view`]. Taking and leaving the lock would
     /// each wait for all that is being fetched.
     pub(super) fn find(&self, hash: u64, meanwhile: impl FnOnce() -> u8) -> Option<RowNote> {
+        self.asked.fetch_add(1, Relaxed);
         let sets = self.sets();
         std::hint::black_box(touch(&sets, hash) | meanwhile());
         set_of(&sets, hash)?.notes().find(|note| note.has_tag(hash))
+    }
+
+    /// Whether at least so many gets have asked for a note since this last returned true.
+    pub(super) fn take_asked(&self, gets: usize) -> bool {
+        self.asked.load(Relaxed) >= gets && self.asked.swap(0, Relaxed) >= gets
     }
 
     /// A block of this run was written at `offset`. A row takes the place of its key's last note, or a free one, or any.

@@ -133,10 +133,10 @@ impl File {
         self.change(Durability::None, false, body)
     }
 
-    /// See [`RowShortcuts::fit`].
-    pub(super) fn fit_notes(&self, stored: u64) -> Option<usize> {
+    /// Where rows were last seen; the model has no such notes.
+    pub(super) fn row_shortcuts(&self) -> Option<&RowShortcuts> {
         match self {
-            File::Redb(database) => database.shortcuts.as_ref()?.rows.fit(stored),
+            File::Redb(database) => Some(&database.shortcuts.as_ref()?.rows),
             File::Model(_) => None,
         }
     }

@@ -301,21 +301,36 @@ impl StateWriter {
         Ok(is_left)
     }
 
+    /// Whether enough gets have gone to the file for one more piece of a refill. While the row cache serves nearly all of them, a refill
+    /// only takes time from the load.
+    pub fn is_refill_earned(&self) -> bool {
+        let notes = self.file.row_shortcuts();
+        notes.is_some_and(|notes| notes.take_asked(GETS_PER_REFILL_PIECE))
+    }
+
     /// How long to rest before the next piece of a merge: `rest` where merges just keep up with checkpoints, and less the more they lag.
     ///
-    /// `every` is the time between checkpoints, while they come. Then a merge rests as long as that load allows, up to four times
-    /// `rest`. Under a steady load merges never pause, and never hurry.
+    /// `every` is the time between checkpoints, while they come. Then a merge rests as long as that load allows, from a quarter of `rest`
+    /// to four times as long. Under a steady load merges never pause or hurry, and each second they read and write about the same.
     pub fn merge_rest(&self, rest: Duration, every: Option<Duration>) -> Duration {
         let lag = self.levels.lag(self.sizes.slack);
         let rests = |lag: f64| (-lag / LAG_HALVES_REST).exp2();
         let Some(every) = every else {
             return rest.mul_f64(rests(lag.max(0.0)));
         };
-        // For each byte of a checkpoint, merges read it and a byte of the base. In a large store they read it once more.
-        let read = 2 + u64::from(self.levels.is_large(self.sizes.runs, self.sizes.memtable as u64));
-        let pieces = (read * self.levels.newest_bytes()).div_ceil(self.sizes.piece as u64);
-        let usual = (every.div_duration_f64(rest) / pieces.max(1) as f64).clamp(1.0, RESTS_MAX);
+        // For each byte of a checkpoint, merges read it and a byte of the base, and write one. A large store reads and writes it once more.
+        let is_large = self.levels.is_large(self.sizes.runs, self.sizes.memtable as u64);
+        // The newest run may be that of an install.
+        let added = self.levels.newest_bytes().clamp(1, 2 * self.sizes.memtable as u64);
+        let moved = (3 + 2 * u64::from(is_large)) * added;
+        let pieces = moved as f64 / self.piece_moves();
+        let usual = (every.div_duration_f64(rest) / pieces).clamp(RESTS_MAX.recip(), RESTS_MAX);
         rest.mul_f64((usual * rests(lag)).min(RESTS_MAX))
+    }
+
+    /// About what a piece of the current merge reads and writes. Unit: bytes.
+    pub(super) fn piece_moves(&self) -> f64 {
+        self.sizes.piece as f64 * (1.0 + self.levels.read_per_byte_written())
     }
 
     /// Call after each checkpoint. Where merges are far behind, merges several times what the checkpoint added, without a rest: the next
@@ -333,7 +348,11 @@ impl StateWriter {
     }
 
     fn fit_notes(&mut self) {
-        if let Some(table_bytes) = self.file.fit_notes(self.levels.bytes()) {
+        if let Some(table_bytes) = self
+            .file
+            .row_shortcuts()
+            .and_then(|notes| notes.fit(self.levels.bytes()))
+        {
             self.refill = Some(Refill::new(&self.levels, table_bytes));
         }
     }
@@ -506,3 +525,5 @@ const RESTS_MAX: f64 = 4.0;
 const BLOCKS_REMOVED: usize = 16;
 /// Reading so many costs about as much as merging one. Unit: pieces.
 const REFILL_PIECES: usize = 8;
+/// A piece costs about as much as ten times so many notes save. Unit: gets.
+const GETS_PER_REFILL_PIECE: usize = 128;
