@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Measures whether a cluster fades with size and age: a row every 10 s, then the bytes that each put writes, the log's
-# CPU time, the disk per entity, and restarts after kill -9 on a quiet and on a busy machine.
+# CPU time, the disk per entity, and restarts after kill -9 on a quiet and on a busy machine. device.py runs beside the load.
 #
 #   benches/size.sh KEYS SECONDS [RESTARTS]
 #
@@ -44,7 +44,9 @@ load --preload --workload get --duration 1 >/dev/null 2>&1
 echo "preloaded $keys keys in $((($(now_ms) - began) / 1000)) s"
 sleep "${ISX_REST:-3}"
 bytes=$(written) ticks=$(log_ticks)
+"$(dirname "$0")/device.py" "$home/probe" "$seconds" &
 load --clients "${ISX_CLIENTS:-64}" --duration "$seconds" --every 10 | tee "$home/rows"
+wait
 puts=$(awk -v seconds="$seconds" '$1 == "put" && /p50/ { printf "%.0f", $2 * seconds }' "$home/rows")
 echo "bytes written per put and copy: $((($(written) - bytes) / 3 / puts))"
 echo "CPU time of the three log threads per put: $((($(log_ticks) - ticks) * 1000000 / $(getconf CLK_TCK) / puts)) us"
