@@ -49,7 +49,7 @@ impl Memory {
 
     /// Rows that were read or written lately. [`Self::filters`] take what they need of this. Unit: bytes.
     pub const fn row_cache(self) -> usize {
-        26 * self.percent + self.more_filters()
+        26 * self.percent
     }
 
     /// redb's page cache. Unit: bytes.
@@ -65,9 +65,14 @@ impl Memory {
         self.percent
     }
 
-    /// Where rows lie in the state file. They take what the store's size calls for, and the row cache may use the rest. Unit: bytes.
+    /// Where rows lie in the state file. They take what the store's size calls for. Unit: bytes.
     pub const fn row_notes(self) -> usize {
-        9 * self.percent + self.more - self.more_filters()
+        self.large_store() - self.more_filters()
+    }
+
+    /// Used only as far as the store is large. The row cache may have what notes and filters leave of it. Unit: bytes.
+    pub const fn large_store(self) -> usize {
+        9 * self.percent + self.more
     }
 
     /// Bloom filters of runs, and where their blocks and sections begin. Unit: bytes.
@@ -115,24 +120,24 @@ const _: () = {
 mod tests {
     use super::*;
 
-    /// What fills up under any load, whatever the store holds.
+    /// What fills up under some load, whatever the store holds. Gets of missing keys fill the row cache.
     fn filled_by_load(memory: Memory) -> usize {
         3 * memory.memtable() as usize
             + memory.page_cache()
             + memory.block_notes()
             + memory.log_tails()
             + memory.changes()
+            + memory.row_cache()
     }
 
     #[test]
     fn every_setting_holds_its_shares_and_a_larger_one_goes_to_a_large_store() {
         for bytes in (Memory::BYTES_MIN..=Memory::BYTES_MAX).step_by(32 << 20) {
             let memory = Memory::of(bytes);
-            let all = filled_by_load(memory) + memory.row_cache() + memory.row_notes();
-            assert!(
-                all as u64 + PROGRAM_BYTES < bytes && memory.filters() < memory.row_cache(),
-                "{bytes}"
-            );
+            let all = filled_by_load(memory) + memory.large_store();
+            assert!(all as u64 + PROGRAM_BYTES < bytes, "{bytes}");
+            let indexes = memory.filters() + memory.row_notes();
+            assert!(indexes < memory.row_cache() + memory.large_store(), "{bytes}");
             assert!(
                 bytes > 8 << 30 || filled_by_load(memory) <= filled_by_load(Memory::USUAL),
                 "{bytes}"

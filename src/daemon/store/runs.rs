@@ -40,7 +40,7 @@ pub(super) struct Sizes {
     pub(super) memtable: usize,
     /// Rows that were read or written lately, and `filters`, which go first. Unit: bytes.
     pub(super) cache: usize,
-    /// Notes of rows. The cache gets what they leave. Unit: bytes.
+    /// Notes of rows. The cache of a large store gets what they leave. Unit: bytes.
     pub(super) notes: usize,
     /// Bloom filters and the first keys of blocks. Unit: bytes.
     pub(super) filters: usize,
@@ -66,7 +66,7 @@ impl Sizes {
             // With more memory, the length of the log decides when a checkpoint is due.
             memtable: memory.memtable().min(Memory::USUAL.memtable()) as usize,
             cache: memory.row_cache(),
-            notes: memory.row_notes(),
+            notes: memory.large_store(),
             filters: memory.filters(),
             seed: RandomState::new().hash_one(()),
         }
