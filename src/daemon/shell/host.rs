@@ -38,7 +38,7 @@ pub(super) fn report(shared: &Shared) -> Host {
         udp_buffers: kernel("rmem_max").zip(kernel("wmem_max")),
         files: open_files.map(|open| (open, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))),
         memory_setting: memory::bytes(shared.config.memory),
-        memory_limit: memory::limit(),
+        memory_limit: Some(memory::limit()),
         sync_us: sync.quantile_us(0.5).zip(sync.quantile_us(0.99)),
         key_files: keys.map(|path| (path.display().to_string(), mode(path))).collect(),
         paths: paths.collect(),
