@@ -98,7 +98,7 @@ impl Memory {
 /// Code, stacks and the buffers of a few connections. Unit: bytes.
 const PROGRAM_BYTES: u64 = 32 << 20;
 
-/// What a setting has beyond this is kept for a large store. So a small one takes as little memory on a large machine as on a small one.
+/// What a setting has beyond this is kept for a large store. So up to a setting of 8 GiB, a small store takes no more than with this one.
 /// Unit: bytes.
 const SHARED_BYTES_MIN: u64 = 256 << 20;
 

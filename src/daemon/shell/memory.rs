@@ -29,7 +29,7 @@ pub(super) fn bytes(setting: Option<u64>) -> u64 {
 /// Keeps transparent huge pages off for this process until its store is large. Half-used ones take about 55 MiB. In a large cache they save
 /// most of the time that the processor needs to translate addresses. A failure here only costs some memory or speed.
 pub fn defer_huge_pages(setting: Option<u64>) {
-    // Whoever started this process may have turned them off.
+    // The parent process may have turned them off.
     let were_on = transparent_huge_pages_are_disabled() == Ok(false);
     if !were_on || disable_transparent_huge_pages(true).is_err() || bytes(setting) < HUGE_PAGES_SETTING_MIN {
         return;

@@ -302,7 +302,7 @@ impl StateWriter {
     }
 
     /// Whether enough gets have gone to the file for one more piece of a refill. While the row cache serves nearly all of them, a refill
-    /// only takes time from the load.
+    /// only takes time from the load. After `true` the count begins again.
     pub fn is_refill_earned(&self) -> bool {
         let notes = self.file.row_shortcuts();
         notes.is_some_and(|notes| notes.take_asked(GETS_PER_REFILL_PIECE))
