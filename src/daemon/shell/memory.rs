@@ -26,7 +26,7 @@ pub(super) fn bytes(setting: Option<u64>) -> u64 {
     setting.unwrap_or_else(|| share(limit()))
 }
 
-/// Keeps transparent huge pages off for this process until its store is large. Half-used ones take about 55 MiB. In a large cache they save
+/// Keeps transparent huge pages off for this process until it has grown large. Half-used ones take about 55 MiB. In a large cache they save
 /// most of the time that the processor needs to translate addresses. A failure here only costs some memory or speed.
 pub fn defer_huge_pages(setting: Option<u64>) {
     // The parent process may have turned them off.
@@ -52,7 +52,7 @@ fn share(limit: u64) -> u64 {
     (limit / 4).clamp(Memory::BYTES_MIN, Memory::BYTES_MAX)
 }
 
-/// The same from the files that `read` gives.
+/// What [`limit`] returns, from the files that `read` gives.
 fn limit_of(read: impl Fn(&Path) -> Option<String>) -> u64 {
     // Some containers show their own size in the file. The systemd units hide it.
     let machine = shown_bytes(&read).unwrap_or_else(|| {
