@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use isx::client::context::Contexts;
 use isx::ctl::Cli;
@@ -17,6 +18,9 @@ use tempfile::TempDir;
 
 #[path = "common/schema.rs"]
 mod schema;
+
+/// After this long, `isxctl health` itself calls an election stuck.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
 
 /// A user's home with nothing in it, and a local cluster where one is wanted.
 struct Place {
@@ -133,8 +137,23 @@ impl Place {
         assert_eq!(wanted, found, "{name}");
     }
 
+    /// Runs a command, and repeats a look at the cluster's health that meets an election. Leaders move by themselves, as after an undrain,
+    /// and their shards have none for a moment. An election that outlasts [`ELECTION_MAX`] stays in the output.
+    fn run_between_elections(&self, command: &str) -> Output {
+        let words = command.split(' ').skip_while(|word| word.contains('='));
+        let only_looks = matches!(words.take(2).collect::<Vec<_>>()[..], ["isxctl", "status" | "health"]);
+        let began = Instant::now();
+        loop {
+            let output = self.run(command);
+            let is_electing = String::from_utf8_lossy(&output.stdout).contains("SHARD_NO_LEADER");
+            if !(only_looks && is_electing) || began.elapsed() > ELECTION_MAX {
+                return output;
+            }
+        }
+    }
+
     fn transcript(&self, command: &str) -> String {
-        let output = self.run(command);
+        let output = self.run_between_elections(command);
         let mut text = self.steady(&String::from_utf8_lossy(&output.stdout));
         for line in self.steady(&String::from_utf8_lossy(&output.stderr)).lines() {
             text += &format!("! {line}\n");
