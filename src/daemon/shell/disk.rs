@@ -26,8 +26,9 @@ const COMMIT_WRITES_MAX: usize = 1024;
 /// Between two pieces of a merge, each some milliseconds of work: it takes a tenth of a core, and the log hardly feels it.
 const MERGE_REST: Duration = Duration::from_millis(40);
 
-/// For so long after a checkpoint the node counts as being under load.
-const LOAD_LASTS: Duration = Duration::from_secs(15);
+/// For so long after a checkpoint the node counts as being under load. It is less than `CHECKPOINT_EVERY`: a trickle of writes
+/// must not hold merges at their slowest pace.
+const LOAD_LASTS: Duration = Duration::from_secs(20);
 
 /// After a start the log is replayed first. Then the runs are read for their notes.
 const REFILL_AFTER: Duration = Duration::from_secs(3);

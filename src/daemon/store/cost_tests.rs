@@ -143,7 +143,7 @@ fn moved_under_load(rows_per_second: u64) -> Vec<u32> {
 #[test]
 fn merges_follow_a_steady_load_at_a_steady_pace() {
     // Under less load they reach their longest rest, and pause between merges.
-    for rows_per_second in [100, 200] {
+    for rows_per_second in [25, 100, 200] {
         let mut moved = moved_under_load(rows_per_second);
         moved.sort_unstable();
         let (low, high) = (moved[moved.len() / 5], moved[moved.len() * 4 / 5]);
@@ -158,5 +158,5 @@ fn a_merge_begins_at_the_pace_of_the_load() {
     let rests = |every_ms| opened.writer.merge_rest(rest, Some(Duration::from_millis(every_ms)));
     assert_eq!(rests(0), rest / 4);
     assert!(rest < rests(600) && rests(600) < rests(900));
-    assert_eq!(rests(u64::MAX), 4 * rest);
+    assert_eq!(rests(u64::MAX), 16 * rest);
 }

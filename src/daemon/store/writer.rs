@@ -311,7 +311,7 @@ impl StateWriter {
     /// How long to rest before the next piece of a merge: `rest` where merges just keep up with checkpoints, and less the more they lag.
     ///
     /// `every` is the time between checkpoints, while they come. Then a merge rests as long as that load allows, from a quarter of `rest`
-    /// to four times as long. Under a steady load merges never pause or hurry, and each second they read and write about the same.
+    /// to 16 times as long. Under a steady load merges never pause or hurry, and each second they read and write about the same.
     pub fn merge_rest(&self, rest: Duration, every: Option<Duration>) -> Duration {
         let lag = self.levels.lag(self.sizes.slack);
         let rests = |lag: f64| (-lag / LAG_HALVES_REST).exp2();
@@ -324,7 +324,7 @@ impl StateWriter {
         let added = self.levels.newest_bytes().clamp(1, 2 * self.sizes.memtable as u64);
         let moved = (3 + 2 * u64::from(is_large)) * added;
         let pieces = moved as f64 / self.piece_moves();
-        let usual = (every.div_duration_f64(rest) / pieces).clamp(RESTS_MAX.recip(), RESTS_MAX);
+        let usual = (every.div_duration_f64(rest) / pieces).clamp(RESTS_MIN, RESTS_MAX);
         rest.mul_f64((usual * rests(lag)).min(RESTS_MAX))
     }
 
@@ -519,8 +519,11 @@ const SYNCS_PER_COMMIT_MAX: u64 = 8;
 const CATCH_UP_FACTOR: u64 = 6;
 /// Unit: share of a whole merge.
 const LAG_HALVES_REST: f64 = 0.125;
-/// A merge does not rest longer, however far it is ahead. Unit: usual rests.
-const RESTS_MAX: f64 = 4.0;
+/// Load alone does not make a merge rest less; lag does. Unit: usual rests.
+const RESTS_MIN: f64 = 0.25;
+/// A merge does not rest longer, however far it is ahead. That is the pace of about 2,000 puts of 300 bytes a second: under less load,
+/// merges run ahead and then pause. Unit: usual rests.
+const RESTS_MAX: f64 = 16.0;
 /// In one transaction. Unit: blocks.
 const BLOCKS_REMOVED: usize = 16;
 /// Reading so many costs about as much as merging one. Unit: pieces.
