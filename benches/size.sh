@@ -34,7 +34,9 @@ restart() {
   jobs -p | xargs -r kill
   wait
   for log in "$home"/dev/n?/log; do
-    grep -oE '[0-9]+ ms after its start|the log is replayed.*' "$log" | tail -n 2 | paste -sd';' | sed 's/^/  listens /'
+    # The replay of this start may not have ended yet; then the last line about one is of an earlier start.
+    grep -oE '[0-9]+ ms after its start|the log is replayed.*' "$log" |
+      awk '{ line = /its start/ ? $0 : line "; " $0 } END { print "  listens " line }'
   done
 }
 
