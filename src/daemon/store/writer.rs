@@ -311,7 +311,7 @@ impl StateWriter {
     /// How long to rest before the next piece of a merge: `rest` where merges just keep up with checkpoints, and less the more they lag.
     ///
     /// `every` is the time between checkpoints, while they come. Then a merge rests as long as that load allows, from a quarter of `rest`
-    /// to 16 times as long. Under a steady load merges never pause or hurry, and each second they read and write about the same.
+    /// to 16 times as long. Under a steady load within those bounds, merges read and write about the same each second.
     pub fn merge_rest(&self, rest: Duration, every: Option<Duration>) -> Duration {
         let lag = self.levels.lag(self.sizes.slack);
         let rests = |lag: f64| (-lag / LAG_HALVES_REST).exp2();
