@@ -3,7 +3,7 @@
 
     benches/device.py FILE SECONDS [MB_PER_SECOND]
 
-Twenty times a second it writes and syncs 4 KiB of a new FILE, and removes the file. It prints each write of over 50 ms, and the longest.
+Every 5 ms it writes and syncs 4 KiB of a new FILE, and removes the file. It prints each write of over 50 ms, and the longest.
 With MB_PER_SECOND a child process loads the device as a cluster would, so that the device can be judged without isx.
 """
 import mmap
@@ -14,6 +14,8 @@ import time
 
 PIECE_BYTES = 2 << 20
 LOAD_FILE_PIECES = 1500
+# A stop of the device that begins during a pause looks shorter by up to this much.
+PAUSE_SECONDS = 0.005
 
 
 def load(directory, seconds, bytes_per_second):
@@ -40,8 +42,8 @@ while (began := time.monotonic()) < start + seconds:
     ms = (time.monotonic() - began) * 1000
     longest = max(longest, ms)
     if ms > 50:
-        print(f"device: at {began - start:.0f} s another process's write took {ms:.0f} ms", flush=True)
-    time.sleep(0.05)
+        print(f"device: at {began - start:.1f} s another process's write took {ms:.0f} ms", flush=True)
+    time.sleep(PAUSE_SECONDS)
 print(f"device: its longest write took {longest:.0f} ms")
 if rate:
     sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
