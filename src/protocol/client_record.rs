@@ -112,25 +112,36 @@ impl ClientRecords {
         })
     }
 
-    /// A request has come. `kept_ms`: how long a client that does not ask is remembered, at the least. Returns what was changed.
-    pub fn note(&mut self, id: RequestId, now_ms: u64, kept_ms: u64) -> Option<RecordBefore> {
-        let request = Numbered::of(id)?;
+    /// A request has come. `kept_ms`: how long a client that does not ask is remembered, at the least. Adds what it changes to `changed`.
+    pub fn note(&mut self, id: RequestId, now_ms: u64, kept_ms: u64, changed: &mut Vec<RecordBefore>) {
+        let Some(request) = Numbered::of(id) else { return };
         let before = self.clients.get(&request.client).copied();
         if before.is_none() && self.clients.len() >= CLIENTS_MAX {
-            // One that came back later than this would find its requests forgotten in any case.
-            let oldest = self.clients.iter().min_by_key(|(_, record)| record.seen_ms);
-            let (&oldest, _) = oldest.filter(|(_, record)| record.seen_ms.saturating_add(kept_ms) < now_ms)?;
-            self.clients.remove(&oldest);
+            let Some(ended) = self.end_oldest(now_ms, kept_ms) else {
+                return;
+            };
+            changed.push(ended);
+            // A merge can leave more records than the bound. One for one, the excess would stay and grow with each merge.
+            if self.clients.len() >= CLIENTS_MAX {
+                changed.extend(self.end_oldest(now_ms, kept_ms));
+            }
         }
         let record = ClientRecord {
             answered: before.map_or(0, |record| record.answered).max(request.answered),
             seen_ms: now_ms,
         };
         self.clients.insert(request.client, record);
-        Some((request.client, before))
+        changed.push((request.client, before));
     }
 
-    /// Takes back what [`ClientRecords::note`] has changed, the latest first. A client that made room for another stays forgotten.
+    /// Removes the oldest record, if its client has been silent for so long that entities would have forgotten its requests in any case.
+    fn end_oldest(&mut self, now_ms: u64, kept_ms: u64) -> Option<RecordBefore> {
+        let oldest = self.clients.iter().min_by_key(|(_, record)| record.seen_ms);
+        let (&oldest, _) = oldest.filter(|(_, record)| record.seen_ms.saturating_add(kept_ms) < now_ms)?;
+        Some((oldest, self.clients.remove(&oldest)))
+    }
+
+    /// Takes back what [`ClientRecords::note`] has changed, the latest first.
     pub fn restore(&mut self, before: Vec<RecordBefore>) {
         for (client, record) in before.into_iter().rev() {
             match record {
@@ -140,14 +151,13 @@ impl ClientRecords {
         }
     }
 
-    /// The shard takes over the entities of another one.
+    /// The shard takes over the entities of another one. That one's clients count as seen now: its times are those of another clock, and
+    /// its entities may have forgotten requests a moment ago.
     pub fn take_over(&mut self, other: &Self, now_ms: u64) {
         for (&client, record) in &other.clients {
-            let known = self.clients.entry(client).or_insert(ClientRecord {
-                answered: 0,
-                seen_ms: now_ms,
-            });
+            let known = self.clients.entry(client).or_insert(*record);
             known.answered = known.answered.max(record.answered);
+            known.seen_ms = now_ms;
         }
     }
 }
@@ -179,8 +189,8 @@ mod tests {
                         let id = ids.begin(fresh);
                         open.push(id);
                         // They may arrive late, twice and in any order.
-                        records.note(open[rng.usize(..open.len())], now_ms, 100);
-                        records.note(id, now_ms, 100);
+                        records.note(open[rng.usize(..open.len())], now_ms, 100, &mut Vec::new());
+                        records.note(id, now_ms, 100, &mut Vec::new());
                     }
                     5..9 if !open.is_empty() => {
                         let id = open.swap_remove(rng.usize(..open.len()));
@@ -207,31 +217,126 @@ mod tests {
         assert!((0..2_000).all(|_| Numbered::of(RequestId::random()).is_none()));
     }
 
+    /// A request that calls all earlier ones of its client answered.
+    fn id(client: u64, number: u32) -> RequestId {
+        let mut ids = RequestIds::new(client);
+        ids.next = number;
+        ids.begin(|| 0)
+    }
+
+    /// Records of these clients, each seen at the time of its number.
+    fn seen(clients: std::ops::Range<u64>) -> ClientRecords {
+        let mut records = ClientRecords::default();
+        for client in clients {
+            records.note(id(client, 7), client, KEPT_MS, &mut Vec::new());
+        }
+        records
+    }
+
+    const KEPT_MS: u64 = 5_000;
+    const FULL: u64 = CLIENTS_MAX as u64;
+
     #[test]
     fn records_are_bounded_and_can_be_restored() {
-        let mut records = ClientRecords::default();
-        let id = |client, number: u32| {
-            let mut ids = RequestIds::new(client);
-            (ids.next, ids.open) = (number, BTreeSet::new());
-            ids.begin(|| 0)
-        };
-        for client in 0..2 * CLIENTS_MAX as u64 {
-            records.note(id(client, 7), client, 5_000);
-        }
+        let mut records = seen(0..2 * FULL);
         assert_eq!(records.clients.len(), CLIENTS_MAX);
         assert!(records.has_answer(id(0, 6)) && !records.has_answer(id(0, 7)));
-        assert!(!records.has_answer(id(CLIENTS_MAX as u64, 6)), "there was no room");
-        let before = records.clone();
-        let changes = [id(3, 9), id(3, 12), id(4, 9)].map(|id| records.note(id, 50, 5_000));
-        assert!(records.has_answer(id(3, 11)));
-        records.restore(changes.into_iter().flatten().collect());
-        assert_eq!(records, before);
-        records.note(id(9_999, 7), 6_000, 5_000);
-        assert!(records.has_answer(id(9_999, 6)), "the oldest made room");
+        assert!(!records.has_answer(id(FULL, 6)), "there was no room");
+        let (before, mut changed) = (records.clone(), Vec::new());
+        for id in [id(3, 9), id(3, 12), id(4, 9), id(9_999, 7)] {
+            records.note(id, 6_000, KEPT_MS, &mut changed);
+        }
+        assert!(records.has_answer(id(3, 11)) && records.has_answer(id(9_999, 6)));
+        assert!(!records.has_answer(id(0, 6)), "the oldest made room");
         assert_eq!(records.clients.len(), CLIENTS_MAX);
-        let mut other = ClientRecords::default();
-        other.note(id(3, 20), 0, 0);
-        records.take_over(&other, 7_000);
-        assert!(records.has_answer(id(3, 19)) && records.has_answer(id(4, 6)));
+        records.restore(changed);
+        assert_eq!(records, before);
+    }
+
+    #[test]
+    fn records_shrink_to_their_bound_after_a_merge() {
+        let mut records = seen(0..FULL);
+        records.take_over(&seen(FULL..FULL + 10), 2_000);
+        assert_eq!(records.clients.len(), CLIENTS_MAX + 10);
+        for client in 9_000..9_020 {
+            records.note(id(client, 7), 10_000, KEPT_MS, &mut Vec::new());
+        }
+        assert_eq!(records.clients.len(), CLIENTS_MAX);
+    }
+
+    /// One client and two entities, in one shard or two.
+    #[derive(Clone)]
+    struct World {
+        shards: Vec<ClientRecords>,
+        now_ms: u64,
+        /// For each entity, the requests that it may have forgotten since the last silence.
+        forgotten: [Vec<RequestId>; 2],
+    }
+
+    #[derive(Debug, Clone, Copy)]
+    enum Step {
+        Write(usize),
+        Silence,
+        SplitOrMerge,
+        NewClient,
+    }
+
+    impl World {
+        fn shard_of(&mut self, entity: usize) -> &mut ClientRecords {
+            let shard = entity % self.shards.len();
+            &mut self.shards[shard]
+        }
+
+        fn take(&mut self, step: Step, number: u32) {
+            let now_ms = self.now_ms;
+            match step {
+                Step::Write(entity) => {
+                    let (first, shard) = (id(0, 2 * number), self.shard_of(entity));
+                    shard.note(id(0, 2 * number + 1), now_ms, KEPT_MS, &mut Vec::new());
+                    let forgotten = shard.has_answer(first).then_some(first);
+                    self.forgotten[entity].extend(forgotten);
+                }
+                Step::Silence => (self.now_ms, self.forgotten) = (now_ms + KEPT_MS + 1, Default::default()),
+                Step::SplitOrMerge if self.shards.len() == 1 => self.shards.push(self.shards[0].clone()),
+                Step::SplitOrMerge => {
+                    let right = self.shards.remove(1);
+                    self.shards[0].take_over(&right, now_ms);
+                }
+                Step::NewClient => {
+                    for shard in &mut self.shards {
+                        shard.note(id(number.into(), 7), now_ms, KEPT_MS, &mut Vec::new());
+                    }
+                }
+            }
+        }
+
+        /// Tries all ways to go on from `steps`, up to six steps.
+        fn explore(&self, steps: &[Step]) {
+            use Step::*;
+            for step in [Write(0), Write(1), Silence, SplitOrMerge, NewClient] {
+                let (mut world, steps) = (self.clone(), [steps, &[step]].concat());
+                world.take(step, steps.len() as u32);
+                for (entity, forgotten) in world.forgotten.clone().into_iter().enumerate() {
+                    let shard = world.shard_of(entity);
+                    assert!(forgotten.into_iter().all(|id| shard.has_answer(id)), "{steps:?}");
+                }
+                if steps.len() < 6 {
+                    world.explore(&steps);
+                }
+            }
+        }
+    }
+
+    /// An entity forgets a request because of a record. So the record must last as long as the request would have.
+    #[test]
+    fn no_record_ends_while_an_entity_relies_on_it() {
+        // These are seen in the future, and never end. They leave room for one more.
+        let crowd = seen(1 << 40..(1 << 40) + FULL - 1);
+        let world = World {
+            shards: vec![crowd; 2],
+            now_ms: 0,
+            forgotten: Default::default(),
+        };
+        world.explore(&[]);
     }
 }

@@ -348,10 +348,8 @@ impl Replica {
 
     /// A request has come, and says which others have been answered.
     pub(crate) fn note_client(&mut self, id: RequestId) {
-        let noted = self
-            .clients
-            .note(id, self.clock.now_ms(), 2 * REQUEST_DEDUP.as_millis());
-        self.noted.extend(noted);
+        let kept_ms = 2 * REQUEST_DEDUP.as_millis();
+        self.clients.note(id, self.clock.now_ms(), kept_ms, &mut self.noted);
     }
 
     /// What a change of this entity finds around it, in an entry with this wall clock; it gets the next place.

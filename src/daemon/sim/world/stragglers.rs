@@ -93,7 +93,7 @@ impl World {
             .told
             .entry((service.clone(), key.clone()))
             .or_default()
-            .note(*id, 0, 0);
+            .note(*id, 0, 0, &mut Vec::new());
         if let Some(delay) = self.draws_delay(1_000) {
             self.ask_again(attempt.clone(), delay);
         }
