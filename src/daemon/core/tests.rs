@@ -108,6 +108,7 @@ mod absorbed;
 mod answers;
 mod audit;
 mod blocked;
+mod client_records;
 mod clocks;
 mod costs;
 mod damage;

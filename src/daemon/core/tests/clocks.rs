@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// The clock of this key's shard goes on, as if its leader had booked that time, and others had lost theirs.
-    fn passes(&mut self, key: &str, span: Span) {
+    pub(super) fn passes(&mut self, key: &str, span: Span) {
         let shard = self.holder(key).id;
         for (node, _) in self.nodes.values_mut() {
             let copy = node.shards.replicas.get_mut(&shard).expect("a copy on every node");
