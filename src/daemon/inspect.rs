@@ -1,7 +1,7 @@
 //! `isxd inspect`: what a data directory holds, read without a cluster.
 //!
 //! For an operator who has lost the majority of a shard and has one node's disk left. The directory is opened as a
-//! start would open it (a file that a crash left open is repaired, an install that was under way is finished), its log
+//! start would open it (a file that a crash left open is repaired), its log
 //! is replayed in memory, and nothing else is written: the start is not counted, no vote is given, no peer is asked.
 use std::io::{self, Write};
 use std::ops::ControlFlow;

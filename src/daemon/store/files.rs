@@ -84,7 +84,7 @@ pub fn open_telling(
     )
 }
 
-/// Opens the store in `dir`, whosever it is, to look into it: files are repaired and an install is finished as at a start,
+/// Opens the store in `dir`, whosever it is, to look into it: files are repaired as at a start,
 /// the start itself is not counted.
 pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
     if !dir.is_dir() {
