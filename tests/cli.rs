@@ -348,9 +348,9 @@ impl Place {
     fn documents(&self, name: &str) -> Vec<Printed> {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cli").join(name);
         let text = std::fs::read_to_string(&file).expect("the file");
-        let lines = text.lines().filter_map(|line| line.strip_prefix("$ "));
         let mut found = Vec::new();
-        for line in lines {
+        for entry in format!("\n{text}").split("\n$ ").skip(1) {
+            let (line, shown) = entry.split_once('\n').unwrap_or((entry, ""));
             let line = &self.expanded(line);
             let known = single(line).and_then(|(line, words)| Some((line, command_name(&words)?)));
             let Some((line, (command, is_read))) = known.filter(|(_, (name, _))| !NO_DOCUMENT.contains(&name.as_str()))
@@ -393,12 +393,15 @@ impl Place {
             }
             let [tried, done] =
                 [tried.as_ref(), Some(&output)].map(|output| output.and_then(|output| output.status.code()));
-            if tried.is_some_and(|tried| tried != 2)
+            let differs = tried.is_some_and(|tried| tried != 2)
                 && tried != done
-                && !done.is_some_and(|code| NOT_TRIED.contains(&code))
-            {
+                && !done.is_some_and(|code| NOT_TRIED.contains(&code));
+            // Such a command does nothing, while those after it count on what it was to do.
+            let lacks_consent = done == Some(13) && !shown.contains("[exit 13]");
+            if differs || lacks_consent {
+                let text = format!("its dry run ends with {tried:?}, and it ends with {done:?}: {err}");
                 found.push(Printed {
-                    document: json!(format!("its dry run ends with {tried:?}, and it ends with {done:?}")),
+                    document: json!(text),
                     line,
                     command,
                 });
