@@ -14,6 +14,14 @@ use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 
+/// In whose name the planner begins operations.
+const OWN: &str = "isx";
+
+/// Whether the planner began an operation. A user may have the same name, but comes with a request.
+pub(super) fn is_own(op: &Op) -> bool {
+    op.by == OWN && op.request == RequestId(0)
+}
+
 impl Conductor {
     pub(super) fn plan_round(&mut self, see: &Seen<'_>, out: &mut Asks) {
         let now = see.now();
@@ -39,11 +47,12 @@ impl Conductor {
         let ledger = &directory.ledger;
         self.begin_named(see, out);
         let view = self.cluster_view(see, None);
-        let asked_to_spread = ledger
+        let rebalancing = ledger
             .open()
             .find(|op| op.goal == Goal::Rebalance && op.state == OpState::Running);
         let mut goals = Goals::needful();
-        if asked_to_spread.is_some() || ledger.settings.auto_rebalance {
+        // The planner's own rebalancing also carries repairs, so it is no request to even things out.
+        if rebalancing.is_some_and(|op| !is_own(op)) || ledger.settings.auto_rebalance {
             (goals.replicas, goals.bytes, goals.leaders, goals.load) = (true, true, true, true);
         }
         // A merge stands still until all copies have applied the seal: for as long as the slowest disk takes.
@@ -87,7 +96,7 @@ impl Conductor {
             let is_for_evenness = self.begin_step(see, step, &view, None, out);
             spread_left += u64::from(is_for_evenness || step.why > Why::Drain);
         }
-        if let Some(op) = asked_to_spread {
+        if let Some(op) = rebalancing {
             self.spread_left = Some((op.id, spread_left));
         }
         running.extend(steps);
@@ -284,7 +293,7 @@ impl Conductor {
     }
 
     pub(super) fn start_own(&self, see: &Seen<'_>, goal: Goal, because: &str, out: &mut Asks) {
-        let op = Box::new(self.new_op(see, goal, "isx", because, RequestId(0)));
+        let op = Box::new(self.new_op(see, goal, OWN, because, RequestId(0)));
         out.ledger(LedgerCommand::Start { op, at: None });
     }
 

@@ -1,5 +1,6 @@
 //! What operators ask: begin, list, control operations; change nodes and settings.
 use super::dropping::WantedDrop;
+use super::planning::is_own;
 use super::plans::check_copies;
 use super::{Conductor, SPLIT_BYTES_MIN, Seen, check_settings, refused};
 use crate::directory::DirectoryCommand;
@@ -181,8 +182,17 @@ impl Conductor {
 
     /// Whether an operation may begin that was planned at this epoch of the configuration, if any.
     fn check_start(&self, see: &Seen<'_>, op: &mut Op, at: Option<u64>) -> Result<(), WireError> {
-        // Attaching to what is under way needs no check.
-        if see.directory.ledger.same(&op.goal, op.request).is_some() {
+        let ledger = &see.directory.ledger;
+        if let Some(same) = ledger.same(&op.goal, op.request) {
+            // It would be over before anything is evened out.
+            if same.goal == Goal::Rebalance && is_own(same) && !ledger.settings.auto_rebalance {
+                let text = format!(
+                    "{}, which only repairs placement, is in the way; nothing was changed",
+                    same.id
+                );
+                return Err(WireError::new(Code::OpConflict, text));
+            }
+            // Attaching to what is under way needs no other check.
             return Ok(());
         }
         if let Some(error) = at.and_then(|at| see.directory.stale(at)) {

@@ -895,42 +895,77 @@ fn what_happened_to_a_shard_is_told_with_who_asked_also_when_it_is_gone() {
     assert_eq!(never.code, Code::NoSuchShard);
 }
 
+impl Cluster {
+    /// Nine shards of campaigns that node 1 leads, one of another service, and no automatic rebalancing.
+    fn lopsided() -> Self {
+        let mut cluster = Cluster::configured(3, |config| {
+            config.conducts = true;
+            let mut other = config.services[0].clone();
+            other.name = "other".into();
+            config.services.push(other);
+            let cuts = ["b", "d", "f", "h", "k", "m", "p", "s"];
+            config.services[0].cuts = cuts.map(|key| Position::new("campaign", key)).to_vec();
+        });
+        cluster.run(200);
+        let settings = Settings {
+            auto_rebalance: false,
+            ..Settings::default()
+        };
+        let id = RequestId(1);
+        cluster.ask(1, Request::SetSettings { settings, id });
+        let shards: Vec<ShardId> = cluster.map_of(1).shards().map(|shard| shard.id).collect();
+        for &shard in &shards {
+            let to = NodeId(1);
+            cluster.ask(1, Request::TransferLeader { shard, to });
+        }
+        cluster.run(100);
+        assert_eq!(cluster.campaigns_led_by(1), 9, "nothing is spread without being asked");
+        cluster
+    }
+
+    fn campaigns_led_by(&self, node: u64) -> usize {
+        let map = self.map_of(1);
+        let campaigns = map.shards().filter(|shard| shard.range.service() == "campaign");
+        let leaders = campaigns.filter_map(|shard| map.leader(shard.id));
+        leaders.filter(|(_, leader)| *leader == NodeId(node)).count()
+    }
+}
+
 /// What the planner saw before a rebalancing began says nothing of it: it would be over before anything has moved.
 #[test]
 fn a_rebalancing_is_over_when_things_are_spread() {
-    let mut cluster = Cluster::configured(3, |config| {
-        config.conducts = true;
-        let cuts = ["b", "d", "f", "h", "k", "m", "p", "s"];
-        config.services[0].cuts = cuts.map(|key| Position::new("campaign", key)).to_vec();
-    });
-    cluster.run(200);
-    let settings = Settings {
-        auto_rebalance: false,
-        ..Settings::default()
-    };
-    let id = RequestId(1);
-    cluster.ask(1, Request::SetSettings { settings, id });
-    let shards: Vec<ShardId> = cluster.map_of(1).shards().map(|shard| shard.id).collect();
-    let led = |cluster: &Cluster, node: u64| {
-        let map = cluster.map_of(1);
-        let leaders = shards.iter().filter_map(|&shard| map.leader(shard));
-        leaders.filter(|(_, leader)| *leader == NodeId(node)).count()
-    };
-    for &shard in &shards {
-        let to = NodeId(1);
-        cluster.ask(1, Request::TransferLeader { shard, to });
-    }
-    cluster.run(100);
-    assert_eq!(led(&cluster, 1), shards.len(), "nothing is spread without being asked");
+    let mut cluster = Cluster::lopsided();
     let op = cluster.start(2, Goal::Rebalance, None).expect("begun");
     assert_eq!(cluster.until_over(&op).op.state, OpState::Done);
     cluster.run(40);
-    let most = (1..=3).map(|node| led(&cluster, node)).max();
-    assert!(
-        most <= Some(shards.len() / 2),
-        "one node leads {most:?} of {}",
-        shards.len()
-    );
+    let most = (1..=3).map(|node| cluster.campaigns_led_by(node)).max();
+    assert!(most <= Some(5), "one node leads {most:?} of 9");
+}
+
+#[test]
+fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
+    let mut cluster = Cluster::lopsided();
+    let rule = PlacementRule {
+        name: "other".into(),
+        service: Some("other".into()),
+        zones: 1,
+        replicas: Some(1),
+        ..PlacementRule::default()
+    };
+    cluster.order(2, Order::SetRule { rule, unmet: false });
+    let repair = (0..200).find_map(|_| {
+        cluster.run(1);
+        match cluster.ask(1, Request::ListOps { all: false }) {
+            Response::Ops(ops) => ops.into_iter().next(),
+            other => panic!("{other:?}"),
+        }
+    });
+    let repair = repair.expect("the planner removes the excess").op;
+    let attached = cluster.start(3, Goal::Rebalance, None);
+    assert_eq!(cluster.until_over(&repair).op.state, OpState::Done);
+    cluster.run(40);
+    assert_eq!(cluster.campaigns_led_by(1), 9);
+    assert_eq!(attached.expect_err("it would even nothing out").code, Code::OpConflict);
 }
 
 #[test]
