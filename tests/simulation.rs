@@ -283,13 +283,22 @@ fn straggling(usual: Options) -> Options {
     }
 }
 
-/// S2 and S3 with client records that end, come back, are doubled and are months late, over splits, merges and moves.
+/// S2 and S3 with clients that restart, and requests that are doubled or months late, over splits, merges and moves. Records that end and
+/// come back are in the core's `tests::client_records`.
 #[test]
 fn late_and_doubled_requests_take_effect_once() {
-    let (_, failures) = sweep("late_and_doubled_requests_take_effect_once", seeds(12), |seed| {
+    let (reports, failures) = sweep("late_and_doubled_requests_take_effect_once", seeds(12), |seed| {
         straggling(options(seed, variable("ISX_SIM_SECS", 20)))
     });
     assert!(failures.is_empty(), "{failures:?} failed");
+    let has_all = |report: &Report| {
+        let [moves, _, merges, ..] = report.operations;
+        report.marks.contains_key(&isx_core::marks::Mark::LateCopy) && moves > 0 && merges > 0 && report.snapshots > 0
+    };
+    assert!(
+        reports.len() < 12 || reports.iter().any(has_all),
+        "no run had late copies, moves and merges"
+    );
 }
 
 /// The same seed gives the same run, event by event.

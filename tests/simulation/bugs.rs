@@ -39,10 +39,9 @@ pub fn search_past(
     options: impl Fn(u64) -> Options,
 ) -> Option<(Option<Property>, String)> {
     let (name, updates) = (format!("| `{bug}` | `{runs}` | "), variable("ISX_UPDATE", 0) == 1);
-    let known = with_rows(|rows| {
-        rows.iter()
-            .find_map(|row| row.strip_prefix(&name)?.split('|').nth(1)?.trim().parse().ok())
-    });
+    let cells = with_rows(|rows| rows.iter().find_map(|row| row.strip_prefix(&name).map(str::to_owned)));
+    let is_named = cells.as_ref().is_some_and(|cells| !cells.starts_with("an assertion"));
+    let known = cells.and_then(|cells| cells.split('|').nth(1)?.trim().parse().ok());
     assert!(
         updates || known.is_some(),
         "docs/testing.md has no row for {bug}: run this test with ISX_UPDATE=1"
@@ -53,7 +52,8 @@ pub fn search_past(
         .into_iter()
         .chain(seeds)
         .filter_map(|seed| Some((seed, outcome(&options(seed)).err()?)))
-        .find(|(_, (broken, _))| broken.is_none_or(|property| !passed.contains(&property)))?;
+        // Where the table names a property, an assertion is not enough.
+        .find(|(_, (broken, _))| broken.map_or(updates || !is_named, |property| !passed.contains(&property)))?;
     let row = format!(
         "{name}{} | {seed} |\n",
         broken.map_or("an assertion".to_owned(), |property| property.to_string())
