@@ -896,13 +896,15 @@ fn what_happened_to_a_shard_is_told_with_who_asked_also_when_it_is_gone() {
 }
 
 impl Cluster {
-    /// Nine shards of campaigns that node 1 leads, one of another service, and no automatic rebalancing.
-    fn lopsided() -> Self {
+    /// Nine shards of campaigns and one of each other service. Node 1 leads all, and automatic rebalancing is off.
+    fn lopsided(others: &[&str]) -> Self {
         let mut cluster = Cluster::configured(3, |config| {
             config.conducts = true;
-            let mut other = config.services[0].clone();
-            other.name = "other".into();
-            config.services.push(other);
+            for &name in others {
+                let mut other = config.services[0].clone();
+                other.name = name.into();
+                config.services.push(other);
+            }
             let cuts = ["b", "d", "f", "h", "k", "m", "p", "s"];
             config.services[0].cuts = cuts.map(|key| Position::new("campaign", key)).to_vec();
         });
@@ -919,32 +921,38 @@ impl Cluster {
             cluster.ask(1, Request::TransferLeader { shard, to });
         }
         cluster.run(100);
-        assert_eq!(cluster.campaigns_led_by(1), 9, "nothing is spread without being asked");
+        assert_eq!(
+            cluster.led_by(1).len(),
+            shards.len(),
+            "nothing is spread without being asked"
+        );
         cluster
     }
 
-    fn campaigns_led_by(&self, node: u64) -> usize {
+    /// The service of each shard that a node leads.
+    fn led_by(&self, node: u64) -> Vec<&str> {
         let map = self.map_of(1);
-        let campaigns = map.shards().filter(|shard| shard.range.service() == "campaign");
-        let leaders = campaigns.filter_map(|shard| map.leader(shard.id));
-        leaders.filter(|(_, leader)| *leader == NodeId(node)).count()
+        let leads = |shard: ShardId| map.leader(shard).is_some_and(|(_, leader)| leader == NodeId(node));
+        let led = map.shards().filter(|shard| leads(shard.id));
+        led.map(|shard| shard.range.service()).collect()
     }
 }
 
 /// What the planner saw before a rebalancing began says nothing of it: it would be over before anything has moved.
 #[test]
 fn a_rebalancing_is_over_when_things_are_spread() {
-    let mut cluster = Cluster::lopsided();
+    let mut cluster = Cluster::lopsided(&[]);
     let op = cluster.start(2, Goal::Rebalance, None).expect("begun");
     assert_eq!(cluster.until_over(&op).op.state, OpState::Done);
     cluster.run(40);
-    let most = (1..=3).map(|node| cluster.campaigns_led_by(node)).max();
-    assert!(most <= Some(5), "one node leads {most:?} of 9");
+    let most = (1..=3).map(|node| cluster.led_by(node).len()).max();
+    let shards = cluster.map_of(1).shards().count();
+    assert!(most <= Some(shards / 2), "one node leads {most:?} of {shards}");
 }
 
 #[test]
 fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
-    let mut cluster = Cluster::lopsided();
+    let mut cluster = Cluster::lopsided(&["other"]);
     let rule = PlacementRule {
         name: "other".into(),
         service: Some("other".into()),
@@ -964,7 +972,8 @@ fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
     let attached = cluster.start(3, Goal::Rebalance, None);
     assert_eq!(cluster.until_over(&repair).op.state, OpState::Done);
     cluster.run(40);
-    assert_eq!(cluster.campaigns_led_by(1), 9);
+    let led = cluster.led_by(1);
+    assert_eq!(led.iter().filter(|service| **service == "campaign").count(), 9);
     assert_eq!(attached.expect_err("it would even nothing out").code, Code::OpConflict);
 }
 
