@@ -25,6 +25,15 @@ use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::trace::TraceParent;
 
 impl Node {
+    /// For tests that replay a log: reports the outcomes of the shard's next entry, as if this node had proposed it. Takes one
+    /// waiter for each command.
+    #[doc(hidden)]
+    pub fn await_next_entry(&mut self, shard: ShardId, waiters: Vec<Waiting>) {
+        if let Some(replica) = self.shards.replicas.get_mut(&shard) {
+            replica.await_next_entry(waiters, self.clock.now);
+        }
+    }
+
     /// Where a row that is needed fails its checksum the copy's rows are written off, and from there on only what the log says
     /// of the shard's shape is applied: other copies on this node may have been born of it before a restart.
     pub(super) fn apply(

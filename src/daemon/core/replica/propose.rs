@@ -246,6 +246,11 @@ impl Replica {
         }
         (ours, lost)
     }
+
+    /// Attaches waiters to the next entry to apply, which must be of the current term.
+    pub(crate) fn await_next_entry(&mut self, waiters: Vec<Waiting>, now: Time) {
+        self.proposed.insert(self.reached() + 1, (self.term(), now, waiters));
+    }
 }
 
 /// A batch as Raft takes it.
