@@ -1,0 +1,121 @@
+//! Turns the output of `inputs/log.sh` into log entries. Only the recorder uses it. The script's head describes the notation.
+use isx::daemon::core::command::Payload;
+use isx::daemon::core::entity::message::Letter;
+use isx::daemon::core::state::{ReplicaMeta, ShardWrite};
+use isx::protocol::codec;
+use isx::protocol::key::{self, KeyOrder, Position, RowKind};
+use raft::eraftpb::{Entry, EntryType};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::release::{output, read, repository, unhex};
+use crate::replay::{Replay, Step};
+
+pub fn steps() -> Vec<Step> {
+    let script = output(std::process::Command::new("bash").arg(repository("tests/compat/inputs/log.sh")));
+    let (mut replay, mut steps, mut wall_ms) = (Replay::default(), Vec::new(), 1_700_000_000_000);
+    for line in String::from_utf8(script).expect("UTF-8").lines() {
+        println!("{line:.200}");
+        let value = expand(json!(line.parse::<toml::Value>().expect("TOML")), &replay);
+        let step = match value["elapsed"].as_u64() {
+            Some(elapsed_ms) => {
+                wall_ms += elapsed_ms;
+                let payload = Payload {
+                    elapsed_ms,
+                    wall_ms,
+                    commands: typed(&value["commands"]),
+                };
+                entry(meta(&replay, &value["shard"].to_string()), &payload)
+            }
+            None if value["begin"].is_string() => Step::Begin(
+                typed(&value["begin"]),
+                typed(&value["nodes"]),
+                typed(&value["services"]),
+            ),
+            None => Step::Rows(typed(&value["key"]), typed(&value["value"]), typed(&value["count"])),
+        };
+        replay.step(&step);
+        steps.push(step);
+    }
+    steps
+}
+
+fn typed<T: DeserializeOwned>(value: &Value) -> T {
+    T::deserialize(value).expect("the last printed line is valid")
+}
+
+fn meta<'a>(replay: &'a Replay, shard: &str) -> &'a ReplicaMeta {
+    replay
+        .metas
+        .iter()
+        .find(|meta| shard.parse() == Ok(meta.shard.id))
+        .expect("the shard exists")
+}
+
+fn entry(meta: &ReplicaMeta, payload: &Payload) -> Step {
+    let mut hard_state = meta.hard_state.clone();
+    hard_state.commit = meta.applied + 1;
+    let mut entry = Entry {
+        term: hard_state.term,
+        index: hard_state.commit,
+        data: payload.encode(),
+        ..Entry::default()
+    };
+    if let Some(change) = payload.commands[0].conf_change() {
+        entry.entry_type = EntryType::EntryConfChangeV2;
+        entry.context = std::mem::replace(&mut entry.data, change.encode().expect("plain data").into());
+    }
+    Step::Entry(ShardWrite {
+        shard: meta.shard.id,
+        hard_state: Some(hard_state),
+        entries: vec![entry],
+        complete: false,
+    })
+}
+
+fn expand(value: Value, replay: &Replay) -> Value {
+    match value {
+        Value::String(text) => match text.strip_prefix('@') {
+            Some(name) => placeholder(name, replay),
+            None => text.into(),
+        },
+        Value::Array(items) => items.into_iter().map(|item| expand(item, replay)).collect(),
+        Value::Object(fields) => {
+            let mut fields: serde_json::Map<_, _> = fields
+                .into_iter()
+                .map(|(name, field)| (name, expand(field, replay)))
+                .collect();
+            if let Some(letter) = fields.get("letter") {
+                return json!(codec::encode(&typed::<Letter>(letter)));
+            }
+            if let Some(Value::Object(base)) = fields.remove("like") {
+                fields = base.into_iter().chain(fields).collect();
+            }
+            fields.into()
+        }
+        other => other,
+    }
+}
+
+fn placeholder(name: &str, replay: &Replay) -> Value {
+    match name.split_once(' ').unwrap_or((name, "")) {
+        ("null", _) => Value::Null,
+        ("hex", digits) => json!(unhex(digits)),
+        ("row", digits) => json!(replay.rows.all[&unhex(digits)[..]]),
+        ("file", path) => read(path).into(),
+        ("epoch", shard) => json!(meta(replay, shard).shard.epoch),
+        ("shard", shard) => json!(meta(replay, shard).shard),
+        ("half", service) => json!(KeyOrder::Hashed.cut(service, &key::even_hashes(2)[0])),
+        ("timers", _) => {
+            let timers = replay.rows.all.iter().filter_map(|(row, due)| {
+                let (entity, _, what) = key::split_row_key(row).filter(|(_, kind, _)| *kind == RowKind::Timer as u8)?;
+                Some(json!({"entity": entity, "what": what, "due_ms": codec::decode::<u64>(due).ok()?}))
+            });
+            timers.collect()
+        }
+        _ => json!(
+            name.split_once('/')
+                .map_or_else(|| Position::end_of(name), |(service, key)| Position::new(service, key))
+        ),
+    }
+}

@@ -1,0 +1,131 @@
+//! `node.tar.gz` has the files of a node that the release's own programs filled and then killed. `rows.txt` lists its rows.
+//! `answers.txt` has what those programs answered to `reads.txt` after a restart.
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use isx::daemon::core::integrity::slice::mix;
+use isx::daemon::core::state::State;
+use isx::daemon::store;
+use serde_json::Value;
+
+use crate::node::Node;
+use crate::release::{Release, input, output};
+use crate::{http, replay};
+
+fn current_programs() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_isxd")).parent().expect("a folder")
+}
+
+/// Every row and meta after the log's tail is applied.
+fn rows(release: &Release) -> Vec<String> {
+    let files = Node::unpack(release, current_programs());
+    let mut opened = store::inspect(&files.path("c/n1/data")).expect("the released store opens");
+    let list = |state: &dyn State| {
+        let mut rows = Vec::new();
+        let scanned = state.scan(&[], &[0xff], &mut |key, value| {
+            rows.push(format!("{} {:016x}", key.escape_ascii(), mix(0, value)));
+            ControlFlow::Continue(())
+        });
+        scanned.map(|()| rows).expect("all rows are readable")
+    };
+    let checkpointed = list(&opened.store);
+    opened.recovered.commit_all();
+    let mut node = replay::start(replay::config(), opened.recovered, &mut opened.store);
+    replay::settle(&mut node, &mut opened.store);
+    let mut facts = list(&opened.store);
+    assert!(
+        !checkpointed.is_empty() && facts != checkpointed,
+        "the store needs both a checkpoint and a log tail"
+    );
+    facts.push(format!(
+        "{} rows, {} at the checkpoint",
+        facts.len(),
+        checkpointed.len()
+    ));
+    facts.extend(node.replicas().map(|replica| {
+        format!(
+            "meta {} {:016x}",
+            replica.shard.id,
+            replay::meta_hash(0, &replica.meta())
+        )
+    }));
+    facts
+}
+
+/// The facts of `answers.txt` and `http.txt`.
+fn answers(release: &Release, programs: &Path) -> [Vec<String>; 2] {
+    let (mut node, mut facts) = (Node::unpack(release, programs), Vec::new());
+    for (line, number) in release.lines("reads.txt").iter().zip(1..) {
+        if line == "start" {
+            node.start();
+            continue;
+        }
+        let output = node.shell(line).output().expect("bash runs");
+        eprintln!("{number}: {line}\n{}", String::from_utf8_lossy(&output.stderr));
+        facts.push(format!(
+            "{number} exits with {}",
+            output.status.code().expect("an exit code")
+        ));
+        for (index, value) in serde_json::Deserializer::from_slice(&output.stdout)
+            .into_iter()
+            .enumerate()
+        {
+            leaves(&value.expect(line), &format!("{number} {index}"), &mut facts);
+        }
+    }
+    [facts, http::facts(&node, &release.lines("requests.txt"))]
+}
+
+fn leaves(value: &Value, path: &str, facts: &mut Vec<String>) {
+    match value {
+        Value::Object(members) if !path.ends_with("/document") => {
+            for (name, member) in members {
+                leaves(member, &format!("{path}/{name}"), facts);
+            }
+        }
+        Value::Array(items) => {
+            facts.push(format!("{path} has {}", items.len()));
+            for (index, item) in items.iter().enumerate() {
+                leaves(item, &format!("{path}/{index}"), facts);
+            }
+        }
+        _ => facts.push(format!("{path} = {value}")),
+    }
+}
+
+#[test]
+fn released_stores_open_with_every_row() {
+    for release in Release::all() {
+        release.check("rows.txt", &rows(&release));
+    }
+}
+
+#[test]
+fn a_node_serves_released_data_as_the_release_did() {
+    for release in Release::all() {
+        let [commands, http] = answers(&release, current_programs());
+        release.check("answers.txt", &commands);
+        release.check("http.txt", &http);
+    }
+}
+
+#[test]
+#[ignore = "records a new release"]
+fn record() {
+    let programs =
+        PathBuf::from(std::env::var("ISX_RELEASE_BIN").expect("ISX_RELEASE_BIN names the folder of its programs"));
+    let (release, node) = (Release::to_record(), Node::new(&programs));
+    release.create(
+        "node.tar.gz",
+        &output(&mut node.shell("bash \"$REPO/tests/compat/inputs/node.sh\"")),
+    );
+    for file in ["reads.txt", "requests.txt"] {
+        release.record(file, &input(file));
+    }
+    release.record("rows.txt", &rows(&release));
+    let [mut commands, http] = answers(&release, &programs);
+    let unstable = input("unstable-members.txt");
+    commands.retain(|fact| !unstable.iter().any(|member| fact.contains(&format!("/{member} "))));
+    release.record("answers.txt", &commands);
+    release.record("http.txt", &http);
+}

@@ -1,0 +1,66 @@
+# Fills a one-node cluster, kills the node, and prints its files as an archive. Runs in an empty folder.
+set -eu
+exec 3>&1 >&2
+# The test waits for the node to register a new address, so this one must differ.
+ISX_ENDPOINT=${ISX_ENDPOINT/127.0.0.1/127.0.0.2}
+start() {
+    isxd run --config c/n1/isxd.toml 2>> log 3>&- &
+    node=$!
+    await 'isxctl campaign list'
+}
+await() { timeout 60 bash -c "until $1; do sleep 0.1; done"; }
+trap 'kill -9 $node 2> /dev/null || true' EXIT
+
+# Writes one of everything, under keys that end in $1.
+fill() {
+    isxctl entity advertiser put a-$1 --data '{"name":"acme","country":"de"}'
+    isxctl campaign put c-$1 --wait children --data '{"name":"spring","advertiser":"a-'$1'","budget":100,"channel":"tv",
+        "profiles":[{"key":"p-'$1'","reach":7},{"key":"locked-'$1'","locked":true}]}'
+    isxctl activity reserve profile/p-$1 campaign/c-$1 --resource budget --amount 60 --deadline 1h
+    isxctl activity confirm profile/p-$1 campaign/c-$1 1
+    isxctl activity reserve profile/p-$1 campaign/c-$1 --resource budget --amount 30 --deadline 1h
+    # The locked profile refuses to pause, and the campaign parks that message.
+    isxctl campaign patch c-$1 --set status=paused --set paused_because=rain
+    await "isxctl campaign get c-$1 | grep problem"
+    isxctl entity plain put k-$1 --data '{ "n": 1.50 }' --request-id r-000000000000000000000000${1}0
+    for n in 1 2 3 4 5 6; do isxctl entity plain patch k-$1 --set p$n=$n; done
+    isxctl entity plain put sender-$1 --data '{}' --ttl 20h
+    isxctl activity reserve plain/sender-$1 campaign/c-$1 --resource budget --amount 1 --deadline 1h
+    isxctl activity park plain/sender-$1 campaign/c-$1 --because test
+    isxctl entity plain send sender-$1 --to campaign/c-$1 --action pause
+    isxctl entity plain put deleted-$1 --data '{}'
+    isxctl entity plain delete deleted-$1 --yes
+    for n in 1 2 3; do isxctl entity hashed put h-$1$n --data '{}'; done
+    isxctl user create user-$1 --role viewer
+    isxctl rule set rule-$1 --service campaign --prefix eu-$1 --even-if-unmet --yes
+    isxctl shard split s-1 --at c-$((4 - $1)) --yes
+}
+
+isxctl cluster init --name compat --nodes "n1=$ISX_ENDPOINT" --presplit 1 --out c
+start
+for service in advertiser dropped 'plain --cuts m' 'hashed --key-order hashed --presplit 2'; do
+    isxctl service create $service --replicas 1
+done
+isxctl schema apply --yes -f "$REPO"/examples/schemas/advertiser.toml -f "$REPO"/examples/schemas/campaign.toml \
+    -f "$REPO"/examples/schemas/profile.toml
+isxctl service drop dropped --confirm dropped
+fill 1
+# Enough bytes for several blocks.
+for n in $(seq 10 49); do printf '{"key":"bulk-%s","document":{"text":"%03000d"}}\n' $n $n; done > bulk.jsonl
+isxctl entity plain import bulk.jsonl
+# The first half goes into a checkpoint. The second half stays in the log.
+touch filled
+await "[ c/n1/data/state.redb -nt filled ]"
+fill 2
+isxctl entity plain delete bulk-10 --yes
+isxctl shard merge $(isxctl shard list --service plain -o name) --yes
+isxctl shard split s-2 --at m --plan-out split.plan
+kill -9 $node
+wait $node || true
+
+# The test issues new certificates.
+truncate -s 0 c/*.pem c/*.key c/n1/*.pem c/n1/ca.key
+sed -i "s|$PWD/||; s|$ISX_ENDPOINT|ADDRESS|" contexts.toml c/n1/isxd.toml
+mkdir examples
+cp "$REPO"/examples/configs/{single-node,three-nodes-n1,five-nodes-n1}.toml examples
+tar -c --sparse --owner=0 --group=0 --numeric-owner c contexts.toml examples split.plan | gzip -9n >&3

@@ -1,0 +1,22 @@
+//! Checks this build against what each release sends, stores and computes. `docs/formats.md` lists what is pinned.
+//!
+//! `releases/` has one folder for each release, and its files never change. The ignored `record` tests fill the folder of a new
+//! release from its code, its programs and `inputs/`.
+mod apply;
+mod apply_coverage;
+mod apply_script;
+mod data;
+mod describe;
+mod encodings;
+mod http;
+mod interfaces;
+mod node;
+mod release;
+mod replay;
+mod rust_api;
+mod source;
+mod types;
+
+#[rustfmt::skip]
+#[path = "releases/bbddf4b/paths.rs"]
+mod bbddf4b;
