@@ -29,6 +29,7 @@ pub mod node;
 mod peers;
 pub mod placement;
 pub mod planted;
+pub mod recovery;
 mod registry;
 pub mod replica;
 mod request;

@@ -120,11 +120,13 @@ mod indexes;
 mod joining;
 mod operator;
 mod reads;
+mod recovery;
 mod rights;
 mod shares;
 mod status;
 mod turns;
 mod unseal;
+mod verification;
 pub mod wire;
 
 fn founders(count: u64) -> Vec<NodeInfo> {

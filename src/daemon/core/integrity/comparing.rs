@@ -2,6 +2,8 @@
 //!
 //! Each leader compares the replicas of its shards now and then, and at once when an operator asks. The log is told which
 //! replicas are wrong. Where no majority agrees nothing is done but to tell people.
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::pass::{Outcome, Pass};
@@ -22,6 +24,7 @@ use isx_protocol::message::SliceSum;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::verify::{CopyState, VerifiedCopy};
+use isx_protocol::waits::some_of;
 
 /// When and how a shard's replicas were last compared by this leader.
 #[derive(Debug, Clone)]
@@ -33,6 +36,10 @@ pub(super) struct Compared {
     is_clean: bool,
     /// They differ, and no majority agrees.
     is_undecided: bool,
+    /// Nodes whose replica did not answer for all rows, silent nodes excepted.
+    unheard: Vec<NodeId>,
+    /// Passes in a row that ended with such a node.
+    incomplete: u32,
 }
 
 impl Integrity {
@@ -51,7 +58,7 @@ impl Integrity {
         if by == turn.config.node
             && let Some(pass) = self.passes.get_mut(&shard.id)
         {
-            pass.applied(index);
+            pass.applied(index, from, rows);
         }
         if !is_comparable(replica) {
             return;
@@ -96,7 +103,13 @@ impl Integrity {
     }
 
     /// Goes on with what is being compared. Called with every tick.
-    pub(crate) fn tend_passes(&mut self, shards: &mut Shards, requests: &mut Requests, turn: &mut Turn) {
+    pub(crate) fn tend_passes(
+        &mut self,
+        silent: &BTreeSet<NodeId>,
+        shards: &mut Shards,
+        requests: &mut Requests,
+        turn: &mut Turn,
+    ) {
         let now = turn.now();
         let under_way: Vec<ShardId> = self.passes.keys().copied().collect();
         let mut asked_for = 0;
@@ -113,10 +126,10 @@ impl Integrity {
             let late = pass.take_late(now);
             let is_awaited = pass.is_awaited();
             asked_for += usize::from(is_awaited && (pass.has_asked() || pass.may_ask(now)));
-            if pass.is_overdue(now) {
+            if pass.is_overdue(&replica.shard, silent, now) {
                 self.compare(shard, shards, requests, turn);
             } else if pass.may_ask(now) && (!is_awaited || asked_for <= PASSES_ASKED_AT_ONCE) {
-                replica.propose(pass.ask(turn.config.node, now), own(now));
+                replica.propose(pass.ask(turn.config.node, replica.last_index(), now), own(now));
                 // This is not a client's request.
                 replica.uncount_request();
                 shards.touched.insert(shard);
@@ -129,8 +142,15 @@ impl Integrity {
     }
 
     /// Begins with shards that are due. Called every second.
-    pub(crate) fn begin_passes(&mut self, shards: &Shards, turn: &Turn) {
+    pub(crate) fn begin_passes(&mut self, silent: &BTreeSet<NodeId>, shards: &Shards, turn: &Turn) {
         let now = turn.now();
+        // A silent node has a finding of its own, and a retry would not reach it.
+        for last in self.compared.values_mut() {
+            last.unheard.retain(|node| !silent.contains(node));
+            if last.unheard.is_empty() {
+                last.incomplete = 0;
+            }
+        }
         let mut due: Vec<(bool, Time, &Replica)> = Vec::new();
         for replica in shards.leaders() {
             let shard = &replica.shard;
@@ -143,6 +163,9 @@ impl Integrity {
             // What is set aside is not given up before the others are known to be whole.
             let is_urgent = !shard.quarantined.is_empty() && !self.is_sound(shard);
             let every = match is_changed {
+                true if let Some(last) = last.filter(|last| last.incomplete > 0) => {
+                    Span(RETRY_INCOMPLETE.0 << (last.incomplete - 1).min(10)).min(turn.config.verify_every)
+                }
                 true => turn.config.verify_every,
                 false => turn.config.scrub_every,
             };
@@ -174,6 +197,22 @@ impl Integrity {
     pub(super) fn undecided(&self) -> impl Iterator<Item = ShardId> {
         let undecided = self.compared.iter().filter(|(_, compared)| compared.is_undecided);
         undecided.map(|(&shard, _)| shard)
+    }
+
+    /// The finding for shards whose comparisons keep ending without all replicas.
+    pub(crate) fn incomplete_finding(&self) -> Option<String> {
+        let failing = self
+            .compared
+            .iter()
+            .filter(|(_, last)| last.incomplete >= INCOMPLETE_REPORTED_FROM);
+        let nodes: BTreeSet<&NodeId> = failing.clone().flat_map(|(_, last)| &last.unheard).collect();
+        let shards = some_of(failing.map(|(shard, _)| shard));
+        (!nodes.is_empty()).then(|| {
+            format!(
+                "VERIFY_INCOMPLETE the replicas of {shards} cannot be compared: no answer in time from {}",
+                some_of(nodes)
+            )
+        })
     }
 
     /// Takes in what a slice of one replica came to. True if it was the last that the leader waits for.
@@ -231,7 +270,12 @@ impl Integrity {
         };
         let verified = pass.verified(&replica.shard);
         let is_good = |copy: &VerifiedCopy| matches!(copy.state, CopyState::Same | CopyState::Quarantined);
+        let unheard = verified.copies.iter().filter(|copy| copy.state == CopyState::Unheard);
+        let unheard: Vec<NodeId> = unheard.map(|copy| copy.node).collect();
+        let before = self.compared.get(&shard).map_or(0, |last| last.incomplete);
         let compared = Compared {
+            incomplete: if unheard.is_empty() { 0 } else { before + 1 },
+            unheard,
             at: turn.now(),
             applied: replica.applied(),
             epoch: verified.epoch,
@@ -274,5 +318,9 @@ const PASSES_AT_ONCE: usize = 1;
 const PASSES_ASKED_AT_ONCE: usize = 4;
 /// The pause between two requested passes of a shard: repeated requests get at most one pass a second.
 const PAUSE_BETWEEN_ASKED: Span = Span::secs(1);
+/// The pause after an incomplete pass. It doubles with each further one.
+const RETRY_INCOMPLETE: Span = Span::secs(10);
+/// A single incomplete pass is usual while a replica is added. Unit: passes.
+const INCOMPLETE_REPORTED_FROM: u32 = 2;
 /// Slices whose sums are outstanding on this node. Unit: slices.
 const SUMMING_MAX: usize = 64;

@@ -43,7 +43,11 @@ struct Asked {
     since: Time,
     /// 0 until the replica on this node has applied the entry.
     index: u64,
+    /// Where the log ended when it was asked. Entries up to there belong to earlier slices.
+    after: u64,
     sums: BTreeMap<ReplicaId, SliceSum>,
+    /// Each follower's latest answer while `index` is unknown. Followers with faster disks apply the entry first.
+    early: BTreeMap<ReplicaId, (u64, SliceSum)>,
 }
 
 #[derive(Debug, Default)]
@@ -164,18 +168,25 @@ impl Pass {
         self.asked.is_none() && now >= self.next_at
     }
 
-    /// Whether replicas have not answered for too long.
-    pub(super) fn is_overdue(&self, now: Time) -> bool {
-        let asked = self.asked.as_ref();
-        asked.is_some_and(|asked| now.since(asked.since) > SLICE_TIMEOUT)
+    /// Whether replicas have not answered for too long, or only those are left that cannot answer.
+    pub(super) fn is_overdue(&self, shard: &ShardDescriptor, silent: &BTreeSet<NodeId>, now: Time) -> bool {
+        let Some(asked) = &self.asked else { return false };
+        let mut missing = shard
+            .replicas
+            .iter()
+            .filter(|replica| !asked.sums.contains_key(&replica.id));
+        now.since(asked.since) > SLICE_TIMEOUT
+            || missing.all(|replica| silent.contains(&replica.node) || shard.is_quarantined(replica.id))
     }
 
     /// The entry that asks all replicas for the next slice.
-    pub(super) fn ask(&mut self, by: NodeId, now: Time) -> Command {
+    pub(super) fn ask(&mut self, by: NodeId, last_index: u64, now: Time) -> Command {
         self.asked = Some(Asked {
             since: now,
             index: 0,
+            after: last_index,
             sums: BTreeMap::new(),
+            early: BTreeMap::new(),
         });
         Command::Verify {
             by,
@@ -185,17 +196,29 @@ impl Pass {
     }
 
     /// The entry that asks is applied here.
-    pub(super) fn applied(&mut self, index: u64) {
-        if let Some(asked) = self.asked.as_mut().filter(|asked| asked.index == 0) {
+    pub(super) fn applied(&mut self, index: u64, from: &Bytes, rows: u32) {
+        let is_its =
+            |asked: &&mut Asked| asked.index == 0 && index > asked.after && (from, rows) == (&self.from, self.rows);
+        if let Some(asked) = self.asked.as_mut().filter(is_its) {
             asked.index = index;
+            let early = std::mem::take(&mut asked.early).into_iter();
+            asked.sums = early
+                .filter_map(|(replica, (at, sum))| (at == index).then_some((replica, sum)))
+                .collect();
         }
     }
 
     /// Takes in a replica's answer. True if it was the last that is waited for.
     pub(super) fn summed(&mut self, shard: &ShardDescriptor, replica: ReplicaId, index: u64, sum: SliceSum) -> bool {
-        let Some(asked) = self.asked.as_mut().filter(|asked| asked.index == index) else {
+        let Some(asked) = self.asked.as_mut().filter(|asked| index > asked.after) else {
             return false;
         };
+        if asked.index != index {
+            if asked.index == 0 && asked.early.get(&replica).is_none_or(|(at, _)| *at < index) {
+                asked.early.insert(replica, (index, sum));
+            }
+            return false;
+        }
         asked.sums.insert(replica, sum);
         let mut expected = shard.replicas.iter().filter(|r| !shard.is_quarantined(r.id));
         expected.all(|replica| asked.sums.contains_key(&replica.id))
@@ -279,6 +302,10 @@ impl Pass {
     fn add_up(&mut self, shard: &ShardDescriptor, asked: &Asked, verdict: &SliceVerdict) {
         for replica in &shard.replicas {
             let total = self.totals.entry(replica.id).or_default();
+            if total.slices + 1 < self.slices {
+                // It has missed a slice, perhaps because it joined the shard during the pass.
+                total.note(CopyState::Unheard);
+            }
             match asked.sums.get(&replica.id) {
                 _ if shard.is_quarantined(replica.id) => total.note(CopyState::Quarantined),
                 Some(SliceSum::Rows { rows, bytes, hash, .. }) => {

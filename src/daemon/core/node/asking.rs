@@ -597,6 +597,8 @@ impl Node {
         ailments.extend(self.shards.overdue_births());
         ailments.extend(self.integrity.differences());
         ailments.extend(self.shards.seal_findings(self.clock.now));
+        ailments.extend(self.integrity.incomplete_finding());
+        ailments.extend(self.recovery_findings());
         let overview = status::Overview {
             clock: self.clock,
             started: self.life.started(),
@@ -608,7 +610,13 @@ impl Node {
             messages: &self.messages,
             counters: &self.counters,
         };
-        overview.status(ailments)
+        let mut status = overview.status(ailments);
+        for replica in &mut status.replicas {
+            if let Some(state) = self.recovery.state_of(replica.shard.id) {
+                state.clone_into(&mut replica.state);
+            }
+        }
+        status
     }
 
     // --- the conductor and operators ---------------------------------------------------------------------------

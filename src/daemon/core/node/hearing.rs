@@ -16,6 +16,7 @@ use crate::limits::PENDING_REQUESTS_MAX;
 use crate::marks::{Mark, reached};
 use crate::messages::deliver::{self, Applying};
 use crate::messages::{BATCH_TIMEOUT, planted, timers};
+use crate::recovery::Probe;
 use crate::replica::{self, Committed, Incoming, Replica, Waiter, Waiting};
 use crate::shards::freeze;
 use crate::shards::hibernation::is_deaf;
@@ -242,7 +243,14 @@ impl Node {
 
     pub(super) fn raft_received(&mut self, from: NodeId, raft: RaftMessage, effects: &mut Effects) {
         let shard = raft.shard;
-        if let Some(why) = self.turns_down(from, &raft) {
+        if let Some(probe) = Probe::decode(&raft).filter(|_| !self.is_unproven(from)) {
+            let turn = &mut turn!(self, effects);
+            return self.recovery.probed(from, shard, probe, &self.shards, turn);
+        }
+        if let Some(why) = self
+            .turns_down(from, &raft)
+            .or_else(|| self.screen(from, &raft, effects).err())
+        {
             return self.drop_message(from, why, effects);
         }
         if self.shards.replicas.contains_key(&shard) {
@@ -282,6 +290,17 @@ impl Node {
         }
         self.make_for_snapshot(&raft, effects);
         self.raft_received(from, raft, effects);
+    }
+
+    /// Guards a Raft message or snapshot against lost writes on either side. The error says why it is dropped.
+    fn screen(&mut self, from: NodeId, raft: &RaftMessage, effects: &mut Effects) -> Result<(), &'static str> {
+        if self.peers.standings.is_unsaved(from) {
+            return Err("from a node whose restart is not on disk here yet");
+        }
+        match self.shards.replicas.get(&raft.shard) {
+            Some(replica) => self.recovery.screen(replica, raft, &mut turn!(self, effects)),
+            None => Ok(()),
+        }
     }
 
     /// Why a Raft message is not listened to, whichever replica it is for.
@@ -376,6 +395,7 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<(), &'static str> {
         let manifest = manifest_of(&raft, self.config.node)?;
+        self.screen(from, &raft, effects)?;
         let start = self.shards.expect_snapshot(&raft)?;
         // What is ready is taken first: Raft must have nothing else in hand when it takes a snapshot.
         let shard = raft.shard;
@@ -395,6 +415,9 @@ impl Node {
             true => Vec::new(),
             false => self.shards.taken_over_by(&manifest.shard)?,
         };
+        if taken_over.iter().any(|&shard| self.recovery.is_diverged(shard)) {
+            return Err("a snapshot that would replace a diverged replica");
+        }
         if self.shards.has_seal_already(&manifest.shard) {
             return Err("a snapshot of a freeze that the log has");
         }

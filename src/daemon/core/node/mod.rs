@@ -17,6 +17,7 @@ use super::life::Life;
 use super::limits::*;
 use super::messages::Messages;
 use super::peers::Peers;
+use super::recovery::Recovery;
 use super::registry::Registry;
 use super::replica::{self, Read, Replica, Waiter, Waiting};
 use super::request::{Requests, outcome_unknown, route};
@@ -62,6 +63,7 @@ pub struct Node {
     pub(super) peers: Peers,
     pub(super) requests: Requests,
     pub(super) integrity: Integrity,
+    recovery: Recovery,
     pub(super) watchers: Watchers,
     clockwork: Clockwork,
     pub(super) checkpoint: Checkpoint,
@@ -105,6 +107,7 @@ impl Node {
             peers: Peers::new(now),
             requests: Requests::new(next_forward),
             integrity: Integrity::new(now),
+            recovery: Recovery::load(names.u64(..), state)?,
             watchers: Watchers::default(),
             clockwork: Clockwork::new(now),
             checkpoint: Checkpoint::new(recovered.last_seq, now),
@@ -172,6 +175,9 @@ impl Node {
             Input::Greeted { hello } => {
                 let turn = &mut turn!(self, effects);
                 self.peers.standings.greeted(&hello, &self.map, turn);
+                if self.peers.standings.is_unsaved(hello.node) {
+                    self.checkpoint.hurry();
+                }
             }
             Input::PeerPersisted { peer, seq } => self.peers.standings.persisted(peer, seq),
             Input::Received { from, .. } | Input::SnapshotReceived { from, .. }
@@ -203,6 +209,7 @@ impl Node {
             }
             Input::Checkpointed => {
                 self.shards.checkpointed(self.checkpoint.ended());
+                self.peers.standings.checkpointed();
             }
             Input::Installed { shard } => {
                 self.shards.installed(shard, &mut turn!(self, effects));
@@ -448,6 +455,16 @@ impl Node {
         self.disks.findings(self.shards.led(), &self.peers, self.clock.now)
     }
 
+    /// Whether the log may still lack writes that this node acknowledged: see [`crate::recovery`].
+    pub fn is_recovering(&self) -> bool {
+        self.recovery.is_running()
+    }
+
+    /// Findings about an incomplete log and diverged replicas.
+    pub fn recovery_findings(&self) -> Vec<String> {
+        self.recovery.findings(&self.shards, self.config.node, self.clock.now)
+    }
+
     /// The last log write given out.
     pub fn last_seq(&self) -> LogSeq {
         self.checkpoint.last_write()
@@ -659,6 +676,9 @@ impl Node {
 
     /// Destroys condemned copies where nothing stands in the way.
     pub(super) fn bury_condemned(&mut self, effects: &mut Effects) {
+        self.shards
+            .condemned
+            .retain(|&shard, _| !self.recovery.is_diverged(shard));
         if self.shards.condemned.is_empty() {
             return;
         }
@@ -760,6 +780,7 @@ impl Node {
         for peer in self.peers.tend(self.life.started(), &self.map, turn) {
             self.shards.wake_followers_of(peer, &self.peers, turn);
         }
+        self.recovery.tick(&mut self.shards, &self.map, &self.peers, turn);
         self.shards.tend_sleep_queue(&self.peers, self.life.may_vote(now), turn);
         if self.clockwork.begins_report(now) {
             self.tend_with_report(effects);
@@ -767,7 +788,8 @@ impl Node {
         self.shards.tend_births(&self.map, &mut turn!(self, effects));
         self.messages.tick(&mut self.shards, &mut self.map, now);
         let (shards, requests) = (&mut self.shards, &mut self.requests);
-        self.integrity.tend_passes(shards, requests, &mut turn!(self, effects));
+        self.integrity
+            .tend_passes(self.peers.silent(), shards, requests, &mut turn!(self, effects));
         self.requests.tick();
         if is_due(&mut self.clockwork.last_expiry, EXPIRE_EVERY, now) {
             self.expire(effects);
@@ -796,7 +818,8 @@ impl Node {
             .find_condemned(told, &self.map, started, &turn!(self, effects));
         self.shards.unload_abandoned(told);
         self.bury_condemned(effects);
-        self.integrity.begin_passes(&self.shards, &turn!(self, effects));
+        self.integrity
+            .begin_passes(self.peers.silent(), &self.shards, &turn!(self, effects));
         self.tend_ailing(effects);
         let alive = self.peers.alive(now);
         blocked::hand_over(&mut self.shards, &alive, &self.peers, now);
@@ -880,9 +903,12 @@ impl Node {
     /// Begins a checkpoint if one is due. What is kept of the other nodes goes with it.
     pub(super) fn maybe_checkpoint(&mut self, state: &mut dyn State, effects: &mut Effects) {
         let turn = &mut turn!(self, effects);
+        if self.recovery.is_unsaved() {
+            self.checkpoint.hurry();
+        }
         if self.checkpoint.begins(turn) {
             let directory = self.registry.directory_shard(&self.shards).cloned();
-            let has_kept = self.peers.standings.keep(&self.map, directory, state);
+            let has_kept = self.peers.standings.keep(&self.map, directory, state) | self.recovery.save(state);
             self.checkpoint.run(has_kept, &mut self.shards, &mut self.disks, turn);
             // In release builds too: a checkpoint looks at every replica anyway, and must not save a state that is broken.
             assert_eq!(self.check(), Ok(()), "on {}", self.config.node);

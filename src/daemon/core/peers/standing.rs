@@ -12,7 +12,7 @@
 //!
 //! Each checkpoint keeps what is known of peers in a row of this node's own, so that it is known after a restart as well: also
 //! who has left the cluster, and who speaks for the directory. What peers acknowledged since the last checkpoint is forgotten
-//! with the process.
+//! with the process. A peer's restart is not: its Raft messages are dropped until a checkpoint has recorded it.
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -22,13 +22,13 @@ use crate::effect::Effect;
 use crate::event::Event;
 use crate::node::NodeConfig;
 use crate::planted::PlantedBug;
+use crate::recovery::local_row;
 use crate::state::{LogSeq, State, StateError};
 use crate::turn::Turn;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::NodeId;
-use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor, ShardMap};
 
 /// What this node remembers of its peers' disks.
@@ -37,6 +37,8 @@ pub(crate) struct Standings {
     peers: BTreeMap<NodeId, Standing>,
     /// As the last checkpoint has it.
     kept: Kept,
+    /// The latest start of each peer that a finished checkpoint holds.
+    saved_lives: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,6 +95,18 @@ impl Standings {
         }
     }
 
+    /// Whether the peer has restarted, and this node would forget that in a crash. A first start does not count: no image precedes it.
+    pub(crate) fn is_unsaved(&self, peer: NodeId) -> bool {
+        let saved = self.saved_lives.get(&peer).copied().unwrap_or(1);
+        self.peers.get(&peer).is_some_and(|known| known.life > saved)
+    }
+
+    /// The row that [`Standings::keep`] last wrote is on disk.
+    pub(crate) fn checkpointed(&mut self) {
+        let standings = self.kept.standings.iter();
+        self.saved_lives = standings.map(|(peer, standing)| (*peer, standing.life)).collect();
+    }
+
     /// `Input::PeerPersisted`: a peer's frame says that its log is synced up to here.
     pub(crate) fn persisted(&mut self, peer: NodeId, seq: LogSeq) {
         if let Some(known) = self.peers.get_mut(&peer).filter(|known| !known.is_refused) {
@@ -122,6 +136,7 @@ impl Standings {
             map.learn_shard(directory);
         }
         self.kept = kept;
+        self.checkpointed();
         Ok(self.kept.directory.clone())
     }
 
@@ -212,14 +227,16 @@ fn judge(hello: &NodeHello, known: Option<&Standing>, told: Option<&NodeInfo>) -
         ));
     }
     if hello.life == known.life {
-        return refuse(format!("{node} runs twice, on copies of one disk"));
+        return refuse(format!(
+            "{node} repeats its start no. {life}: its disk is an older image, or it runs twice, on copies of one disk"
+        ));
     }
     Ok(())
 }
 
 /// Where what is known of peers is kept: in no shard's range.
 fn kept_row() -> Bytes {
-    row_key(&Position(Bytes::from_static(b"\x03\0peers")), RowKind::Directory, &[])
+    local_row(b"\x03\0peers")
 }
 
 /// What an operator does about it.

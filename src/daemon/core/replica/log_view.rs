@@ -58,8 +58,11 @@ impl LogView {
         if index == self.base.0 {
             return Some(self.base.1);
         }
-        let offset = index.checked_sub(self.first())?;
-        self.entries.get(offset as usize).map(|entry| entry.term)
+        self.entry(index).map(|entry| entry.term)
+    }
+
+    pub(crate) fn entry(&self, index: u64) -> Option<&Entry> {
+        self.entries.get(index.checked_sub(self.first())? as usize)
     }
 
     /// Takes in entries, replacing what was there from their first index on. False where they would leave a gap.

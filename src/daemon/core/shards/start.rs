@@ -44,7 +44,8 @@ impl Shards {
                 }
             }
         }
-        for (meta, log) in logs.into_values() {
+        for (meta, mut log) in logs.into_values() {
+            check_terms(meta.shard.id, &mut log)?;
             self.revive(&meta, log, turn);
         }
         Ok(())
@@ -78,9 +79,10 @@ impl Shards {
 
     /// A log write for a shard that has no meta yet.
     fn keep_orphan(&mut self, write: ShardWrite) {
-        // What is left of a destroyed copy is filtered by the store; a later copy has promised something only after a
-        // snapshot, and then it has a meta.
-        if self.floors.contains_key(&write.shard) && !self.orphans.contains_key(&write.shard) {
+        // The store filters what is left of a destroyed replica. A later one has entries only after a snapshot, and then it has a meta.
+        // Until then it can have a term and a vote, and has committed nothing.
+        let is_of_empty = write.entries.is_empty() && write.hard_state.as_ref().is_some_and(|state| state.commit == 0);
+        if self.floors.contains_key(&write.shard) && !self.orphans.contains_key(&write.shard) && !is_of_empty {
             return;
         }
         reached(Mark::OrphanLog);
@@ -157,6 +159,20 @@ impl Shards {
         // What that one has promised would be forgotten with it.
         assert!(before.is_none(), "{id} of {shard} begins in the place of another copy");
         self.touch(shard);
+    }
+}
+
+/// Refuses a log whose terms decrease: the replica would vote as if it lacked entries that it has.
+fn check_terms(shard: ShardId, log: &mut LogView) -> Result<(), StateError> {
+    // A tail that is entirely older than the applied entry was replaced by it. Stores of release bbddf4b can hold one after a crash.
+    if (log.first()..=log.last()).all(|index| log.term_at(index) < Some(log.applied.1)) {
+        log.truncate_from(log.first());
+    }
+    match (log.first()..=log.last()).find(|&index| log.term_at(index) < log.term_at(index - 1)) {
+        Some(index) => Err(StateError::Malformed(format!(
+            "{shard}: the log's term decreases at entry {index}"
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -17,6 +17,9 @@ fn refuses(node: &mut Node, rows: &mut Rows, clock: Clock, hello: NodeHello) -> 
     let mut effects = Effects::new();
     node.step(clock, Input::Greeted { hello }, rows, &mut effects);
     node.settle(clock, rows, &mut effects);
+    if effects.iter().any(|effect| matches!(effect, Effect::Checkpoint { .. })) {
+        node.step(clock, Input::Checkpointed, rows, &mut effects);
+    }
     effects.iter().any(|effect| matches!(effect, Effect::Refuse { .. }))
 }
 
