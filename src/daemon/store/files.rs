@@ -74,14 +74,16 @@ pub fn open_telling(
         _lock: Some(Arc::new(lock)),
     };
     let staging = Area::Dir(dir.join(STAGING));
-    open::assemble(
+    let mut opened = open::assemble(
         log_file,
         state_file,
         staging,
         files,
         Sizes::real(memory),
         Some(expected),
-    )
+    )?;
+    opened.load_refusal(dir)?;
+    Ok(opened)
 }
 
 /// Opens the store in `dir`, whosever it is, to look into it: files are repaired as at a start,

@@ -37,6 +37,8 @@ pub struct LogWriter {
     /// Tells the other half of the store what is synced.
     appended: Arc<AtomicU64>,
     dead: bool,
+    /// The last record holds log writes.
+    is_tail_open: bool,
 }
 
 impl LogWriter {
@@ -54,6 +56,7 @@ impl LogWriter {
             last,
             appended,
             dead: false,
+            is_tail_open: false,
         }
     }
 
@@ -63,13 +66,30 @@ impl LogWriter {
     /// # Panics
     /// If the sequences don't rise.
     pub fn append(&mut self, batches: &[(LogSeq, LogBatch)]) -> Result<LogSeq, WriteError> {
+        if batches.is_empty() {
+            return Ok(self.last);
+        }
+        self.write_record(batches)
+    }
+
+    /// Whether [`LogWriter::close_tail`] would write anything.
+    pub fn is_tail_open(&self) -> bool {
+        self.is_tail_open
+    }
+
+    /// Appends an empty record, which proves that the one before it was synced. Damage to that one is then never taken for a torn write.
+    pub fn close_tail(&mut self) -> Result<(), WriteError> {
+        if self.is_tail_open {
+            self.write_record(&[])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn write_record(&mut self, batches: &[(LogSeq, LogBatch)]) -> Result<LogSeq, WriteError> {
         let mut seq = self.last;
         for (next, _) in batches {
             assert!(*next > seq, "log write {next} is not newer than {seq}");
             seq = *next;
-        }
-        if batches.is_empty() {
-            return Ok(seq);
         }
         if self.dead {
             return Err(WriteError::Dead {
@@ -79,13 +99,14 @@ impl LogWriter {
 
         let newest = self.segments.newest();
         let (gone, floors) = self.index.take_droppable(newest);
+        let is_dropping = !gone.is_empty();
         let record = Record::Writes {
             last: seq,
             gone,
             floors,
             batches,
         };
-        let segment = match self.segments.append(&record, || self.index.floors()) {
+        let segment = match self.segments.append(&record, || self.index.floors(is_dropping)) {
             Ok(segment) => segment,
             Err(source) => {
                 self.dead = true;
@@ -103,6 +124,7 @@ impl LogWriter {
             assert_eq!(self.index.check(), Ok(()), "behind log write {seq}");
         }
         self.last = seq;
+        self.is_tail_open = !batches.is_empty();
         self.appended.store(seq.0, Ordering::Release);
         Ok(seq)
     }
@@ -461,7 +483,8 @@ impl LogIndex {
                 let part = parts.remove(at).expect("found on the line above");
                 // Had all of its entries been replaced, the write that replaced them would also replace what lies
                 // before, as far as this one did.
-                if part.entries.is_some() && at > 0 {
+                // Segments go in any order, so the shard may have a higher floor already.
+                if part.entries.is_some() && at > 0 && self.floors.get(&shard) < Some(&part.seq) {
                     floors.insert(shard, part.seq);
                 }
                 if parts.is_empty() {
@@ -476,14 +499,14 @@ impl LogIndex {
         (gone, floors.into_iter().collect())
     }
 
-    /// Floors with something below them.
-    fn floors(&self) -> Floors {
-        let is_above = |(shard, floor): &(&ShardId, &LogSeq)| {
+    /// The floors that a new segment begins with. Those with nothing below them are forgotten, unless segments are being dropped: the new
+    /// segment still lists these, and a crash can keep them in the log.
+    fn floors(&mut self, is_dropping: bool) -> Floors {
+        self.floors.retain(|shard, floor| {
             let oldest = self.shards.get(shard).and_then(VecDeque::front);
-            **shard == STATE_FILE || oldest.is_some_and(|part| part.seq <= **floor)
-        };
-        let floors = self.floors.iter().filter(is_above);
-        floors.map(|(&shard, &floor)| (shard, floor)).collect()
+            is_dropping || *shard == STATE_FILE || oldest.is_some_and(|part| part.seq <= *floor)
+        });
+        self.floors.iter().map(|(&shard, &floor)| (shard, floor)).collect()
     }
 }
 

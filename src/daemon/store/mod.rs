@@ -16,8 +16,8 @@
 //! What is promised: an append or checkpoint that returned is on the disk; one that did not return is there whole or
 //! not at all; every value is checked against a checksum that binds it to its place before it is handed out; a failed
 //! write or sync ends the handle, and nothing is retried on it; a store is never "started fresh" over an identity.
-//! redb's own pages are verified too (`verify`). What is not promised: damage to the very last write can look like a crash during that
-//! write, and is then taken for one.
+//! redb's own pages are verified too (`verify`). Damage to the log's last record looks like a crash during that write: the record is
+//! discarded, and the store is marked (`suspect`).
 //!
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
@@ -54,6 +54,8 @@ mod levels;
 mod loaded;
 pub mod log;
 mod log_file;
+#[cfg(test)]
+mod log_tests;
 mod memtable;
 mod merge;
 mod model;
@@ -78,6 +80,7 @@ mod snapshot;
 mod staging;
 mod state;
 mod summary;
+mod suspect;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -96,6 +99,7 @@ pub use slice::KeptSlice;
 pub use snapshot::SnapshotRows;
 pub use staging::{Stage, StageError, Staging};
 pub use state::{FileReader, Reads, Store};
+pub use suspect::mark_refused;
 pub use tables::is_guarded;
 pub use writer::{CheckpointJob, InstallJob, Merged, StateWriter};
 

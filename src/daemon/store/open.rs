@@ -18,6 +18,7 @@ use super::state::Store;
 use super::tables::File;
 use super::writer::{StateWriter, Written};
 use super::{FileKind, OpenError, merge, segments};
+use isx_core::recovery::Suspicion;
 use isx_core::state::{Recovered, StoreIdentity};
 use isx_protocol::codec;
 use isx_protocol::id::{ClusterId, NodeId};
@@ -218,14 +219,20 @@ pub(super) fn assemble(
         sizes,
     );
     let store = store.map_err(damaged)?;
-    Ok(Opened {
+    let is_suspect = expected.is_some() && log.has_discarded_tail();
+    let mut opened = Opened {
         identity,
         store,
         log: LogWriter::new(log, files.clone(), read.index, last_seq, appended),
         writer: StateWriter::new(state, files, staging, filters, readers, written, sizes),
         recovered,
         life,
-    })
+    };
+    // The first append overwrites the discarded record, so the marker must be durable before it.
+    if is_suspect {
+        opened.suspect(Suspicion::DiscardedTail)?;
+    }
+    Ok(opened)
 }
 
 /// Refuses files of which one is older than the other has recorded. Returns the state file's generation.

@@ -111,6 +111,7 @@ pub(super) struct Segments {
     unsealed: Vec<(u64, u64)>,
     /// All floors, as they were when it was opened.
     floors: BTreeMap<ShardId, LogSeq>,
+    has_discarded_tail: bool,
     content: Vec<u8>,
     blocks: Vec<u8>,
 }
@@ -142,6 +143,7 @@ impl Segments {
             at: None,
             unsealed: Vec::new(),
             floors: BTreeMap::new(),
+            has_discarded_tail: false,
             content: Vec::new(),
             blocks: Vec::new(),
         }
@@ -342,6 +344,7 @@ impl Segments {
                 End::Sealed(_) => {}
                 End::At(at) => {
                     self.check_nothing_behind(segment, at)?;
+                    self.has_discarded_tail |= self.has_record_start(segment, at, last)?;
                     self.unsealed.push((segment, at));
                     open_end = Some((segment, at, last));
                 }
@@ -349,6 +352,22 @@ impl Segments {
         }
         self.last = last;
         Ok(())
+    }
+
+    /// Whether [`Segments::read_all`] found the remains of a record behind the last whole one.
+    pub(super) fn has_discarded_tail(&self) -> bool {
+        self.has_discarded_tail
+    }
+
+    /// Whether the block begins like the record that follows log write `last`. Either its header or its content may be the damaged part.
+    fn has_record_start(&self, segment: u64, at: u64, last: LogSeq) -> Result<bool, Cause> {
+        let mut block = vec![0; BLOCK as usize];
+        if at + BLOCK <= self.room_of(segment) {
+            self.medium.read(self.position(&self.live[&segment], at), &mut block)?;
+        }
+        let follows = |next: LogSeq| next > last && next.0 - last.0 <= WRITES_PER_RECORD_MAX;
+        let content = postcard::from_bytes::<Record<()>>(&block[HEAD..]);
+        Ok(segment_in(&block) == segment || matches!(content, Ok(Record::Writes { last, .. }) if follows(last)))
     }
 
     /// A crash tears the last record. A good one behind a bad one means that the bad one was good, too.
@@ -565,129 +584,10 @@ const HEAD: usize = 16;
 pub(super) const FORMAT: u32 = 1;
 /// Of first blocks: they say whose the log is.
 const NO_SALT: u64 = 0;
+/// More than a group commit holds. It keeps stale bytes from passing for a record. Unit: log writes.
+const WRITES_PER_RECORD_MAX: u64 = 2_048;
 /// Buffers up to this stay. Unit: bytes.
 const BYTES_KEPT: usize = 1 << 20;
 
 #[cfg(test)]
-mod tests {
-    use std::sync::{Arc, Mutex};
-
-    use super::*;
-
-    /// Bytes in memory.
-    #[derive(Clone, Default)]
-    struct Memory(Arc<Mutex<Vec<u8>>>);
-
-    impl Medium for Memory {
-        fn places(&self) -> u32 {
-            (self.0.lock().unwrap().len() as u64 / self.place_bytes()) as u32
-        }
-
-        fn place_bytes(&self) -> u64 {
-            8 * BLOCK
-        }
-
-        fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-            into.copy_from_slice(&self.0.lock().unwrap()[at as usize..at as usize + into.len()]);
-            Ok(())
-        }
-
-        fn write(&mut self, at: u64, blocks: &[u8]) -> io::Result<()> {
-            assert_eq!(blocks.as_ptr().align_offset(BLOCK as usize), 0);
-            self.0.lock().unwrap()[at as usize..at as usize + blocks.len()].copy_from_slice(blocks);
-            Ok(())
-        }
-
-        fn add_place(&mut self) -> io::Result<()> {
-            let bytes = self.place_bytes() as usize;
-            let mut content = self.0.lock().unwrap();
-            let length = content.len() + bytes;
-            content.resize(length, 0);
-            Ok(())
-        }
-    }
-
-    fn append(log: &mut Segments, number: u64, length: usize, gone: Vec<u64>) -> u64 {
-        let record = Record::Writes {
-            last: LogSeq(number),
-            gone,
-            floors: Vec::new(),
-            batches: vec![number as u8; length],
-        };
-        log.append(&record, Vec::new).expect("written")
-    }
-
-    /// The numbers and lengths of all records that are found.
-    fn found(memory: &Memory) -> Result<Vec<(u64, usize)>, Fault> {
-        let copy = Memory(Arc::new(Mutex::new(memory.0.lock().unwrap().clone())));
-        let (mut log, mut records) = (Segments::open(Box::new(copy))?, Vec::new());
-        log.read_all(|_, record: Record<Vec<u8>>| {
-            if let Record::Writes { last, batches, .. } = record {
-                assert!(batches.iter().all(|&byte| byte == last.0 as u8));
-                records.push((last.0, batches.len()));
-            }
-            Ok(())
-        })?;
-        Ok(records)
-    }
-
-    /// Records of all lengths, some over several places; a segment goes now and then, and its room is used again.
-    fn written() -> (Memory, Vec<(u64, usize)>) {
-        let (memory, owner) = (
-            Memory::default(),
-            StoreIdentity {
-                cluster: ClusterId(1),
-                node: NodeId(2),
-                store_id: 3,
-            },
-        );
-        let mut log = Segments::create(Box::new(memory.clone()), owner).expect("made");
-        let (mut records, mut segments) = (Vec::new(), Vec::new());
-        for number in 1..=40 {
-            let length = [10, 5_000, 100, 60_000, 4_080, 0][number as usize % 6];
-            let gone: Vec<u64> = match segments.first() {
-                Some(&first) if number % 5 == 0 && first != log.newest() => vec![first],
-                _ => Vec::new(),
-            };
-            segments.retain(|segment| !gone.contains(segment));
-            records.retain(|(segment, _)| !gone.contains(segment));
-            let segment = append(&mut log, number, length, gone);
-            if segments.last() != Some(&segment) {
-                segments.push(segment);
-            }
-            records.push((segment, (number, length)));
-        }
-        (memory, records.into_iter().map(|(_, record)| record).collect())
-    }
-
-    #[test]
-    fn what_was_appended_is_found() {
-        let (memory, records) = written();
-        assert_eq!(found(&memory).expect("whole"), records);
-        assert!(records.len() < 40, "some are gone");
-    }
-
-    /// Whichever block is damaged: that is told, or nothing is missing but the last record, as after a crash.
-    #[test]
-    fn a_damaged_block_never_hides_what_was_synced() {
-        let (memory, records) = written();
-        let length = memory.0.lock().unwrap().len();
-        let (mut told, mut whole, mut torn) = (0, 0, 0);
-        for block in 0..length / BLOCK as usize {
-            let at = block * BLOCK as usize + block % 24;
-            memory.0.lock().unwrap()[at] ^= 0x10;
-            match found(&memory) {
-                Err(_) => told += 1,
-                Ok(found) if found == records => whole += 1,
-                Ok(found) => {
-                    // What that one let go is there again, and counts no more.
-                    let is_all = found.ends_with(&records[..records.len() - 1]);
-                    assert!(is_all, "block {block}: {found:?}");
-                    torn += 1;
-                }
-            }
-            memory.0.lock().unwrap()[at] ^= 0x10;
-        }
-        assert!(told > 20 && whole > 5 && torn == 1, "{told} {whole} {torn}");
-    }
-}
+mod tests;

@@ -170,6 +170,16 @@ impl SimDisk {
         }
     }
 
+    /// Flips one bit, chosen by `chance`, of the log's latest write. The same `chance` flips it back.
+    pub fn damage_log_tail(&self, chance: u64) {
+        if let Some(Medium::Sectors(sectors)) = self.lock().as_ref().map(|pair| &pair.log) {
+            let mut bytes = sectors.lock();
+            // Every record is at least this long; its header takes 16 bytes.
+            let at = bytes.last_write + chance as usize % 21;
+            bytes.live[at] ^= 1 << (mix(chance) % 8);
+        }
+    }
+
     /// Flips one bit, chosen by `chance`, of the rows in the state file; says which. Of a modelled disk only: elsewhere a
     /// bit may be anything.
     pub fn flip_row(&self, chance: u64) -> Option<String> {
@@ -327,6 +337,8 @@ struct Bytes {
     live: Vec<u8>,
     length: usize,
     synced_length: usize,
+    /// Where the latest write began.
+    last_write: usize,
     /// Sector -> all contents since the last sync, the synced one first.
     unsynced: BTreeMap<usize, Vec<[u8; SECTOR_BYTES]>>,
     switch: Switch,
@@ -505,6 +517,7 @@ impl StorageBackend for Backend {
         }
         bytes.remember(start / SECTOR_BYTES, end.div_ceil(SECTOR_BYTES));
         bytes.live[start..end].copy_from_slice(data);
+        bytes.last_write = start;
         Ok(())
     }
 

@@ -117,7 +117,7 @@ pub(super) fn staged(store: &Store, shard: ShardId, rows: &[(Bytes, Bytes)]) -> 
 }
 
 /// With a segment for each log write: these have room for one block.
-fn disks() -> [SimDisk; 2] {
+pub(super) fn disks() -> [SimDisk; 2] {
     [SimDisk::modelled(), SimDisk::redb()].map(|disk| disk.with_segments_of(16 << 10))
 }
 
@@ -924,7 +924,8 @@ impl World {
             .iter()
             .map(|meta| (meta.shard.id, meta.clone()))
             .collect::<BTreeMap<_, _>>();
-        let rows = rows(&self.opened.store).into_iter().collect::<BTreeMap<_, _>>();
+        let mut rows = rows(&self.opened.store).into_iter().collect::<BTreeMap<_, _>>();
+        rows.remove(&isx_core::recovery::Suspicion::key());
 
         let mut why = Vec::new();
         let mut matched = None;
