@@ -19,6 +19,8 @@
 //! disk n2 step                  n2's held disk does its oldest log write
 //! space n2 full | free          n2's disk has less room than its reserve | enough
 //! crash n2    restart n2
+//! damage n2                     a bit flips in the last log record of n2, which is down
+//! findings                      what the nodes report about their recovery
 //! upgrade n2                    n2 has another version at its next start
 //! disconnect n2 n1              n2 hears that its connection to n1 has broken
 //! ask n1 service NAME | drop NAME | user NAME | users | label n2 NAME | history s-9 | join s-1 s-2 | leave n2 | replicas 5 | ops
@@ -124,6 +126,8 @@ impl Runner {
             ["upgrade", at] => self.world.upgrade(node(at)?),
             ["disconnect", at, peer] => self.world.disconnect(node(at)?, node(peer)?),
             ["crash", at] => self.world.crash_by_hand(node(at)?),
+            ["damage", at] => self.world.damage_by_hand(node(at)?),
+            ["findings"] => return Ok(self.world.recovery_findings()),
             ["restart", at] => self.world.start_by_hand(node(at)?),
             ["answer", among, ms, ..] => {
                 let among = among.split(',').map(node).collect::<Result<Vec<_>, _>>()?;

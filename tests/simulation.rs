@@ -326,6 +326,21 @@ fn each_kind_of_fault_is_survived() {
     assert!(reports.iter().all(|report| report.faults > 0));
 }
 
+/// A node that has lost a synced record forms a majority with one that lags. No committed entry is replaced, and no operator is needed.
+#[test]
+fn a_damaged_last_record_loses_no_write() {
+    let (reports, failures) = sweep("a_damaged_last_record_loses_no_write", seeds(12), |seed| {
+        kinds::Kind::Tails.run(options(seed, variable("ISX_SIM_SECS", 20)))
+    });
+    let damaged: u64 = reports
+        .iter()
+        .filter_map(|report| report.struck.get(&Fault::DamagedTail))
+        .sum();
+    println!("{damaged} damaged records in {} runs", reports.len());
+    assert!(failures.is_empty(), "{failures:?} failed");
+    assert!(reports.len() == 1 || damaged > 0);
+}
+
 /// Demands that some seed finds the bug, and that what it breaks is one of `properties`.
 fn finds(bug: PlantedBug, plan: Plan, properties: &[Property]) {
     finds_among(bug, plan, 3, properties);

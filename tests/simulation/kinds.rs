@@ -38,10 +38,12 @@ pub enum Kind {
     Sick,
     /// The keys of both services are hashed.
     Hashed,
+    /// The last log record is damaged or torn while other nodes lag or crash.
+    Tails,
 }
 
 impl Kind {
-    pub const ALL: [Kind; 17] = [
+    pub const ALL: [Kind; 18] = [
         Kind::Sleepers,
         Kind::Laggards,
         Kind::Forsaken,
@@ -59,6 +61,7 @@ impl Kind {
         Kind::Visits,
         Kind::Loss,
         Kind::Hashed,
+        Kind::Tails,
     ];
 
     /// The usual run of a seed, made one of this kind.
@@ -135,6 +138,21 @@ impl Kind {
                     ..usual
                 }
             }
+            Kind::Tails => Options {
+                nodes: [3, 3, 4, 5][seed as usize % 4],
+                hurries: seed.is_multiple_of(3),
+                plan: Some(Plan {
+                    gap_max: Span::secs(3),
+                    length_max: Span::millis(1_500),
+                    kinds: [
+                        [Fault::DamagedTail; 4],
+                        [Fault::PowerCut, Fault::Crash, Fault::Isolate, Fault::SlowDisk],
+                    ]
+                    .concat(),
+                    ..Plan::drawn(seed)
+                }),
+                ..usual
+            },
             Kind::Faults => usual,
             Kind::Hashed => Options {
                 hashed: true,

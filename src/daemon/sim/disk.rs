@@ -1,5 +1,5 @@
 //! What survives a crash: the disk of one machine, as the store makes it.
-use isx_core::state::StoreIdentity;
+use isx_core::state::{LogSeq, StoreIdentity};
 use isx_store::{OpenError, Opened, SimDisk, SimFile, StoreIdentityCheck};
 
 /// What the files are made of.
@@ -53,6 +53,19 @@ impl Media {
     /// A bit of a row goes bad; says which.
     pub fn rot(&self, chance: u64) -> Option<String> {
         self.disk.flip_row(chance)
+    }
+
+    /// Damages the log's last record, if the store then still opens and ends at write `keep` or later.
+    pub fn damage_tail(&self, chance: u64, keep: LogSeq) -> bool {
+        let trial = self.disk.image();
+        trial.damage_log_tail(chance);
+        let opens = trial
+            .open(self.check)
+            .is_ok_and(|opened| opened.recovered.last_seq >= keep);
+        if opens {
+            self.disk.damage_log_tail(chance);
+        }
+        opens
     }
 
     /// A planted bug: checksums are not looked at.

@@ -88,6 +88,9 @@ faults! {
         Laggard,
         /// A node gets requests from clients and peers that have no right to them.
         Forgery,
+        /// One node falls behind, all others crash, and the last synced log record of one of them is damaged. The two with incomplete
+        /// logs return first.
+        DamagedTail,
     }
 }
 

@@ -282,6 +282,7 @@ impl fmt::Display for BriefRaft<'_> {
             MessageType::MsgRequestPreVoteResponse => write!(f, "would vote: {answer}"),
             MessageType::MsgHeartbeat => write!(f, "heartbeat, commit {commit}"),
             MessageType::MsgHeartbeatResponse => f.write_str("heartbeat answered"),
+            MessageType::MsgHup => f.write_str("recovery probe"),
             MessageType::MsgTimeoutNow => f.write_str("lead now"),
             MessageType::MsgSnapshot => {
                 let index = snapshot.as_ref().map_or(0, |snapshot| snapshot.metadata.index);

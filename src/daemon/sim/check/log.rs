@@ -161,6 +161,21 @@ impl Log {
         }
     }
 
+    /// A node that is down has lost a synced record. What its shards have committed must survive all the same.
+    pub fn damaged(&mut self, node: NodeId) {
+        for (_, progress) in self.of(node) {
+            let applied = progress.durable.applied;
+            progress.older_term = progress.older_term.max(progress.durable.term);
+            progress.durable = Durable {
+                applied,
+                committed: applied,
+                last_index: applied,
+                ..Durable::default()
+            };
+        }
+        self.crashed(node, &[]);
+    }
+
     /// The committed index that a restart of the node would find.
     pub fn durable_commit(&self, node: NodeId, shard: ShardId) -> u64 {
         self.replicas

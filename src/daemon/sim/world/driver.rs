@@ -201,6 +201,7 @@ impl World {
                 }
                 Effect::Checkpoint { replicas } => {
                     self.judges.destroy(&replicas);
+                    self.witness_logs();
                     let Some(process) = &mut self.machines[machine].process else {
                         return Ok(());
                     };
@@ -269,6 +270,9 @@ impl World {
                     if let CoreEvent::Stalled { .. } = &event {
                         // It would be replaced, and the fault that caused it would stay hidden.
                         return Err(Violation::new(Property::CatchUp, format!("{event} (on {id})")));
+                    }
+                    if matches!(&event, CoreEvent::Damage { why, .. } if why.starts_with("WRITES_LOST")) {
+                        return Err(Violation::new(Property::Log, format!("{event} (on {id})")));
                     }
                     if let CoreEvent::Quarantined { .. } = &event {
                         self.judge_damage(id, &event)?;

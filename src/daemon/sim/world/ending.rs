@@ -158,6 +158,9 @@ impl World {
             (!world.clients[janitor].is_quiet()).then(|| String::from("the janitor is busy"))
         })?;
         self.run_until(Property::CatchUp, BACK, World::laggard)?;
+        self.run_until(Property::CatchUp, COMPARED, |world| {
+            (!world.recovering().is_empty()).then(|| world.recovery_findings().join("\n"))
+        })?;
         Ok(())
     }
 

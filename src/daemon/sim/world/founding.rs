@@ -220,6 +220,7 @@ impl World {
             next_copy: 0,
             counts: Counts::default(),
             losing: false,
+            tails: Default::default(),
             lost: None,
             sick: Sick::default(),
             stragglers: Default::default(),

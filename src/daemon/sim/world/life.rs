@@ -34,6 +34,10 @@ impl World {
             owner.media.trust();
         }
         let mut opened = owner.media.open().map_err(|error| bad("its store", &error))?;
+        // The operator knows that a voter will not return.
+        if self.lost.is_some() || self.tails.is_loss_accepted {
+            opened.accept_loss().map_err(|error| bad("its marker", &error))?;
+        }
         let clock = owner.clock.read(now);
         let mut effects = Effects::new();
         let mut config = owner.config.clone();

@@ -46,7 +46,7 @@ impl World {
         let pause = Span::millis(self.fault_rng.u64(10..4_000));
         let (comes_back, leaves) = (self.fault_rng.u32(..3) > 0, self.fault_rng.u32(..3) == 0);
         self.losing = false;
-        let can_go = !self.is_healed && self.can_be_lost(machine);
+        let can_go = !self.is_healed && self.can_be_lost(machine) && self.recovering().is_empty();
         let store_id = self.fault_rng.u128(1..);
         let owner = &mut self.machines[machine];
         owner.held_down = owner.held_down.saturating_sub(1);

@@ -84,6 +84,28 @@ impl World {
         self.pump()
     }
 
+    /// Flips a bit in the last log record of a node that is down.
+    pub fn damage_by_hand(&mut self, node: NodeId) -> Result<(), Violation> {
+        match self.damage_log(self.machine_of(node)?) {
+            true => Ok(()),
+            false => Err(Violation::new(Property::Calm, "a checkpoint has recorded that write")),
+        }
+    }
+
+    /// What the running nodes report about their recovery.
+    pub fn recovery_findings(&self) -> Vec<String> {
+        let of = |machine: &crate::machine::Machine| {
+            let findings = machine
+                .process
+                .iter()
+                .flat_map(|process| process.node.recovery_findings());
+            findings
+                .map(|finding| format!("{} {finding}", machine.id))
+                .collect::<Vec<_>>()
+        };
+        self.machines.iter().flat_map(of).collect()
+    }
+
     /// A node's disk takes writes and does not do them, or does all it has taken.
     pub fn hold_disk(&mut self, node: NodeId, held: bool) -> Result<(), Violation> {
         let machine = self.machine_of(node)?;

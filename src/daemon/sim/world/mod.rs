@@ -6,7 +6,7 @@
 //! | `options.rs`, `founding.rs`, `ending.rs` | what a run is like, how it begins, how it ends and is judged |
 //! | `life.rs`, `driver.rs`, `storage.rs`, `copying.rs` | a process: its start and end, its rounds and effects, its disk, its snapshots |
 //! | `callers.rs` | requests of clients, and their answers |
-//! | `trouble.rs`, `sick.rs`, `loss.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
+//! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
@@ -53,6 +53,7 @@ mod quorum;
 mod sick;
 mod storage;
 mod stragglers;
+mod tail;
 mod trouble;
 mod views;
 mod visits;
@@ -109,6 +110,7 @@ pub struct World {
     next_copy: u64,
     /// A machine is about to be lost.
     losing: bool,
+    tails: tail::Tails,
     /// The machine that was lost for good.
     lost: Option<Loss>,
     sick: Sick,

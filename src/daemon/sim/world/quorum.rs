@@ -45,6 +45,7 @@ impl World {
             self.crash(machine, true);
             self.machines[machine].held_down += 1;
         }
+        self.accept_losses();
         self.run_to(last)?;
         let until = self.schedule.now() + BACK;
         let shards = self

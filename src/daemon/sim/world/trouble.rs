@@ -18,6 +18,10 @@ pub(super) enum Relief {
     Space(usize),
     Fast(usize),
     Lose(usize),
+    DamageTail {
+        victim: usize,
+        laggard: usize,
+    },
     /// A process restarts at once, and its connection to one peer takes longer.
     Blink {
         machine: usize,
@@ -55,7 +59,7 @@ impl World {
         self.trace.line(now, || format!("--- {kind:?} at {id} for {length}"));
         let may_miss = matches!(
             kind,
-            Fault::Rot | Fault::Wipe | Fault::ReorderedWrites | Fault::FailedSync
+            Fault::Rot | Fault::Wipe | Fault::ReorderedWrites | Fault::FailedSync | Fault::DamagedTail
         );
         if !may_miss && self.machines[machine].process.is_some() {
             self.counts.took_effect(kind);
@@ -231,6 +235,7 @@ impl World {
                     format!("{id} rots: {}", told.as_deref().unwrap_or("nothing there"))
                 });
             }
+            Fault::DamagedTail => self.begin_tail_damage(machine, other, length),
             Fault::Wipe => self.begin_loss(machine),
             Fault::Forgery => self.schedule.after(Span(0), Event::Forge { machine }),
             Fault::Laggard => self.leave_behind(self.directory_leader().unwrap_or(machine), length),
@@ -311,6 +316,7 @@ impl World {
                 let down = Span::millis(self.fault_rng.u64(20..250));
                 self.schedule.after(down, Event::Start { machine });
             }
+            Relief::DamageTail { victim, laggard } => self.damage_tail(victim, laggard),
             Relief::Lose(machine) => self.lose(machine),
             Relief::Mend(cuts) => {
                 for (from, to) in cuts {

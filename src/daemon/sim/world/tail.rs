@@ -1,0 +1,110 @@
+//! `Fault::DamagedTail`, and the operator who ends a recovery that waits for a dead voter.
+use std::collections::BTreeMap;
+
+use super::quorum::has_majority_without;
+use super::trouble::Relief;
+use super::{Event, World};
+use crate::fault::Fault;
+use isx_core::state::LogSeq;
+use isx_core::time::Span;
+
+#[derive(Debug, Default)]
+pub(super) struct Tails {
+    /// How far each machine's log was synced when any node last began a checkpoint. Peers refuse a shorter log, and `Fault::Wipe` covers
+    /// refused nodes.
+    witnessed: BTreeMap<usize, LogSeq>,
+    /// The machine that was damaged last. A second damage before it has recovered could hit the last sound copy of a write.
+    victim: Option<usize>,
+    /// The operator runs `isxd accept-loss` before each start.
+    pub(super) is_loss_accepted: bool,
+}
+
+impl World {
+    pub(super) fn begin_tail_damage(&mut self, victim: usize, laggard: usize, lag: Span) {
+        if self.machines.iter().all(|machine| machine.process.is_some()) && self.recovering().is_empty() {
+            self.crash(laggard, false);
+            self.schedule
+                .after(lag, Event::Relief(Relief::DamageTail { victim, laggard }));
+        }
+    }
+
+    pub(super) fn damage_tail(&mut self, victim: usize, laggard: usize) {
+        let is_sound = |machine: usize| {
+            self.machines[machine]
+                .process
+                .as_ref()
+                .is_some_and(|process| !process.node.is_recovering())
+        };
+        let id = self.machines[victim].id;
+        let has_copies = self
+            .judges
+            .cover
+            .shards()
+            .all(|shard| has_majority_without(shard, &[id]));
+        let has_recovered = self.tails.victim.is_none_or(|last| last == laggard || is_sound(last));
+        if self.is_healed || !is_sound(victim) || !has_copies || !has_recovered {
+            return self.schedule.after(Span(0), Event::Start { machine: laggard });
+        }
+        if let Some(process) = &mut self.machines[victim].process {
+            process.log_writing.clear();
+        }
+        // A connection ends with its process, but simulated frames outlive it.
+        self.schedule.leap(
+            Span(0),
+            |event| !matches!(event, Event::Frame { from, .. } if *from == victim),
+        );
+        for machine in 0..self.machines.len() {
+            self.crash(machine, true);
+            let down = if [victim, laggard].contains(&machine) {
+                10..300
+            } else {
+                300..2_500
+            };
+            let down = Span::millis(self.fault_rng.u64(down));
+            self.schedule.after(down, Event::Start { machine });
+        }
+        self.damage_log(victim);
+    }
+
+    /// Returns false if a checkpoint proves that the last record was synced: the node would not start, or would be refused.
+    pub(super) fn damage_log(&mut self, victim: usize) -> bool {
+        let witnessed = self.tails.witnessed.get(&victim).copied().unwrap_or_default();
+        let machine = &self.machines[victim];
+        let is_damaged = machine.media.damage_tail(self.fault_rng.u64(..), witnessed);
+        if is_damaged {
+            self.tails.victim = Some(victim);
+            self.judges.log.damaged(machine.id);
+            self.counts.took_effect(Fault::DamagedTail);
+            self.trace.line(self.schedule.now(), || {
+                format!("{} has a damaged last log record", machine.id)
+            });
+        }
+        is_damaged
+    }
+
+    pub(super) fn witness_logs(&mut self) {
+        let machines = self.machines.iter().enumerate();
+        let synced = machines.filter_map(|(number, machine)| Some((number, machine.process.as_ref()?.persisted)));
+        self.tails.witnessed.extend(synced);
+    }
+
+    /// Running machines whose log may be incomplete.
+    pub(super) fn recovering(&self) -> Vec<usize> {
+        let is_recovering = |machine: &usize| {
+            self.machines[*machine]
+                .process
+                .as_ref()
+                .is_some_and(|process| process.node.is_recovering())
+        };
+        (0..self.machines.len()).filter(is_recovering).collect()
+    }
+
+    /// The operator gives up on the nodes that are down, and restarts those that wait for them.
+    pub(super) fn accept_losses(&mut self) {
+        self.tails.is_loss_accepted = true;
+        for machine in self.recovering() {
+            self.crash(machine, false);
+            self.schedule.after(Span(0), Event::Start { machine });
+        }
+    }
+}
