@@ -106,6 +106,21 @@ No isxd may run on the directory. What a crash left open is repaired, as a start
 written. Entities are those of the last entry that this node knows to be committed. --assume-committed \
 applies the entries behind it too: the lost nodes may have acknowledged them, or replaced them.")]
     Inspect(Inspect),
+    /// Let a stopped node vote although its log may lack acknowledged writes
+    #[command(after_help = "\
+Example:
+  isxd accept-loss --yes --config /etc/isx/isxd.toml
+
+A node that discards the last record of its log waits for the other voters of its shards (`isxctl health \
+LOG_RECOVERING`). Use this command only if one of them will never return. Stop the node first, and start it \
+afterwards. Acknowledged writes that only the missing voter holds are lost.")]
+    AcceptLoss {
+        #[command(flatten)]
+        file: ConfigFile,
+        /// Confirm that acknowledged writes may be lost
+        #[arg(long, required = true)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -247,6 +262,18 @@ fn run(command: Command) -> Result<(), RunError> {
                 "{} may start for the first time with {}\nnext   isxd run --config {}\n",
                 config.name,
                 config.data_dir.display(),
+                file.config.display()
+            ))
+        }
+        Command::AcceptLoss { file, yes: _ } => {
+            let config = Config::load(&file.config)?;
+            let outcome = match isx::daemon::accept_loss(&config)? {
+                true => "will vote with its log as it is",
+                false => "was not waiting for other voters: there is no loss to accept",
+            };
+            answer(&format!(
+                "{} {outcome}\nnext   isxd run --config {}\n",
+                config.name,
                 file.config.display()
             ))
         }

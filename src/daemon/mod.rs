@@ -72,3 +72,22 @@ pub fn init_data(config: &Config, never_started: bool) -> Result<(), RunError> {
         source,
     })
 }
+
+/// Lets a stopped node vote with its log as it is, although that may lack acknowledged writes. Returns whether the node was waiting for
+/// other voters.
+pub fn accept_loss(config: &Config) -> Result<bool, RunError> {
+    let expected = isx_store::StoreIdentityCheck {
+        cluster: config.cluster,
+        node: config.node,
+        create: None,
+    };
+    let path = &config.data_dir;
+    let mut opened = isx_store::open(path, expected).map_err(|source| inspect::InspectError::Open {
+        path: path.clone(),
+        source: Box::new(source),
+    })?;
+    opened.accept_loss().map_err(|error| RunError::Write {
+        path: path.clone(),
+        source: std::io::Error::other(error),
+    })
+}

@@ -23,6 +23,9 @@ use isx_store::{CheckpointJob, InstallJob, LogWriter, Merged, StateWriter, Trim,
 /// Most writes that go into one commit: bounds how long the first of them waits.
 const COMMIT_WRITES_MAX: usize = 1024;
 
+/// A busy log needs no closing record, and a trickle of writes pays for at most two a second.
+const CLOSE_TAIL_AFTER: Duration = Duration::from_millis(500);
+
 /// Between two pieces of a merge, each some milliseconds of work: it takes a tenth of a core, and the log hardly feels it.
 const MERGE_REST: Duration = Duration::from_millis(40);
 
@@ -163,7 +166,7 @@ fn write_log(
     sync_delay_ms: &AtomicU64,
 ) -> Result<(), WriteError> {
     let mut batches: Vec<(LogSeq, LogBatch)> = Vec::new();
-    while let Ok(first) = jobs.recv() {
+    while let Some(first) = next_log_job(&mut log, jobs)? {
         let mut trims = Vec::new();
         let mut take = |job, batches: &mut Vec<_>| match job {
             LogJob::Append(more) => batches.extend(more),
@@ -200,6 +203,17 @@ fn write_log(
         }
     }
     Ok(())
+}
+
+/// Waits for a job; `None` when the node stops. Closes the log's tail when the node is idle or stops.
+fn next_log_job(log: &mut LogWriter, jobs: &Receiver<LogJob>) -> Result<Option<LogJob>, WriteError> {
+    if log.is_tail_open()
+        && let Ok(job) = jobs.recv_timeout(CLOSE_TAIL_AFTER)
+    {
+        return Ok(Some(job));
+    }
+    log.close_tail()?;
+    Ok(jobs.recv().ok())
 }
 
 fn write_state(

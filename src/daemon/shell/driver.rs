@@ -341,6 +341,9 @@ impl Driver {
             }
             Report::Refused(why) => {
                 tracing::error!("a peer does not accept this node: {why}");
+                if let Err(error) = isx_store::mark_refused(&self.shared.config.data_dir) {
+                    tracing::error!("the refusal is not recorded: {error}");
+                }
                 self.ended = Some(StopReason::Refused(why));
             }
             Report::Stop { at_once: true } => self.ended = Some(StopReason::Asked),

@@ -24,6 +24,9 @@ pub(super) struct Replay {
 
 impl Replay {
     pub(super) fn new(node: &mut Node) -> Self {
+        for finding in node.recovery_findings() {
+            tracing::warn!(event = "recovery", "{finding}");
+        }
         node.set_turn_bytes(TURN_BYTES_MIN);
         let now = Instant::now();
         Self {
