@@ -1,6 +1,7 @@
 //! What an operator sees of real nodes with known faults and a known load.
 mod faults;
 mod place;
+mod recovery;
 mod tree;
 
 use place::{Place, items};

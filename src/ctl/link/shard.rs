@@ -150,6 +150,7 @@ impl Cluster {
         for replica in shard.replicas.iter().filter(|replica| replica.role.votes()) {
             voters += 1;
             match of(replica) {
+                Said::Copy(copy) if matches!(copy.state.as_str(), "recovering" | "diverged") => {}
                 Said::Copy(_) => up += usize::from(!shard.is_quarantined(replica.id)),
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,

@@ -2,7 +2,14 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 33] = [
+pub(crate) const CODES: [(&str, &str); 38] = [
+    (
+        "WRITES_LOST",
+        "A shard elected a leader that lacks committed entries, so acknowledged writes are missing from it. The cause is an older disk \
+         image that no peer could recognise, or `isxd accept-loss`. The replica that noticed has stopped and keeps its data. Stop its \
+         node, export its entities with `isxd inspect`, and write again what the cluster lacks. Then replace the node: \
+         `isxctl node replace`. If the shard has no quorum left, export from each of its nodes and import into a new cluster.",
+    ),
     (
         "REPLICAS_DIFFER",
         "The copies of a shard hold different rows and no majority of them agrees, so nobody can say which is right. Nothing \
@@ -26,6 +33,30 @@ pub(crate) const CODES: [(&str, &str); 33] = [
         "A copy is damaged or differs from most others of its shard. It serves nothing and is not counted on; once the other \
          copies have been read from end to end it is removed and made again under a new id, without a hand. If it comes \
          back, look at that node's disk and memory.",
+    ),
+    (
+        "LOG_RECOVERING",
+        "A node's log may lack writes that the node acknowledged, usually because a power cut tore its last record. Its replicas take \
+         part again when the other voters have answered, because one of those may hold the only sound copy. Start the nodes that the \
+         finding names; the rest is automatic. If one of them will never return, stop the recovering node, run `isxd accept-loss --yes` \
+         on its host, and start it again. Writes that only the missing node holds are then lost.",
+    ),
+    (
+        "LOG_UNVERIFIED",
+        "A node's log may lack its last writes, and some of its shards have no other voter to restore them from. A write that a power cut \
+         tore was never acknowledged, so nothing is lost in that case. If there was no power cut, check the disk and the last writes to \
+         those shards. The finding expires after an hour, or with a restart.",
+    ),
+    (
+        "LOG_RECOVERED",
+        "A node started with a log that may have lacked its last writes, and has caught up with the other voters. After a power cut this \
+         needs no action; otherwise check the node's disk. This is a note. It expires after an hour, or with a restart.",
+    ),
+    (
+        "VERIFY_INCOMPLETE",
+        "Two comparisons of a shard's replicas in a row ended without the answer of a running node. Damage on that node can go unnoticed, \
+         and a quarantined replica is not replaced until a comparison completes. Check the node's disk with `isxctl doctor`. The leader \
+         retries automatically; `isxctl shard verify` retries at once.",
     ),
     (
         "SHARD_NO_QUORUM",
@@ -176,6 +207,9 @@ pub(crate) const CODES: [(&str, &str); 33] = [
         "Something that a node found out about itself; its own words say what.",
     ),
 ];
+
+/// Findings of a node about lost or unverified data. Their explanation is the next step.
+pub(crate) const OF_RECOVERY: [&str; 4] = ["WRITES_LOST", "LOG_RECOVERING", "LOG_UNVERIFIED", "VERIFY_INCOMPLETE"];
 
 /// Findings that nodes report as waits under another word.
 pub(crate) const AS_WAITS: [(&str, WaitCode); 7] = [

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use super::{shards, waits};
 use crate::exit;
 use crate::link::{Amount, Cluster};
-use crate::render::advice::CODES;
+use crate::render::advice::{CODES, OF_RECOVERY};
 use crate::render::shell::{Typed, command};
 use crate::render::table::Listing;
 use crate::render::text::{span, timestamp};
@@ -134,7 +134,14 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
     ];
     const OF_CERTIFICATES: [&str; 2] = ["CERTIFICATE_ENDS", "CERTIFICATE_FILES"];
     let begins = |code: &&&str| text.starts_with(**code);
-    if text.starts_with("disk nearly full") {
+    if let Some(code) = OF_RECOVERY.iter().chain(&["LOG_RECOVERED"]).find(begins) {
+        let severity = match *code {
+            "WRITES_LOST" => Severity::Critical,
+            "LOG_RECOVERED" => Severity::Note,
+            _ => Severity::Warn,
+        };
+        (code, severity, command!("isxctl health {}", code))
+    } else if text.starts_with("disk nearly full") {
         ("DISK_FULL", Severity::Critical, "make room on its disk".to_owned())
     } else if text.starts_with("disk slow") {
         ("DISK_SLOW", Severity::Warn, command!("isxctl node show {}", name))

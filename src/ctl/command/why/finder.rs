@@ -7,6 +7,7 @@ use crate::command::shard::view::{bounds, service_of};
 use crate::link::traffic::{Heat, Load, per_second};
 use crate::link::{Cluster, ShardHealth, find_node, membership};
 use crate::operation::view::in_short;
+use crate::render::advice::OF_RECOVERY;
 use crate::render::advice::wait_of;
 use crate::render::shell::command;
 use crate::render::text::{counted, named, span, timestamp};
@@ -184,6 +185,10 @@ impl<'a> Finder<'a> {
             for (code, text) in findings.filter_map(|text| text.split_once(' ')) {
                 if code.starts_with("CERTIFICATE_") && !text.starts_with("client ") {
                     causes.push(Cause::new(code, &name, format!("says: {text}")).next("isxctl cert status".to_owned()));
+                } else if OF_RECOVERY.contains(&code) {
+                    causes.push(
+                        Cause::new(code, &name, format!("says: {text}")).next(command!("isxctl health {}", code)),
+                    );
                 }
             }
             causes
