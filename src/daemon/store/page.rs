@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use twox_hash::XxHash3_128;
 
+const FORMAT: u8 = 3;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 /// The smallest page, and the room of the header. Unit: bytes.
@@ -56,7 +57,7 @@ impl Header {
     pub(super) fn parse(header: &[u8; HEADER_BYTES]) -> Option<Self> {
         let (primary, is_two_phase) = (usize::from(header[9] & 1), header[9] & 4 != 0);
         let (slot, checksum) = header[64 + 128 * primary..][..128].split_last_chunk()?;
-        let is_whole = slot[0] == 3 && XxHash3_128::oneshot(slot) == u128::from_le_bytes(*checksum);
+        let is_whole = slot[0] == FORMAT && XxHash3_128::oneshot(slot) == u128::from_le_bytes(*checksum);
         let root = |flag: usize, at| Link::at(slot, at, at + 8).filter(|_| slot[flag] != 0);
         (is_two_phase && is_whole).then_some(Self {
             roots: [root(1, 8), root(2, 40)],
@@ -74,6 +75,30 @@ impl Header {
             (before + (index << order)).saturating_mul(PAGE_BYTES),
             PAGE_BYTES << order,
         )
+    }
+}
+
+/// Fails unless a header names the format and the page size that this module parses.
+pub(super) fn check_format(header: &[u8]) -> Result<(), String> {
+    let (Some(page_bytes), Some(&first), Some(&second)) = (number(header, 12), header.get(64), header.get(192)) else {
+        return Err(format!("unknown redb header of {} bytes", header.len()));
+    };
+    // Each of the two commit slots names a format.
+    let format = if first == FORMAT { second } else { first };
+    if format == FORMAT && page_bytes as u64 == PAGE_BYTES {
+        return Ok(());
+    }
+    Err(format!(
+        "unknown redb file format {format} with pages of {page_bytes} bytes: isx verifies only format {FORMAT} with pages of \
+         {PAGE_BYTES} bytes"
+    ))
+}
+
+/// Whether a range of the file can be the header or one page.
+pub(super) fn is_one_page(offset: u64, length: u64) -> bool {
+    match offset {
+        0 => length <= PAGE_BYTES,
+        _ => offset.is_multiple_of(PAGE_BYTES) && length >= PAGE_BYTES && length.is_power_of_two(),
     }
 }
 

@@ -226,6 +226,7 @@ impl StorageBackend for Watched {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        Verifier::check_write(offset, data)?;
         self.0.backend.write(offset, data)?;
         if self.1.note(offset, data) {
             self.0.note_rows(offset, data);

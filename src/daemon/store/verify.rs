@@ -8,6 +8,7 @@
 //! * A page that this process wrote must come back as it was written.
 //! * A leaf of blocks needs only a sound layout, and so does a leaf of filters from before the start. Their values have checksums, a missing block
 //!   is noticed, and a damaged block should cost one replica instead of the node.
+//! * An unknown file format or page size is an error, whether the file has it or redb is about to write it.
 //!
 //! A page that fails is an I/O error, after which redb refuses the file. Memory holds one entry per page that is not such a leaf.
 use std::collections::BTreeMap;
@@ -47,6 +48,10 @@ impl Verifier {
         if length >= HEADER_BYTES as u64 {
             file.read(0, &mut header)?;
         }
+        // Anything else is a new file, or one that redb refuses.
+        if header.starts_with(b"redb") {
+            page::check_format(&header).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?;
+        }
         let (header, mut pages) = (Header::parse(&header), BTreeMap::new());
         if let Some(header) = &header {
             let mut walk = Walk {
@@ -66,6 +71,7 @@ impl Verifier {
 
     /// Checks what was read for redb.
     pub(super) fn check(&self, offset: u64, page: &[u8]) -> io::Result<()> {
+        check_range(offset, page)?;
         let mut pages = self.lock();
         let is_right = match (pages.get(&offset).copied(), &self.header) {
             (Some(Expected::Known(checksum)), _) => crc32c::crc32c(page) == checksum,
@@ -83,6 +89,14 @@ impl Verifier {
         (is_right || slips(Slip::PagesAreNotChecked))
             .then_some(())
             .ok_or_else(|| damaged(offset))
+    }
+
+    /// Refuses a write that could not be verified later.
+    pub(super) fn check_write(offset: u64, page: &[u8]) -> io::Result<()> {
+        if offset == 0 {
+            page::check_format(page).map_err(unsupported)?;
+        }
+        check_range(offset, page)
     }
 
     /// Notes what redb has written. Returns whether it is a leaf of blocks.
@@ -166,6 +180,19 @@ impl Walk<'_> {
     }
 }
 
+fn check_range(offset: u64, page: &[u8]) -> io::Result<()> {
+    let length = page.len() as u64;
+    match page::is_one_page(offset, length) {
+        true => Ok(()),
+        false => Err(unsupported(format!("{length} bytes at byte {offset} are not one page"))),
+    }
+}
+
+fn unsupported(why: String) -> io::Error {
+    let text = format!("this program was built with an unsupported version of redb: {why}");
+    io::Error::new(io::ErrorKind::Unsupported, text)
+}
+
 fn damaged(offset: u64) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
@@ -180,7 +207,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::super::layout::Cause;
-    use super::super::shortcut::{NoteRoom, Shortcuts};
+    use super::super::shortcut::{NoteRoom, Shortcuts, Watched};
     use super::super::tables::File;
     use super::*;
 
@@ -233,5 +260,35 @@ mod tests {
         assert!(refused > 15, "{refused} branches");
         put(7).unwrap();
         assert_eq!(count().unwrap(), 300);
+    }
+
+    /// The test acts as a later redb, which would accept these headers.
+    #[test]
+    fn an_unknown_format_is_neither_opened_nor_written() {
+        let handle = tempfile::NamedTempFile::new().unwrap();
+        drop(redb::Database::create(handle.path()).unwrap());
+        let open = || {
+            let backend = redb::backends::FileBackend::new(handle.reopen().unwrap()).unwrap();
+            Watched::new(Shortcuts::new(backend, None, NoteRoom::SMALL), |_, _| false)
+        };
+        let whole = std::fs::read(handle.path()).unwrap();
+        for (at, byte, wanted) in [(64, 4, "format 4"), (192, 4, "format 4"), (13, 0x20, "pages of 8192")] {
+            let mut header = whole[..HEADER_BYTES].to_vec();
+            header[at] = byte;
+            let error = open().unwrap().write(0, &header).unwrap_err();
+            assert!(error.to_string().contains(wanted), "{error}");
+            assert!(std::fs::read(handle.path()).unwrap() == whole);
+            handle.as_file().write_all_at(&header, 0).unwrap();
+            let error = open().unwrap_err();
+            assert!(error.to_string().contains(wanted), "{error}");
+            std::fs::write(handle.path(), &whole).unwrap();
+        }
+        let file = open().unwrap();
+        for (offset, length) in [(0, 8_192), (4_096, 512), (4_608, 4_096), (4_096, 12_288)] {
+            let mut bytes = whole[..length].to_vec();
+            for result in [file.write(offset, &bytes), file.read(offset, &mut bytes)] {
+                assert_eq!(result.unwrap_err().kind(), io::ErrorKind::Unsupported);
+            }
+        }
     }
 }
