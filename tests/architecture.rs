@@ -42,7 +42,13 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/client",
-        uses: &["isx-protocol", "isx-security", "isx-client-machine", "isx-derive"],
+        uses: &[
+            "isx-protocol",
+            "isx-security",
+            "isx-client-machine",
+            "isx-derive",
+            "isx-dial",
+        ],
         never: &["redb", "raft"],
     },
     Layer {
@@ -62,7 +68,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/daemon",
-        uses: &["isx-protocol", "isx-security", "isx-core", "isx-store"],
+        uses: &["isx-protocol", "isx-security", "isx-core", "isx-store", "isx-dial"],
         never: &["clap"],
     },
     // `isxctl simulate` answers with the planner that the daemon runs, or it would predict something else.
@@ -158,10 +164,12 @@ fn no_program_is_built_with_planted_bugs() {
         let shared = manifest.get("workspace").and_then(|all| all.get("dependencies"));
         let default = manifest.get("features").and_then(|all| all.get("default"));
         for asked in [manifest.get("dependencies"), shared, default].into_iter().flatten() {
-            let is_asked = asked.to_string().contains("\"planted\"");
+            let is_asked = ["\"planted\"", "\"test-host\""]
+                .iter()
+                .any(|feature| asked.to_string().contains(feature));
             assert!(
                 !is_asked,
-                "{}/Cargo.toml: only tests may have planted bugs",
+                "{}/Cargo.toml: only tests may have planted bugs or the test host",
                 layer.folder
             );
         }

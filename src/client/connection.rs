@@ -1,13 +1,12 @@
 //! One QUIC connection to one node: a writer task, a reader task, and the pipeline between them.
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use quinn::{ConnectionError, RecvStream, SendStream};
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use super::dialler::{Age, Dialler};
 use super::pipeline::Pipeline;
@@ -82,52 +81,31 @@ impl Connection {
         cluster: Option<ClusterId>,
         limit: Duration,
     ) -> Result<Arc<Self>, DialError> {
-        match timeout(limit, Self::dial_unbounded(dialler, address, node, cluster)).await {
-            Ok(result) => result,
-            Err(_) => Err(DialError::Unreachable(format!("no answer within {limit:?}"))),
-        }
-    }
-
-    async fn dial_unbounded(
-        dialler: &Dialler,
-        address: &str,
-        node: Option<NodeId>,
-        cluster: Option<ClusterId>,
-    ) -> Result<Arc<Self>, DialError> {
-        let name = match node {
-            Some(node) => node_name(node),
-            None => CLUSTER_NAME.to_owned(),
+        // `sleep` saturates where `now + limit` would overflow.
+        let deadline = tokio::time::sleep(limit).deadline();
+        let timed_out = || DialError::Unreachable(format!("no answer within {limit:?}"));
+        let addresses = timeout_at(deadline, isx_dial::resolve(address))
+            .await
+            .map_err(|_| timed_out())?
+            .map_err(|error| DialError::Unreachable(format!("cannot look the address up: {error}")))?;
+        let name = node.map_or(CLUSTER_NAME.to_owned(), node_name);
+        let start = |to| {
+            let begun = dialler.connect(to, &name);
+            let (connecting, generation) = begun.map_err(|error| DialError::Unreachable(error.to_string()))?;
+            Ok(async move {
+                let quic = connecting.await.map_err(|error| match node {
+                    Some(node) if is_other_name(&error) => {
+                        DialError::Unreachable(format!("another node answers there, not {node}"))
+                    }
+                    _ => explain(&error),
+                })?;
+                Ok((quic, generation))
+            })
         };
-        let mut last = DialError::Unreachable("the name has no address".to_owned());
-        let addresses: Vec<SocketAddr> = match tokio::net::lookup_host(address).await {
-            Ok(found) => found.collect(),
-            Err(error) => {
-                return Err(DialError::Unreachable(format!("cannot look the address up: {error}")));
-            }
-        };
-        for socket in addresses {
-            let (connecting, generation) = match dialler.connect(socket, &name) {
-                Ok(begun) => begun,
-                Err(error) => {
-                    last = DialError::Unreachable(error.to_string());
-                    continue;
-                }
-            };
-            let quic = match connecting.await {
-                Ok(quic) => quic,
-                Err(error) => {
-                    last = match node {
-                        Some(node) if is_other_name(&error) => {
-                            DialError::Unreachable(format!("another node answers there, not {node}"))
-                        }
-                        _ => explain(&error),
-                    };
-                    continue;
-                }
-            };
-            return Self::greet(quic, generation, address, node, cluster).await;
-        }
-        Err(last)
+        let (quic, generation) = addresses.connect(deadline, timed_out(), start).await?;
+        timeout_at(deadline, Self::greet(quic, generation, address, node, cluster))
+            .await
+            .map_err(|_| timed_out())?
     }
 
     async fn greet(

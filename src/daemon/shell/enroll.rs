@@ -268,6 +268,32 @@ fn may_pass(code: Code) -> bool {
     matches!(code.class(), Class::Retry | Class::Unknown) && code != Code::NodePending
 }
 
+async fn connect(
+    endpoint: &Endpoint,
+    client: &quinn::ClientConfig,
+) -> Result<(quinn::Endpoint, quinn::Connection), String> {
+    let addresses = isx_dial::resolve(&endpoint.address)
+        .await
+        .map_err(|error| error.to_string())?;
+    // The token goes to whichever node answers: where the line names a node, only that node may.
+    let name = endpoint.node.map_or(CLUSTER_NAME.to_owned(), node_name);
+    let start = |to: SocketAddr| {
+        let any: SocketAddr = if to.is_ipv6() {
+            (std::net::Ipv6Addr::UNSPECIFIED, 0).into()
+        } else {
+            (std::net::Ipv4Addr::UNSPECIFIED, 0).into()
+        };
+        let local = quinn::Endpoint::client(any).map_err(|error| error.to_string())?;
+        let connecting = local
+            .connect_with(client.clone(), to, &name)
+            .map_err(|error| error.to_string())?;
+        Ok(async { Ok((local, connecting.await.map_err(|error| chain(&error))?)) })
+    };
+    let deadline = tokio::time::Instant::now() + GREETING_TIMEOUT;
+    let timed_out = format!("nobody there within {GREETING_TIMEOUT:?}");
+    addresses.connect(deadline, timed_out, start).await
+}
+
 async fn ask(
     endpoint: &Endpoint,
     client: &quinn::ClientConfig,
@@ -275,26 +301,7 @@ async fn ask(
     enrolment: &Enrolment,
     request: &CertificateRequest,
 ) -> Result<Response, String> {
-    let address = tokio::net::lookup_host(&endpoint.address)
-        .await
-        .map_err(|error| error.to_string())?
-        .next()
-        .ok_or("the name has no address")?;
-    let any: SocketAddr = if address.is_ipv6() {
-        (std::net::Ipv6Addr::UNSPECIFIED, 0).into()
-    } else {
-        (std::net::Ipv4Addr::UNSPECIFIED, 0).into()
-    };
-    let local = quinn::Endpoint::client(any).map_err(|error| error.to_string())?;
-    // The token goes to whichever node answers: where the line names a node, only that node may.
-    let name = endpoint.node.map_or(CLUSTER_NAME.to_owned(), node_name);
-    let connecting = local
-        .connect_with(client.clone(), address, &name)
-        .map_err(|error| error.to_string())?;
-    let connection = timeout(GREETING_TIMEOUT, connecting)
-        .await
-        .map_err(|_| format!("nobody there within {GREETING_TIMEOUT:?}"))?
-        .map_err(|error| chain(&error))?;
+    let (local, connection) = connect(endpoint, client).await?;
     let (send, recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
     let mut wire = Wire::new(connection, send, recv);
     let hello = Hello {

@@ -272,6 +272,8 @@ enum DialError {
     Resolve(String, String),
     #[error("{0}")]
     Start(#[from] quinn::ConnectError),
+    #[error("it has only IPv6 addresses, and this node listens on IPv4; set `node.listen` to `[::]:{0}`")]
+    OnlyIpv6(u16),
     #[error("no answer within {GREETING_TIMEOUT:?}")]
     TimedOut,
     #[error("{0}")]
@@ -291,14 +293,13 @@ async fn connect(
     node: NodeId,
     address: &str,
 ) -> Result<(Wire, NodeHello, Option<KeyHash>), DialError> {
-    let resolve = |why: String| DialError::Resolve(address.to_owned(), why);
-    let resolved = tokio::net::lookup_host(address)
+    let addresses = isx_dial::resolve(address)
         .await
-        .map_err(|error| resolve(error.to_string()))?
-        .next()
-        .ok_or_else(|| resolve("no address".to_owned()))?;
+        .map_err(|error| DialError::Resolve(address.to_owned(), error.to_string()))?;
+    let deadline = Instant::now() + GREETING_TIMEOUT;
+    let start = |to| dial_with(shared, to, node).map(|connecting| async { Ok(connecting.await?) });
+    let connection = addresses.connect(deadline, DialError::TimedOut, start).await?;
     let greeting = async {
-        let connection = dial_with(shared, resolved, node)?.await?;
         let (send, recv) = connection.open_bi().await?;
         let mut wire = Wire::new(connection, send, recv);
         wire.send(&shared.hello()).await?;
@@ -328,15 +329,16 @@ async fn connect(
             }
         }
     };
-    timeout(GREETING_TIMEOUT, greeting)
-        .await
-        .map_err(|_| DialError::TimedOut)?
+    timeout_at(deadline, greeting).await.map_err(|_| DialError::TimedOut)?
 }
 
 /// Begins a handshake with the certificate that this node has now.
-fn dial_with(shared: &Shared, to: SocketAddr, node: NodeId) -> Result<quinn::Connecting, quinn::ConnectError> {
+fn dial_with(shared: &Shared, to: SocketAddr, node: NodeId) -> Result<quinn::Connecting, DialError> {
+    if to.is_ipv6() && shared.config.listen.is_ipv4() {
+        return Err(DialError::OnlyIpv6(shared.config.listen.port()));
+    }
     let client = shared.credentials.current().client.clone();
-    shared.endpoint.connect_with(client, to, &node_name(node))
+    Ok(shared.endpoint.connect_with(client, to, &node_name(node))?)
 }
 
 /// Whether the one that answered is the peer that was dialled, with the store that it registered with.
