@@ -28,6 +28,7 @@ pub fn run(config: Config) -> Result<(), RunError> {
         }
         std::process::exit(exit::INTERNAL.into());
     }));
+    shell::open_files::raise_limit();
     let name = config.name.clone();
     let node = RunningNode::start(config, Surroundings { is_service: true }).map_err(|source| RunError::Start {
         node: name,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -25,9 +26,10 @@ use self::connection::{Remote, serve};
 use super::access::Pass;
 use super::clients::address_of;
 use super::door::{Pending, Welcome};
+use super::places::{Limits, Transport};
 use super::telemetry::{chain, count, limited};
 use super::wire::GREETING_TIMEOUT;
-use super::{Shared, StartError};
+use super::{Shared, StartError, open_files};
 use crate::config::{Config, PlainHttp};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::Role;
@@ -68,6 +70,22 @@ pub(super) fn bind(config: &Config) -> Result<Vec<Listener>, StartError> {
     told.collect()
 }
 
+/// Starts to accept connections.
+pub(super) fn start(shared: &Arc<Shared>, listeners: Vec<Listener>) {
+    let limits = shared.places.limits(Transport::Http);
+    if !listeners.is_empty() && limits != Limits::FULL {
+        tracing::warn!(
+            "the limit of {} open files allows only {} HTTP connections, {} per caller; raise it with `ulimit -n` or LimitNOFILE",
+            open_files::limit(),
+            limits.clients,
+            limits.per_caller
+        );
+    }
+    for listener in listeners {
+        tokio::spawn(listener.accept(shared.clone()));
+    }
+}
+
 fn bind_tcp(listen: SocketAddr) -> io::Result<TcpListener> {
     let listener = std::net::TcpListener::bind(listen)?;
     listener.set_nonblocking(true)?;
@@ -105,7 +123,7 @@ impl Listener {
     }
 
     /// Lets callers in for as long as the node runs.
-    pub(super) async fn accept(self, shared: Arc<Shared>) {
+    async fn accept(self, shared: Arc<Shared>) {
         loop {
             if let Err(error) = self.accept_one(&shared).await {
                 limited!(warn, "a connection to the HTTP gateway was not accepted: {error}");
@@ -115,42 +133,65 @@ impl Listener {
     }
 
     async fn accept_one(&self, shared: &Arc<Shared>) -> io::Result<()> {
+        // Meanwhile new connections wait in the kernel's backlog, where they take no descriptor.
+        let permit = shared.places.socket().await;
         match self {
             Listener::Tls(listener) => {
                 let (stream, from) = listener.accept().await?;
                 match shared.door.welcome(true, false) {
                     Welcome::Ignore => count(&shared.counters.connections_shed),
-                    _ => drop(tokio::spawn(greet(shared.clone(), stream, from, shared.door.pending()))),
+                    _ => {
+                        tokio::spawn(greet(shared.clone(), stream, permit, from, shared.door.pending()));
+                    }
                 }
             }
             Listener::Loopback(listener) => {
                 let (stream, from) = listener.accept().await?;
                 let _ = stream.set_nodelay(true);
-                serve_plain(shared, stream, from);
+                serve_plain(shared, stream, permit, from);
             }
             Listener::Unix(listener) => {
-                serve_plain(shared, listener.accept().await?.0, (Ipv4Addr::LOCALHOST, 0).into())
+                let (stream, _) = listener.accept().await?;
+                serve_plain(shared, stream, permit, (Ipv4Addr::LOCALHOST, 0).into());
             }
         }
         Ok(())
     }
 }
 
-fn serve_plain(shared: &Arc<Shared>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, from: SocketAddr) {
+fn serve_plain(
+    shared: &Arc<Shared>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: OwnedSemaphorePermit,
+    from: SocketAddr,
+) {
     let remote = Remote {
         from,
         has_tls: false,
         certified: Err(unproven()),
     };
-    tokio::spawn(serve(shared.clone(), stream, remote, shared.places.greet(from.ip())));
+    let place = shared.places.greet(from.ip(), Transport::Http);
+    let shared = shared.clone();
+    tokio::spawn(async move {
+        serve(shared, stream, remote, place).await;
+        drop(permit);
+    });
 }
 
 /// Handshake of a caller; then it is served.
-async fn greet(shared: Arc<Shared>, stream: TcpStream, from: SocketAddr, pending: Pending) {
-    let place = shared.places.greet(from.ip());
+async fn greet(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    permit: OwnedSemaphorePermit,
+    from: SocketAddr,
+    pending: Pending,
+) {
+    let place = shared.places.greet(from.ip(), Transport::Http);
     let _ = stream.set_nodelay(true);
     let acceptor = TlsAcceptor::from(shared.credentials.current().http.clone());
-    let handshake = shared.door.at_work(async move { acceptor.accept(stream).await });
+    // The permit goes with the socket: the other thread closes an abandoned handshake later.
+    let handshake = async move { acceptor.accept(stream).await.map(|stream| (stream, permit)) };
+    let handshake = shared.door.at_work(handshake);
     let greeted = tokio::select! {
         greeted = timeout(GREETING_TIMEOUT, handshake) => greeted,
         () = place.lost() => {
@@ -158,8 +199,8 @@ async fn greet(shared: Arc<Shared>, stream: TcpStream, from: SocketAddr, pending
             return;
         }
     };
-    let stream = match greeted {
-        Ok(Some(Ok(stream))) => stream,
+    let (stream, _permit) = match greeted {
+        Ok(Some(Ok(accepted))) => accepted,
         Ok(None) => return,
         Ok(Some(Err(error))) => return turned_away(&shared, from, &error.to_string()),
         Err(_) => return turned_away(&shared, from, "it was too slow with its handshake"),

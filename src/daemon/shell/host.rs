@@ -2,9 +2,7 @@
 use std::fs::read_to_string;
 use std::os::unix::fs::PermissionsExt as _;
 
-use rustix::process::{Resource, getrlimit};
-
-use super::{Shared, clock, memory};
+use super::{Shared, clock, memory, open_files};
 use isx_protocol::inspection::{Host, Path};
 
 /// Reads a few small files of `/proc`, and nothing on the data's disk.
@@ -16,9 +14,6 @@ pub(super) fn report(shared: &Shared) -> Host {
             .parse()
             .ok()
     };
-    let open_files = std::fs::read_dir("/proc/self/fd")
-        .ok()
-        .map(|files| files.count() as u64);
     let keys = [Some(&shared.config.key), shared.config.ca_key.as_ref()]
         .into_iter()
         .flatten();
@@ -36,7 +31,7 @@ pub(super) fn report(shared: &Shared) -> Host {
     let sync = &shared.counters.log_sync;
     Host {
         udp_buffers: kernel("rmem_max").zip(kernel("wmem_max")),
-        files: open_files.map(|open| (open, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))),
+        files: open_files::in_use().map(|open| (open, open_files::limit())),
         memory_setting: memory::bytes(shared.config.memory),
         memory_limit: Some(memory::limit()),
         sync_us: sync.quantile_us(0.5).zip(sync.quantile_us(0.99)),

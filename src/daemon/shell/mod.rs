@@ -33,6 +33,7 @@ mod link;
 mod machine;
 mod memory;
 mod notify;
+pub(crate) mod open_files;
 mod pace;
 mod peers;
 mod places;
@@ -550,7 +551,7 @@ fn start(
         door,
         inbox,
         peers: Peers::new(config.node),
-        places: Arc::default(),
+        places: Arc::new(places::Places::new(open_files::spare())),
         spans: spans::Spans::start(config, &counters),
         counters,
         health: Health::default(),
@@ -579,9 +580,7 @@ fn start(
         config.cluster_name,
         began.elapsed().as_millis()
     );
-    for listener in http {
-        tokio::spawn(listener.accept(shared.clone()));
-    }
+    gateway::start(&shared, http);
     notifier.ready(&format!("serving on {address}"));
     let driver = Driver::new(shared.clone(), node, store, disk, notifier, faults, effects);
     Ok((shared, driver, keeper))

@@ -1,10 +1,12 @@
 //! Places for connections. Each kind of caller has its own, so that none can take another's: who has not said yet who it is,
 //! who has no certificate, and who has one. Members need none here: each has one connection, a new one replaces the old.
+//!
+//! An HTTP connection also takes a file descriptor, so a low limit on open files gives each kind fewer places over HTTP.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use isx_protocol::error::{Code, WireError};
 
@@ -22,17 +24,68 @@ const CLIENTS_PER_CERTIFICATE_MAX: usize = 1024;
 const _: () = assert!(STRANGERS_PER_ADDRESS_MAX < STRANGERS_MAX && CLIENTS_PER_CERTIFICATE_MAX < CLIENTS_MAX);
 /// When one of those may be free again. Unit: ms.
 const RETRY_MS: u32 = 1_000;
+/// The gateway gets these under any limit on open files. Unit: sockets.
+const SOCKETS_MIN: usize = 16;
+/// Sockets that no place counts on: a new connection needs one before it can displace another. Unit: sockets.
+const SOCKETS_IN_TRANSIT: usize = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Transport {
+    Quic,
+    Http,
+}
+
+/// The places of each kind. Unit: connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Limits {
+    greeted: usize,
+    strangers: usize,
+    pub(super) clients: usize,
+    pub(super) per_caller: usize,
+}
+
+impl Limits {
+    pub(super) const FULL: Self = Self {
+        greeted: GREETED_MAX,
+        strangers: STRANGERS_MAX,
+        clients: CLIENTS_MAX,
+        per_caller: CLIENTS_PER_CERTIFICATE_MAX,
+    };
+
+    fn within(sockets: usize) -> Self {
+        let (greeted, strangers) = (GREETED_MAX.min(sockets / 4), STRANGERS_MAX.min(sockets / 8));
+        let clients = CLIENTS_MAX.min(sockets - greeted - strangers - SOCKETS_IN_TRANSIT);
+        Self {
+            greeted,
+            strangers,
+            clients,
+            per_caller: CLIENTS_PER_CERTIFICATE_MAX.min(clients * 3 / 4),
+        }
+    }
+}
 
 /// Who is here.
-#[derive(Debug, Default)]
-pub(super) struct Places(Mutex<Taken>);
+#[derive(Debug)]
+pub(super) struct Places {
+    taken: Mutex<Taken>,
+    http: Limits,
+    /// A displaced connection loses its place at once and closes later, so sockets have their own count.
+    sockets: Arc<Semaphore>,
+}
 
 #[derive(Debug, Default)]
 struct Taken {
     next: u64,
     greeted: Crowd,
     strangers: Crowd,
-    clients: usize,
+    clients: Clients,
+    /// A subset of `clients`.
+    http_clients: Clients,
+}
+
+#[derive(Debug, Default)]
+struct Clients {
+    total: usize,
     by_certificate: BTreeMap<String, usize>,
 }
 
@@ -43,7 +96,7 @@ type Crowd = BTreeMap<u64, (IpAddr, Arc<Notify>)>;
 enum Kind {
     Greeted(u64),
     Stranger(u64),
-    Client(String),
+    Client(String, Transport),
 }
 
 /// A connection's place; free again when this is dropped.
@@ -67,71 +120,82 @@ impl Drop for Place {
         match &self.kind {
             Kind::Greeted(id) => drop(taken.greeted.remove(id)),
             Kind::Stranger(id) => drop(taken.strangers.remove(id)),
-            Kind::Client(name) => {
-                taken.clients -= 1;
-                if let Some(count) = taken.by_certificate.get_mut(name) {
-                    *count -= 1;
-                    if *count == 0 {
-                        taken.by_certificate.remove(name);
-                    }
+            Kind::Client(name, transport) => {
+                taken.clients.remove(name);
+                if *transport == Transport::Http {
+                    taken.http_clients.remove(name);
                 }
-                debug_assert_eq!(taken.check(), Ok(()), "without `{name}`");
             }
         }
     }
 }
 
 impl Places {
+    /// `sockets` is how many descriptors HTTP connections may take.
+    pub(super) fn new(sockets: usize) -> Self {
+        let sockets = sockets.max(SOCKETS_MIN);
+        Self {
+            taken: Mutex::default(),
+            http: Limits::within(sockets),
+            sockets: Arc::new(Semaphore::new(sockets)),
+        }
+    }
+
+    pub(super) fn limits(&self, transport: Transport) -> Limits {
+        match transport {
+            Transport::Quic => Limits::FULL,
+            Transport::Http => self.http,
+        }
+    }
+
+    /// Waits until the gateway may open another socket. Keep the permit until that socket is closed.
+    pub(super) async fn socket(&self) -> OwnedSemaphorePermit {
+        self.sockets.clone().acquire_owned().await.expect("never closed")
+    }
+
     fn lock(&self) -> MutexGuard<'_, Taken> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// For a caller who has not said yet who it is. There is always one: the oldest such caller makes room, of the address
     /// with the most of them.
-    pub(super) fn greet(self: &Arc<Self>, from: IpAddr) -> Place {
+    pub(super) fn greet(self: &Arc<Self>, from: IpAddr, transport: Transport) -> Place {
         let mut taken = self.lock();
         let id = taken.id();
-        let notice = enter(&mut taken.greeted, id, from, GREETED_MAX, GREETED_MAX);
+        let most = self.limits(transport).greeted;
+        let notice = enter(&mut taken.greeted, id, from, most, most);
         self.place(Kind::Greeted(id), notice)
     }
 
     /// For a caller without a certificate; in the same way.
-    pub(super) fn stranger(self: &Arc<Self>, from: IpAddr) -> Place {
+    pub(super) fn stranger(self: &Arc<Self>, from: IpAddr, transport: Transport) -> Place {
         let mut taken = self.lock();
         let id = taken.id();
-        let notice = enter(&mut taken.strangers, id, from, STRANGERS_MAX, STRANGERS_PER_ADDRESS_MAX);
+        let most = self.limits(transport).strangers;
+        let notice = enter(&mut taken.strangers, id, from, most, STRANGERS_PER_ADDRESS_MAX);
         self.place(Kind::Stranger(id), notice)
     }
 
     /// For a caller with the certificate of `name`. No caller makes room for another here.
-    pub(super) fn client(self: &Arc<Self>, name: &str) -> Result<Place, WireError> {
+    pub(super) fn client(self: &Arc<Self>, name: &str, transport: Transport) -> Result<Place, WireError> {
         let mut taken = self.lock();
-        let busy = |text: String| {
-            Err(WireError {
-                retry_after_ms: RETRY_MS,
-                ..WireError::new(Code::Busy, text)
-            })
+        let busy = |text: String| WireError {
+            retry_after_ms: RETRY_MS,
+            ..WireError::new(Code::Busy, text)
         };
-        if taken.clients >= CLIENTS_MAX {
-            return busy(format!(
-                "{CLIENTS_MAX} clients are connected to this node, as many as it allows; connect to another one"
-            ));
+        taken.clients.check_room(name, Limits::FULL).map_err(busy)?;
+        if transport == Transport::Http {
+            let room = taken.http_clients.check_room(name, self.http);
+            room.map_err(|text| busy(format!("{text}, or raise this node's limit on open files")))?;
+            taken.http_clients.add(name);
         }
-        let count = taken.by_certificate.entry(name.to_owned()).or_default();
-        if *count >= CLIENTS_PER_CERTIFICATE_MAX {
-            return busy(format!(
-                "the certificate of `{name}` has {count} connections to this node, as many as it may; close some"
-            ));
-        }
-        *count += 1;
-        taken.clients += 1;
-        debug_assert_eq!(taken.check(), Ok(()), "with `{name}`");
-        Ok(self.place(Kind::Client(name.to_owned()), Arc::default()))
+        taken.clients.add(name);
+        Ok(self.place(Kind::Client(name.to_owned(), transport), Arc::default()))
     }
 
     /// How many connections are in no other kind's books.
     pub(super) fn clients(&self) -> usize {
-        self.lock().clients
+        self.lock().clients.total
     }
 
     fn place(self: &Arc<Self>, kind: Kind, notice: Arc<Notify>) -> Place {
@@ -143,19 +207,45 @@ impl Places {
     }
 }
 
-impl Taken {
-    /// Checks that each client is in its certificate's count. Debug builds call it whenever one comes or goes.
-    fn check(&self) -> Result<(), String> {
-        let counted: usize = self.by_certificate.values().sum();
-        match counted == self.clients {
-            true => Ok(()),
-            false => Err(format!(
-                "{} clients are here, and {counted} by their certificates",
-                self.clients
-            )),
+impl Clients {
+    fn check_room(&self, name: &str, limits: Limits) -> Result<(), String> {
+        let (total, count) = (self.total, self.by_certificate.get(name).copied().unwrap_or(0));
+        if total >= limits.clients {
+            return Err(format!(
+                "{total} clients are connected to this node, as many as it allows; connect to another one"
+            ));
         }
+        if count >= limits.per_caller {
+            return Err(format!(
+                "the certificate of `{name}` has {count} connections to this node, as many as it may; close some"
+            ));
+        }
+        Ok(())
     }
 
+    fn add(&mut self, name: &str) {
+        self.total += 1;
+        *self.by_certificate.entry(name.to_owned()).or_default() += 1;
+        debug_assert_eq!(self.total, self.by_certificate.values().sum::<usize>(), "with `{name}`");
+    }
+
+    fn remove(&mut self, name: &str) {
+        self.total -= 1;
+        if let Some(count) = self.by_certificate.get_mut(name) {
+            *count -= 1;
+            if *count == 0 {
+                self.by_certificate.remove(name);
+            }
+        }
+        debug_assert_eq!(
+            self.total,
+            self.by_certificate.values().sum::<usize>(),
+            "without `{name}`"
+        );
+    }
+}
+
+impl Taken {
     fn id(&mut self) -> u64 {
         self.next += 1;
         self.next
@@ -207,6 +297,7 @@ fn network(address: IpAddr) -> IpAddr {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use super::Transport::{Http, Quic};
     use super::*;
 
     fn address(last: u8) -> IpAddr {
@@ -215,15 +306,15 @@ mod tests {
 
     #[test]
     fn one_address_makes_room_for_itself_and_the_fullest_for_others() {
-        let places = Arc::new(Places::default());
+        let places = Arc::new(Places::new(0));
         let mut held: Vec<Place> = (0..STRANGERS_PER_ADDRESS_MAX)
-            .map(|_| places.stranger(address(1)))
+            .map(|_| places.stranger(address(1), Quic))
             .collect();
-        held.push(places.stranger(address(1)));
+        held.push(places.stranger(address(1), Quic));
         let count = |places: &Places, of: IpAddr| places.lock().strangers.values().filter(|(at, _)| *at == of).count();
         assert_eq!(count(&places, address(1)), STRANGERS_PER_ADDRESS_MAX);
         for last in 2..=60 {
-            held.push(places.stranger(address(last)));
+            held.push(places.stranger(address(last), Quic));
             assert!(places.lock().strangers.len() <= STRANGERS_MAX);
             assert_eq!(count(&places, address(last)), 1, "the newest is in");
         }
@@ -237,25 +328,25 @@ mod tests {
 
     #[test]
     fn strangers_take_no_place_of_a_certificate_and_no_certificate_takes_all() {
-        let places = Arc::new(Places::default());
-        let _crowd: Vec<Place> = (0..5_000u32).map(|n| places.greet(address(n as u8))).collect();
+        let places = Arc::new(Places::new(0));
+        let _crowd: Vec<Place> = (0..5_000u32).map(|n| places.greet(address(n as u8), Quic)).collect();
         assert_eq!(places.lock().greeted.len(), GREETED_MAX);
         let held: Vec<Place> = (0..CLIENTS_PER_CERTIFICATE_MAX)
-            .map(|_| places.client("a").expect("room"))
+            .map(|_| places.client("a", Quic).expect("room"))
             .collect();
-        assert_eq!(places.client("a").err().map(|error| error.code), Some(Code::Busy));
-        assert!(places.client("b").is_ok());
+        assert_eq!(places.client("a", Quic).err().map(|error| error.code), Some(Code::Busy));
+        assert!(places.client("b", Quic).is_ok());
         drop(held);
-        assert!(places.client("a").is_ok());
+        assert!(places.client("a", Quic).is_ok());
         assert_eq!(places.clients(), 0);
     }
 
     #[test]
     fn who_makes_room_is_told() {
-        let places = Arc::new(Places::default());
-        let first = places.stranger(address(1));
+        let places = Arc::new(Places::new(0));
+        let first = places.stranger(address(1), Quic);
         let _others: Vec<Place> = (0..STRANGERS_PER_ADDRESS_MAX)
-            .map(|_| places.stranger(address(1)))
+            .map(|_| places.stranger(address(1), Quic))
             .collect();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -265,5 +356,25 @@ mod tests {
             let told = tokio::time::timeout(std::time::Duration::from_secs(10), first.lost());
             told.await.expect("told");
         });
+    }
+
+    #[test]
+    fn few_sockets_limit_only_http_and_no_caller_takes_all() {
+        for sockets in [0, 17, 200, 900, 4_000] {
+            let places = Arc::new(Places::new(sockets));
+            let fill = |name, transport| Vec::from_iter(std::iter::from_fn(|| places.client(name, transport).ok()));
+            let held = ["a", "b", "c", "d"].map(|name| fill(name, Http));
+            assert!(!held[1].is_empty(), "{sockets}");
+            let enter = |n: u32| [Places::greet, Places::stranger].map(|kind| kind(&places, address(n as u8), Http));
+            let _crowd: Vec<_> = (0..300).map(enter).collect();
+            let taken = places.lock();
+            let all = taken.clients.total + taken.greeted.len() + taken.strangers.len();
+            drop(taken);
+            assert_eq!(all + SOCKETS_IN_TRANSIT, places.sockets.available_permits());
+            assert!(places.client("e", Quic).is_ok());
+            let before = held[0].len();
+            drop(held);
+            assert_eq!(fill("a", Http).len(), before);
+        }
     }
 }

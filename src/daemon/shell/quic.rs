@@ -12,7 +12,7 @@ use super::admission::{self, Admitted, Here};
 use super::door::{Door, DoorRuntime, Pending, Welcome};
 use super::inbox::Report;
 use super::machine::Machine;
-use super::places::Place;
+use super::places::{Place, Transport};
 use super::telemetry::{Counters, count, limited};
 use super::transport::admit;
 use super::wire::{Close, GREETING_TIMEOUT, Wire, WireReadError};
@@ -89,7 +89,7 @@ pub(super) async fn accept(shared: Arc<Shared>) {
 /// Handshake and hello of a caller; then it is a peer or a client.
 async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
     let from = incoming.remote_address();
-    let place = shared.places.greet(from.ip());
+    let place = shared.places.greet(from.ip(), Transport::Quic);
     let greeting = async {
         let connection = shared.door.handshake(incoming).await.map_err(GreetError::Connection)?;
         let (send, recv) = connection.accept_bi().await.map_err(GreetError::Connection)?;
@@ -166,7 +166,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             peers::converse(&shared, wire, it, key).await;
         }
         Admitted::Client(principal) if principal.role == Role::Nobody => {
-            let place = shared.places.stranger(from.ip());
+            let place = shared.places.stranger(from.ip(), Transport::Quic);
             let connection = wire.connection.clone();
             wire.frames.allow(STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX);
             tokio::select! {
@@ -206,7 +206,7 @@ fn take_place(shared: &Arc<Shared>, admitted: &Admitted) -> Result<Option<Place>
             true => Ok(None),
             false => Err(super::join::keyless(&shared.peers.signers())),
         },
-        Admitted::Client(principal) => shared.places.client(&principal.name).map(Some),
+        Admitted::Client(principal) => shared.places.client(&principal.name, Transport::Quic).map(Some),
     }
 }
 

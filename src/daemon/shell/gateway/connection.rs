@@ -25,7 +25,7 @@ use crate::shell::access::Pass;
 use crate::shell::clients::{address_of, next_session};
 use crate::shell::clock::now_ms;
 use crate::shell::end::END_CHECKED_EVERY;
-use crate::shell::places::Place;
+use crate::shell::places::{Place, Transport};
 use crate::shell::session::{Line, Session};
 use crate::shell::steady::Steady;
 use crate::shell::telemetry::count;
@@ -169,7 +169,9 @@ impl Connection {
             },
         };
         if matches!(**self.lock(), Standing::New(_)) {
-            self.set(Standing::Stranger(self.shared.places.stranger(self.remote.from.ip())));
+            self.set(Standing::Stranger(
+                self.shared.places.stranger(self.remote.from.ip(), Transport::Http),
+            ));
         }
         answer
     }
@@ -248,7 +250,7 @@ impl Connection {
             role: pass.role,
             from: Some(address_of(self.remote.from)),
         };
-        let place = self.shared.places.client(&principal.name)?;
+        let place = self.shared.places.client(&principal.name, Transport::Http)?;
         let account = self.shared.accounts.of(&share_of(&principal));
         account.take(Held::Streams, 1)?;
         let session = Session::new(next_session(), principal, account, IN_HAND_MAX, Line::Http);
