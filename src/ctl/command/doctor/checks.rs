@@ -14,8 +14,10 @@ use isx_protocol::waits::{Object, WaitCode, some_of};
 const CLOCK_OFF_MS: u64 = 500;
 /// What `isxd` asks the kernel for. Unit: bytes.
 const UDP_BUFFER: u64 = 4 << 20;
-/// A connection needs one each for HTTP, and the store one for each of its files.
+/// Ample for the store and snapshots. Unit: descriptors.
 const FILES_LEAST: u64 = 1_024;
+/// Enough for all HTTP connections that a node accepts, and its reserve. Unit: descriptors.
+const FILES_LEAST_WITH_GATEWAY: u64 = 5_120;
 /// Every write waits for a sync. Unit: us.
 const SYNC_P99_US: u64 = 100_000;
 /// Where the planner stops filling a disk by default. Unit: percent.
@@ -28,6 +30,7 @@ const LOSS_FROM_PACKETS: u64 = 500;
 /// A node's machine, and its clock against this one's.
 pub(super) struct Examined {
     pub(super) host: Host,
+    pub(super) has_gateway: bool,
     /// Unit: ms.
     pub(super) ahead_ms: i64,
     /// How wrong that may be: half the round trip. Unit: ms.
@@ -71,7 +74,7 @@ pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, node
                 ("clock", clock(own, median)),
                 ("network", network(cluster, id, &own.host)),
                 ("udp-buffers", udp_buffers(&own.host)),
-                ("open-files", open_files(&own.host)),
+                ("open-files", open_files(own)),
                 ("memory", memory(&own.host, status)),
                 ("disk-sync", disk_sync(&own.host, status)),
                 ("disk-space", disk_space(status)),
@@ -176,12 +179,17 @@ fn udp_buffers(host: &Host) -> Found {
     )
 }
 
-fn open_files(host: &Host) -> Found {
-    let (open, limit) = host.files?;
+fn open_files(own: &Examined) -> Found {
+    let (open, limit) = own.host.files?;
+    let limits_gateway = own.has_gateway && limit < FILES_LEAST_WITH_GATEWAY;
+    let mut detail = format!("{open} of {limit}");
+    if limits_gateway {
+        detail += &format!("; a full HTTP gateway needs {FILES_LEAST_WITH_GATEWAY}");
+    }
     found(
-        format!("{open} of {limit}"),
-        limit < FILES_LEAST || open > limit / 10 * 8,
-        "set LimitNOFILE=65536 in the unit of isxd",
+        detail,
+        limits_gateway || limit < FILES_LEAST || open > limit / 10 * 8,
+        "set LimitNOFILE=65536 in the unit of isxd, or start it after `ulimit -n 65536`",
     )
 }
 

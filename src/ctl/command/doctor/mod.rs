@@ -18,7 +18,7 @@ use crate::render::text::{millis, now_ms, summary};
 use checks::{Check, Examined};
 use isx_client::Client;
 use isx_protocol::id::NodeId;
-use isx_protocol::inspection::{Inspected, Topic};
+use isx_protocol::inspection::{Inspected, Setting, Topic};
 use isx_protocol::request::{Request, Response};
 
 /// What is examined.
@@ -89,6 +89,7 @@ pub(crate) async fn run(env: &Environment, args: DoctorArgs) -> Ended {
 }
 
 async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
+    let has_gateway = has_gateway(client, node).await?;
     let mut best: Option<Examined> = None;
     for _ in 0..CLOCK_PROBES {
         let (began, sent_ms) = (Instant::now(), now_ms());
@@ -101,12 +102,29 @@ async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
             let ahead_ms = host.wall_ms as i64 - (sent_ms + error_ms - 1) as i64;
             best = Some(Examined {
                 host,
+                has_gateway,
                 ahead_ms,
                 error_ms,
             });
         }
     }
     best
+}
+
+async fn has_gateway(client: &Client, node: NodeId) -> Option<bool> {
+    let Ok(Response::Inspected(answer)) = client.ask(node, Request::Inspect(Topic::Config)).await else {
+        return None;
+    };
+    let Inspected::Config(settings) = *answer else {
+        return None;
+    };
+    let is_listener = |setting: &&Setting| matches!(&*setting.key, "http.listen" | "http.plain");
+    Some(
+        settings
+            .iter()
+            .filter(is_listener)
+            .any(|setting| setting.value != r#""""#),
+    )
 }
 
 fn paths(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, nodes: &[NodeId]) -> Value {
