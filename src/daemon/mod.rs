@@ -7,13 +7,27 @@ mod metrics;
 pub mod shell;
 use isx_security::first_start::write_mark;
 
-use self::config::Config;
+use self::config::{Config, LogFormat};
 use self::error::{RunError, exit};
-use self::shell::{RunningNode, Surroundings};
+use self::shell::{RunningNode, Surroundings, stderr};
 
 /// Runs a node as this process until it is told to stop, by SIGTERM or SIGINT.
 pub fn run(config: Config) -> Result<(), RunError> {
-    shell::log_to_stderr(config.log_format, &config.log_level);
+    start_logging(config.log_format, &config.log_level);
+    shell::open_files::raise_limit();
+    let name = config.name.clone();
+    let stopped = RunningNode::start(config, Surroundings { is_service: true }).map(RunningNode::join);
+    stderr::flush();
+    RunError::of_stop(stopped.map_err(|source| RunError::Start {
+        node: name,
+        source: Box::new(source),
+    })?)
+}
+
+/// Sends log lines and panics to standard error, through its queue.
+fn start_logging(format: LogFormat, level: &str) {
+    stderr::start_queue();
+    shell::log_to_stderr(format, level);
     // A node that has lost one of its parts must not go on with the rest.
     std::panic::set_hook(Box::new(|panic| {
         // The store makes an error of it that names the file.
@@ -26,15 +40,9 @@ pub fn run(config: Config) -> Result<(), RunError> {
             // It happened while an entry was applied: that copy of its shard stops, the node's others go on.
             return;
         }
+        stderr::flush();
         std::process::exit(exit::INTERNAL.into());
     }));
-    shell::open_files::raise_limit();
-    let name = config.name.clone();
-    let node = RunningNode::start(config, Surroundings { is_service: true }).map_err(|source| RunError::Start {
-        node: name,
-        source: Box::new(source),
-    })?;
-    RunError::of_stop(node.join())
 }
 
 /// Lets a founder whose configuration was written by hand start for the first time: leaves the mark that `isxctl cluster init`

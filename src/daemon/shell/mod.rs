@@ -48,6 +48,7 @@ mod shutdown;
 mod slow;
 mod snapshots;
 mod spans;
+pub mod stderr;
 mod steady;
 mod strain;
 mod sync;

@@ -94,4 +94,21 @@ mod tests {
         // No listener: nothing happens.
         Notifier::default().ready("serving");
     }
+
+    #[test]
+    fn a_service_manager_that_does_not_read_blocks_nothing() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("notify");
+        let _manager = UnixDatagram::bind(&path).expect("bound");
+        let notifier = Notifier {
+            socket: Some(connect(path.to_str().expect("UTF-8")).expect("connected")),
+            watchdog: None,
+        };
+        let (done, finished) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            (0..20_000).for_each(|_| notifier.alive());
+            done.send(())
+        });
+        finished.recv_timeout(Duration::from_secs(60)).expect("no send blocks");
+    }
 }

@@ -8,6 +8,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use super::stderr;
 use crate::config::{LogFormat, log_filter};
 use crate::metrics::Histogram;
 use isx_core::event::Event;
@@ -31,6 +32,7 @@ macro_rules! counters {
             pub(super) fn list(&self) -> Vec<(String, u64)> {
                 let all = [$((concat!("shell.", stringify!($name)), &self.$name),)*];
                 all.iter()
+                    .chain(&[("shell.log_lines_dropped", &stderr::DROPPED)])
                     .map(|(name, count)| (String::from(*name), count.load(Ordering::Relaxed)))
                     .filter(|(_, count)| *count > 0)
                     .collect()
@@ -95,7 +97,7 @@ counters! {
 }
 
 /// Sends log lines of this process to standard error. Only the first call counts. `level` was checked with the
-/// configuration.
+/// configuration. Logging waits for the reader unless [`stderr::start_queue`] was called.
 pub fn log_to_stderr(format: LogFormat, level: &str) {
     let filter = log_filter(level).unwrap_or_else(|_| Targets::new().with_default(LevelFilter::INFO));
     let filtered = tracing_subscriber::registry().with(filter);
@@ -129,7 +131,8 @@ impl std::io::Write for Kept {
         let over = latest.len().saturating_sub(LOG_KEPT_BYTES);
         latest.drain(..over);
         drop(latest);
-        std::io::stderr().write_all(line).map(|()| line.len())
+        stderr::write_line(line);
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> std::io::Result<()> {
