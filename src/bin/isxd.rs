@@ -9,7 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use isx::daemon::config::Config;
 use isx::daemon::error::RunError;
 use isx::daemon::inspect::{InspectError, Inspection, Tail};
-use isx::daemon::shell::{EnrollError, Enrolment, check_files, defer_huge_pages, enroll};
+use isx::daemon::shell::{EnrollError, Enrolment, check_files, defer_huge_pages, enroll, stderr};
 use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
@@ -180,7 +180,7 @@ struct Join {
 /// Writes a line to standard error and ignores errors: a closed pipe must not stop a command halfway.
 macro_rules! tell {
     ($($part:tt)*) => {{
-        let _ = writeln!(io::stderr(), $($part)*);
+        stderr::write_line((format!($($part)*) + "\n").as_bytes());
     }};
 }
 
@@ -200,6 +200,9 @@ fn main() -> ExitCode {
     // Whatever starts it: what this process makes is for its user only. Certificates, which all may read, say so.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     let command = Cli::parse().command;
+    if matches!(command, Command::Run { .. }) {
+        stderr::start_queue();
+    }
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for told in names.filter_map(|name| misspelt(&name)) {
         tell!("warning: {told}");
@@ -216,6 +219,7 @@ fn main() -> ExitCode {
             if let Some(fate) = error.fate_of_data() {
                 tell!("  data   {fate}");
             }
+            stderr::flush();
             ExitCode::from(error.exit_code())
         }
     }
@@ -360,7 +364,7 @@ fn read_line(path: &Path) -> io::Result<String> {
     }
     let mut input = io::stdin().lock();
     if input.is_terminal() {
-        eprint!("join line (from `isxctl token create`): ");
+        let _ = write!(io::stderr(), "join line (from `isxctl token create`): ");
     }
     let mut line = String::new();
     (&mut input).take(JOIN_LINE_BYTES_MAX).read_line(&mut line)?;
