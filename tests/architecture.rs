@@ -176,6 +176,35 @@ fn no_program_is_built_with_planted_bugs() {
     }
 }
 
+/// The store parses redb's pages, so `cargo update` must not choose another version.
+#[test]
+fn the_version_of_redb_is_exact() {
+    let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
+    let version = manifest["workspace"]["dependencies"]["redb"]["version"].as_str();
+    assert!(version.is_some_and(|version| version.starts_with('=') && version.split('.').count() == 3));
+}
+
+/// A direct lookup tends to use one address only, and a direct write to standard error can block a node.
+#[test]
+fn names_and_standard_error_have_one_way_each() {
+    let (src, mut found) = (Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), Vec::new());
+    sources(&src, &mut found);
+    for path in found {
+        let name = path.strip_prefix(&src).expect("below it").display().to_string();
+        if name.contains("tests") || name.starts_with("daemon/sim") {
+            continue;
+        }
+        let mut banned = vec!["lookup_host", "to_socket_addrs"];
+        if !name.starts_with("ctl") {
+            banned.extend(["print!", "println!", "eprint!", "eprintln!", "dbg!"]);
+        }
+        let text = std::fs::read_to_string(&path).expect("a readable source");
+        for line in text.lines().take_while(|line| *line != "mod tests {") {
+            assert!(!banned.iter().any(|word| has(line, word)), "{name}: {line}");
+        }
+    }
+}
+
 /// Tests are named in manifests, since those of the simulator belong to its crate: one that is in none would never run.
 #[test]
 fn every_test_is_run() {

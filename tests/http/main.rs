@@ -16,6 +16,7 @@ mod clients;
 mod common;
 mod doors;
 mod families;
+mod host;
 mod metrics;
 mod site;
 mod tokens;
