@@ -19,10 +19,15 @@
 pub mod apply;
 pub mod check;
 mod draft;
+mod leaders;
+mod load;
 pub mod plan;
 pub mod price;
 mod quorum;
+#[cfg(test)]
+mod rebalance_tests;
 mod repair;
+mod report;
 pub mod restart;
 pub mod rulebook;
 pub mod rules;

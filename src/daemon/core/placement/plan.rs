@@ -13,7 +13,42 @@ pub fn plan(view: &ClusterView, goals: &Goals) -> Plan {
 
 /// Plans as if the operator wanted `intents` of nodes, around steps that are under way.
 pub fn plan_with(view: &ClusterView, goals: &Goals, intents: &[(NodeId, Intent)], running: &[Step]) -> Plan {
-    let mut draft = Draft::new(view, goals, intents, running);
+    reported(Draft::new(view, goals, intents, running), goals)
+}
+
+/// Plans for an operator who requests evenness now: no cooldown keeps the counts uneven.
+pub(crate) fn plan_requested(view: &ClusterView, goals: &Goals) -> Plan {
+    reported(draft(view, goals, &[], Some(view.now_ms)), goals)
+}
+
+/// Describes the spread as it is. `requested_ms`: when an operator requested evenness, if one did.
+pub(crate) fn describe(view: &ClusterView, goals: &Goals, requested_ms: Option<u64>) -> Vec<Note> {
+    draft(view, goals, &[], requested_ms).report(goals)
+}
+
+fn draft<'v>(view: &'v ClusterView, goals: &Goals, running: &[Step], requested_ms: Option<u64>) -> Draft<'v> {
+    let mut draft = Draft::new(view, goals, &[], running);
+    if let Some(since_ms) = requested_ms {
+        draft.set_requested(since_ms);
+    }
+    draft
+}
+
+/// The plan, with notes on the spread that it ends with.
+fn reported(draft: Draft<'_>, goals: &Goals) -> Plan {
+    let mut draft = run_passes(draft, goals);
+    let notes = draft.report(goals);
+    let mut plan = draft.finish();
+    for mut note in notes {
+        if !plan.steps.is_empty() {
+            note.text.insert_str(0, "afterwards, ");
+        }
+        plan.notes.push(note);
+    }
+    plan
+}
+
+fn run_passes<'v>(mut draft: Draft<'v>, goals: &Goals) -> Draft<'v> {
     if goals.heal {
         draft.heal();
     }
@@ -41,7 +76,7 @@ pub fn plan_with(view: &ClusterView, goals: &Goals, intents: &[(NodeId, Intent)]
     if goals.load {
         draft.spread_load();
     }
-    draft.finish()
+    draft
 }
 
 /// How much a runner does at a time.
@@ -70,6 +105,17 @@ impl Limits {
 /// The first steps that can begin now beside those that run. For a live view, every second: it plans no further than
 /// there is room.
 pub fn next_steps(view: &ClusterView, goals: &Goals, running: &[Step], limits: &Limits) -> Vec<Step> {
+    next_steps_for(view, goals, running, limits, None)
+}
+
+/// [`next_steps`], where an operator may have requested evenness at `requested_ms`.
+pub(crate) fn next_steps_for(
+    view: &ClusterView,
+    goals: &Goals,
+    running: &[Step],
+    limits: &Limits,
+    requested_ms: Option<u64>,
+) -> Vec<Step> {
     let room = (limits.total as usize).saturating_sub(running.len());
     if room == 0 {
         return Vec::new();
@@ -79,7 +125,7 @@ pub fn next_steps(view: &ClusterView, goals: &Goals, running: &[Step], limits: &
         steps_max: Some(goals.steps_max.unwrap_or(usize::MAX).min(room * 8 + 64)),
         ..goals.clone()
     };
-    let plan = plan_with(view, &goals, &[], running);
+    let plan = run_passes(draft(view, &goals, running, requested_ms), &goals).finish();
     let leaders: BTreeMap<ShardId, NodeId> = if plan.steps.is_empty() {
         BTreeMap::new()
     } else {

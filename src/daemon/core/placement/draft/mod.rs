@@ -4,12 +4,14 @@
 //! three copies fit into some dozens of MiB beside the view.
 mod changes;
 mod copies;
+mod hindrance;
 mod nodes;
 mod refuse;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::copies::{COPIES_MAX, Copies};
+pub(super) use self::hindrance::Hindrance;
 pub(super) use self::nodes::Metric;
 use self::nodes::NodeDraft;
 use self::refuse::{NoTarget, Obstacle, Refused};
@@ -40,7 +42,10 @@ pub(super) struct Draft<'v> {
     /// Shard numbers and where their copies were lately.
     left: BTreeMap<u32, Vec<u32>>,
     cooling: BTreeSet<u32>,
-    pub lead_cooling: BTreeSet<u32>,
+    lead_cooling: BTreeSet<u32>,
+    /// How often each shard has moved since an operator requested this plan; `None` if none did.
+    requested_moves: Option<BTreeMap<(ShardId, Moved), u32>>,
+    waives_cooldown: bool,
     mean: (u64, u64),
     steps: Vec<Step>,
     steps_max: usize,
@@ -89,6 +94,8 @@ impl<'v> Draft<'v> {
             left: BTreeMap::new(),
             cooling: BTreeSet::new(),
             lead_cooling: BTreeSet::new(),
+            requested_moves: None,
+            waives_cooldown: false,
             mean: (0, 0),
             steps: Vec::new(),
             steps_max: goals.steps_max.unwrap_or(usize::MAX),
@@ -252,6 +259,9 @@ impl<'v> Draft<'v> {
                 if let Some(at) = index(to) {
                     self.node[at].leaders += 1;
                     self.node[at].load += load;
+                    if let Some(&shard) = at_of.get(&step.shard) {
+                        self.lead[shard] = at as u32;
+                    }
                 }
             }
         }
@@ -317,11 +327,13 @@ impl<'v> Draft<'v> {
 
     /// Whether the shard may be moved for evenness' sake: all is well with it and it was not moved just now.
     pub fn may_move(&self, shard: usize) -> bool {
+        !self.locked[shard] && self.is_whole(shard) && !self.cooling.contains(&(shard as u32))
+    }
+
+    /// Whether the shard has the wanted number of replicas, all of them caught-up voters.
+    fn is_whole(&self, shard: usize) -> bool {
         let copies = &self.copies[shard];
-        !self.locked[shard]
-            && copies.good() as usize == copies.len()
-            && copies.len() == self.wanted(shard)
-            && !self.cooling.contains(&(shard as u32))
+        copies.good() as usize == copies.len() && copies.len() == self.wanted(shard)
     }
 
     /// Whether it was there lately.
@@ -384,13 +396,6 @@ impl<'v> Draft<'v> {
             self.spread_bytes_left -= bytes;
         }
         is_enough
-    }
-
-    pub fn note(&mut self, code: &str, text: String) {
-        self.notes.push(Note {
-            code: code.to_owned(),
-            text,
-        });
     }
 
     fn spread(&self) -> Spread {

@@ -70,6 +70,16 @@ impl NodeDraft {
 }
 
 impl Draft<'_> {
+    /// Nodes that may take replicas.
+    pub fn targets(&self) -> impl Iterator<Item = u32> {
+        (0..self.node.len() as u32).filter(|&at| self.node[at as usize].is_target)
+    }
+
+    /// Nodes that may take leaderships.
+    pub fn electable(&self) -> impl Iterator<Item = u32> {
+        (0..self.node.len() as u32).filter(|&at| self.node[at as usize].may_lead)
+    }
+
     /// A node's share follows the size of its disk, within bounds: a disk of twice the size holds twice as much.
     pub(super) fn weigh(&mut self) {
         let disks: Vec<u64> = self.node.iter().filter(|n| n.is_target).map(|n| n.total).collect();
