@@ -1,8 +1,9 @@
 //! When an operation has reached its goal.
-use super::{Asks, Conductor, SETTLED_AFTER, Seen};
+use super::manual::reversal;
+use super::{Asks, Conductor, SETTLED_AFTER, Seen, is_own};
 use crate::directory::DirectoryCommand;
 use isx_protocol::id::{NodeId, OpId, ShardId};
-use isx_protocol::op::{Goal, OpState, Scope};
+use isx_protocol::op::{Goal, Op, OpState, Scope};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 
 impl Conductor {
@@ -28,11 +29,7 @@ impl Conductor {
                 let held = see.map.shards().filter(|shard| shard.replica_on(node).is_some());
                 held.fold((0, 0), |(count, sum), shard| (count + 1, sum + bytes(shard.id)))
             }
-            Goal::Rebalance => {
-                let op = see.directory.ledger.open().find(|op| op.goal == *goal);
-                let total = op.map_or(0, |op| op.total);
-                (self.spread_left(see).unwrap_or(total), 0)
-            }
+            Goal::Rebalance | Goal::Scatter { .. } => (self.spread_left(see, goal), 0),
             Goal::Move { shard, .. } | Goal::AddReplica { shard, .. } => {
                 if self.is_reached(see, goal) {
                     (0, 0)
@@ -41,11 +38,6 @@ impl Conductor {
                 }
             }
             Goal::RemoveReplica { .. } | Goal::Merge { .. } => (u64::from(!self.is_reached(see, goal)), 0),
-            Goal::Scatter { .. } => {
-                let op = see.directory.ledger.open().find(|op| op.goal == *goal);
-                let left = op.and_then(|op| self.scatter_left.get(&op.id).copied());
-                (left.unwrap_or(1), 0)
-            }
             Goal::Split { shard, ref at } => {
                 let range = see
                     .map
@@ -81,11 +73,14 @@ impl Conductor {
         }
     }
 
-    /// Steps that the planner still sees for the open rebalancing; `None` until it has made a plan for that one.
-    fn spread_left(&self, see: &Seen<'_>) -> Option<u64> {
-        let op = see.directory.ledger.open().find(|op| op.goal == Goal::Rebalance)?;
-        let (planned_for, left) = self.spread_left?;
-        (planned_for == op.id).then_some(left)
+    /// The result of an operation that has reached its goal.
+    fn result_of(&self, see: &Seen<'_>, op: &Op) -> String {
+        let remark = match op.goal {
+            Goal::Rebalance | Goal::Scatter { .. } => Some(self.spread_result(see, op)),
+            _ if is_own(op) => None,
+            _ => reversal(self.cluster_view(see, None), &op.goal, &[]),
+        };
+        remark.unwrap_or_else(|| "as asked".to_owned())
     }
 
     pub(super) fn is_reached(&self, see: &Seen<'_>, goal: &Goal) -> bool {
@@ -106,7 +101,6 @@ impl Conductor {
             Goal::AddReplica { shard, to } => shard_is(shard, &|shard| votes_on(shard, to)),
             Goal::RemoveReplica { shard, from } => shard_is(shard, &|shard| shard.replica_on(from).is_none()),
             Goal::Merge { right, .. } => see.map.absorber(right).is_some(),
-            Goal::Rebalance => self.spread_left(see) == Some(0),
             _ => self.left_of(see, goal).0 == 0,
         }
     }
@@ -117,7 +111,10 @@ impl Conductor {
         let is_heard = || match goal {
             // Who leads is no part of a plan.
             Goal::Drain { everything: false, .. } => true,
-            Goal::Rebalance | Goal::Scatter { .. } => see.map.shards().all(|shard| see.directory.knows(shard)),
+            // Leaders may have changed since an earlier round's plan.
+            Goal::Rebalance | Goal::Scatter { .. } => {
+                self.last_plan == see.now() && see.map.shards().all(|shard| see.directory.knows(shard))
+            }
             _ => self.is_reached(&see.on_record(), goal),
         };
         self.is_reached(see, goal) && is_heard()
@@ -203,7 +200,7 @@ impl Conductor {
                 | Goal::Scatter { .. }
                     if self.is_done(see, &op.goal) =>
                 {
-                    ends.push((op.id, OpState::Done, "as asked".to_owned()));
+                    ends.push((op.id, OpState::Done, self.result_of(see, op)));
                 }
                 Goal::SetReplicas { ref of, replicas } => {
                     let overrules = |goal: &Goal| matches!(goal, Goal::SetReplicas { of: same, replicas: other } if same == of && *other != replicas);

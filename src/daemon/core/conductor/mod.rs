@@ -21,7 +21,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Load, Report, ShardLoad};
-use isx_protocol::op::{OpBlocker, Settings, TaskStep};
+use isx_protocol::op::{Op, OpBlocker, Settings, TaskStep};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::units::{COOLDOWN, HEAL_AFTER, PROTECT_P99, SpanRange};
@@ -34,11 +34,13 @@ mod drop_blockers;
 mod dropping;
 mod ending;
 mod expiry;
+mod manual;
 mod orders;
 mod planning;
 mod plans;
 mod progress;
 mod questions;
+mod rebalancing;
 mod refusals;
 mod seen;
 mod splitting;
@@ -87,11 +89,13 @@ pub(crate) struct Conductor {
     meters: BTreeMap<OpId, Meter>,
     /// How far each task's copy has come: what was copied once counts until the task is done. Unit: bytes.
     copied: BTreeMap<(ShardId, NodeId), u64>,
-    /// Steps that the planner still sees for spreading, and the operation that wants them: what it saw before that one began says
-    /// nothing of it.
-    spread_left: Option<(OpId, u64)>,
-    /// The same for each scatter.
-    scatter_left: BTreeMap<OpId, u64>,
+    /// Steps and bytes that each operation had done when it was last measured.
+    measured: BTreeMap<OpId, (u64, u64)>,
+    rebalancings: BTreeMap<OpId, Rebalancing>,
+    /// When an operator requested a rebalancing that has no record yet.
+    rebalance_requested: Option<Time>,
+    /// Replicas and leaderships that this conductor has moved.
+    moves: u64,
     splitting: BTreeMap<ShardId, Splitting>,
     /// When each shard was last looked at for a place to cut: what can't be cut must not be read over and over.
     split_tried: BTreeMap<ShardId, Time>,
@@ -118,6 +122,20 @@ pub(crate) struct Conductor {
     drains: BTreeMap<OpId, u64>,
     /// Drops under way: since when they are seen, and what a shard has against it.
     drops: BTreeMap<u64, (Time, Option<String>)>,
+}
+
+/// An open rebalancing or scatter.
+#[derive(Debug)]
+struct Rebalancing {
+    /// When an operator requested it, on the planner's clock. Unit: ms.
+    requested_ms: Option<u64>,
+    /// It began under an earlier leader of the directory.
+    is_inherited: bool,
+    /// [`Conductor::moves`] when it began.
+    moves_before: u64,
+    last_step: Time,
+    /// Steps left; `None` until a plan was made for it.
+    left: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -275,6 +293,7 @@ impl Conductor {
         self.hand_over_drained(see, out);
         expiry::expire(see, out);
         self.tell_leaders(see, out);
+        self.track_rebalancings(see);
         self.plan_round(see, out);
         self.end_reached(see, out);
         self.measure(see);
@@ -316,6 +335,14 @@ impl Conductor {
             }
         }
     }
+}
+
+/// In whose name the planner begins operations.
+const OWN: &str = "isx";
+
+/// Whether the planner began an operation. A user may have the same name, but comes with a request.
+fn is_own(op: &Op) -> bool {
+    op.by == OWN && op.request == RequestId(0)
 }
 
 /// Whether a figure has changed so much that it may matter where something lies.

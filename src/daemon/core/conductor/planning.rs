@@ -1,9 +1,10 @@
 //! From what is known to what begins next.
 use std::collections::BTreeSet;
 
+use super::manual::keep_added_replicas;
 use super::view::scattered;
 use super::{
-    Asks, BECAUSE_MAX, Conductor, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, PlannedFrom,
+    Asks, BECAUSE_MAX, Conductor, OWN, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, PlannedFrom,
     SETTLE_FIRST, Seen, align,
 };
 use crate::directory::ledger::LedgerCommand;
@@ -13,14 +14,6 @@ use crate::time::Time;
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
-
-/// In whose name the planner begins operations.
-const OWN: &str = "isx";
-
-/// Whether the planner began an operation. A user may have the same name, but comes with a request.
-pub(super) fn is_own(op: &Op) -> bool {
-    op.by == OWN && op.request == RequestId(0)
-}
 
 impl Conductor {
     pub(super) fn plan_round(&mut self, see: &Seen<'_>, out: &mut Asks) {
@@ -46,13 +39,15 @@ impl Conductor {
         self.last_plan = now;
         let ledger = &directory.ledger;
         self.begin_named(see, out);
-        let view = self.cluster_view(see, None);
+        let mut view = self.cluster_view(see, None);
+        keep_added_replicas(see, &mut view);
         let rebalancing = ledger
             .open()
             .find(|op| op.goal == Goal::Rebalance && op.state == OpState::Running);
         let mut goals = Goals::needful();
         // The planner's own rebalancing also carries repairs, so it is no request to even things out.
-        if rebalancing.is_some_and(|op| !is_own(op)) || ledger.settings.auto_rebalance {
+        let requested_ms = rebalancing.and_then(|op| self.requested_ms(see, op));
+        if requested_ms.is_some() || ledger.settings.auto_rebalance {
             (goals.replicas, goals.bytes, goals.leaders, goals.load) = (true, true, true, true);
         }
         // A merge stands still until all copies have applied the seal: for as long as the slowest disk takes.
@@ -78,7 +73,7 @@ impl Conductor {
                 });
             }
         }
-        let mut steps = plan::next_steps(&view, &goals, &running, &Limits::of(&view));
+        let mut steps = plan::next_steps_for(&view, &goals, &running, &Limits::of(&view), requested_ms);
         // What an operation names is its own: a shard that it has moved would come back before it is seen to be done, and
         // then it never would be.
         let named: BTreeSet<ShardId> = ledger
@@ -97,7 +92,7 @@ impl Conductor {
             spread_left += u64::from(is_for_evenness || step.why > Why::Drain);
         }
         if let Some(op) = rebalancing {
-            self.spread_left = Some((op.id, spread_left));
+            self.note_planned(see, op, &view, spread_left);
         }
         running.extend(steps);
         let scatters = ledger.open().filter(|op| op.state == OpState::Running);
@@ -105,15 +100,13 @@ impl Conductor {
             let Some((view, goals)) = scattered(&view, &op.goal) else {
                 continue;
             };
-            let steps = plan::next_steps(&view, &goals, &running, &Limits::of(&view));
-            self.scatter_left.insert(op.id, steps.len() as u64 + under_way);
+            let steps = plan::next_steps_for(&view, &goals, &running, &Limits::of(&view), self.requested_ms(see, op));
+            self.note_planned(see, op, &view, steps.len() as u64 + under_way);
             for step in &steps {
                 self.begin_step(see, step, &view, Some(op), out);
             }
             running.extend(steps);
         }
-        self.scatter_left
-            .retain(|id, _| ledger.ops.get(id).is_some_and(|op| !op.state.is_over()));
     }
 
     /// Operations that name their shards themselves.
@@ -282,7 +275,7 @@ impl Conductor {
 
     fn begin_transfer(&mut self, now: Time, step: &Step, to: NodeId) {
         self.handed_over.insert(step.shard, (now, to));
-        self.recent.push_back(RecentMove {
+        self.remember(RecentMove {
             shard: step.shard,
             what: Moved::Leader,
             from: step.nodes().next().unwrap_or(to),

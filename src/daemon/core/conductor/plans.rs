@@ -1,6 +1,7 @@
 //! What an operation would do: checked, planned and priced before anything is begun, and again when it begins.
 use std::collections::BTreeSet;
 
+use super::manual::reversal;
 use super::view::{Assumed, scattered};
 use super::{Conductor, Seen, refused};
 use crate::placement::check;
@@ -29,7 +30,10 @@ impl Conductor {
             .take(PLAN_STEPS_MAX)
             .skip(slips(Slip::PlanHidesAStep).into())
             .map(ToString::to_string);
-        let notes = planned.notes.iter().map(|note| note.text.clone());
+        let notes = match op.goal.shards().is_empty() {
+            true => planned.notes.iter().map(|note| note.text.clone()).collect(),
+            false => Vec::from_iter(reversal(self.cluster_view(see, None), &op.goal, &planned.steps)),
+        };
         let refusals = planned.refusals.iter().map(|blocker| blocker.text.clone());
         Ok(PlanView {
             config_epoch: see.directory.history.epoch(),
@@ -80,7 +84,7 @@ impl Conductor {
                 check::check_leave(&view, &[*node])
             }
             Goal::Replace { old, new } => see.plan_replace(&view, *old, *new)?,
-            Goal::Rebalance => Ok(plan::plan(
+            Goal::Rebalance => Ok(plan::plan_requested(
                 &view,
                 &Goals {
                     replicas: true,
@@ -327,7 +331,7 @@ fn plan_scatter(view: &ClusterView, goal: &Goal, service: &str) -> Result<Plan, 
         let text = format!("there is no service `{service}`; nothing was changed");
         return Err(WireError::new(Code::NoService, text));
     };
-    let steps = plan::plan(&part, &goals);
+    let steps = plan::plan_requested(&part, &goals);
     let kinds: Vec<_> = steps.steps.iter().map(|step| (step.shard, step.kind)).collect();
     Ok(Plan {
         notes: steps.notes,
@@ -335,7 +339,11 @@ fn plan_scatter(view: &ClusterView, goal: &Goal, service: &str) -> Result<Plan, 
     })
 }
 
-fn plan_merge(view: &ClusterView, left: &ShardDescriptor, right: &ShardDescriptor) -> Result<Plan, WireError> {
+pub(super) fn plan_merge(
+    view: &ClusterView,
+    left: &ShardDescriptor,
+    right: &ShardDescriptor,
+) -> Result<Plan, WireError> {
     if left.range.end != right.range.start || left.range.service() != right.range.service() {
         let text = format!(
             "{} {} does not end where {} {} begins; nothing was changed",

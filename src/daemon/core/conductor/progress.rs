@@ -72,7 +72,7 @@ impl Conductor {
         for op in see.directory.ledger.open() {
             let (left, left_bytes) = self.left_of(see, &op.goal);
             let left_bytes = left_bytes.saturating_sub(self.copied_for(see, op.id));
-            let (total, total_bytes) = (op.total.max(left), op.total_bytes.max(left_bytes));
+            let (total, total_bytes) = (self.total_steps(op, left), op.total_bytes.max(left_bytes));
             seen.push((
                 op.id,
                 total_bytes - left_bytes,
@@ -82,7 +82,9 @@ impl Conductor {
         }
         let open: BTreeSet<OpId> = seen.iter().map(|(id, ..)| *id).collect();
         self.meters.retain(|id, _| open.contains(id));
+        self.measured.retain(|id, _| see.directory.ledger.ops.contains_key(id));
         for (id, bytes, steps, phases) in seen {
+            self.measured.insert(id, (steps, bytes));
             let meter = self.meters.entry(id).or_default();
             meter.add(now, bytes, steps);
             for (name, left) in phases {
@@ -155,9 +157,13 @@ impl Conductor {
 
     /// The parts of an operation with what is done and what there is in all.
     pub(super) fn phases_of(&self, see: &Seen<'_>, op: &Op) -> Vec<OpPhase> {
+        // The shards no longer show how far it had come.
+        if matches!(op.state, OpState::Cancelled | OpState::Failed) {
+            return Vec::new();
+        }
         let meter = self.meters.get(&op.id);
         let phases = self.phases_left(see, &op.goal).into_iter().map(|(name, left)| {
-            let left = if op.state == OpState::Done { 0 } else { left };
+            let left = if op.state.is_over() { 0 } else { left };
             let most = meter.and_then(|meter| meter.most.get(name)).copied();
             let total = most.unwrap_or(0).max(left);
             OpPhase {

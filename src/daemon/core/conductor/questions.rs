@@ -1,8 +1,7 @@
 //! What operators ask: begin, list, control operations; change nodes and settings.
 use super::dropping::WantedDrop;
-use super::planning::is_own;
 use super::plans::check_copies;
-use super::{Conductor, SPLIT_BYTES_MIN, Seen, check_settings, refused};
+use super::{Conductor, SPLIT_BYTES_MIN, Seen, check_settings, is_own, refused};
 use crate::directory::DirectoryCommand;
 use crate::directory::birth::NewService;
 use crate::directory::ledger::LedgerCommand;
@@ -82,6 +81,15 @@ impl Conductor {
                 Verdict::Propose(command) => Verdict::Try(command),
                 answer => answer,
             },
+            Request::StartOp {
+                goal: Goal::Rebalance,
+                id,
+                ..
+            } => {
+                let verdict = self.judge(see, by, request)?;
+                self.request_rebalancing(see, id);
+                verdict
+            }
             request => self.judge(see, by, request)?,
         };
         Ok(Some(verdict))
@@ -185,7 +193,8 @@ impl Conductor {
         let ledger = &see.directory.ledger;
         if let Some(same) = ledger.same(&op.goal, op.request) {
             // It would be over before anything is evened out.
-            if same.goal == Goal::Rebalance && is_own(same) && !ledger.settings.auto_rebalance {
+            let is_repair = is_own(same) && self.requested_ms(see, same).is_none();
+            if same.goal == Goal::Rebalance && is_repair && !ledger.settings.auto_rebalance {
                 let text = format!(
                     "{}, which only repairs placement, is in the way; nothing was changed",
                     same.id

@@ -1,7 +1,6 @@
 //! What one shard is going through for an operation: the next step, from how it is now.
 use super::{
-    AskedKind, Asks, Conductor, Next, RECENT_MAX, RETRY_AFTER, SEALED_FOR, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, Seen,
-    step_id,
+    AskedKind, Asks, Conductor, Next, RETRY_AFTER, SEALED_FOR, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, Seen, step_id,
 };
 use crate::directory::ledger::LedgerCommand;
 use crate::event::Event;
@@ -78,10 +77,7 @@ impl Conductor {
                 at_ms: see.now().since(Time(0)).as_millis(),
             };
             self.tell_way_back(see, &moved, out);
-            self.recent.push_back(moved);
-            while self.recent.len() > RECENT_MAX {
-                self.recent.pop_front();
-            }
+            self.remember(moved);
         }
         out.ledger(LedgerCommand::End {
             shard: task.shard,

@@ -1,15 +1,19 @@
 //! What the directory's leader tells of operations, tasks, and what is in their way.
+use std::cell::OnceCell;
+
+use super::plans::plan_merge;
 use super::progress::eta_of;
 use super::{Conductor, STEPS_SHOWN, Seen, TELL_TROUBLE_AFTER, Trouble, told};
 use crate::directory::Directory;
 use crate::placement::check;
-use crate::placement::plan::{Blocker, Goals, plan};
+use crate::placement::plan::{Blocker, Goals, Plan, StepKind, plan};
+use crate::placement::price::price;
 use crate::placement::view::{ClusterView, Intent, Moved};
 use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use crate::waits::Reasons;
 use isx_protocol::id::{DIRECTORY_SHARD, OpId, ShardId};
-use isx_protocol::op::{Goal, Op, OpBlocker, OpView, Task, TaskStep};
+use isx_protocol::op::{Goal, Op, OpBlocker, OpState, OpView, Task, TaskStep};
 use isx_protocol::shard_map::Membership;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::waits::{Object, WaitCode};
@@ -56,16 +60,27 @@ impl Conductor {
         let view = self.cluster_view(see, None);
         let ops = see.directory.ledger.ops.values();
         let ops = ops.filter(|op| all || !op.state.is_over());
-        let ops =
-            ops.filter(|op| op.state != isx_protocol::op::OpState::Cancelled || !slips(Slip::EndedOperationsVanish));
-        ops.map(|op| self.op_view(see, op, &view)).collect()
+        let ops = ops.filter(|op| op.state != OpState::Cancelled || !slips(Slip::EndedOperationsVanish));
+        let (now, repairs) = (check::tolerance(&view).nodes, OnceCell::new());
+        ops.map(|op| {
+            let (lowest, after) = tolerance_ahead(see, op, &view, &repairs).unwrap_or((now, now));
+            self.op_view(see, op, &view, (now, lowest, after))
+        })
+        .collect()
     }
 
-    fn op_view(&self, see: &Seen<'_>, op: &Op, view: &ClusterView) -> OpView {
+    fn op_view(&self, see: &Seen<'_>, op: &Op, view: &ClusterView, tolerance: (u32, u32, u32)) -> OpView {
         let now = see.now();
         let is_over = op.state.is_over();
-        let (left, left_bytes) = if is_over { (0, 0) } else { self.left_of(see, &op.goal) };
-        let total = op.total.max(left);
+        let (left, left_bytes) = match op.state {
+            OpState::Done | OpState::Undone => (0, 0),
+            OpState::Cancelled | OpState::Failed => {
+                let (steps, bytes) = self.measured.get(&op.id).copied().unwrap_or_default();
+                (op.total.saturating_sub(steps), op.total_bytes.saturating_sub(bytes))
+            }
+            _ => self.left_of(see, &op.goal),
+        };
+        let total = self.total_steps(op, left);
         let total_bytes = op.total_bytes.max(left_bytes);
         let left_bytes = left_bytes.saturating_sub(self.copied_for(see, op.id));
         let mut steps = Vec::new();
@@ -91,8 +106,9 @@ impl Conductor {
             // Nothing is under way: what the planner has to say is what stands in the way.
             blocked.extend(obstacles(view, &op.goal).iter().map(told));
         }
-        let tolerance = check::tolerance(view).nodes;
         let speed = self.speed_of(op);
+        // Beyond its first plan, a rebalancing knows only its next steps.
+        let is_open_ended = self.rebalancings.contains_key(&op.id) && total > op.total;
         OpView {
             op: op.clone(),
             done: total - left,
@@ -101,11 +117,11 @@ impl Conductor {
             total_bytes,
             speed,
             phases: self.phases_of(see, op),
-            eta_s: eta_of(op, speed, left, left_bytes),
+            eta_s: eta_of(op, speed, left, left_bytes).filter(|_| !is_open_ended),
             limited_by: see.limit_of(op, tasks, blocked.len(), left),
             steps,
             blocked,
-            tolerance: (tolerance, tolerance, tolerance),
+            tolerance,
         }
     }
 
@@ -119,6 +135,28 @@ impl Conductor {
             since_ms: Some(see.clock.wall_ms.saturating_sub(since)),
         }
     }
+}
+
+/// How many nodes may be lost at the lowest point of an operation's remaining steps, and after them. `None` if no step remains that
+/// can change it. `repairs` caches the answer for all operations whose steps the planner chooses.
+fn tolerance_ahead(see: &Seen<'_>, op: &Op, view: &ClusterView, repairs: &OnceCell<(u32, u32)>) -> Option<(u32, u32)> {
+    let ahead = |plan: Plan| (plan.tolerance_lowest.nodes, plan.tolerance_after.nodes);
+    let add = |shard, node| (shard, StepKind::AddReplica { node });
+    let remove = |shard, node| (shard, StepKind::RemoveReplica { node });
+    Some(match op.goal {
+        _ if op.state.is_over() => return None,
+        Goal::Split { .. } | Goal::Scatter { .. } => return None,
+        Goal::Move { shard, from, to } => ahead(price(view, &[add(shard, to), remove(shard, from)])),
+        Goal::AddReplica { shard, to } => ahead(price(view, &[add(shard, to)])),
+        Goal::RemoveReplica { shard, from } => ahead(price(view, &[remove(shard, from)])),
+        Goal::Merge { left, right } => ahead(plan_merge(view, see.map.shard(left)?, see.map.shard(right)?).ok()?),
+        _ => *repairs.get_or_init(|| {
+            // The planner skips shards with a task, but their steps remain too.
+            let mut view = view.clone();
+            view.shards.iter_mut().for_each(|shard| shard.is_busy = false);
+            ahead(plan(&view, &Goals::needful()))
+        }),
+    })
 }
 
 /// What keeps an operation that is under way from emptying its node.

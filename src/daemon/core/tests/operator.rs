@@ -25,14 +25,14 @@ impl Cluster {
         }
     }
 
-    fn plan(&mut self, goal: Goal, at: Option<u64>) -> Result<PlanView, WireError> {
+    pub(super) fn plan(&mut self, goal: Goal, at: Option<u64>) -> Result<PlanView, WireError> {
         match self.question(Question::Plan { goal, pace: None, at })? {
             Told::Plan(plan) => Ok(*plan),
             other => panic!("{other:?}"),
         }
     }
 
-    fn order(&mut self, id: u128, order: Order) -> Response {
+    pub(super) fn order(&mut self, id: u128, order: Order) -> Response {
         let id = RequestId(id);
         self.ask(2, Request::Order { order, id })
     }
@@ -54,7 +54,7 @@ impl Cluster {
         }
     }
 
-    fn op(&mut self, op: &Op) -> OpView {
+    pub(super) fn op(&mut self, op: &Op) -> OpView {
         match self.ask(1, Request::ListOps { all: true }) {
             Response::Ops(ops) => ops.into_iter().find(|shown| shown.op.id == op.id).expect("known"),
             other => panic!("{other:?}"),
@@ -84,7 +84,7 @@ impl Cluster {
     }
 }
 
-fn drain(node: u64) -> Goal {
+pub(super) fn drain(node: u64) -> Goal {
     Goal::Drain {
         node: NodeId(node),
         everything: false,
@@ -162,9 +162,9 @@ fn what_is_over_makes_no_plan_stale_afterwards() {
         let shown = format!("{goal:?}");
         let op = cluster.start(1 + number as u128, goal, None).expect(&shown);
         cluster.until_over(&op);
-        let planned = cluster.plan(drain(1), None).expect(&shown).config_epoch;
+        let planned = cluster.plan(Goal::Rebalance, None).expect(&shown).config_epoch;
         cluster.run(400);
-        let later = cluster.plan(drain(1), None).expect(&shown).config_epoch;
+        let later = cluster.plan(Goal::Rebalance, None).expect(&shown).config_epoch;
         assert_eq!(planned, later, "{shown}");
     }
 }
@@ -893,88 +893,6 @@ fn what_happened_to_a_shard_is_told_with_who_asked_also_when_it_is_gone() {
         .question(Question::ShardHistory(ShardId(99)))
         .expect_err("unknown");
     assert_eq!(never.code, Code::NoSuchShard);
-}
-
-impl Cluster {
-    /// Nine shards of campaigns and one of each other service. Node 1 leads all, and automatic rebalancing is off.
-    fn lopsided(others: &[&str]) -> Self {
-        let mut cluster = Cluster::configured(3, |config| {
-            config.conducts = true;
-            for &name in others {
-                let mut other = config.services[0].clone();
-                other.name = name.into();
-                config.services.push(other);
-            }
-            let cuts = ["b", "d", "f", "h", "k", "m", "p", "s"];
-            config.services[0].cuts = cuts.map(|key| Position::new("campaign", key)).to_vec();
-        });
-        cluster.run(200);
-        let settings = Settings {
-            auto_rebalance: false,
-            ..Settings::default()
-        };
-        let id = RequestId(1);
-        cluster.ask(1, Request::SetSettings { settings, id });
-        let shards: Vec<ShardId> = cluster.map_of(1).shards().map(|shard| shard.id).collect();
-        for &shard in &shards {
-            let to = NodeId(1);
-            cluster.ask(1, Request::TransferLeader { shard, to });
-        }
-        cluster.run(100);
-        assert_eq!(
-            cluster.led_by(1).len(),
-            shards.len(),
-            "nothing is spread without being asked"
-        );
-        cluster
-    }
-
-    /// The service of each shard that a node leads.
-    fn led_by(&self, node: u64) -> Vec<&str> {
-        let map = self.map_of(1);
-        let leads = |shard: ShardId| map.leader(shard).is_some_and(|(_, leader)| leader == NodeId(node));
-        let led = map.shards().filter(|shard| leads(shard.id));
-        led.map(|shard| shard.range.service()).collect()
-    }
-}
-
-/// What the planner saw before a rebalancing began says nothing of it: it would be over before anything has moved.
-#[test]
-fn a_rebalancing_is_over_when_things_are_spread() {
-    let mut cluster = Cluster::lopsided(&[]);
-    let op = cluster.start(2, Goal::Rebalance, None).expect("begun");
-    assert_eq!(cluster.until_over(&op).op.state, OpState::Done);
-    cluster.run(40);
-    let most = (1..=3).map(|node| cluster.led_by(node).len()).max();
-    let shards = cluster.map_of(1).shards().count();
-    assert!(most <= Some(shards / 2), "one node leads {most:?} of {shards}");
-}
-
-#[test]
-fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
-    let mut cluster = Cluster::lopsided(&["other"]);
-    let rule = PlacementRule {
-        name: "other".into(),
-        service: Some("other".into()),
-        zones: 1,
-        replicas: Some(1),
-        ..PlacementRule::default()
-    };
-    cluster.order(2, Order::SetRule { rule, unmet: false });
-    let repair = (0..200).find_map(|_| {
-        cluster.run(1);
-        match cluster.ask(1, Request::ListOps { all: false }) {
-            Response::Ops(ops) => ops.into_iter().next(),
-            other => panic!("{other:?}"),
-        }
-    });
-    let repair = repair.expect("the planner removes the excess").op;
-    let attached = cluster.start(3, Goal::Rebalance, None);
-    assert_eq!(cluster.until_over(&repair).op.state, OpState::Done);
-    cluster.run(40);
-    let led = cluster.led_by(1);
-    assert_eq!(led.iter().filter(|service| **service == "campaign").count(), 9);
-    assert_eq!(attached.expect_err("it would even nothing out").code, Code::OpConflict);
 }
 
 #[test]

@@ -1,0 +1,226 @@
+//! Rebalancing in a running cluster, and the figures and warnings that operations report.
+use super::operator::drain;
+use super::*;
+use isx_protocol::op::{Goal, NodeChange, OpAction, OpState, Scope, Settings};
+use isx_protocol::operator::{Order, PlacementRule};
+
+impl Cluster {
+    /// Nine shards of campaigns and one of each other service. Node 1 leads all, and automatic rebalancing is off.
+    fn lopsided(others: &[&str]) -> Self {
+        let mut cluster = Cluster::configured(3, |config| {
+            config.conducts = true;
+            for &name in others {
+                let mut other = config.services[0].clone();
+                other.name = name.into();
+                config.services.push(other);
+            }
+            let cuts = ["b", "d", "f", "h", "k", "m", "p", "s"];
+            config.services[0].cuts = cuts.map(|key| Position::new("campaign", key)).to_vec();
+        });
+        cluster.run(200);
+        let settings = Settings {
+            auto_rebalance: false,
+            ..Settings::default()
+        };
+        let id = RequestId(1);
+        cluster.ask(1, Request::SetSettings { settings, id });
+        let shards: Vec<ShardId> = cluster.map_of(1).shards().map(|shard| shard.id).collect();
+        for &shard in &shards {
+            let to = NodeId(1);
+            cluster.ask(1, Request::TransferLeader { shard, to });
+        }
+        cluster.run(100);
+        assert_eq!(
+            cluster.led_by(1).len(),
+            shards.len(),
+            "nothing is spread without being asked"
+        );
+        cluster
+    }
+
+    /// The service of each shard that a node leads.
+    fn led_by(&self, node: u64) -> Vec<&str> {
+        let map = self.map_of(1);
+        let leads = |shard: ShardId| map.leader(shard).is_some_and(|(_, leader)| leader == NodeId(node));
+        let led = map.shards().filter(|shard| leads(shard.id));
+        led.map(|shard| shard.range.service()).collect()
+    }
+}
+
+/// What the planner saw before a rebalancing began says nothing of it: it would be over before anything has moved.
+#[test]
+fn a_rebalancing_is_over_when_things_are_spread() {
+    let mut cluster = Cluster::lopsided(&[]);
+    let op = cluster.start(2, Goal::Rebalance, None).expect("begun");
+    assert_eq!(cluster.until_over(&op).op.state, OpState::Done);
+    cluster.run(40);
+    let most = (1..=3).map(|node| cluster.led_by(node).len()).max();
+    let shards = cluster.map_of(1).shards().count();
+    assert!(most <= Some(shards / 2), "one node leads {most:?} of {shards}");
+}
+
+#[test]
+fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
+    let mut cluster = Cluster::lopsided(&["other"]);
+    let rule = PlacementRule {
+        name: "other".into(),
+        service: Some("other".into()),
+        zones: 1,
+        replicas: Some(1),
+        ..PlacementRule::default()
+    };
+    cluster.order(2, Order::SetRule { rule, unmet: false });
+    let repair = (0..200).find_map(|_| {
+        cluster.run(1);
+        match cluster.ask(1, Request::ListOps { all: false }) {
+            Response::Ops(ops) => ops.into_iter().next(),
+            other => panic!("{other:?}"),
+        }
+    });
+    let repair = repair.expect("the planner removes the excess").op;
+    let attached = cluster.start(3, Goal::Rebalance, None);
+    assert_eq!(cluster.until_over(&repair).op.state, OpState::Done);
+    cluster.run(40);
+    let led = cluster.led_by(1);
+    assert_eq!(led.iter().filter(|service| **service == "campaign").count(), 9);
+    assert_eq!(attached.expect_err("it would even nothing out").code, Code::OpConflict);
+}
+
+impl Cluster {
+    fn leader_counts(&self) -> Vec<usize> {
+        let led = |(node, _): &(Node, Rows)| node.replicas().filter(|replica| replica.is_leader()).count();
+        self.nodes.values().map(led).collect()
+    }
+
+    /// Runs an operation to its end and returns its result.
+    fn complete(&mut self, id: u128, goal: Goal) -> String {
+        let op = self.start(id, goal, None).expect("begun");
+        let op = self.until_over(&op).op;
+        assert_eq!(op.state, OpState::Done, "{}", op.result);
+        op.result
+    }
+
+    fn assert_even(&mut self, result: &str) {
+        let counts = self.leader_counts();
+        assert!(
+            counts.iter().all(|a| counts.iter().all(|b| a.abs_diff(*b) <= 1)),
+            "{counts:?}: {result}"
+        );
+        let each: Vec<String> = (1..)
+            .zip(&counts)
+            .map(|(node, count)| format!("n{node} {count}"))
+            .collect();
+        let expected = format!("leaders are even; leaders per node: {};", each.join(", "));
+        assert!(result.starts_with(&expected), "{counts:?}: {result}");
+        assert_eq!(self.plan(Goal::Rebalance, None).expect("possible").steps, [""; 0]);
+    }
+}
+
+#[test]
+fn the_load_of_operators_does_not_starve_the_directory_leader() {
+    let mut cluster = Cluster::lopsided(&["other"]);
+    let result = cluster.complete(2, Goal::Rebalance);
+    cluster.assert_even(&result);
+}
+
+#[test]
+fn a_rebalancing_names_a_drained_node_and_refills_it_within_the_cooldown() {
+    let mut cluster = Cluster::lopsided(&["other"]);
+    for (id, node) in [(10, 2), (20, 3), (30, 2), (40, 1)] {
+        cluster.complete(id, drain(node));
+        let result = cluster.complete(id + 1, Goal::Rebalance);
+        assert!(
+            result.starts_with(&format!("leaders are uneven: n{node} is drained;")),
+            "{result}"
+        );
+        cluster.ask(
+            1,
+            Request::ChangeNode {
+                node: NodeId(node),
+                change: NodeChange::Undrain,
+                id: RequestId(id + 2),
+            },
+        );
+        let result = cluster.complete(id + 3, Goal::Rebalance);
+        cluster.assert_even(&result);
+    }
+}
+
+#[test]
+fn a_request_that_attaches_to_an_uncommitted_repair_evens_out() {
+    let mut attached = 0;
+    for ticks in 0..12 {
+        let mut cluster = Cluster::lopsided(&["other"]);
+        let rule = PlacementRule {
+            name: "other".into(),
+            service: Some("other".into()),
+            zones: 1,
+            replicas: Some(1),
+            ..PlacementRule::default()
+        };
+        cluster.run(ticks);
+        cluster.is_far = true;
+        cluster.order(2, Order::SetRule { rule, unmet: false });
+        match cluster.start(3, Goal::Rebalance, None) {
+            Ok(op) if op.by == "isx" => {
+                attached += 1;
+                let result = cluster.until_over(&op).op.result;
+                cluster.assert_even(&result);
+            }
+            Ok(_) => {}
+            Err(error) => assert_eq!(error.code, Code::OpConflict),
+        }
+    }
+    assert!(attached > 0, "no request met the repair before its commit");
+}
+
+#[test]
+fn the_tolerance_of_an_operation_follows_its_remaining_steps() {
+    let mut cluster = Cluster::settled(3);
+    let (of, replicas) = (Scope::Shard(cluster.campaign()), Some(1));
+    let op = cluster
+        .start(1, Goal::SetReplicas { of, replicas }, None)
+        .expect("begun");
+    assert_eq!(cluster.op(&op).tolerance, (1, 0, 0));
+    cluster.until_over(&op);
+    let (of, replicas) = (Scope::Shard(cluster.campaign()), Some(3));
+    let op = cluster
+        .start(2, Goal::SetReplicas { of, replicas }, None)
+        .expect("begun");
+    assert_eq!(cluster.op(&op).tolerance, (0, 0, 1));
+}
+
+#[test]
+fn a_cancelled_operation_does_not_count_its_steps_as_done() {
+    let mut cluster = Cluster::settled(3);
+    let (shard, from) = (cluster.campaign(), NodeId(3));
+    let op = cluster
+        .start(1, Goal::RemoveReplica { shard, from }, None)
+        .expect("begun");
+    cluster.ask(
+        1,
+        Request::ControlOp {
+            op: op.id,
+            action: OpAction::Cancel,
+            id: RequestId(2),
+        },
+    );
+    let shown = cluster.op(&op);
+    assert_eq!((shown.op.state, shown.done, shown.total), (OpState::Cancelled, 0, 1));
+}
+
+#[test]
+fn a_plan_warns_of_a_change_that_will_not_last() {
+    let mut cluster = Cluster::settled(4);
+    let shard = cluster.campaign();
+    let descriptor = cluster.map_of(1).shard(shard).expect("known");
+    let from = descriptor.replicas[0].node;
+    let to = (1..=4)
+        .map(NodeId)
+        .find(|&node| descriptor.replica_on(node).is_none())
+        .expect("a fourth node");
+    let mut notes = |goal| cluster.plan(goal, None).expect("possible").notes.concat();
+    assert!(notes(Goal::AddReplica { shard, to }).contains("is set to 3 replicas, not 4"));
+    assert!(notes(Goal::RemoveReplica { shard, from }).contains("is set to 3 replicas, not 2"));
+    assert_eq!(notes(Goal::Move { shard, from, to }), "");
+}
