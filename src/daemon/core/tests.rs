@@ -120,6 +120,7 @@ mod indexes;
 mod joining;
 mod operator;
 mod reads;
+mod rebalancing;
 mod recovery;
 mod rights;
 mod shares;
