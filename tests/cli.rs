@@ -291,6 +291,11 @@ fn plans_rules_and_settings() {
 }
 
 #[test]
+fn rebalancing_and_manual_placement() {
+    Place::with_cluster().check("placement.txt");
+}
+
+#[test]
 fn a_cluster_in_trouble() {
     Place::with_cluster().check("trouble.txt");
 }

@@ -19,6 +19,9 @@ use isx_protocol::shard_map::ShardDescriptor;
 #[derive(Debug, Clone, Subcommand)]
 pub enum ReplicaCommand {
     /// Give a shard one more copy
+    #[command(
+        after_help = "isx removes replicas beyond the shard's set number after the cooldown. For a lasting change, use `isxctl shard move` or `isxctl shard set-replicas`."
+    )]
     Add {
         /// The shard
         shard: ShardId,
@@ -67,7 +70,7 @@ pub(crate) async fn run(env: &Environment, command: ReplicaCommand) -> Ended {
             because(&start)?;
             run_op(env, &client, Goal::AddReplica { shard, to: node(&on)? }, &start, None).await
         }
-        ReplicaCommand::Promote { shard, on } => promote(env, &client, find_shard(&cluster, shard)?, node(&on)?).await,
+        ReplicaCommand::Promote { shard, on } => promote(env, &client, &cluster, shard, node(&on)?).await,
         ReplicaCommand::Remove { shard, from, start } => {
             because(&start)?;
             let goal = Goal::RemoveReplica {
@@ -79,10 +82,13 @@ pub(crate) async fn run(env: &Environment, command: ReplicaCommand) -> Ended {
     }
 }
 
-async fn promote(env: &Environment, client: &Client, shard: &ShardDescriptor, node: NodeId) -> Ended {
-    let (id, under_way) = (shard.id, ops(client, false).await?);
+async fn promote(env: &Environment, client: &Client, cluster: &Cluster, id: ShardId, node: NodeId) -> Ended {
+    let (shard, under_way) = (find_shard(cluster, id)?, ops(client, false).await?);
     if shard.replica_on(node).is_some_and(|replica| replica.role.votes()) {
-        return env.print(&format!("nothing to change: the copy of {id} on {node} votes\n"));
+        let warning = excess(cluster, shard).unwrap_or_default();
+        return env.print(&format!(
+            "nothing to change: the copy of {id} on {node} votes\n{warning}"
+        ));
     }
     let adds_it = |shown: &&OpView| match shown.op.goal {
         Goal::AddReplica { shard, to } | Goal::Move { shard, to, .. } => (shard, to) == (id, node),
@@ -118,4 +124,18 @@ async fn promote(env: &Environment, client: &Client, shard: &ShardDescriptor, no
         true => env.print(&format!("{}  {}  would go on at the fast pace\n", op.id, op.goal)),
         false => watch(env, client, op.id, None, true, None).await,
     }
+}
+
+/// A warning if the shard has more voters than it is set to.
+fn excess(cluster: &Cluster, shard: &ShardDescriptor) -> Option<String> {
+    let service = cluster.services.find(shard.range.service()).ok()?;
+    let wanted = cluster.policy.replicas_of(shard).unwrap_or(service.replicas);
+    let has = shard.replicas.iter().filter(|replica| replica.role.votes()).count();
+    (has > wanted as usize).then(|| {
+        format!(
+            "{} is set to {wanted} replicas, not {has}: isx will remove the excess; use `isxctl shard move` or \
+             `isxctl shard set-replicas` for a lasting change\n",
+            shard.id
+        )
+    })
 }

@@ -2,10 +2,11 @@
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::operation::plan::make;
+use crate::operation::spread;
 use crate::operation::start::{Begin, OpStart, start_op};
 use crate::operation::watch::ops;
 use isx_client::Client;
-use isx_protocol::id::{NodeId, OpId, ShardId};
+use isx_protocol::id::{NodeId, OpId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Intent, Scope};
 use isx_protocol::operator::PlanView;
 use isx_protocol::shard_map::{MapView, ShardDescriptor};
@@ -18,6 +19,8 @@ pub(crate) enum Begun {
     Planned(Box<PlanView>),
     /// Everything is as it would be afterwards; in a sentence.
     Nothing(String),
+    /// A rebalancing or scatter has nothing to move; the plan's notes describe the spread.
+    Spread(Box<PlanView>),
 }
 
 /// Starts an operation, or attaches to the one with the same goal.
@@ -32,8 +35,15 @@ pub(crate) async fn begin(
     if env.only_tries() {
         // The connection only tries what it is asked for: these are the checks of the real request.
         let tried = start_op(client, goal.clone(), pace, &start.because, how).await?;
-        let is_under_way = ops(client, false).await?.iter().any(|shown| shown.op.id == tried);
-        if is_under_way && start.is_meant() && !env.global.dry_run {
+        let open = ops(client, false).await?;
+        let same = open.iter().find(|shown| shown.op.id == tried);
+        let is_under_way = same.is_some();
+        if let Some(same) = same.filter(|_| start.is_meant() && !env.global.dry_run) {
+            // The planner's own rebalancing obeys the cooldown until it receives an operator's request.
+            if goal == Goal::Rebalance && same.op.request == RequestId(0) {
+                env.consent(&goal.to_string())?;
+                return start_op(client, goal, pace, &start.because, how).await.map(Begun::Op);
+            }
             return Ok(Begun::Op(tried));
         }
         if is_under_way {
@@ -43,9 +53,17 @@ pub(crate) async fn begin(
         if !start.is_meant() || env.global.dry_run {
             return Ok(Begun::Planned(Box::new(plan)));
         }
+        if spread::is_goal(&goal) && plan.steps_total == 0 {
+            return Ok(Begun::Spread(Box::new(plan)));
+        }
         let map = client.map().await?;
         if let Some(why) = needless(&map, &goal, &plan) {
             return Ok(Begun::Nothing(why));
+        }
+        if !goal.shards().is_empty() {
+            for note in &plan.notes {
+                env.say(&format!("warning: {note}"));
+            }
         }
         agree(env, &map, &goal, &plan)?;
     }
@@ -58,7 +76,6 @@ fn needless(map: &MapView, goal: &Goal, plan: &PlanView) -> Option<String> {
         return None;
     }
     match goal {
-        Goal::Rebalance | Goal::Scatter { .. } => Some("it is spread evenly".to_owned()),
         Goal::SetReplicas { of, replicas } => {
             let copies = wanted(map, of, *replicas);
             let has_so_many = |shard: &ShardDescriptor| Some(shard.replicas.len() as u32) == copies;

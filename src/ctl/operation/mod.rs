@@ -2,6 +2,7 @@
 //! command again attaches.
 pub(crate) mod begin;
 pub(crate) mod plan;
+mod spread;
 pub(crate) mod start;
 pub(crate) mod view;
 pub(crate) mod watch;
@@ -39,6 +40,7 @@ pub(crate) async fn run_begun(
     match begun {
         Begun::Planned(plan) => plan::instead(env, client, &plan, start),
         Begun::Nothing(why) => env.print(&format!("nothing to change: {why}\n")),
+        Begun::Spread(plan) => spread::show_unchanged(env, &plan).await,
         Begun::Op(op) if start.no_wait => show(env, &find_op(client, op).await?),
         Begun::Op(op) => watch(env, client, op, start.wait_for, true, undo).await,
     }

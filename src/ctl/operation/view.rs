@@ -3,6 +3,7 @@ use serde_json::{Value, json};
 
 use crate::environment::{Ended, Environment};
 use crate::error::blocker_json;
+use crate::operation::spread;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text::{now_ms, size, span, span_between, timestamp};
 use isx_protocol::op::{OpBlocker, OpState, OpView};
@@ -193,7 +194,12 @@ pub(crate) fn show(env: &Environment, shown: &OpView) -> Ended {
     if !op.because.is_empty() {
         text += &format!("because   {}\n", op.because);
     }
-    text += &format!("done      {} of {} steps", shown.done, shown.total);
+    // The directory's leader measures once a second, and its successor does not have the figure.
+    let bound = match op.state {
+        OpState::Cancelled | OpState::Failed => "at least ",
+        _ => "",
+    };
+    text += &format!("done      {bound}{} of {} steps", shown.done, shown.total);
     if shown.total_bytes > 0 {
         text += &format!(", {} of {}", size(shown.done_bytes), size(shown.total_bytes));
     }
@@ -232,7 +238,11 @@ pub(crate) fn show(env: &Environment, shown: &OpView) -> Ended {
         }
     }
     if op.state.is_over() {
-        text += &format!("ended     {}: {}\n", timestamp(op.ended_ms), op.result);
+        text += &format!(
+            "ended     {}: {}\n",
+            timestamp(op.ended_ms),
+            spread::lines(&op.goal, &op.result)
+        );
     }
     env.print(&text)
 }

@@ -5,6 +5,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::{NODE_LIMIT, ask, unexpected};
+use crate::operation::spread;
 use crate::operation::view::{pace_of, since, view_json};
 use crate::render::shell::command;
 use crate::render::table::Format;
@@ -118,7 +119,7 @@ pub(crate) async fn watch(
             if env.wants_document() {
                 // A command that does more after the operation prints its own document.
                 if aloud || shown.op.state != OpState::Done {
-                    env.print_json(&view_json(&shown))?;
+                    env.print_json(&spread::add_to(env, &shown.op.goal, view_json(&shown)).await)?;
                 }
             } else if aloud && env.format() == Format::Name {
                 env.print_name(&shown.op.id.to_string())?;
@@ -130,7 +131,7 @@ pub(crate) async fn watch(
                     shown.op.goal,
                     shown.op.state,
                     span(took),
-                    shown.op.result
+                    spread::lines(&shown.op.goal, &shown.op.result)
                 );
                 env.print(&text)?;
                 if shown.op.state == OpState::Done

@@ -8,6 +8,7 @@ use crate::link::why;
 use crate::render::shell::command;
 use crate::render::text::{now_ms, timestamp};
 use isx_protocol::id::{NodeId, RequestId, ShardId};
+use isx_protocol::op::Intent;
 use isx_protocol::operator;
 use isx_protocol::operator::{MarkChange, Order};
 use isx_protocol::request::{Request, Response};
@@ -53,6 +54,22 @@ pub(crate) async fn lead(env: &Environment, shard: ShardId, on: &str, pin: Optio
         client.request(Request::Order { order, id }).await?;
     }
     client.request(Request::TransferLeader { shard, to: node.id }).await?;
+    let pinned = map.policy.marks.get(&shard).and_then(|marks| marks.at(now_ms()).pin);
+    match pinned {
+        _ if node.overlay.intent != Intent::Stay => {
+            env.say(&format!(
+                "warning: {} is drained: isx moves the leadership away again",
+                node.name
+            ));
+        }
+        _ if pin.is_some() => {}
+        Some(pinned) if pinned.node == node.id => {}
+        Some(pinned) => env.say(&format!(
+            "warning: {shard} is pinned to {}: isx moves the leadership back",
+            pinned.node
+        )),
+        None => env.say("warning: without --pin, rebalancing may move the leadership again"),
+    }
     if env.global.dry_run {
         let document = json!({"schema": "isx.shard.lead/1", "shard": shard.to_string(), "leader": node.name,
                               "pinnedUntil": until_ms.map(timestamp), "dryRun": true});
