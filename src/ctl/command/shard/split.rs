@@ -187,7 +187,10 @@ pub(crate) async fn split(env: &Environment, args: SplitArgs) -> Ended {
     let parts = parts(&shard, &cuts)?;
     let op = match begun {
         Begun::Op(op) => op,
-        Begun::Planned(_) if args.start.plan_out.is_none() => {
+        Begun::Planned(plan) if args.start.plan_out.is_none() => {
+            for note in &plan.notes {
+                env.say(&format!("warning: {note}"));
+            }
             return show(env, &shard, &cuts, &parts, &contents, &samples).await;
         }
         planned => return run_begun(env, &client, planned, &args.start, None).await,
@@ -420,7 +423,7 @@ async fn show(
         let share = share.map_or_else(String::new, |share| format!("   {share} req/s"));
         text += &format!("  {name}  {}   {}{share}\n", range(part), size(*bytes));
     }
-    text += "  write pause expected under 50 ms; no data moves between nodes\n";
+    text += "  no data moves between nodes\n";
     let ended = env.print(&text)?;
     env.say(&format!("to do it: {again}"));
     Ok(ended)

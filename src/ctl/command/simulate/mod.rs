@@ -97,6 +97,8 @@ pub struct MadeUp {
 struct Now {
     /// Nodes, zones, shards, and the most copies of a shard.
     counts: [u64; 4],
+    /// The fewest replicas of a shard.
+    fewest_replicas: u64,
     /// Of all copies. Unit: bytes.
     bytes: u64,
     tolerance: Tolerance,
@@ -108,6 +110,12 @@ impl Now {
         let copies = view.shards.iter().map(|shard| shard.replicas.len()).max();
         Self {
             counts: [view.nodes.len(), zones.len(), view.shards.len(), copies.unwrap_or(0)].map(|count| count as u64),
+            fewest_replicas: view
+                .shards
+                .iter()
+                .map(|shard| shard.replicas.len() as u64)
+                .min()
+                .unwrap_or(0),
             bytes: view
                 .shards
                 .iter()
@@ -266,6 +274,10 @@ fn report(args: &SimulateArgs, answer: &Answer) -> String {
         let _ = writeln!(text, "{name:<10} {words}");
     };
     let ([nodes, zones, shards, copies], bytes) = (answer.now.counts.map(grouped), size(answer.now.bytes));
+    let copies = match grouped(answer.now.fewest_replicas) {
+        fewest if fewest == copies => copies,
+        fewest => format!("{fewest} to {copies}"),
+    };
     let whose = args.made_up.as_ref().map_or_else(
         || "your cluster".to_owned(),
         |made_up| format!("a made-up cluster (seed {})", made_up.seed),

@@ -167,8 +167,6 @@ fn assume(view: &mut ClusterView, goal: &Goal) -> Option<()> {
                     .filter(|leader| *leader != from)
                     .or(Some(shard.replicas.first()?.node));
             }
-            let replicas = shard.replicas.len() as u32;
-            set_replicas(view, &[at], replicas);
         }
         Goal::SetReplicas { of, replicas } => {
             let is_of = |at: &usize| match of {
