@@ -138,6 +138,7 @@ fn shard((shard, seen, leader): (&ShardDescriptor, Option<&ReplicaStatus>, Optio
         "voters": voters.map(|replica| replica.node.0).collect::<Value>(),
         "leader": leader.map(|node| node.0),
         "frozen": shard.frozen.is_some() || shard.sealed.is_some(),
+        "reported": seen.is_some(),
         "bytes": seen.map_or(0, |seen| seen.bytes),
         "entities": seen.map_or(0, |seen| seen.entities),
         "rate": leader.and(seen).map_or(0, |seen| seen.requests_per_s),

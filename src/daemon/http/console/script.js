@@ -21,6 +21,8 @@ const nodeOf = (id) => overview.nodes.find((node) => node.id === id) ?? { name: 
 const names = (ids) => ids.map((id) => nodeOf(id).name).join(", ");
 const silentVoters = (shard) => shard.voters.filter((id) => !nodeOf(id).answers);
 const total = (figure) => sum(overview.nodes, (node) => (node.answers ? node.status[figure] : 0));
+const sizeOf = (shard) => (shard.reported ? size(shard.bytes) : "size unknown");
+const rateOf = (shard) => (shard.leader === null ? "?" : number(shard.rate));
 const link = (name) => Object.assign(element("a", name), { href: `#${encodeURIComponent(name)}` });
 
 // `selector` is a tag with classes: "p.dim".
@@ -97,7 +99,7 @@ function drawSummary() {
     element(`div.finding.${level}`, element("b", what), element("div", why, " ", element("code.dim", command)));
   show("findings", found.length ? found.map(finding) : note("None here. isxctl health checks more."));
   const { nodes, shards, shardCount } = overview;
-  const part = shards.length < shardCount ? "≥ " : "";
+  const part = shards.length < shardCount || shards.some((shard) => !shard.reported) ? "≥ " : "";
   // An index is a service with a dot in its name.
   const entities = sum(shards, (shard) => (shard.service.includes(".") ? 0 : shard.entities));
   const figures = {
@@ -126,7 +128,7 @@ function drawNodes() {
 
 function describe(shard) {
   const state = troubleOf(shard)?.[1] ?? `led by ${nodeOf(shard.leader).name}`;
-  return `${shard.id}, from ${shard.from ? JSON.stringify(shard.from) : "the start"}: ${size(shard.bytes)}, ${number(shard.rate)} requests/s, ` +
+  return `${shard.id}, from ${shard.from ? JSON.stringify(shard.from) : "the start"}: ${sizeOf(shard)}, ${rateOf(shard)} requests/s, ` +
     `on ${names(shard.voters)}, ${state}`;
 }
 
@@ -144,7 +146,7 @@ function strip(shards, width, hottest) {
       selected = shard.id;
       drawShards();
     };
-    const label = [`${shard.id} · ${size(shard.bytes)} · ${number(shard.rate)}/s`, shard.id].find((text) => 7 * text.length + 12 < room);
+    const label = [`${shard.id} · ${sizeOf(shard)} · ${rateOf(shard)}/s`, shard.id].find((text) => 7 * text.length + 12 < room);
     svg.append(rect, shape("text", { x: x + 6, y: 19 }, label ?? ""));
     x += room;
   }
