@@ -90,6 +90,25 @@ fn plant(slip: Slip, run: &mut Options) {
         (plan.weather.spikes, plan.weather.spike_max) = (50, Span::millis(300));
         run.plan = Some(plan);
     }
+    if slip == Slip::BirthForgetsTerm {
+        // It takes a crash while a replica begins, which few runs draw.
+        let mut windows: Vec<Window> = Step::Created.windows().chain(Step::Born.windows()).collect();
+        fastrand::Rng::with_seed(run.seed).shuffle(&mut windows);
+        *run = windows::dying_in(windows, run.clone());
+    }
+    if slip == Slip::SnapshotBeforeSplitIsSaved {
+        // It takes a split, a snapshot and a crash with no checkpoint between them. Each restart causes one, so cuts provide the lag.
+        let (step, phase) = (Step::Install, Phase::Told);
+        run.nodes = 3;
+        run.plan = Some(Plan {
+            windows: vec![Window { step, phase }],
+            checkpoint_every: Span::secs(60),
+            log_tail: 10,
+            gap_max: Span::secs(3),
+            length_max: Span::millis(1_500),
+            ..Plan::only(&[Fault::Isolate])
+        });
+    }
     if slip == Slip::RegistersOverOrders {
         // It takes a restart just behind an order for that node, which one usual run in a hundred has.
         run.plan = Some(Plan {
