@@ -113,7 +113,8 @@ Example:
 
 A node that discards the last record of its log waits for the other voters of its shards (`isxctl health \
 LOG_RECOVERING`). Use this command only if one of them will never return. Stop the node first, and start it \
-afterwards. Acknowledged writes that only the missing voter holds are lost.")]
+afterwards. Acknowledged writes that only the missing voter holds are lost. Never start that voter again: \
+replace it with `isxctl node replace`.")]
     AcceptLoss {
         #[command(flatten)]
         file: ConfigFile,
@@ -272,7 +273,9 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::AcceptLoss { file, yes: _ } => {
             let config = Config::load(&file.config)?;
             let outcome = match isx::daemon::accept_loss(&config)? {
-                true => "will vote with its log as it is",
+                true => {
+                    "will vote with its log as it is. Never start the missing voter again: replace it with `isxctl node replace`"
+                }
                 false => "was not waiting for other voters: there is no loss to accept",
             };
             answer(&format!(

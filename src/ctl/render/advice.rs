@@ -39,7 +39,8 @@ pub(crate) const CODES: [(&str, &str); 38] = [
         "A node's log may lack writes that the node acknowledged, usually because a power cut tore its last record. Its replicas take \
          part again when the other voters have answered, because one of those may hold the only sound copy. Start the nodes that the \
          finding names; the rest is automatic. If one of them will never return, stop the recovering node, run `isxd accept-loss --yes` \
-         on its host, and start it again. Writes that only the missing node holds are then lost.",
+         on its host, and start it again. Writes that only the missing node holds are then lost, so replace that node and never \
+         start it again.",
     ),
     (
         "LOG_UNVERIFIED",
