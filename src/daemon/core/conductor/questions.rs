@@ -1,7 +1,7 @@
 //! What operators ask: begin, list, control operations; change nodes and settings.
 use super::dropping::WantedDrop;
 use super::plans::check_copies;
-use super::{Conductor, SPLIT_BYTES_MIN, Seen, check_settings, is_own, refused};
+use super::{Conductor, SPLIT_BYTES_MIN, Seen, check_settings, refused};
 use crate::directory::DirectoryCommand;
 use crate::directory::birth::NewService;
 use crate::directory::ledger::LedgerCommand;
@@ -191,16 +191,7 @@ impl Conductor {
     /// Whether an operation may begin that was planned at this epoch of the configuration, if any.
     fn check_start(&self, see: &Seen<'_>, op: &mut Op, at: Option<u64>) -> Result<(), WireError> {
         let ledger = &see.directory.ledger;
-        if let Some(same) = ledger.same(&op.goal, op.request) {
-            // It would be over before anything is evened out.
-            let is_repair = is_own(same) && self.requested_ms(see, same).is_none();
-            if same.goal == Goal::Rebalance && is_repair && !ledger.settings.auto_rebalance {
-                let text = format!(
-                    "{}, which only repairs placement, is in the way; nothing was changed",
-                    same.id
-                );
-                return Err(WireError::new(Code::OpConflict, text));
-            }
+        if ledger.same(&op.goal, op.request).is_some() {
             // Attaching to what is under way needs no other check.
             return Ok(());
         }

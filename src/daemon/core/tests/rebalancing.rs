@@ -59,8 +59,7 @@ fn a_rebalancing_is_over_when_things_are_spread() {
     assert!(most <= Some(shards / 2), "one node leads {most:?} of {shards}");
 }
 
-#[test]
-fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
+fn lopsided_with_a_repair() -> (Cluster, isx_protocol::op::Op) {
     let mut cluster = Cluster::lopsided(&["other"]);
     let rule = PlacementRule {
         name: "other".into(),
@@ -77,13 +76,24 @@ fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
             other => panic!("{other:?}"),
         }
     });
-    let repair = repair.expect("the planner removes the excess").op;
-    let attached = cluster.start(3, Goal::Rebalance, None);
+    (cluster, repair.expect("the planner removes the excess").op)
+}
+
+#[test]
+fn a_repair_evens_nothing_out_while_automatic_rebalancing_is_off() {
+    let (mut cluster, repair) = lopsided_with_a_repair();
     assert_eq!(cluster.until_over(&repair).op.state, OpState::Done);
     cluster.run(40);
     let led = cluster.led_by(1);
     assert_eq!(led.iter().filter(|service| **service == "campaign").count(), 9);
-    assert_eq!(attached.expect_err("it would even nothing out").code, Code::OpConflict);
+}
+
+#[test]
+fn a_request_turns_a_repair_into_a_full_rebalancing() {
+    let (mut cluster, repair) = lopsided_with_a_repair();
+    let result = cluster.complete(3, Goal::Rebalance);
+    assert_eq!(cluster.op(&repair).op.result, result);
+    cluster.assert_even(&result);
 }
 
 impl Cluster {
