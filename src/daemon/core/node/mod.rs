@@ -35,11 +35,18 @@ use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 mod apply;
-mod asking;
 mod clockwork;
 mod config;
-mod hearing;
+mod damage;
+mod delivery;
 mod inbound;
+mod operations;
+mod peer_messages;
+mod reads;
+mod replication;
+mod reports;
+mod requests;
+mod status;
 mod trying;
 
 pub use super::shards::Hibernation;

@@ -1,0 +1,180 @@
+//! Sends, receives and applies messages between entities.
+
+use super::{Node, PlantedBug};
+use crate::command::Command;
+use crate::effect::{Effect, Effects};
+use crate::entity::machine::Delta;
+use crate::event::Event;
+use crate::limits::PENDING_REQUESTS_MAX;
+use crate::messages::deliver::{self, Applying};
+use crate::messages::{BATCH_TIMEOUT, planted, timers};
+use crate::replica::{Committed, Replica, Waiter, Waiting};
+use crate::shards::freeze;
+use crate::slips::{Slip, slips};
+use crate::state::{State, StateError};
+use crate::turn::turn;
+use isx_protocol::id::{NodeId, RequestId, ShardId};
+use isx_protocol::key::Position;
+use isx_protocol::parcel::Parcel;
+use isx_protocol::request::Response;
+
+impl Node {
+    // --- messages between entities -----------------------------------------------------------------------------
+
+    /// Sends what is ready and proposes what is known. True if this node's own replicas have something to settle.
+    pub(super) fn dispatch(&mut self, state: &dyn State, effects: &mut Effects) -> Result<bool, StateError> {
+        if self.life.is_over() {
+            return Ok(false);
+        }
+        let mut has_proposed = false;
+        for shard in self.messages.take_active() {
+            if !self.shards.replicas.get(&shard).is_some_and(Replica::is_leader) {
+                // It was absorbed, or removed, or leads no more: the current leader has a list of its own.
+                self.messages.forget(shard);
+                continue;
+            }
+            let sent = self.send_messages(shard, state, effects);
+            has_proposed |= self.messages.propose(shard, &mut self.shards, self.clock.now);
+            match sent {
+                Err(StateError::Checksum { key }) => {
+                    self.messages.give_up(shard);
+                    self.row_damaged(shard, &key, effects);
+                }
+                other => other?,
+            }
+        }
+        for (id, target, parcels) in self.messages.send_all(&mut turn!(self, effects)) {
+            has_proposed = true;
+            self.delivered_here(self.config.node, id, target, parcels, state, effects)?;
+        }
+        Ok(has_proposed)
+    }
+
+    fn send_messages(&mut self, shard: ShardId, state: &dyn State, effects: &mut Effects) -> Result<(), StateError> {
+        let ready = self.messages.ready(shard, &mut self.shards, state, self.clock.now)?;
+        let router = self.router();
+        let placed = ready.into_iter().map(|pair| {
+            let place = router.whereabouts(&pair.1);
+            (pair, place)
+        });
+        let placed = placed.collect();
+        self.messages.send(shard, placed, state, &mut turn!(self, effects))
+    }
+
+    /// A batch for entities of a shard that this node is believed to lead.
+    pub(super) fn delivered_here(
+        &mut self,
+        from: NodeId,
+        id: u64,
+        shard: ShardId,
+        parcels: Vec<Parcel>,
+        state: &dyn State,
+        effects: &mut Effects,
+    ) -> Result<(), StateError> {
+        let now = self.clock.now;
+        let waiting = Waiting {
+            waiter: Waiter::Batch { node: from, id },
+            deadline: now + BATCH_TIMEOUT,
+            id: RequestId(0),
+        };
+        let takes = |replica: &&Replica| {
+            let stands = replica.shard.sealed.is_some() || freeze::refusal_now(replica, now).is_some();
+            let leads = replica.is_leader() && !stands && !self.disks.is_refusing() && replica.blocked().is_none();
+            leads && replica.waiting() < PENDING_REQUESTS_MAX
+        };
+        let router = self.router();
+        let elsewhere = |to: &Position| router.elsewhere(to, shard);
+        let Some(replica) = self.shards.replicas.get(&shard).filter(takes) else {
+            // It is told where to go instead, if this node knows.
+            let receipts = parcels.iter().map(|parcel| (parcel.slot, elsewhere(&parcel.to)));
+            let receipts = Response::Receipts(receipts.collect());
+            self.reply(waiting, receipts, None, None, effects);
+            return Ok(());
+        };
+        let planted = self.config.planted.bug();
+        let arrived = deliver::look_at(parcels, &replica.shard.range, &elsewhere, planted, state)?;
+        if !arrived.receipts.is_empty() {
+            self.reply(waiting, Response::Receipts(arrived.receipts), None, None, effects);
+        }
+        if let Some(key) = arrived.damaged {
+            self.row_damaged(shard, &key, effects);
+        }
+        if arrived.proposed.is_empty() {
+            return Ok(());
+        }
+        if arrived.is_finish {
+            self.messages.finish_later(shard, waiting, arrived.proposed);
+            return Ok(());
+        }
+        if planted == PlantedBug::AcknowledgesEarly {
+            let receipts = Response::Receipts(planted::early_receipts(&arrived.proposed));
+            self.reply(waiting, receipts, None, None, effects);
+        }
+        self.shards.propose(shard, Command::Deliver(arrived.proposed), waiting);
+        Ok(())
+    }
+
+    /// Messages, what became of messages, timers.
+    pub(super) fn apply_messages(
+        &mut self,
+        replica: &mut Replica,
+        entry: &Committed,
+        command: &Command,
+        wall_ms: u64,
+        state: &mut dyn State,
+        effects: &mut Effects,
+    ) -> Result<Response, StateError> {
+        if let Command::Acknowledge(all) = command {
+            let delta = deliver::acknowledge(all, &replica.shard.range, state)?;
+            self.take_delta(replica, entry, delta, effects);
+            return Ok(Response::Receipts(Vec::new()));
+        }
+        let applying = Applying {
+            index: entry.index,
+            wall_ms,
+            rules: &self.schemas.judge(replica, &self.config)?,
+        };
+        let mut receipts = Vec::new();
+        match command {
+            Command::Deliver(parcels) => {
+                let mut turn = turn!(self, effects);
+                let (told, delta) = deliver::deliver(parcels, &applying, replica, &self.map, state, &mut turn)?;
+                self.take_delta(replica, entry, delta, effects);
+                receipts = told;
+            }
+            Command::Due(due) => {
+                let delta = timers::fire(due, &applying, replica, self.config.planted.bug(), state)?;
+                self.take_delta(replica, entry, delta, effects);
+                self.messages.timers_applied(replica.shard.id);
+            }
+            _ => return Err(StateError::Malformed("applied elsewhere".to_owned())),
+        }
+        Ok(Response::Receipts(receipts))
+    }
+
+    /// Takes in what a write or messages did besides.
+    pub(super) fn take_delta(
+        &mut self,
+        replica: &mut Replica,
+        entry: &Committed,
+        mut delta: Delta,
+        effects: &mut Effects,
+    ) {
+        if delta.entities > 0 || !slips(Slip::StatusCountsDeleted) {
+            replica.entities = replica.entities.saturating_add_signed(delta.entities);
+        }
+        replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
+        self.watchers.note(replica, std::mem::take(&mut delta.changes));
+        // A later leader may apply the entry again after a restart.
+        if replica.is_leader() && entry.term == replica.term() {
+            effects.extend(
+                delta
+                    .spans
+                    .take()
+                    .map(|span| Effect::Event(Event::Traced(Box::new(span)))),
+            );
+        }
+        self.messages
+            .learn(replica, entry.index, delta, &mut turn!(self, effects));
+    }
+}

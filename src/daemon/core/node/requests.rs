@@ -1,0 +1,365 @@
+//! Routes a request, and proposes it if this node leads its shard.
+use super::Node;
+use super::trying::{may_lead, try_shard};
+use crate::command::Command;
+use crate::directory::DirectoryCommand;
+use crate::effect::Effects;
+use crate::integrity::quarantine;
+use crate::marks::{Mark, reached};
+use crate::replica::{Replica, Waiting};
+use crate::request::route::{Route, Router};
+use crate::request::{Asked, admit, intake};
+use crate::shards::{freeze, membership, merge, seal, split, unseal};
+use crate::slips::{Slip, slips};
+use crate::state::State;
+use crate::turn::turn;
+use isx_protocol::calls::Kind;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::message::{Principal, Role};
+use isx_protocol::request::{Change, Request, Response, Write};
+use isx_protocol::trace::TraceParent;
+
+impl Node {
+    // --- the way in --------------------------------------------------------------------------------------------
+
+    /// A request from a caller (`hops` 0) or handed on by a peer.
+    pub(crate) fn asked(
+        &mut self,
+        mut waiting: Waiting,
+        principal: Principal,
+        mut request: Request,
+        hops: u8,
+        state: &mut dyn State,
+        effects: &mut Effects,
+    ) {
+        // What the cluster asks of itself is no caller's request.
+        if principal.role != Role::Node {
+            self.counters.add(request.counter(), 1);
+        }
+        if let Some(id) = request.id() {
+            waiting.id = id;
+        }
+        if let Request::Write(write) | Request::TracedWrite(write, _) = &mut request
+            && let Change::Activity { by, .. } = &mut write.change
+            && hops == 0
+        {
+            principal.name.clone_into(by);
+        }
+        self.requests
+            .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
+        if let Err(error) = admit::allowed(&principal, &request)
+            && !(hops > 1 && slips(Slip::TrustsLaterHops))
+        {
+            let turn = &mut turn!(self, effects);
+            self.requests
+                .refused(waiting.waiter, &principal, &request, error.code, turn);
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
+        // A peer that hands a request on has checked it already.
+        if hops == 0
+            && let Err(error) = admit::check(&mut request, &self.map, &self.config)
+        {
+            self.counters.add("refused", 1);
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
+        let own = match &request {
+            Request::Map => Response::Map(self.map.part(None)),
+            Request::MapFrom { from } => Response::Map(self.map.part(Some(from))),
+            Request::Status => Response::Status(Box::new(self.status())),
+            Request::StatusOf(node) if *node == self.config.node => Response::Status(Box::new(self.status())),
+            _ => {
+                let asked = Asked {
+                    waiting,
+                    principal,
+                    request,
+                    hops,
+                };
+                return self.asked_again(asked, state, effects);
+            }
+        };
+        self.reply(waiting, own, None, None, effects);
+    }
+
+    /// A request that was found fit to be asked; perhaps it has waited since.
+    fn asked_again(&mut self, asked: Asked, state: &mut dyn State, effects: &mut Effects) {
+        let waiting = asked.waiting;
+        let route = match asked.request {
+            Request::StatusOf(node) if self.peers.is_connected(node) => Route::There(node),
+            Request::StatusOf(node) => {
+                Route::Nowhere(WireError::new(Code::NotServing, format!("{node} is not connected")))
+            }
+            _ => self.router().route(&asked.request),
+        };
+        let taken = match route {
+            Route::Here(_) if asked.request.call().kind == Kind::Operator => self.confirm_directory(asked),
+            Route::Here(shard) => match self.must_wait(shard, &asked.request) {
+                Some(why) => self.requests.postpone(asked, why, &mut turn!(self, effects)),
+                None => match self.requests.hold_here(&asked) {
+                    Ok(()) => {
+                        let is_traffic = asked.principal.role != Role::Node && asked.request.is_traffic();
+                        if let Some(replica) = self.shards.replicas.get_mut(&shard).filter(|_| is_traffic) {
+                            replica.count_traffic();
+                        }
+                        return self.asked_here(shard, waiting, asked.request, state, effects);
+                    }
+                    Err(error) => Err(error),
+                },
+            },
+            Route::There(node) => {
+                let router = self.map.policy.router;
+                self.requests.hand_on(node, asked, router, &mut turn!(self, effects))
+            }
+            Route::Nowhere(error) => {
+                self.rouse_for(&asked.request);
+                Err(error)
+            }
+        };
+        if let Err(error) = taken {
+            self.reply(waiting, Response::Error(error), None, None, effects);
+        }
+    }
+
+    /// Asks again what waited, if anything has changed since. Returns whether there was any.
+    pub(super) fn ask_waiting(&mut self, state: &mut dyn State, effects: &mut Effects) -> bool {
+        let waiting = self.requests.take_waiting();
+        let is_any = !waiting.is_empty();
+        for postponed in waiting {
+            if self.requests.answered.is_full() {
+                self.requests.wait_for_next_turn(postponed);
+                continue;
+            }
+            let request = &postponed.asked.request;
+            let shard = self.router().led_here(request);
+            let why = shard.and_then(|shard| self.must_wait(shard, request));
+            match why {
+                None => {
+                    self.requests.let_go(postponed.asked.waiting.waiter);
+                    let before = effects.len();
+                    self.asked_again(postponed.asked, state, effects);
+                    self.requests.answered.count(&effects[before..]);
+                }
+                Some(why) if postponed.is_late(self.clock.now) => {
+                    reached(Mark::MergeOutlastsWait);
+                    self.reply(postponed.asked.waiting, Response::Error(why), None, None, effects);
+                }
+                Some(_) => self.requests.wait_on(postponed),
+            }
+        }
+        is_any
+    }
+
+    /// What this node looks at to find a shard and its leader.
+    pub(crate) fn router(&self) -> Router<'_> {
+        Router {
+            me: self.config.node,
+            now: self.clock.now,
+            map: &self.map,
+            shards: &self.shards,
+            peers: &self.peers,
+        }
+    }
+
+    /// Why a request to a shard that this node leads has to wait a moment.
+    fn must_wait(&self, shard: ShardId, request: &Request) -> Option<WireError> {
+        let replica = self.shards.replicas.get(&shard)?;
+        match request {
+            Request::MergeShards { left_epoch, right, .. } => {
+                let (shards, peers, config) = (&self.shards, &self.peers, &self.config);
+                let checked = merge::check_proposal(&replica.shard, *left_epoch, right, shards, peers, config);
+                checked.err().filter(|error| error.code == Code::NotFrozenYet)
+            }
+            // A watch has nothing to wait for while nothing is written.
+            Request::Changes { .. } => None,
+            _ => match request.call().kind {
+                Kind::Read | Kind::Write => replica.shard.sealed.is_some().then(|| seal::refusal(&replica.shard)),
+                Kind::Shard | Kind::Operator | Kind::Local => None,
+            },
+        }
+    }
+
+    // --- at the shard's leader ---------------------------------------------------------------------------------
+
+    fn asked_here(
+        &mut self,
+        shard: ShardId,
+        waiting: Waiting,
+        request: Request,
+        state: &mut dyn State,
+        effects: &mut Effects,
+    ) {
+        if let Some(replica) = self.shards.replicas.get_mut(&shard) {
+            let refusal = intake::has_too_many(replica, &self.config, &self.map);
+            if let Some(error) = refusal.or_else(|| quarantine::refusal(replica)) {
+                return self.reply(waiting, Response::Error(error), None, None, effects);
+            }
+            intake::note_sample(replica, &request);
+        }
+        match request {
+            Request::Write(write) => self.write_here(shard, waiting, write, None, state, effects),
+            Request::TracedWrite(write, parent) => self.write_here(shard, waiting, write, Some(parent), state, effects),
+            request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
+            Request::VerifyShard { .. } => self.integrity.verify(shard, waiting, &self.shards, self.clock.now),
+            Request::TransferLeader { to, .. } => self.transfer_here(shard, to, waiting, effects),
+            Request::TryShard { trial, .. } => {
+                if let Some(response) = try_shard(self, shard, trial) {
+                    self.reply(waiting, response, None, None, effects);
+                }
+            }
+            Request::ChangeReplicas { epoch, changes, id, .. } => {
+                let seen = membership::Seen {
+                    map: &self.map,
+                    peers: &self.peers,
+                    disks: &self.disks,
+                    integrity: &self.integrity,
+                    config: &self.config,
+                    now: self.clock.now,
+                };
+                match self.shards.may_change(shard, epoch, &changes, &seen) {
+                    Ok(()) => self
+                        .shards
+                        .propose(shard, Command::ChangeReplicas { epoch, changes, id }, waiting),
+                    Err(response) => self.reply(waiting, response, None, None, effects),
+                }
+            }
+            Request::HoldShard { for_ms: 0, .. } if self.shards.is_sealed(shard) => {
+                if let Err(refusal) = self.shards.thaw_asked(shard, waiting, self.clock.now) {
+                    self.reply(waiting, Response::Error(refusal), None, None, effects);
+                }
+            }
+            request => {
+                let Some(replica) = self.shards.replicas.get(&shard) else {
+                    return;
+                };
+                match self.command_for(replica, request) {
+                    Ok(command) => self.shards.propose(shard, command, waiting),
+                    Err(response) => self.reply(waiting, response, None, None, effects),
+                }
+            }
+        }
+    }
+
+    /// What the shard's log has to say for a request. `Err` is the answer where nothing is to be proposed.
+    pub(super) fn command_for(&self, replica: &Replica, request: Request) -> Result<Command, Response> {
+        let shard = &replica.shard;
+        let is_done = || Response::Shard(Box::new(shard.clone()));
+        let (checked, command) = match request {
+            Request::Samples { .. } => return Err(Response::Samples(replica.sampled_keys())),
+            Request::SplitShard {
+                epoch, at, child, id, ..
+            } => {
+                if let Some(done) = split::done(shard, &at, child, &self.map) {
+                    return Err(done);
+                }
+                let checked = split::check(shard, epoch, &at, child).map(drop);
+                (checked, Command::Split { epoch, at, child, id })
+            }
+            Request::HoldShard { for_ms, id, .. } => (
+                freeze::check_proposal(shard, for_ms, &self.map),
+                Command::Freeze { for_ms, id },
+            ),
+            Request::FreezeShard { into, left_epoch, .. } if seal::is_sealed_for(shard, into, left_epoch) => {
+                return Err(is_done());
+            }
+            Request::FreezeShard {
+                epoch,
+                into,
+                left_epoch,
+                id,
+                ..
+            } => {
+                let command = Command::Seal {
+                    epoch,
+                    into,
+                    left_epoch,
+                    id,
+                };
+                let (map, me) = (&self.map, self.config.node);
+                let checked = seal::check_proposal(shard, epoch, into, left_epoch, map, me);
+                (checked, command)
+            }
+            Request::MergeShards { right, .. } if merge::is_merged(shard, &right) => return Err(is_done()),
+            Request::MergeShards {
+                left_epoch, right, id, ..
+            } => {
+                let (shards, peers, config) = (&self.shards, &self.peers, &self.config);
+                let checked = merge::check_proposal(shard, left_epoch, &right, shards, peers, config);
+                (checked, Command::Merge { left_epoch, right, id })
+            }
+            Request::ThawShard { proof, id, .. } => (unseal::check(shard, &proof), Command::Unseal { proof, id }),
+            Request::BumpEpoch { epoch, .. } if shard.epoch > epoch => return Err(is_done()),
+            Request::BumpEpoch { epoch, id, .. } => (seal::check_ahead(shard, epoch), Command::BumpEpoch { epoch, id }),
+            Request::AllocateIds { count, .. } => (Ok(()), Command::Directory(DirectoryCommand::AllocateIds { count })),
+            Request::NoteAudit { entries, .. } => (Ok(()), Command::Directory(DirectoryCommand::Audit(entries))),
+            Request::RegisterNode { node, token, .. } => {
+                let directory = self.directory.as_ref();
+                let refusal = directory.and_then(|known| known.refuses_join(&node, token, self.clock.wall_ms));
+                let command = Command::Directory(DirectoryCommand::Join { node, token });
+                (refusal.map_or(Ok(()), Err), command)
+            }
+            _ => {
+                let error = WireError::new(Code::BadRequest, "not a request to a shard");
+                return Err(Response::Error(error));
+            }
+        };
+        checked.map(|()| command).map_err(Response::Error)
+    }
+
+    fn transfer_here(&mut self, shard: ShardId, to: NodeId, waiting: Waiting, effects: &mut Effects) {
+        let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+            return;
+        };
+        let response = match may_lead(&replica.shard, to) {
+            Ok(target) => {
+                if to != self.config.node {
+                    replica.transfer_asked(target, self.clock.now, self.config.planted.bug());
+                }
+                self.touch(shard);
+                Response::Asked
+            }
+            Err(error) => Response::Error(error),
+        };
+        self.reply(waiting, response, None, None, effects);
+    }
+
+    // --- writes ------------------------------------------------------------------------------------------------
+
+    fn write_here(
+        &mut self,
+        shard: ShardId,
+        waiting: Waiting,
+        write: Write,
+        trace: Option<TraceParent>,
+        state: &mut dyn State,
+        effects: &mut Effects,
+    ) {
+        let replica = self.shards.replicas.get(&shard);
+        if replica.is_some_and(|replica| self.takes_no(&write, replica).is_some()) {
+            // It may be the repeat of a write that was done: as a read it finds out.
+            return self.read_here(shard, waiting, Request::Write(write), state, effects);
+        }
+        let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+            return;
+        };
+        let made = intake::made_by(&write, replica.order(), state);
+        if self.checkpoint.is_full(self.config.memory) || !replica.may_make(made) {
+            reached(Mark::LeaderIsBusy);
+            let text = format!("{shard} has as much to write as it may keep in memory; nothing was done");
+            let mut error = WireError::new(Code::Busy, text);
+            error.retry_after_ms = 100;
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
+        let command = match trace {
+            Some(parent) => Command::TracedWrite(write, parent),
+            None => Command::Write(write),
+        };
+        replica.propose_making(made, command, waiting);
+        self.touch(shard);
+    }
+
+    /// Why this leader takes no such write at the moment, whatever the entity says.
+    pub(super) fn takes_no(&self, write: &Write, replica: &Replica) -> Option<WireError> {
+        let (messages, disks, peers) = (&self.messages, &self.disks, &self.peers);
+        intake::takes_no(write, replica, messages, disks, peers, self.clock.now)
+    }
+}

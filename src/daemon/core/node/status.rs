@@ -1,0 +1,73 @@
+//! The node's status, waits and running operations.
+use super::Node;
+use crate::integrity::{blocked, quarantine};
+use crate::request::status;
+use crate::waits::Reasons;
+use isx_protocol::request::NodeStatus;
+use isx_protocol::waits::WaitCode;
+
+impl Node {
+    // --- how the node is ---------------------------------------------------------------------------------------
+
+    /// Everything that waits on this node, with its reason. It looks at each replica once.
+    pub fn reasons(&self) -> Reasons {
+        let now = self.clock.now;
+        let mut reasons = Reasons::new(now, self.config.node, self.peers.alive(now));
+        self.peers
+            .list_waits(&self.map, &self.config, self.life.started(), &mut reasons);
+        self.disks.list_waits(&mut reasons);
+        if self.checkpoint.is_full(self.config.memory) {
+            reasons.add_own(WaitCode::Checkpoint);
+        }
+        for replica in self.shards.replicas.values() {
+            replica.list_waits(self.clock.wall_ms, &mut reasons);
+        }
+        self.shards.list_seals(&mut reasons);
+        self.requests.list_waits(&self.router(), &mut reasons);
+        self.watchers.list_waits(&mut reasons);
+        self.integrity.list_waits(&mut reasons);
+        self.messages.list_waits(&self.map, &mut reasons);
+        if let Some(directory) = &self.directory {
+            // Also for the moment between the loss of the lead and the next round.
+            self.conductor.list_waits(directory, &mut reasons);
+        }
+        reasons
+    }
+
+    pub(super) fn status(&self) -> NodeStatus {
+        let mut ailments = blocked::findings(&self.shards);
+        ailments.extend(quarantine::findings(&self.shards));
+        ailments.extend(self.shards.overdue_births());
+        ailments.extend(self.integrity.differences());
+        ailments.extend(self.shards.seal_findings(self.clock.now));
+        ailments.extend(self.integrity.incomplete_finding());
+        ailments.extend(self.recovery_findings());
+        let overview = status::Overview {
+            clock: self.clock,
+            started: self.life.started(),
+            config: &self.config,
+            map: &self.map,
+            shards: &self.shards,
+            peers: &self.peers,
+            disks: &self.disks,
+            messages: &self.messages,
+            counters: &self.counters,
+        };
+        let mut status = overview.status(ailments);
+        for replica in &mut status.replicas {
+            if let Some(state) = self.recovery.state_of(replica.shard.id) {
+                state.clone_into(&mut replica.state);
+            }
+        }
+        status
+    }
+
+    // --- the conductor and operators ---------------------------------------------------------------------------
+
+    /// Operations that are not over, and what shards are going through for them, with what is in the way. Empty where this
+    /// node does not lead the directory.
+    pub fn undertakings(&self) -> Vec<String> {
+        let directory = self.directory.as_ref().filter(|_| self.shards.lead_directory());
+        directory.map_or_else(Vec::new, |directory| self.conductor.undertakings(directory))
+    }
+}
