@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use redb::Database;
 
-use super::area::Area;
 use super::layout::Files;
-use super::log_file::LogFile;
 use super::open::{self, Opened, StoreIdentityCheck, owner};
+use super::pages::tables::File;
 use super::paths::{create_log, exists, fresh, open_file, refused, remove_leftover, sync_dir, told};
 use super::runs::Sizes;
-use super::segments::Segments;
-use super::tables::File;
+use super::snapshot::area::Area;
+use super::wal::log_file::LogFile;
+use super::wal::segments::Segments;
 use super::{FileKind, OpenError, upgrade};
 use isx_core::memory::Memory;
 use isx_security::first_start::{Found, MARK, consume_mark, find_mark};

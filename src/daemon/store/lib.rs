@@ -21,11 +21,8 @@
 //!
 //! Snapshots on their way to this node lie in a third place, `staging/`, until they are whole and installed.
 //!
-//! Parts: `layout` (what lies where in the two files), `tables` (tables of checked values over redb or the model), `open`, `files` and `paths` (from a directory to a store),
-//! `log` over `segments` over `log_file`, `upgrade` (files of earlier formats), `state` over `memtable` with `arena` and `cache` with `cache_index` and `slab` (rows in memory), and `view` with `loaded` (as
-//! the file has them), `writer`, `runs` over `block`, `levels`, `merge`, `filter` and `summary` over `bloom`, `keys` and `ranges` (runs), `row_shortcut` with `refill`, `sections` and `shortcut` (a part of a block with one read),
-//! `verify` over `page` (redb's pages), `snapshot`, `chunk`, `area` and `staging` (snapshots out and in),
-//! and for the simulator `sim_disk`, `model` and `fault`.
+//! Start reading at `open`, which turns a directory into a store, and at `state`, which reads and writes rows. `layout` defines the
+//! tables and keys.
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
@@ -34,74 +31,46 @@ use serde::{Deserialize, Serialize};
 use isx_core::state::{LogSeq, StateError, StoreIdentity};
 use isx_protocol::id::{ClusterId, NodeId, ShardId};
 
-mod area;
-mod arena;
-mod block;
-mod bloom;
-mod cache;
-mod cache_index;
-mod chunk;
 #[cfg(test)]
 mod cost_tests;
 #[cfg(test)]
 mod damage_tests;
-mod fault;
+mod direct_read;
 mod files;
-mod filter;
-mod keys;
 mod layout;
-mod levels;
-mod loaded;
-pub mod log;
-mod log_file;
 #[cfg(test)]
 mod log_tests;
-mod memtable;
-mod merge;
-mod model;
+mod memory;
 mod open;
-mod page;
 #[cfg(test)]
 mod page_tests;
+mod pages;
 mod paths;
-mod ranges;
-mod refill;
 #[cfg(test)]
 mod rot_tests;
-mod row_shortcut;
 mod runs;
-mod sections;
-mod segments;
-mod shortcut;
-mod sim_disk;
-mod slab;
-mod slice;
+mod simulated;
 mod snapshot;
-mod staging;
 mod state;
-mod summary;
-mod suspect;
-mod tables;
 #[cfg(test)]
 mod tests;
 mod upgrade;
-mod verify;
-mod view;
-mod writer;
+mod wal;
 
-pub use chunk::{CHUNK_BYTES, Outgoing, OutgoingPart};
+pub use self::wal::log;
 pub use files::{inspect, open, open_telling};
 pub use isx_core::state::Recovered;
-pub use log::LogWriter;
 pub use open::{Opened, StoreIdentityCheck};
-pub use sim_disk::{SimDisk, SimFile};
-pub use slice::KeptSlice;
+pub use pages::tables::is_guarded;
+pub use runs::writer::{CheckpointJob, InstallJob, Merged, StateWriter};
+pub use simulated::sim_disk::{SimDisk, SimFile};
 pub use snapshot::SnapshotRows;
-pub use staging::{Stage, StageError, Staging};
+pub use snapshot::chunk::{CHUNK_BYTES, Outgoing, OutgoingPart};
+pub use snapshot::slice::KeptSlice;
+pub use snapshot::staging::{Stage, StageError, Staging};
 pub use state::{FileReader, Reads, Store};
-pub use suspect::mark_refused;
-pub use tables::is_guarded;
-pub use writer::{CheckpointJob, InstallJob, Merged, StateWriter};
+pub use wal::log::LogWriter;
+pub use wal::suspect::mark_refused;
 
 use layout::{Cause, ReadFault};
 

@@ -5,19 +5,21 @@ use std::sync::atomic::AtomicU64;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::area::Area;
 use super::layout::{
     CHECKPOINT_KEY, Checkpointed, FORMAT, FORMAT_KEY, FORMAT_OLDEST, Files, GENERATION_KEY, ReadFault, StoredReplica,
     Table, row_error,
 };
-use super::log::{LogWriter, ReadLog, read_log};
+use super::pages::tables::File;
 use super::runs::Sizes;
-use super::segments::{Fault, Medium, Segments};
-use super::staging::Staging;
+use super::runs::merge;
+use super::runs::writer::{StateWriter, Written};
+use super::snapshot::area::Area;
+use super::snapshot::staging::Staging;
 use super::state::Store;
-use super::tables::File;
-use super::writer::{StateWriter, Written};
-use super::{FileKind, OpenError, merge, segments};
+use super::wal::log::{LogWriter, ReadLog, read_log};
+use super::wal::segments;
+use super::wal::segments::{Fault, Medium, Segments};
+use super::{FileKind, OpenError};
 use isx_core::recovery::Suspicion;
 use isx_core::state::{Recovered, StoreIdentity};
 use isx_protocol::codec;

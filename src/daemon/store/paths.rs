@@ -7,11 +7,11 @@ use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageError};
 
 use super::OpenError;
+use super::direct_read::shortcut::{NoteRoom, Shortcuts};
 use super::layout::Cause;
-use super::log_file::LogFile;
-use super::segments::Segments;
-use super::shortcut::{NoteRoom, Shortcuts};
-use super::tables::{File, guarded};
+use super::pages::tables::{File, guarded};
+use super::wal::log_file::LogFile;
+use super::wal::segments::Segments;
 use isx_core::memory::Memory;
 
 /// Makes a log under a temporary name.

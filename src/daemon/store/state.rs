@@ -22,18 +22,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::block::Entry;
-use super::cache::RowCache;
-use super::filter::{Filters, hash};
 use super::layout::{Files, ReadFault, StoredReplica};
-use super::memtable::{FrozenRows, Memtable, Slot};
+use super::memory::cache::RowCache;
+use super::memory::memtable::{FrozenRows, Memtable, Slot};
+use super::pages::tables::File;
+use super::runs::block::Entry;
+use super::runs::filter::{Filters, hash};
+use super::runs::view::StateView;
+use super::runs::writer::{CheckpointJob, InstallJob};
 use super::runs::{Reading, Sizes};
-use super::slice::KeptSlice;
+use super::snapshot::slice::KeptSlice;
+use super::snapshot::staging::Staging;
 use super::snapshot::{Layers, SnapshotRows};
-use super::staging::Staging;
-use super::tables::File;
-use super::view::StateView;
-use super::writer::{CheckpointJob, InstallJob};
 use isx_core::integrity::slice::{SLICES_AT_ONCE, Slice};
 use isx_core::slips::{Slip, slips};
 use isx_core::state::{Install, LogSeq, ReplicaMeta, State, StateError, Undo};
@@ -126,7 +126,7 @@ impl FileReader {
     /// A row, and how long its read has waited for the device.
     fn get(&self, view: &StateView, key: &[u8], hash: u64) -> Result<(Option<Bytes>, Duration), ReadFault> {
         let found = view.get(key, hash);
-        let (counts, waited) = (&self.counts, super::shortcut::take_waited());
+        let (counts, waited) = (&self.counts, super::direct_read::shortcut::take_waited());
         counts.rows.fetch_add(1, Ordering::Relaxed);
         if !waited.is_zero() {
             counts.waits.fetch_add(1, Ordering::Relaxed);

@@ -24,7 +24,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::super::layout::{FORMAT, FORMAT_KEY, Table};
-    use super::super::tables::File;
+    use super::super::pages::tables::File;
     use super::super::tests::CHECK;
     use super::super::{FileKind, open};
     use super::*;

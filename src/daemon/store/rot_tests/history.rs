@@ -7,13 +7,13 @@ use bytes::Bytes;
 use fastrand::Rng;
 
 use super::image::{Device, Image, LogDevice};
-use crate::area::Area;
+use crate::direct_read::shortcut::{NoteRoom, Shortcuts};
 use crate::layout::{Cause, Files};
+use crate::pages::tables::{File, guarded};
 use crate::runs::Sizes;
-use crate::segments::Segments;
-use crate::shortcut::{NoteRoom, Shortcuts};
-use crate::tables::{File, guarded};
+use crate::snapshot::area::Area;
 use crate::tests::{CHECK, batch, meta, row_of, staged, write};
+use crate::wal::segments::Segments;
 use crate::{FileKind, Merged, Opened, Recovered, WriteError, open};
 use isx_core::state::{Install, LogSeq, State};
 use isx_protocol::id::ShardId;

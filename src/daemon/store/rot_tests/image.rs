@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::segments::Medium;
+use crate::wal::segments::Medium;
 
 /// Unit: bytes.
 pub(super) const PAGE: usize = 4_096;

@@ -81,7 +81,7 @@ fn rows_of(opened: &mut Opened, truth: &Truth) -> Verdict {
     rows(store, truth, || {
         writer
             .checkpoint(crate::CheckpointJob::new(
-                crate::memtable::Memtable::new(0).freeze(),
+                crate::memory::memtable::Memtable::new(0).freeze(),
                 Vec::new(),
             ))
             .is_err()

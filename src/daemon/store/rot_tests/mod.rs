@@ -15,13 +15,13 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 
-use crate::area::Area;
-use crate::filter::Filters;
 use crate::layout::Files;
-use crate::log_file::PLACE_BYTES;
+use crate::pages::tables::File;
 use crate::runs::Sizes;
-use crate::tables::File;
+use crate::runs::filter::Filters;
+use crate::snapshot::area::Area;
 use crate::tests::CHECK;
+use crate::wal::log_file::PLACE_BYTES;
 use crate::{FileKind, Staging, Store, open_telling};
 use damage::{Damage, Kind, Targets};
 use history::{Disk, History};
@@ -219,7 +219,7 @@ impl OpenState {
     fn new(history: &History) -> Self {
         let disk = history.disk.copy();
         let file = disk.state_file().unwrap();
-        let (_, filters, _) = crate::merge::open(&file, disk.sizes).unwrap();
+        let (_, filters, _) = crate::runs::merge::open(&file, disk.sizes).unwrap();
         disk.state.lock().last_write = 0..0;
         Self { disk, file, filters }
     }

@@ -1,0 +1,4 @@
+//! Tables of checksummed values in redb, and the verification of its pages.
+pub(super) mod page;
+pub(super) mod tables;
+pub(super) mod verify;

@@ -1,0 +1,57 @@
+//! Marks a store whose log may lack acknowledged writes. `isx_core::recovery` acts on the marker, and removes it.
+use std::path::Path;
+
+use crate::open::Opened;
+use crate::paths::{exists, remove_leftover, sync_dir, told};
+use crate::{OpenError, WriteError};
+use isx_core::recovery::Suspicion;
+
+/// An empty file that the next start turns into the marker.
+const REFUSED: &str = "refused";
+
+/// Records that a peer refused the store in `dir`. Each start makes an older image look newer, so a later one may be admitted.
+pub fn mark_refused(dir: &Path) -> Result<(), OpenError> {
+    let path = dir.join(REFUSED);
+    std::fs::write(&path, []).map_err(told("create", &path))?;
+    sync_dir(dir)
+}
+
+impl Opened {
+    /// Declares the log complete as it is. Returns whether it was suspect. Call it before anything else uses the store.
+    pub fn accept_loss(&mut self) -> Result<bool, WriteError> {
+        if Suspicion::load(&self.store) == Ok(None) {
+            return Ok(false);
+        }
+        // This overwrites the discarded record, which would set the marker again.
+        self.log.write_record(&[])?;
+        self.write_marker(None).map(|()| true)
+    }
+
+    pub(crate) fn load_refusal(&mut self, dir: &Path) -> Result<(), OpenError> {
+        let path = dir.join(REFUSED);
+        if exists(&path)? {
+            self.suspect(Suspicion::Refused)?;
+            remove_leftover(&path)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn suspect(&mut self, reason: Suspicion) -> Result<(), OpenError> {
+        self.write_marker(Some(reason)).map_err(|error| {
+            let (WriteError::Failed { path, .. } | WriteError::Dead { path }) = &error;
+            let kind = match error.is_full() {
+                true => std::io::ErrorKind::StorageFull,
+                false => std::io::ErrorKind::Other,
+            };
+            told("record an incomplete log in", &path.clone())(std::io::Error::new(kind, error))
+        })
+    }
+
+    /// A checkpoint without metas is sound only while no entry has been applied.
+    fn write_marker(&mut self, marker: Option<Suspicion>) -> Result<(), WriteError> {
+        Suspicion::store(marker, &mut self.store);
+        let trim = self.writer.checkpoint(self.store.checkpoint(Vec::new()))?;
+        self.store.checkpointed();
+        self.log.trim(trim)
+    }
+}
