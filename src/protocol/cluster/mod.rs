@@ -1,0 +1,10 @@
+//! Shards, nodes, placement rules and operations.
+pub mod faults;
+pub mod member;
+pub mod op;
+pub mod operator;
+pub(super) mod policy;
+pub mod settings;
+pub(super) mod shard;
+pub mod shard_clock;
+pub mod shard_map;

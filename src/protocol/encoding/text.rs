@@ -1,0 +1,589 @@
+//! What texts and byte strings from outside may be: one line for each field, with its length and its alphabet.
+//!
+//! [`check`] looks at a whole request, or a whole change of the directory, through its own way of being written: it meets
+//! every text in it by type and field, and refuses one that has no line here. So a field can't be forgotten, neither here
+//! nor in a new request. The directory checks again when it applies a change: what was let in by a node with a
+//! mistake must not stay.
+use std::cell::Cell;
+use std::fmt;
+
+use serde::Serialize;
+use serde::ser::{self, Serializer};
+
+use crate::activity::{NAME_BYTES_MAX, REASON_BYTES_MAX};
+use crate::codec::DOCUMENT_BYTES_MAX;
+use crate::error::{Code, WireError};
+use crate::key::{self, SERVICE_NAME_BYTES_MAX};
+use crate::member::{self, LABEL_BYTES_MAX};
+use crate::schema::{SCHEMA_BYTES_MAX, index};
+use crate::user::USER_NAME_BYTES_MAX;
+
+/// Longest name of a rule, or version of a program. Unit: bytes.
+pub const WORD_BYTES_MAX: usize = 64;
+/// Longest `host:port`: a DNS name has 253 bytes at most. Unit: bytes.
+pub const ADDRESS_BYTES_MAX: usize = 261;
+/// Longest value of a label. Unit: bytes.
+pub const VALUE_BYTES_MAX: usize = 255;
+/// Longest certificate signing request; an elliptic key's has under 1 KiB. Unit: bytes.
+pub const PEM_BYTES_MAX: usize = 16 << 10;
+/// Longest join token. Unit: bytes.
+pub const TOKEN_BYTES_MAX: usize = 1 << 10;
+/// Longest mark of where a listing ended. Unit: bytes.
+pub const RESUME_BYTES_MAX: usize = 4 << 10;
+/// Longest position: an index's service, and an entry's key. Unit: bytes.
+pub const POSITION_BYTES_MAX: usize = SERVICE_NAME_BYTES_MAX + 4 + NAME_BYTES_MAX + 1 + index::ENTRY_KEY_BYTES_MAX + 1;
+
+/// What a text is made of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Alphabet {
+    /// The name of a service, or of an index.
+    Service,
+    /// The key of an entity: no control characters.
+    Key,
+    /// Letters and digits of ASCII, `.`, `_`, `-`, `:` and `@`.
+    Word,
+    /// The name of a node or a zone.
+    Label,
+    /// What an address is made of: a word with `[`, `]` and `%`.
+    Address,
+    /// What can be seen, and spaces; no control characters.
+    Line,
+    /// The same, and ends of lines and tabs.
+    Lines,
+    /// Any bytes, or any text where another check knows more.
+    Any,
+}
+
+/// What one field may be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rule {
+    /// Type, or type and variant.
+    pub of: &'static str,
+    /// Field.
+    pub field: &'static str,
+    /// Fewest bytes.
+    pub min: usize,
+    /// Most bytes.
+    pub max: usize,
+    /// What it is made of.
+    pub alphabet: Alphabet,
+}
+
+macro_rules! rules {
+    ($($of:literal $field:literal: $min:literal, $max:expr, $alphabet:ident;)*) => {
+        /// All of them, in the order of their names.
+        pub const RULES: &[Rule] = &[$(Rule {
+            of: $of, field: $field, min: $min, max: $max, alphabet: Alphabet::$alphabet,
+        },)*];
+    };
+}
+
+rules! {
+    "Allowed" "name": 1, LABEL_BYTES_MAX, Label;
+    "Allowed" "zone": 1, LABEL_BYTES_MAX, Label;
+    // A node words these, from what was asked of it; the directory cuts them.
+    "AuditEntry" "about": 0, SCHEMA_BYTES_MAX, Any;
+    "AuditEntry" "call": 0, SCHEMA_BYTES_MAX, Any;
+    "AuditEntry" "who": 0, SCHEMA_BYTES_MAX, Any;
+    "BodyOf::Attach" "relation": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Attach" "values": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Call" "action": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Call" "params": 0, DOCUMENT_BYTES_MAX, Any;
+    "BodyOf::Cancelled" "by": 0, REASON_BYTES_MAX, Line;
+    "BodyOf::Decided" "reason": 0, REASON_BYTES_MAX, Lines;
+    "BodyOf::Detach" "field": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Leave" "relation": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Merge" "patch": 0, DOCUMENT_BYTES_MAX, Any;
+    "BodyOf::Put" "document": 0, DOCUMENT_BYTES_MAX, Any;
+    "BodyOf::Refused" "action": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Refused" "reason": 0, REASON_BYTES_MAX, Lines;
+    "BodyOf::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
+    "Change::Activity" "because": 0, REASON_BYTES_MAX, Line;
+    "Change::Activity" "by": 0, REASON_BYTES_MAX, Line;
+    "Change::Patch" "0": 0, DOCUMENT_BYTES_MAX, Any;
+    "Change::Post" "0": 0, DOCUMENT_BYTES_MAX, Any;
+    "Change::Put" "0": 0, DOCUMENT_BYTES_MAX, Any;
+    "Change::PutFor" "document": 0, DOCUMENT_BYTES_MAX, Any;
+    "Change::PutUntil" "document": 0, DOCUMENT_BYTES_MAX, Any;
+    "Change::Reindex" "field": 0, NAME_BYTES_MAX, Line;
+    "Change::Reindex" "stale": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "DirectoryCommand::BeginDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "DirectoryCommand::CancelDrop" "because": 0, REASON_BYTES_MAX, Any;
+    "DirectoryCommand::CancelDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "DirectoryCommand::FinishDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "DirectoryCommand::Order" "by": 0, REASON_BYTES_MAX, Line;
+    "DirectoryCommand::SetService" "name": 1, POSITION_BYTES_MAX, Service;
+    "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
+    "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
+    "Goal::scatter" "service": 1, POSITION_BYTES_MAX, Service;
+    "Goal::split" "at": 0, index::ENTRY_KEY_BYTES_MAX, Key;
+    "LedgerCommand::Turn" "result": 0, SCHEMA_BYTES_MAX, Any;
+    "NewSchema" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "NewSchema" "text": 0, SCHEMA_BYTES_MAX, Any;
+    "NewService" "name": 1, POSITION_BYTES_MAX, Service;
+    "NodeChange::Label" "0": 0, VALUE_BYTES_MAX, Line;
+    "NodeInfo" "address": 0, ADDRESS_BYTES_MAX, Address;
+    "NodeInfo" "name": 1, LABEL_BYTES_MAX, Label;
+    "NodeInfo" "version": 0, WORD_BYTES_MAX, Line;
+    "NodeInfo" "zone": 0, LABEL_BYTES_MAX, Label;
+    "Op" "because": 0, REASON_BYTES_MAX, Line;
+    "Op" "by": 0, REASON_BYTES_MAX, Line;
+    "Op" "result": 0, SCHEMA_BYTES_MAX, Any;
+    "Order::CreateUser" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "Order::IndexBuilt" "index": 1, POSITION_BYTES_MAX, Service;
+    "Order::Mute" "code": 1, WORD_BYTES_MAX, Word;
+    "Order::RemoveRule" "0": 0, WORD_BYTES_MAX, Word;
+    "Order::RemoveUser" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "Overlay" "labels": 0, VALUE_BYTES_MAX, Line;
+    "PlacementRule" "leader_zone": 0, LABEL_BYTES_MAX, Label;
+    "PlacementRule" "name": 1, WORD_BYTES_MAX, Word;
+    "PlacementRule" "prefix": 0, index::ENTRY_KEY_BYTES_MAX, Key;
+    "PlacementRule" "service": 1, POSITION_BYTES_MAX, Service;
+    "Policy" "unbuilt": 1, POSITION_BYTES_MAX, Service;
+    "Position" "0": 0, POSITION_BYTES_MAX, Any;
+    "Question::Users" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "Request::Activities" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::Activities" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::Children" "after": 0, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::Children" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::Children" "relation": 0, NAME_BYTES_MAX, Line;
+    "Request::Children" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::CreateService" "name": 0, SERVICE_NAME_BYTES_MAX, Service;
+    "Request::DropService" "name": 0, SERVICE_NAME_BYTES_MAX, Service;
+    "Request::Get" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::Get" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::History" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::History" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::Join" "address": 1, ADDRESS_BYTES_MAX, Address;
+    "Request::Join" "csr_pem": 1, PEM_BYTES_MAX, Lines;
+    "Request::Join" "name": 1, LABEL_BYTES_MAX, Label;
+    "Request::Join" "token": 0, TOKEN_BYTES_MAX, Line;
+    "Request::Join" "zone": 1, LABEL_BYTES_MAX, Label;
+    "Request::Ledger" "resume": 0, RESUME_BYTES_MAX, Any;
+    "Request::Operations" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::Operations" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::SetSchemas" "because": 0, REASON_BYTES_MAX, Line;
+    "Request::SetService" "name": 0, POSITION_BYTES_MAX, Service;
+    "Request::ShowPair" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::ShowPair" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::ShowRequest" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::ShowRequest" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::ShowSchemas" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "Request::SignCertificate" "csr_pem": 1, PEM_BYTES_MAX, Lines;
+    "Request::SignCertificate" "user": 0, USER_NAME_BYTES_MAX, Word;
+    "Request::StartOp" "because": 0, REASON_BYTES_MAX, Line;
+    "SchemaRecord" "because": 0, REASON_BYTES_MAX, Line;
+    "SchemaRecord" "by": 0, REASON_BYTES_MAX, Line;
+    "SchemaText" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "SchemaText" "text": 0, SCHEMA_BYTES_MAX, Any;
+    "Scope::service" "0": 1, POSITION_BYTES_MAX, Service;
+    "ServiceInfo" "kept_because": 0, REASON_BYTES_MAX, Any;
+    "ServiceInfo" "name": 1, POSITION_BYTES_MAX, Service;
+    "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
+    "Trial::SetService" "name": 0, POSITION_BYTES_MAX, Service;
+    "Trial::StartOp" "because": 0, REASON_BYTES_MAX, Line;
+    "Write" "key": 0, key::ENTITY_KEY_BYTES_MAX, Key;
+    "Write" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+}
+
+/// The line for a field of a type, or of a type's variant.
+pub fn rule(of: &str, variant: &str, field: &str) -> Option<&'static Rule> {
+    // Each text of each request is looked up, so the name is put together on the stack. No rule has a longer one.
+    let (mut name, mut length) = ([0; 96], 0);
+    for part in [of, if variant.is_empty() { "" } else { "::" }, variant] {
+        name.get_mut(length..length + part.len())?
+            .copy_from_slice(part.as_bytes());
+        length += part.len();
+    }
+    let at = RULES.binary_search_by(|rule| (rule.of.as_bytes(), rule.field).cmp(&(&name[..length], field)));
+    at.ok().map(|at| &RULES[at])
+}
+
+impl Alphabet {
+    /// What is allowed, for people.
+    fn told(self) -> &'static str {
+        match self {
+            Alphabet::Service => "a service's name: a to z, 0 to 9, `_` and `-`, a letter first",
+            Alphabet::Key => "a key: no control characters",
+            Alphabet::Word => "a word: letters and digits of ASCII, `.`, `_`, `-`, `:` and `@`",
+            Alphabet::Label => "letters and digits of ASCII, `-`, `_` or `.`",
+            Alphabet::Address => "an address, `host:port`",
+            Alphabet::Line => "one line: no control characters",
+            Alphabet::Lines => "text: no control characters but ends of lines and tabs",
+            Alphabet::Any => "anything",
+        }
+    }
+
+    /// Whether `text` is made of it.
+    pub fn has(self, text: &str) -> bool {
+        let is_word = |b: u8| b.is_ascii_alphanumeric() || b".-_:@".contains(&b);
+        let plain = |c: char| !c.is_control();
+        match self {
+            Alphabet::Service => match index::parts(text) {
+                Some((service, field)) => key::check_service(service).is_ok() && field.chars().all(plain),
+                None => text.is_empty() || key::check_service(text).is_ok(),
+            },
+            Alphabet::Key => text.bytes().all(|b| b >= 0x20 && b != 0x7f),
+            Alphabet::Word => text.bytes().all(is_word),
+            Alphabet::Label => text.is_empty() || member::check_label(text).is_ok(),
+            Alphabet::Address => text.bytes().all(|b| is_word(b) || b"[]%".contains(&b)),
+            Alphabet::Line => text.chars().all(plain),
+            Alphabet::Lines => text.chars().all(|c| plain(c) || matches!(c, '\n' | '\r' | '\t')),
+            Alphabet::Any => true,
+        }
+    }
+}
+
+impl Rule {
+    fn check(&self, bytes: &[u8], text: Option<&str>) -> Result<(), Refusal> {
+        if !(self.min..=self.max).contains(&bytes.len()) {
+            return Err(Refusal(format!(
+                "`{}` has {} bytes, {} to {} are allowed",
+                self.field,
+                bytes.len(),
+                self.min,
+                self.max
+            )));
+        }
+        if !text.is_none_or(|text| self.alphabet.has(text)) {
+            return Err(Refusal(format!("`{}` must be {}", self.field, self.alphabet.told())));
+        }
+        Ok(())
+    }
+}
+
+/// Checks every text and byte string in `value`. Nothing was changed where it fails.
+pub fn check<T: Serialize>(value: &T) -> Result<(), WireError> {
+    let place = Cell::new(("", "", ""));
+    value
+        .serialize(Checker(&place))
+        .map_err(|Refusal(why)| WireError::new(Code::BadRequest, format!("{why}; nothing was changed")))
+}
+
+/// Why a text is refused.
+#[derive(Debug)]
+struct Refusal(String);
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl ser::Error for Refusal {
+    fn custom<T: fmt::Display>(text: T) -> Self {
+        Self(text.to_string())
+    }
+}
+
+/// Type, variant and field that a value is in.
+type Place = (&'static str, &'static str, &'static str);
+
+/// Is written to, writes nothing, and looks at texts.
+#[derive(Clone, Copy)]
+struct Checker<'p>(&'p Cell<Place>);
+
+/// The same in a struct or a variant.
+struct Fields<'p> {
+    checker: Checker<'p>,
+    of: &'static str,
+    /// Empty in a struct.
+    variant: &'static str,
+    at: usize,
+    outer: Place,
+}
+
+impl Checker<'_> {
+    fn look(self, bytes: &[u8], text: Option<&str>) -> Result<(), Refusal> {
+        let (of, variant, field) = self.0.get();
+        match rule(of, variant, field) {
+            Some(rule) => rule.check(bytes, text),
+            None => Err(Refusal(format!("{field} of {of} {variant} has no stated bound"))),
+        }
+    }
+}
+
+const PLACES: &[&str] = &["0", "1", "2", "3", "4", "5", "6", "7"];
+
+impl<'p> Checker<'p> {
+    fn fields(self, of: &'static str, variant: &'static str) -> Fields<'p> {
+        Fields {
+            checker: self,
+            of,
+            variant,
+            at: 0,
+            outer: self.0.get(),
+        }
+    }
+}
+
+impl Fields<'_> {
+    fn field<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Result<(), Refusal> {
+        self.checker.0.set((self.of, self.variant, field));
+        value.serialize(self.checker)
+    }
+
+    fn next<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refusal> {
+        let at = self.at;
+        self.at += 1;
+        self.field(PLACES.get(at).copied().unwrap_or("?"), value)
+    }
+
+    fn done(self) -> Result<(), Refusal> {
+        self.checker.0.set(self.outer);
+        Ok(())
+    }
+}
+
+macro_rules! plain {
+    ($($method:ident($type:ty);)*) => {$(
+        fn $method(self, _: $type) -> Result<(), Refusal> {
+            Ok(())
+        }
+    )*};
+}
+
+impl<'p> Serializer for Checker<'p> {
+    type Ok = ();
+    type Error = Refusal;
+    type SerializeSeq = Self;
+    type SerializeTuple = Self;
+    type SerializeTupleStruct = Fields<'p>;
+    type SerializeTupleVariant = Fields<'p>;
+    type SerializeMap = Self;
+    type SerializeStruct = Fields<'p>;
+    type SerializeStructVariant = Fields<'p>;
+
+    plain! {
+        serialize_bool(bool);
+        serialize_i8(i8);
+        serialize_i16(i16);
+        serialize_i32(i32);
+        serialize_i64(i64);
+        serialize_i128(i128);
+        serialize_u8(u8);
+        serialize_u16(u16);
+        serialize_u32(u32);
+        serialize_u64(u64);
+        serialize_u128(u128);
+        serialize_f32(f32);
+        serialize_f64(f64);
+        serialize_char(char);
+        serialize_unit_struct(&'static str);
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
+    fn serialize_str(self, text: &str) -> Result<(), Refusal> {
+        self.look(text.as_bytes(), Some(text))
+    }
+
+    fn serialize_bytes(self, bytes: &[u8]) -> Result<(), Refusal> {
+        self.look(bytes, None)
+    }
+
+    fn serialize_none(self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Refusal> {
+        value.serialize(self)
+    }
+
+    fn serialize_unit(self) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn serialize_unit_variant(self, _: &'static str, _: u32, _: &'static str) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, of: &'static str, value: &T) -> Result<(), Refusal> {
+        let mut fields = self.fields(of, "");
+        fields.next(value)?;
+        fields.done()
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        of: &'static str,
+        _: u32,
+        variant: &'static str,
+        value: &T,
+    ) -> Result<(), Refusal> {
+        let mut fields = self.fields(of, variant);
+        fields.next(value)?;
+        fields.done()
+    }
+
+    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Refusal> {
+        Ok(self)
+    }
+
+    fn serialize_tuple(self, _: usize) -> Result<Self, Refusal> {
+        Ok(self)
+    }
+
+    fn serialize_tuple_struct(self, of: &'static str, _: usize) -> Result<Fields<'p>, Refusal> {
+        Ok(self.fields(of, ""))
+    }
+
+    fn serialize_tuple_variant(
+        self,
+        of: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Fields<'p>, Refusal> {
+        Ok(self.fields(of, variant))
+    }
+
+    fn serialize_map(self, _: Option<usize>) -> Result<Self, Refusal> {
+        Ok(self)
+    }
+
+    fn serialize_struct(self, of: &'static str, _: usize) -> Result<Fields<'p>, Refusal> {
+        Ok(self.fields(of, ""))
+    }
+
+    fn serialize_struct_variant(
+        self,
+        of: &'static str,
+        _: u32,
+        variant: &'static str,
+        _: usize,
+    ) -> Result<Fields<'p>, Refusal> {
+        Ok(self.fields(of, variant))
+    }
+}
+
+impl ser::SerializeSeq for Checker<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refusal> {
+        value.serialize(*self)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        Ok(())
+    }
+}
+
+impl ser::SerializeTuple for Checker<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refusal> {
+        value.serialize(*self)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        Ok(())
+    }
+}
+
+impl ser::SerializeMap for Checker<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), Refusal> {
+        key.serialize(*self)
+    }
+
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refusal> {
+        value.serialize(*self)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        Ok(())
+    }
+}
+
+impl ser::SerializeTupleStruct for Fields<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refusal> {
+        self.next(value)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        self.done()
+    }
+}
+
+impl ser::SerializeTupleVariant for Fields<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Refusal> {
+        self.next(value)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        self.done()
+    }
+}
+
+impl ser::SerializeStruct for Fields<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Result<(), Refusal> {
+        self.field(field, value)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        self.done()
+    }
+}
+
+impl ser::SerializeStructVariant for Fields<'_> {
+    type Ok = ();
+    type Error = Refusal;
+
+    fn serialize_field<T: Serialize + ?Sized>(&mut self, field: &'static str, value: &T) -> Result<(), Refusal> {
+        self.field(field, value)
+    }
+
+    fn end(self) -> Result<(), Refusal> {
+        self.done()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Serialize)]
+    struct Planted {
+        text: String,
+    }
+
+    #[test]
+    fn a_text_without_a_line_is_refused() {
+        let error = check(&Planted { text: String::new() }).expect_err("nobody has said what it may be");
+        assert!(error.text.contains("has no stated bound"), "{error}");
+    }
+
+    #[test]
+    fn alphabets_keep_out_what_they_should() {
+        for (alphabet, good, bad) in [
+            (Alphabet::Word, "n-1.eu_A:2@x", "a b"),
+            (Alphabet::Label, "zone-1.eu_A", "a:b"),
+            (Alphabet::Address, "[2001:db8::1%eth0]:7400", "a b:1"),
+            (Alphabet::Line, "Zoë says: möchte", "a\nb"),
+            (Alphabet::Lines, "a\n\tb\r\n", "a\u{1b}[2J"),
+            (Alphabet::Key, "c-1 é", "a\u{7f}"),
+            (Alphabet::Service, "campaign.by-state", "Campaign"),
+        ] {
+            assert!(alphabet.has(good), "{alphabet:?} {good}");
+            assert!(!alphabet.has(bad), "{alphabet:?} {bad}");
+        }
+    }
+}

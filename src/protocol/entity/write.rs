@@ -1,0 +1,122 @@
+//! One change of one entity.
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::activity::{ActivityAction, Body};
+use crate::id::RequestId;
+use crate::key::Position;
+use crate::tentative::Tentative;
+
+/// One change of one entity.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write {
+    /// Service.
+    pub service: String,
+    /// Entity key; empty in a POST, where the router makes it from `id`.
+    pub key: String,
+    /// Names this write for ever.
+    pub id: RequestId,
+    /// What must hold, or nothing is changed.
+    pub condition: Condition,
+    /// What to do.
+    pub change: Change,
+}
+
+impl Write {
+    /// The entity's key; a POST's follows from its id.
+    pub fn entity_key(&self) -> String {
+        match self.key.is_empty() {
+            true => self.id.entity_key(),
+            false => self.key.clone(),
+        }
+    }
+}
+
+/// What must hold for a write to take effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Condition {
+    /// Nothing.
+    #[default]
+    Always,
+    /// The entity does not exist.
+    IfAbsent,
+    /// The entity exists in exactly this version.
+    IfVersion(u64),
+}
+
+/// What a write does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Replace the document, or create the entity.
+    Put(Bytes),
+    /// Create the entity under a key made from the request id.
+    Post(Bytes),
+    /// Apply a JSON merge patch (RFC 7396) to the existing document.
+    Patch(Bytes),
+    /// Remove the entity.
+    Delete,
+    /// Send messages by hand, as a write of their sender.
+    Send {
+        /// Whom, each one message.
+        to: Vec<Position>,
+        /// What is wanted of them.
+        body: Box<Body>,
+    },
+    /// Do something to what the entity has outstanding for another. Its version stays.
+    Activity {
+        /// The other entity.
+        with: Position,
+        /// What is done.
+        action: ActivityAction,
+        /// Who does it: set by the first node from the caller's certificate.
+        by: String,
+        /// Why.
+        because: String,
+    },
+    /// Like `Put`; the entity ends by itself after so long.
+    PutFor {
+        /// A JSON object.
+        document: Bytes,
+        /// By the shard's own clock, which never runs ahead of real time. Unit: ms.
+        ttl_ms: u64,
+    },
+    /// Reserve something of another entity, confirm it, or give it back.
+    Tentative(Tentative),
+    /// Send the entity's entry in an index anew, and take back entries that are not its own. Its version stays, and there
+    /// need not be such an entity any more.
+    Reindex {
+        /// The field.
+        field: String,
+        /// Whether the asker knows the field as one with an index.
+        indexed: bool,
+        /// Keys of entries about this entity that were found; at most [`STALE_ENTRIES_MAX`].
+        stale: Vec<String>,
+    },
+    /// Like `Put`; the entity ends by itself at a point in time, as a copy of one that does.
+    PutUntil {
+        /// A JSON object.
+        document: Bytes,
+        /// By the leader's wall clock. Unit: ms since 1970.
+        ends_ms: u64,
+    },
+}
+
+/// Entries of one entity that are taken back at once.
+pub const STALE_ENTRIES_MAX: usize = 64;
+
+impl Change {
+    /// How much it carries. Unit: bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            Change::Put(document) | Change::Post(document) | Change::Patch(document) => document.len(),
+            Change::Delete => 0,
+            Change::Send { to, body } => to.iter().map(|to| to.0.len() + 2).sum::<usize>() + body.size(),
+            Change::Activity { with, by, because, .. } => with.0.len() + by.len() + because.len() + 10,
+            Change::PutFor { document, .. } | Change::PutUntil { document, .. } => document.len() + 8,
+            Change::Tentative(wanted) => wanted.size(),
+            Change::Reindex { field, stale, .. } => {
+                field.len() + stale.iter().map(|entry| entry.len() + 2).sum::<usize>()
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Connections, requests, responses and peer messages.
+pub mod calls;
+pub mod client_record;
+pub mod endpoint;
+pub mod hello;
+pub mod message;
+pub mod request;
+pub mod stranger;
+pub mod target;
+pub mod trial;
