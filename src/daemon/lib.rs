@@ -14,7 +14,7 @@ use self::shell::{RunningNode, Surroundings, stderr};
 /// Runs a node as this process until it is told to stop, by SIGTERM or SIGINT.
 pub fn run(config: Config) -> Result<(), RunError> {
     start_logging(config.log_format, &config.log_level);
-    shell::open_files::raise_limit();
+    shell::os::open_files::raise_limit();
     let name = config.name.clone();
     let stopped = RunningNode::start(config, Surroundings { is_service: true }).map(RunningNode::join);
     stderr::flush();

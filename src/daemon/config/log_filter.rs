@@ -1,6 +1,27 @@
 //! `log.level`: which log lines are written.
 use tracing_subscriber::filter::{LevelFilter, Targets};
 
+/// Modules that log, with the group that a configuration may leave out of their path.
+const GROUPED: [(&str, &str, &[&str]); 6] = [
+    ("isx_daemon::shell", "net", &["quic"]),
+    ("isx_daemon::shell", "os", &["memory", "room", "shutdown"]),
+    ("isx_daemon::shell", "peers", &["snapshots"]),
+    ("isx_daemon::shell", "pki", &["credentials", "issuing", "join"]),
+    ("isx_store", "pages", &["tables"]),
+    ("isx_store", "runs", &["merge"]),
+];
+
+fn full_path(module: &str) -> String {
+    let (parent, name) = module.rsplit_once("::").unwrap_or_default();
+    match GROUPED
+        .iter()
+        .find(|(known, _, names)| *known == parent && names.contains(&name))
+    {
+        Some((_, group, _)) => format!("{parent}::{group}::{name}"),
+        None => module.to_owned(),
+    }
+}
+
 /// Parses a level, or levels of modules: `info,isx_daemon::shell=debug`. A module without a level of its own writes errors only.
 pub(crate) fn log_filter(text: &str) -> Result<Targets, String> {
     let mut filter = Targets::new().with_default(LevelFilter::ERROR);
@@ -13,7 +34,7 @@ pub(crate) fn log_filter(text: &str) -> Result<Targets, String> {
             .parse()
             .map_err(|_| format!("`{level}` is not a level: use off, error, warn, info, debug or trace"))?;
         filter = match module {
-            Some(module) => filter.with_target(module, level),
+            Some(module) => filter.with_target(full_path(module), level),
             None => filter.with_default(level),
         };
     }
@@ -34,6 +55,14 @@ mod tests {
         assert!(filter.would_enable("isx_daemon::config", &Level::WARN));
         assert!(!filter.would_enable("isx_daemon::config", &Level::INFO));
         assert!(!filter.would_enable("quinn::connection", &Level::ERROR));
+    }
+
+    #[test]
+    fn a_module_is_selected_without_its_group() {
+        let filter = log_filter("isx_daemon::shell::quic=debug,isx_store::merge=info").expect("valid");
+        assert!(filter.would_enable("isx_daemon::shell::net::quic", &Level::DEBUG));
+        assert!(filter.would_enable("isx_store::runs::merge", &Level::INFO));
+        assert!(!filter.would_enable("isx_daemon::shell::net::door", &Level::INFO));
     }
 
     /// Crates were renamed once, and the filter that the reference recommends stopped selecting anything.

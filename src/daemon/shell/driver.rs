@@ -14,22 +14,24 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use super::accounts::Account;
+use super::clients::accounts::Account;
 use super::clients::forbids;
+use super::clients::queue::{FairQueue, Party};
+use super::clients::session::{Appended, Session};
+use super::clients::strain::Strain;
 use super::disk::Disk;
 use super::faults::FaultFile;
 use super::inbox::{DiskReport, Report};
-use super::issuing::{Issuing, certificates};
-use super::join::{INTERNAL, Intercepted, Joins};
-use super::link::Link;
-use super::notify::Notifier;
+use super::os::clock;
+use super::os::notify::Notifier;
+use super::peers::link::Link;
+use super::peers::snapshots;
+use super::peers::snapshots::ToSend;
+use super::pki::issuing::{Issuing, certificates};
+use super::pki::join::{INTERNAL, Intercepted, Joins};
 use super::planted::{self, Bug};
-use super::queue::{FairQueue, Party};
-use super::session::{Appended, Session};
-use super::snapshots::ToSend;
-use super::strain::Strain;
 use super::telemetry::{count, tell};
-use super::{Shared, StopReason, clock, snapshots};
+use super::{Shared, StopReason};
 use isx_core::effect::Effect;
 use isx_core::input::{Input, SessionId};
 use isx_core::node::Node;
@@ -553,7 +555,7 @@ impl Driver {
                 Effect::Refuse { peer, error } => {
                     if let Some(link) = self.links.remove(&peer) {
                         link.connection
-                            .close(super::wire::Close::OtherLife.code(), error.text.as_bytes());
+                            .close(super::net::wire::Close::OtherLife.code(), error.text.as_bytes());
                     }
                 }
                 Effect::Event(Event::Traced(span)) => self.shared.spans.record(*span),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::clock;
+use super::os::clock;
 use isx_protocol::faults::Faults;
 use isx_protocol::id::ShardId;
 

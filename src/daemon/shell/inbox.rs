@@ -4,9 +4,9 @@
 //! here (`Unread`), and the disk reports once per job it was given.
 use std::sync::{Arc, PoisonError};
 
-use super::link::Link;
+use super::clients::session::Session;
+use super::peers::link::Link;
 use super::planted::{self, Bug};
-use super::session::Session;
 use super::sync::{Mutex, MutexGuard, Notify};
 use isx_core::input::{Input, SessionId};
 use isx_core::state::LogSeq;

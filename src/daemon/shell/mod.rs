@@ -11,57 +11,27 @@
 //!
 //! Start: bind, open the store, recover, say READY, let callers in. Stop: hand over leaderships, let the disk finish,
 //! close connections.
-mod access;
-mod accounts;
-mod admission;
 mod clients;
-mod clock;
-mod credentials;
 mod disk;
-mod door;
 mod driver;
-mod end;
-mod enroll;
 mod faults;
 mod gateway;
-mod health;
-mod host;
 mod inbox;
-mod issuing;
-mod join;
-mod link;
 mod machine;
-mod memory;
-mod notify;
-pub(crate) mod open_files;
-mod pace;
+mod net;
+pub(crate) mod os;
 mod peers;
-mod places;
+mod pki;
 mod planted;
-mod queue;
-mod quic;
 mod read_ahead;
-mod room;
-mod samples;
-mod session;
-mod shutdown;
-mod slow;
-mod snapshots;
-mod spans;
-pub mod stderr;
-mod steady;
-mod strain;
 mod sync;
 mod telemetry;
 #[cfg(test)]
 mod tests;
-mod transport;
-mod turns;
-mod unread;
-mod wire;
 
-pub use self::enroll::{EnrollError, Enrolled, Enrolment, enroll};
-pub use self::memory::defer_huge_pages;
+pub use self::os::memory::defer_huge_pages;
+pub use self::os::stderr;
+pub use self::pki::enroll::{EnrollError, Enrolled, Enrolment, enroll};
 pub use self::telemetry::log_to_stderr;
 
 use std::io;
@@ -75,21 +45,21 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
-use self::accounts::Accounts;
-use self::credentials::{Credentials, Keeper, Loaded};
+use self::clients::accounts::Accounts;
 use self::disk::Disk;
-use self::door::Door;
 use self::driver::Driver;
-use self::health::Health;
 use self::inbox::{Inbox, Report};
 use self::machine::{Machine, RealMachine};
-use self::notify::Notifier;
-use self::pace::CopyPace;
+use self::net::door::Door;
+use self::net::wire::Close;
+use self::os::notify::Notifier;
+use self::os::shutdown::Signals;
 use self::peers::Peers;
+use self::peers::pace::CopyPace;
+use self::pki::credentials::{Credentials, Keeper, Loaded};
 use self::read_ahead::ReadAhead;
-use self::shutdown::Signals;
 use self::telemetry::Counters;
-use self::wire::Close;
+use self::telemetry::health::Health;
 use super::config::Config;
 use isx_core::limits::{
     CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX, UNSEAL_AFTER,
@@ -345,13 +315,13 @@ pub(crate) struct Shared {
     door: Arc<Door>,
     inbox: Arc<Inbox>,
     peers: Peers,
-    places: Arc<places::Places>,
+    places: Arc<net::places::Places>,
     /// Whether this node can sign the certificates of hosts that join.
     signs_joins: bool,
     counters: Arc<Counters>,
     health: Health,
-    access: access::Access,
-    spans: spans::Spans,
+    access: gateway::access::Access,
+    spans: telemetry::spans::Spans,
     overview: crate::http::Overview,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
@@ -387,8 +357,8 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
         let (shared, driver, keeper) = node;
         let address = shared.endpoint.local_addr().unwrap_or(config.listen);
         let _ = started.send(Ok((shared.inbox.clone(), address)));
-        tokio::spawn(quic::accept(shared.clone()));
-        tokio::spawn(credentials::keep(shared.clone(), keeper));
+        tokio::spawn(net::quic::accept(shared.clone()));
+        tokio::spawn(pki::credentials::keep(shared.clone(), keeper));
         let reason = driver.run().await;
         shared.endpoint.close(Close::Stopping.code(), b"the node stops");
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, shared.endpoint.wait_idle()).await;
@@ -436,11 +406,11 @@ fn start(
         authority,
         key,
     } = material(config)?;
-    let transport = Arc::new(transport::transport(config.mtu_max, config.idle_timeout));
+    let transport = Arc::new(net::transport::transport(config.mtu_max, config.idle_timeout));
     let seed = key_pem.clone();
     let (loaded, server) = Loaded::new(ca_pem, certificate_pem, key_pem, &transport, config)?;
     let counters = Arc::new(Counters::default());
-    let bound = quic::bind(machine, config.listen, &seed, config.mtu_max, server, counters.clone());
+    let bound = net::quic::bind(machine, config.listen, &seed, config.mtu_max, server, counters.clone());
     let (endpoint, door) = bound.map_err(|source| StartError::Bind {
         listen: config.listen,
         source,
@@ -449,7 +419,7 @@ fn start(
     let (credentials, keeper) = Credentials::new(config, loaded, transport);
     let authority = authority.map(|authority| Arc::new(authority.with_lives(config.lives)));
 
-    room::wait_for_room(&config.data_dir, &notifier);
+    os::room::wait_for_room(&config.data_dir, &notifier);
     notifier.status("opening the store");
     notifier.extend(config.stop_timeout * 4);
     let check = StoreIdentityCheck {
@@ -466,7 +436,7 @@ fn start(
         path: config.data_dir.clone(),
         source,
     })?;
-    let memory = memory::of(config.memory);
+    let memory = os::memory::of(config.memory);
     let opened = machine
         .open(&config.data_dir, check, memory, tell)
         .map_err(|source| StartError::Store {
@@ -507,7 +477,7 @@ fn start(
             planted: Planted::default(),
         },
         opened.recovered,
-        clock::now(),
+        os::clock::now(),
         &mut store,
         &mut effects,
     )
@@ -552,19 +522,19 @@ fn start(
         door,
         inbox,
         peers: Peers::new(config.node),
-        places: Arc::new(places::Places::new(open_files::spare())),
-        spans: spans::Spans::start(config, &counters),
+        places: Arc::new(net::places::Places::new(os::open_files::spare())),
+        spans: telemetry::spans::Spans::start(config, &counters),
         counters,
         health: Health::default(),
         overview: Default::default(),
-        access: access::Access::new(),
+        access: gateway::access::Access::new(),
         urls: http
             .iter()
             .filter_map(|listener| listener.url(&config.advertise))
             .collect(),
         accounts: Accounts::default(),
-        sending: Semaphore::new(snapshots::SENDING_MAX),
-        receiving: Semaphore::new(snapshots::RECEIVING_MAX),
+        sending: Semaphore::new(peers::snapshots::SENDING_MAX),
+        receiving: Semaphore::new(peers::snapshots::RECEIVING_MAX),
         staging: store.staging().clone(),
         read_ahead,
         copy_pace: CopyPace::new(Pace::Normal.bytes_per_second()),
@@ -636,7 +606,7 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), StartError> {
 
 /// Whether the clock is within a certificate's time.
 fn check_time(config: &Config, validity: Validity) -> Result<(), StartError> {
-    let (path, now_ms) = (config.certificate.clone(), clock::now_ms());
+    let (path, now_ms) = (config.certificate.clone(), os::clock::now_ms());
     if now_ms < validity.begins_ms {
         return Err(StartError::NotYetValid {
             path,

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::accounts::Account;
+use super::clients::accounts::Account;
 use isx_core::command::{Command, Payload};
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::key::{KeyOrder, Position, RowKind, row_key};

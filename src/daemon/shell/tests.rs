@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 use bytes::{BufMut as _, BytesMut};
 use tempfile::TempDir;
 
-use super::wire::{Close, Wire, WireReadError};
-use super::{Enrolment, RunningNode, StartError, StopReason, Surroundings, enroll, transport};
+use super::enroll;
+use super::net::transport;
+use super::net::wire::{Close, Wire, WireReadError};
+use super::{Enrolment, RunningNode, StartError, StopReason, Surroundings};
 use crate::config::Config;
 use isx_core::shares::Held;
 use isx_protocol::audit::Outcome;

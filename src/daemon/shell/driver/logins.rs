@@ -1,6 +1,6 @@
 //! What the driver does for callers over HTTP who have no certificate.
 use super::Driver;
-use crate::shell::session::Session;
+use crate::shell::clients::session::Session;
 use isx_core::time::Clock;
 use isx_protocol::request::Response;
 

@@ -2,11 +2,11 @@
 use std::sync::Arc;
 
 use super::Driver;
-use crate::shell::accounts::Account;
-use crate::shell::clock;
-use crate::shell::link::{response_bytes, size_of as message_bytes};
-use crate::shell::queue::{Lane, Party};
-use crate::shell::session::{Session, answers_unread};
+use crate::shell::clients::accounts::Account;
+use crate::shell::clients::queue::{Lane, Party};
+use crate::shell::clients::session::{Session, answers_unread};
+use crate::shell::os::clock;
+use crate::shell::peers::link::{response_bytes, size_of as message_bytes};
 use crate::shell::telemetry::count;
 use isx_core::effect::Effect;
 use isx_core::input::Input;

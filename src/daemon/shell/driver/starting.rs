@@ -2,7 +2,7 @@
 //! meanwhile.
 use std::time::{Duration, Instant};
 
-use super::super::notify::Notifier;
+use super::super::os::notify::Notifier;
 use isx_core::limits::TURN_BYTES_MAX;
 use isx_core::node::Node;
 

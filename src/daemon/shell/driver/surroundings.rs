@@ -1,6 +1,7 @@
 //! What the driver looks at now and then beside the core: the disk's free space, the members, and faults of a local cluster.
 use super::Driver;
-use crate::shell::{StopReason, snapshots};
+use crate::shell::StopReason;
+use crate::shell::peers::snapshots;
 use isx_core::input::Input;
 use isx_core::time::Clock;
 use isx_protocol::shard_map::Membership;

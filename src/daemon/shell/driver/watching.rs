@@ -5,7 +5,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::Driver;
 use crate::metrics::resident_bytes;
-use crate::shell::{host, telemetry};
+use crate::shell::telemetry;
+use crate::shell::telemetry::host;
 use isx_core::input::Input;
 use isx_core::time::{Clock, Span, Time};
 use isx_core::waits::Ages;

@@ -14,10 +14,10 @@ use tokio::time::timeout;
 
 use crate::http::{self, Body, Held as Kept, Node, Problem};
 use crate::shell::Shared;
-use crate::shell::accounts::Holding;
+use crate::shell::clients::accounts::Holding;
 use crate::shell::clients::hand_in;
+use crate::shell::clients::session::Session;
 use crate::shell::inbox::Report;
-use crate::shell::session::Session;
 use crate::shell::telemetry::{chain, limited};
 use isx_core::shares::Held;
 use isx_protocol::codec::{self, CodecError, DOCUMENT_BYTES_MAX};

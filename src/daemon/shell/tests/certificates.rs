@@ -96,7 +96,7 @@ fn node_certificates_are_renewed_under_load_without_a_failed_request() {
             // The file may be one renewal ahead of the status.
             let ends_ms = facts(&on_disk).expect("readable").validity.ends_ms;
             assert!(
-                ends_ms >= status.certificate_ends_ms && status.certificate_ends_ms > super::super::clock::now_ms()
+                ends_ms >= status.certificate_ends_ms && status.certificate_ends_ms > super::super::os::clock::now_ms()
             );
         }
         assert!(written > 300, "{written} puts");
@@ -114,7 +114,7 @@ fn a_connection_ends_with_the_certificate_it_was_made_with() {
         let ada = Caller::dial(cluster.address(1), cluster.dialler(&identity), &cluster.hello()).await;
         let ada = ada.expect("welcome");
         let closed = ada.wire.connection.closed().await;
-        let now_ms = super::super::clock::now_ms();
+        let now_ms = super::super::os::clock::now_ms();
         let quinn::ConnectionError::ApplicationClosed(close) = closed else {
             panic!("{closed}");
         };
@@ -215,7 +215,7 @@ fn a_node_with_an_ended_certificate_does_not_start() {
             .expect("read")
             .validity
             .ends_ms;
-        while super::super::clock::now_ms() <= ends_ms {
+        while super::super::os::clock::now_ms() <= ends_ms {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let error = RunningNode::start(cluster.config(1), Surroundings::default()).expect_err("ended");

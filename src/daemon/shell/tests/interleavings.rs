@@ -11,13 +11,13 @@ use loom::thread::JoinHandle;
 
 use super::primitives::IN_MODEL;
 use super::rig::{self, Rig};
-use crate::shell::accounts::{Accounts, Holding};
+use crate::shell::clients::accounts::{Accounts, Holding};
+use crate::shell::clients::session::{Appended, Line, Session};
 use crate::shell::inbox::{DiskReport, Inbox, Report};
-use crate::shell::link::Link;
+use crate::shell::net::unread::Unread;
+use crate::shell::peers::link::Link;
 use crate::shell::planted::{Bug, assert_found};
-use crate::shell::session::{Appended, Line, Session};
 use crate::shell::telemetry::Counters;
-use crate::shell::unread::Unread;
 use isx_core::input::SessionId;
 use isx_core::shares::Held;
 use isx_core::state::LogSeq;

@@ -1,0 +1,323 @@
+//! One stream of a client: what it has in hand, and the answers that wait to be sent.
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use bytes::BytesMut;
+
+use super::accounts::Account;
+use crate::shell::net::unread::Unread;
+use crate::shell::net::wire::Close;
+use crate::shell::peers::link::response_bytes;
+use crate::shell::planted::{self, Bug};
+use crate::shell::sync::{AtomicUsize, Mutex, MutexGuard, Notify};
+use crate::shell::telemetry::{Counters, count, limited};
+use isx_core::input::SessionId;
+use isx_core::shares::{Held, SHARE_RETRY_MS};
+use isx_protocol::codec;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::message::Principal;
+use isx_protocol::request::{Response, ResponseFrame};
+use isx_security::tls::{CertificateFacts, facts_of_peer};
+
+/// While more than this of a session's requests waits for its turn, no more are read: reading and decoding ahead would take
+/// the thread's time from others. Unit: bytes.
+const UNREAD_BYTES_MAX: usize = 128 << 10;
+/// While more than this waits for a client to read it, nothing more is done for this session. Unit: bytes.
+pub(in crate::shell) const UNSENT_BYTES_PAUSE: usize = 1 << 20;
+/// Answers that wait for a client to read them. What is under way when the session pauses comes on top, so this is far
+/// above; a client that lets more gather is disconnected. Unit: bytes.
+const UNSENT_BYTES_MAX: usize = 16 << 20;
+// One answer of the greatest length is no reason to send its reader away.
+const _: () = assert!(UNSENT_BYTES_PAUSE + codec::FRAME_BYTES_MAX < UNSENT_BYTES_MAX);
+/// An answer that is larger is not kept for a caller who does not read and is over its share. Unit: bytes.
+const SMALL_ANSWER_BYTES: usize = 4 << 10;
+/// Memory of an empty buffer that is kept. Unit: bytes.
+const BUFFER_KEPT: usize = 64 << 10;
+
+/// One stream of a client.
+pub(in crate::shell) struct Session {
+    pub(in crate::shell) id: SessionId,
+    pub(in crate::shell) principal: Principal,
+    /// What its principal holds.
+    pub(in crate::shell) account: Arc<Account>,
+    /// Requests without an answer.
+    pub(in crate::shell) in_hand: Unread,
+    /// Bytes of requests that wait for their turn; its principal's account has them until they are answered.
+    pub(in crate::shell) unread: Unread,
+    /// Refusals for which it asked too much at a time, and that its reader has not paused for yet.
+    refused: AtomicUsize,
+    answers: Mutex<Answers>,
+    wake: Notify,
+    line: Line,
+}
+
+/// What the answers of a session leave by.
+pub(in crate::shell) enum Line {
+    /// A stream of a QUIC connection.
+    Quic(quinn::Connection),
+    /// A connection of the HTTP gateway.
+    Http,
+}
+
+#[derive(Default)]
+struct Answers {
+    buffer: BytesMut,
+    /// In the buffer, or with the writer. Unit: bytes.
+    kept: usize,
+    closed: bool,
+    /// The session's requests stand still because its answers are not read.
+    stalled: bool,
+}
+
+impl Answers {
+    /// Checks that what waits is counted. Debug builds call it whenever that changes.
+    fn check(&self) -> Result<(), String> {
+        let waiting = self.buffer.len();
+        match waiting <= self.kept {
+            true => Ok(()),
+            false => Err(format!(
+                "{waiting} bytes of answers wait, and {} are counted",
+                self.kept
+            )),
+        }
+    }
+}
+
+/// What became of an answer.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::shell) enum Appended {
+    /// First in the buffer: the writer must be woken when the batch is complete.
+    First,
+    /// Behind others.
+    Behind,
+    /// The client is gone, or was sent away because it does not read.
+    Dropped,
+}
+
+impl Session {
+    /// Of a stream whose holder may have so many requests in hand.
+    pub(in crate::shell) fn new(
+        id: SessionId,
+        principal: Principal,
+        account: Arc<Account>,
+        in_hand_max: usize,
+        line: Line,
+    ) -> Self {
+        Self {
+            id,
+            principal,
+            account,
+            refused: AtomicUsize::new(0),
+            in_hand: Unread::new(in_hand_max),
+            unread: Unread::new(UNREAD_BYTES_MAX),
+            answers: Mutex::default(),
+            wake: Notify::new(),
+            line,
+        }
+    }
+
+    /// Adds an answer to what is sent next.
+    pub(in crate::shell) fn answer(&self, counters: &Counters, frame: &ResponseFrame) -> Appended {
+        self.in_hand.sub(1);
+        self.account.give(Held::Requests, 1);
+        if matches!(&frame.response, Response::Error(error) if error.code == Code::Busy) {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+        }
+        let mut answers = self.lock();
+        if answers.closed {
+            return Appended::Dropped;
+        }
+        let before = answers.buffer.len();
+        let was_empty = before == 0;
+        let about = response_bytes(&frame.response);
+        if was_empty && about > BUFFER_KEPT {
+            // As large as it has to be: one that grows by doubling takes up to twice as much as is counted.
+            answers.buffer = BytesMut::with_capacity(about + about / 16);
+        }
+        if let Err(error) = codec::encode_frame(frame, &mut answers.buffer) {
+            // The core bounds its answers; one that is over is its mistake, and the client must not wait for it.
+            limited!(
+                error,
+                session = self.id.0,
+                tag = frame.tag,
+                "an answer can't be sent: {error}"
+            );
+            let instead = ResponseFrame {
+                tag: frame.tag,
+                response: Response::Error(WireError::new(
+                    Code::Internal,
+                    format!("the answer can't be sent: {error}"),
+                )),
+                hint: None,
+            };
+            codec::encode_frame(&instead, &mut answers.buffer).expect("a short error fits");
+        }
+        let is_large = answers.buffer.len() - before > SMALL_ANSWER_BYTES;
+        if is_large && can_be_asked_again(&frame.response) && self.account.is_over(Held::AnswerBytes) {
+            // It can be asked again, and no caller reads at the moment.
+            count(&counters.answers_dropped);
+            answers.buffer.truncate(before);
+            self.refused.fetch_add(1, Ordering::Relaxed);
+            let instead = ResponseFrame {
+                tag: frame.tag,
+                response: Response::Error(answers_unread()),
+                hint: None,
+            };
+            codec::encode_frame(&instead, &mut answers.buffer).expect("a short error fits");
+        }
+        self.account.add(Held::AnswerBytes, answers.buffer.len() - before);
+        answers.kept += answers.buffer.len() - before;
+        debug_assert_eq!(answers.check(), Ok(()), "for {}", self.principal.name);
+        if answers.buffer.len() > UNSENT_BYTES_MAX {
+            answers.closed = true;
+            answers.buffer = BytesMut::new();
+            self.read_on(&mut answers, usize::MAX);
+            drop(answers);
+            count(&counters.readers_shed);
+            limited!(
+                warn,
+                session = self.id.0,
+                name = self.principal.name,
+                "a client does not read its answers: disconnected"
+            );
+            match &self.line {
+                Line::Quic(connection) => connection.close(
+                    Close::SlowReader.code(),
+                    b"answers are not read; nothing more is kept for you",
+                ),
+                // The task that matches its answers to its requests finds it closed.
+                Line::Http => self.flush(),
+            }
+            return Appended::Dropped;
+        }
+        if was_empty { Appended::First } else { Appended::Behind }
+    }
+
+    /// A caller that asks again at once after a refusal is not heard at once, whichever part of the node refused.
+    pub(in crate::shell) async fn pause_for_refusals(&self) {
+        let refused = self.refused.swap(0, Ordering::Relaxed);
+        if refused > 0 {
+            tokio::time::sleep(self.account.pause_for(refused, Instant::now())).await;
+        }
+    }
+
+    /// Whether more may be done for it: its answers are being read. Where not, `Report::Reads` follows.
+    pub(in crate::shell) fn may_go_on(&self) -> bool {
+        let mut answers = self.lock();
+        let waits = answers.kept;
+        if waits == 0 || answers.closed {
+            return true;
+        }
+        let may = waits < UNSENT_BYTES_PAUSE && !self.account.is_over(Held::AnswerBytes);
+        if !may {
+            answers.stalled = true;
+        }
+        may
+    }
+
+    /// So many bytes of answers do not wait here any more.
+    fn read_on(&self, answers: &mut Answers, bytes: usize) {
+        let bytes = bytes.min(answers.kept);
+        answers.kept -= bytes;
+        debug_assert_eq!(answers.check(), Ok(()), "for {}", self.principal.name);
+        self.account.give(Held::AnswerBytes, bytes);
+    }
+
+    /// For the writer: the answers that have gathered, and whether no more will come.
+    pub(in crate::shell) fn take_answers(&self) -> (BytesMut, bool) {
+        let mut answers = self.lock();
+        let chunk = answers.buffer.split();
+        if answers.buffer.capacity() > BUFFER_KEPT || chunk.len() > BUFFER_KEPT {
+            answers.buffer = BytesMut::new();
+        }
+        (chunk, answers.closed)
+    }
+
+    /// For the writer: so many bytes are sent. Returns whether requests stood still for that.
+    pub(in crate::shell) fn sent(&self, bytes: usize) -> bool {
+        let mut answers = self.lock();
+        self.read_on(&mut answers, bytes);
+        std::mem::take(&mut answers.stalled)
+    }
+
+    /// For the writer: until there may be answers to send.
+    pub(in crate::shell) async fn filled(&self) {
+        self.wake.notified().await;
+    }
+
+    /// No caller reads its answers any more: what waits is dropped. Returns whether requests stood still for that.
+    #[must_use]
+    pub(in crate::shell) fn drop_answers(&self) -> bool {
+        let mut answers = self.lock();
+        answers.closed = true;
+        answers.buffer = BytesMut::new();
+        self.read_on(&mut answers, usize::MAX);
+        std::mem::take(&mut answers.stalled) && !planted::has(Bug::StaysStalled)
+    }
+
+    /// No request comes any more: the writer sends what has gathered, and ends.
+    pub(in crate::shell) fn close(&self) {
+        self.lock().closed = true;
+        self.flush();
+    }
+
+    /// Lets the writer send what has gathered.
+    pub(in crate::shell) fn flush(&self) {
+        self.wake.notify_one();
+    }
+
+    /// What the certificate that its holder proved itself by says; `None` where there is none.
+    pub(in crate::shell) fn certificate(&self) -> Option<CertificateFacts> {
+        match &self.line {
+            Line::Quic(connection) => facts_of_peer(connection),
+            // Nothing that is asked over HTTP depends on it.
+            Line::Http => None,
+        }
+    }
+
+    /// Whether its answers reach no caller any more.
+    pub(in crate::shell) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
+    /// Whether answers wait for the writer.
+    pub(in crate::shell) fn has_answers(&self) -> bool {
+        let answers = self.lock();
+        !answers.closed && !answers.buffer.is_empty()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Answers> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The refusal of what has a large answer, while too many answers are not read.
+pub(in crate::shell) fn answers_unread() -> WireError {
+    let text = "too many bytes of answers to this certificate wait to be read. Read them, then ask again";
+    let mut error = WireError::new(Code::Busy, text);
+    error.retry_after_ms = SHARE_RETRY_MS;
+    error
+}
+
+/// Whether an answer may be dropped: it is data that was read, and nothing was changed.
+fn can_be_asked_again(response: &Response) -> bool {
+    matches!(
+        response,
+        Response::Entity(_)
+            | Response::Listed { .. }
+            | Response::Changed(_)
+            | Response::History(_)
+            | Response::Operations(_)
+            | Response::Ledger(_)
+            | Response::Map(_)
+            | Response::Status(_)
+            | Response::Samples(_)
+            | Response::Inspected(_)
+            | Response::Ops(_)
+            | Response::Pair(_)
+            | Response::Children(_)
+            | Response::Activities(_)
+            | Response::ActivitiesListed { .. }
+    )
+}

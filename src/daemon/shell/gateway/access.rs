@@ -1,0 +1,174 @@
+//! What a caller over HTTP can show in place of a certificate: a bearer token of the cluster, or a login to this node's console.
+//!
+//! A login is signed with a key that only this process has. So it needs no quorum, holds no memory, and ends with the process.
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock};
+
+use ring::hmac;
+use serde::{Deserialize, Serialize};
+
+use isx_protocol::codec;
+use isx_protocol::id::base32;
+use isx_protocol::message::Role;
+use isx_protocol::token::{HttpToken, TokenHash};
+use isx_security::token::token_hash;
+
+/// How long a login link can be opened. Unit: ms.
+const LINK_MS: u64 = 5 * 60_000;
+/// How long a browser stays logged in. Unit: ms.
+const LOGIN_MS: u64 = 8 * 3_600_000;
+/// Of HMAC-SHA-256. Unit: bytes.
+const SIGNATURE_BYTES: usize = 32;
+
+/// What a caller has proven.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::shell) struct Pass {
+    pub(in crate::shell) name: String,
+    pub(in crate::shell) role: Role,
+    /// Unit: ms since 1970.
+    pub(in crate::shell) ends_ms: u64,
+    /// The token whose revocation ends it earlier.
+    pub(in crate::shell) token: Option<TokenHash>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Login {
+    name: String,
+    ends_ms: u64,
+    /// `None` in a cookie. Links stay in histories and terminals, so they end sooner and never count as cookies.
+    link_ends_ms: Option<u64>,
+}
+
+/// The tokens that this node knows, and its key for logins.
+pub(in crate::shell) struct Access {
+    /// `None` until the node has a map.
+    tokens: RwLock<Option<BTreeMap<TokenHash, HttpToken>>>,
+    key: hmac::Key,
+}
+
+impl Access {
+    pub(in crate::shell) fn new() -> Self {
+        let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
+        Self {
+            tokens: RwLock::default(),
+            key: key.expect("the operating system gives randomness"),
+        }
+    }
+
+    /// Replaces all tokens.
+    pub(in crate::shell) fn learn(&self, tokens: &BTreeMap<TokenHash, HttpToken>) {
+        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = Some(tokens.clone());
+    }
+
+    /// Whether the node can judge tokens yet.
+    pub(in crate::shell) fn knows_tokens(&self) -> bool {
+        self.tokens.read().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Whether a pass has neither ended nor been revoked.
+    pub(in crate::shell) fn honours(&self, pass: &Pass, now_ms: u64) -> bool {
+        now_ms < pass.ends_ms && pass.token.is_none_or(|hash| self.token(hash).is_some())
+    }
+
+    /// Judges the value of an `Authorization` header.
+    pub(in crate::shell) fn bearer(&self, header: &str, now_ms: u64) -> Option<Pass> {
+        let (_, secret) = header
+            .split_once(' ')
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
+        let hash = token_hash(secret.trim())?;
+        let (role, ends_ms) = self.token(hash).filter(|&(_, ends_ms)| now_ms < ends_ms)?;
+        Some(Pass {
+            name: hash.id().to_string(),
+            role,
+            ends_ms,
+            token: Some(hash),
+        })
+    }
+
+    /// The secret of a login link, and its end. The login does not outlive the certificate that asked for it.
+    pub(in crate::shell) fn link(&self, name: &str, certificate_ends_ms: u64, now_ms: u64) -> (String, u64) {
+        let [link_ends_ms, ends_ms] = [LINK_MS, LOGIN_MS].map(|ms| certificate_ends_ms.min(now_ms + ms));
+        let login = Login {
+            name: name.to_owned(),
+            ends_ms,
+            link_ends_ms: Some(link_ends_ms),
+        };
+        (self.sign(&login), link_ends_ms)
+    }
+
+    /// Exchanges a link's secret for the value of a cookie.
+    pub(in crate::shell) fn log_in(&self, link: &str, now_ms: u64) -> Option<String> {
+        let mut login = self.verify(link)?;
+        (now_ms < login.link_ends_ms.take()?).then(|| self.sign(&login))
+    }
+
+    /// Judges the value of a cookie. Browsers send cookies unasked, so one never allows a change.
+    pub(in crate::shell) fn cookie(&self, value: &str, now_ms: u64) -> Option<Pass> {
+        let login = self
+            .verify(value)
+            .filter(|login| login.link_ends_ms.is_none() && now_ms < login.ends_ms)?;
+        Some(Pass {
+            name: login.name,
+            role: Role::Viewer,
+            ends_ms: login.ends_ms,
+            token: None,
+        })
+    }
+
+    fn token(&self, hash: TokenHash) -> Option<(Role, u64)> {
+        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        let token = tokens.as_ref()?.get(&hash).filter(|token| token.role < Role::Node)?;
+        Some((token.role, token.ends_ms))
+    }
+
+    fn sign(&self, login: &Login) -> String {
+        let content = codec::encode(login);
+        base32().encode(&[hmac::sign(&self.key, &content).as_ref(), &content].concat())
+    }
+
+    fn verify(&self, text: &str) -> Option<Login> {
+        let bytes = base32().decode(text.as_bytes()).ok()?;
+        let (signature, content) = bytes.split_at_checked(SIGNATURE_BYTES)?;
+        hmac::verify(&self.key, content, signature).ok()?;
+        codec::decode(content).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_and_cookies_end_and_do_not_stand_for_each_other() {
+        let access = Access::new();
+        for certificate_ends_ms in [1_000, LINK_MS + 1_000, u64::MAX] {
+            let (link, link_ends_ms) = access.link("ada", certificate_ends_ms, 0);
+            assert_eq!(link_ends_ms, certificate_ends_ms.min(LINK_MS));
+            let cookie = access.log_in(&link, link_ends_ms - 1).expect("in time");
+            let ends_ms = certificate_ends_ms.min(LOGIN_MS);
+            assert_eq!(
+                access.cookie(&cookie, ends_ms - 1).map(|pass| pass.role),
+                Some(Role::Viewer)
+            );
+            assert_eq!(
+                (access.log_in(&link, link_ends_ms), access.cookie(&cookie, ends_ms)),
+                (None, None)
+            );
+            assert_eq!((access.log_in(&cookie, 0), access.cookie(&link, 0)), (None, None));
+            assert_eq!(Access::new().cookie(&cookie, 0), None);
+        }
+    }
+
+    #[test]
+    fn no_bit_of_a_link_can_be_changed() {
+        let access = Access::new();
+        let link = base32()
+            .decode(access.link("ada", u64::MAX, 0).0.as_bytes())
+            .expect("base 32");
+        for bit in 0..8 * link.len() {
+            let mut forged = link.clone();
+            forged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(access.log_in(&base32().encode(&forged), 0), None, "bit {bit}");
+        }
+    }
+}

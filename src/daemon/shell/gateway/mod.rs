@@ -1,0 +1,258 @@
+//! The HTTP gateway: sockets, who gets in, and what one caller can make the node hold. What requests mean is `http`'s.
+//!
+//! ```text
+//! TCP --> handshake on the door's thread --.   .-> nothing proven --> health, else 401; for seconds
+//! loopback or Unix socket, without TLS ----'---'-> certificate, token or login --> a session --> driver
+//! ```
+//! A caller has a session like a stream over QUIC, so the same rules hold: the principal's account, fair turns, rights, audit.
+pub(super) mod access;
+pub(super) mod steady;
+
+mod caller;
+mod connection;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use self::access::Pass;
+use self::connection::{Remote, serve};
+use super::clients::address_of;
+use super::net::door::{Pending, Welcome};
+use super::net::places::{Limits, Transport};
+use super::net::wire::GREETING_TIMEOUT;
+use super::os::open_files;
+use super::telemetry::{chain, count, limited};
+use super::{Shared, StartError};
+use crate::config::{Config, PlainHttp};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::message::Role;
+use isx_security::tls::facts_of;
+
+/// Pause after the system has refused to accept a connection: it has no more files to give.
+const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+
+/// A socket of the gateway.
+pub(super) enum Listener {
+    Tls(TcpListener),
+    Loopback(TcpListener),
+    Unix(UnixListener),
+}
+
+/// Binds the sockets that the configuration names, the one with TLS first.
+pub(super) fn bind(config: &Config) -> Result<Vec<Listener>, StartError> {
+    let tls = config
+        .http
+        .map(|listen| ("http.listen", listen.to_string(), bind_tcp(listen).map(Listener::Tls)));
+    let plain = config.http_plain.as_ref().map(|plain| match plain {
+        PlainHttp::Loopback(listen) => (
+            "http.plain",
+            listen.to_string(),
+            bind_tcp(*listen).map(Listener::Loopback),
+        ),
+        PlainHttp::Unix(path) => (
+            "http.plain",
+            path.display().to_string(),
+            bind_unix(path).map(Listener::Unix),
+        ),
+    });
+    let told = tls.into_iter().chain(plain).map(|(key, listen, bound)| {
+        bound
+            .inspect(|_| tracing::info!("the HTTP gateway listens on {listen} ({key})"))
+            .map_err(|source| StartError::BindHttp { key, listen, source })
+    });
+    told.collect()
+}
+
+/// Starts to accept connections.
+pub(super) fn start(shared: &Arc<Shared>, listeners: Vec<Listener>) {
+    let limits = shared.places.limits(Transport::Http);
+    if !listeners.is_empty() && limits != Limits::FULL {
+        tracing::warn!(
+            "the limit of {} open files allows only {} HTTP connections, {} per caller; raise it with `ulimit -n` or LimitNOFILE",
+            open_files::limit(),
+            limits.clients,
+            limits.per_caller
+        );
+    }
+    for listener in listeners {
+        tokio::spawn(listener.accept(shared.clone()));
+    }
+}
+
+fn bind_tcp(listen: SocketAddr) -> io::Result<TcpListener> {
+    let listener = std::net::TcpListener::bind(listen)?;
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
+}
+
+fn bind_unix(path: &Path) -> io::Result<UnixListener> {
+    // An earlier process has left its socket. Other files, and sockets in use, stay.
+    if path.symlink_metadata().is_ok_and(|found| found.file_type().is_socket())
+        && std::os::unix::net::UnixStream::connect(path)
+            .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    {
+        std::fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    // As open as a loopback port: the token decides.
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))?;
+    Ok(listener)
+}
+
+impl Listener {
+    /// Its base address, if it has one. `advertise` is where other nodes reach this one.
+    pub(super) fn url(&self, advertise: &str) -> Option<String> {
+        let (scheme, address) = match self {
+            Listener::Tls(listener) => ("https", listener.local_addr().ok()?),
+            Listener::Loopback(listener) => ("http", listener.local_addr().ok()?),
+            Listener::Unix(_) => return None,
+        };
+        Some(
+            match advertise.rsplit_once(':').filter(|_| address.ip().is_unspecified()) {
+                Some((host, _)) => format!("{scheme}://{host}:{}", address.port()),
+                None => format!("{scheme}://{address}"),
+            },
+        )
+    }
+
+    /// Lets callers in for as long as the node runs.
+    async fn accept(self, shared: Arc<Shared>) {
+        loop {
+            if let Err(error) = self.accept_one(&shared).await {
+                limited!(warn, "a connection to the HTTP gateway was not accepted: {error}");
+                tokio::time::sleep(REFUSED_PAUSE).await;
+            }
+        }
+    }
+
+    async fn accept_one(&self, shared: &Arc<Shared>) -> io::Result<()> {
+        // Meanwhile new connections wait in the kernel's backlog, where they take no descriptor.
+        let permit = shared.places.socket().await;
+        match self {
+            Listener::Tls(listener) => {
+                let (stream, from) = listener.accept().await?;
+                match shared.door.welcome(true, false) {
+                    Welcome::Ignore => count(&shared.counters.connections_shed),
+                    _ => {
+                        tokio::spawn(greet(shared.clone(), stream, permit, from, shared.door.pending()));
+                    }
+                }
+            }
+            Listener::Loopback(listener) => {
+                let (stream, from) = listener.accept().await?;
+                let _ = stream.set_nodelay(true);
+                serve_plain(shared, stream, permit, from);
+            }
+            Listener::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                serve_plain(shared, stream, permit, (Ipv4Addr::LOCALHOST, 0).into());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn serve_plain(
+    shared: &Arc<Shared>,
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    permit: OwnedSemaphorePermit,
+    from: SocketAddr,
+) {
+    let remote = Remote {
+        from,
+        has_tls: false,
+        certified: Err(unproven()),
+    };
+    let place = shared.places.greet(from.ip(), Transport::Http);
+    let shared = shared.clone();
+    tokio::spawn(async move {
+        serve(shared, stream, remote, place).await;
+        drop(permit);
+    });
+}
+
+/// Handshake of a caller; then it is served.
+async fn greet(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    permit: OwnedSemaphorePermit,
+    from: SocketAddr,
+    pending: Pending,
+) {
+    let place = shared.places.greet(from.ip(), Transport::Http);
+    let _ = stream.set_nodelay(true);
+    let acceptor = TlsAcceptor::from(shared.credentials.current().http.clone());
+    // The permit goes with the socket: the other thread closes an abandoned handshake later.
+    let handshake = async move { acceptor.accept(stream).await.map(|stream| (stream, permit)) };
+    let handshake = shared.door.at_work(handshake);
+    let greeted = tokio::select! {
+        greeted = timeout(GREETING_TIMEOUT, handshake) => greeted,
+        () = place.lost() => {
+            count(&shared.counters.connections_shed);
+            return;
+        }
+    };
+    let (stream, _permit) = match greeted {
+        Ok(Some(Ok(accepted))) => accepted,
+        Ok(None) => return,
+        Ok(Some(Err(error))) => return turned_away(&shared, from, &error.to_string()),
+        Err(_) => return turned_away(&shared, from, "it was too slow with its handshake"),
+    };
+    drop(pending);
+    let remote = Remote {
+        from,
+        has_tls: true,
+        certified: certified(&shared, &stream, from),
+    };
+    serve(shared, stream, remote, place).await;
+}
+
+/// What the certificate of the other end proves.
+fn certified(shared: &Shared, stream: &TlsStream<TcpStream>, from: SocketAddr) -> Result<Pass, WireError> {
+    let shown = stream.get_ref().1.peer_certificates();
+    let who = shared.credentials.current().names.identify_chain(shown);
+    let mut principal = who
+        .map_err(|error| WireError::new(Code::NotProven, chain(&error)))?
+        .principal;
+    let facts = shown
+        .and_then(|shown| facts_of(shown.first()?).ok())
+        .ok_or_else(unproven)?;
+    if principal.role == Role::Node {
+        let text = format!(
+            "your certificate names {}: it opens connections between nodes only and gives no right to read, write or \
+             operate; use a client's certificate",
+            principal.name
+        );
+        return Err(WireError::new(Code::Forbidden, text));
+    }
+    principal.from = Some(address_of(from));
+    shared.credentials.note_client(&principal, Some(&facts));
+    Ok(Pass {
+        name: principal.name,
+        role: principal.role,
+        ends_ms: facts.validity.ends_ms,
+        token: None,
+    })
+}
+
+fn unproven() -> WireError {
+    let text = "this needs a client certificate of this cluster, a bearer token from `isxctl token create --http --role viewer`, \
+                or a login link from `isxctl console`";
+    WireError::new(Code::Forbidden, text)
+}
+
+fn turned_away(shared: &Shared, from: SocketAddr, why: &str) {
+    count(&shared.counters.handshakes_failed);
+    tracing::debug!(%from, "a caller of the HTTP gateway was turned away: {why}");
+}

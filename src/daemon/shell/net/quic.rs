@@ -1,0 +1,262 @@
+//! The endpoint: sockets, transport settings, who is let in, and the hello that opens each connection.
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::{ConnectionError, Endpoint, EndpointConfig, Incoming};
+use ring::{digest, hmac};
+use tokio::time::timeout;
+
+use super::admission::{self, Admitted, Here};
+use super::door::{Door, DoorRuntime, Pending, Welcome};
+use super::places::{Place, Transport};
+use super::transport::admit;
+use super::wire::{Close, GREETING_TIMEOUT, Wire, WireReadError};
+use crate::shell::inbox::Report;
+use crate::shell::machine::Machine;
+use crate::shell::telemetry::{Counters, count, limited};
+use crate::shell::{Shared, clients, peers};
+use isx_core::input::Input;
+use isx_protocol::codec::FRAME_BYTES_MAX;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
+use isx_protocol::message::{Principal, Role};
+use isx_protocol::stranger::{HELLO_BYTES_MAX, STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX};
+
+/// Most connections at a time beside those of members and clients: of callers that come, and of those that are gone and not forgotten
+/// yet, which is a second or three later where they left in their handshake. Each costs up to 200 KiB.
+const PASSING_MAX: usize = 512;
+/// From so many on a caller must first prove its address: an attacker with a false one gets nowhere.
+const CONNECTIONS_UNPROVEN: usize = 256;
+/// A caller without a certificate is sent away after this long; joining takes a second or two.
+const STRANGER_STAYS: Duration = Duration::from_secs(15);
+
+/// Binds the node's one socket. `key_pem` seeds what must survive a restart: with it, a peer that still believes in the
+/// connection to our last life is told at once that it is gone.
+pub(in crate::shell) fn bind(
+    machine: &impl Machine,
+    listen: SocketAddr,
+    key_pem: &str,
+    mtu_max: u16,
+    server: quinn::ServerConfig,
+    counters: Arc<Counters>,
+) -> io::Result<(Endpoint, Arc<Door>)> {
+    let secret = digest::digest(&digest::SHA256, key_pem.as_bytes());
+    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref());
+    let cid_key = hmac::sign(&reset_key, b"isx connection ids 1");
+    let cid_key = u64::from_le_bytes(*cid_key.as_ref().first_chunk().expect("32 bytes"));
+    let mut config = EndpointConfig::new(Arc::new(reset_key));
+    config.cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(cid_key)));
+    config
+        .max_udp_payload_size(mtu_max.max(1472))
+        .map_err(io::Error::other)?;
+    let socket = machine.bind(listen)?;
+    let ids = quinn_proto::HashedConnectionIdGenerator::from_key(cid_key);
+    let door = Door::new(ids, counters)?;
+    let runtime = Arc::new(DoorRuntime(door.clone()));
+    let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), runtime.guard(socket), runtime)?;
+    Ok((endpoint, door))
+}
+
+/// Lets callers in for as long as the endpoint is open.
+pub(in crate::shell) async fn accept(shared: Arc<Shared>) {
+    while let Some(incoming) = shared.endpoint.accept().await {
+        let open = shared.endpoint.open_connections();
+        if open > PASSING_MAX + shared.peers.known() + shared.places.clients() {
+            count(&shared.counters.connections_shed);
+            incoming.refuse();
+            continue;
+        }
+        let is_proven = incoming.remote_address_validated();
+        match shared.door.welcome(is_proven, open > CONNECTIONS_UNPROVEN) {
+            Welcome::Handshake => {
+                tokio::spawn(greet(shared.clone(), incoming, shared.door.pending()));
+            }
+            Welcome::Retry => {
+                count(&shared.counters.retries);
+                // Can't fail where the address is not proven.
+                let _ = incoming.retry();
+            }
+            Welcome::Ignore => {
+                count(&shared.counters.connections_shed);
+                incoming.ignore();
+            }
+        }
+    }
+}
+
+/// Handshake and hello of a caller; then it is a peer or a client.
+async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
+    let from = incoming.remote_address();
+    let place = shared.places.greet(from.ip(), Transport::Quic);
+    let greeting = async {
+        let connection = shared.door.handshake(incoming).await.map_err(GreetError::Connection)?;
+        let (send, recv) = connection.accept_bi().await.map_err(GreetError::Connection)?;
+        let mut wire = Wire::new(connection, send, recv);
+        wire.frames.allow(HELLO_BYTES_MAX, 1);
+        let hello: Hello = wire.receive().await.map_err(GreetError::Wire)?;
+        Ok::<_, GreetError>((wire, hello))
+    };
+    let greeted = tokio::select! {
+        greeted = timeout(GREETING_TIMEOUT, greeting) => greeted,
+        () = place.lost() => {
+            count(&shared.counters.connections_shed);
+            return;
+        }
+    };
+    let (mut wire, hello) = match greeted {
+        Ok(Ok(greeted)) => greeted,
+        Ok(Err(error)) => {
+            count(&shared.counters.handshakes_failed);
+            if let GreetError::Wire(error) = &error {
+                error.count(&shared);
+            }
+            tracing::debug!(%from, "a caller was turned away: {error}");
+            return;
+        }
+        Err(_) => {
+            count(&shared.counters.handshakes_failed);
+            tracing::debug!(%from, "a caller was too slow with its handshake or hello");
+            return;
+        }
+    };
+    drop(pending);
+    let mut place_of_client = None;
+    let judged = match shared.credentials.current().names.identify(&wire.connection) {
+        Ok(mut who) => {
+            let key = who.key;
+            who.principal.from = Some(clients::address_of(from));
+            let standing = |node| shared.peers.standing(node);
+            admission::judge(shared.here(), &hello, &who, standing)
+                .and_then(|admitted| {
+                    place_of_client = take_place(&shared, &admitted)?;
+                    Ok((admitted, key))
+                })
+                .inspect_err(|error| audit_hello(&shared, who.principal, error))
+        }
+        Err(error) => Err(WireError::new(Code::NotProven, crate::shell::telemetry::chain(&error))),
+    };
+    let (admitted, key) = match judged {
+        Ok(admitted) => admitted,
+        Err(error) => {
+            count(&shared.counters.hellos_refused);
+            limited!(warn, %from, "refused: {error}");
+            let reason = error.to_string();
+            if wire.send(&HelloReply::Refused(error)).await.is_ok() {
+                wire.finish().await;
+            }
+            wire.connection.close(Close::Refused.code(), reason.as_bytes());
+            return;
+        }
+    };
+    if let Err(error) = wire.send(&shared.welcome()).await {
+        tracing::debug!(%from, "a caller left during its hello: {error}");
+        return;
+    }
+    count(&shared.counters.connections);
+    drop(place);
+    if !matches!(&admitted, Admitted::Client(principal) if principal.role == Role::Nobody) {
+        shared.door.learn(from.ip());
+    }
+    match admitted {
+        Admitted::Peer(it) => {
+            wire.frames.allow(FRAME_BYTES_MAX, u32::MAX);
+            admit(&wire.connection);
+            peers::converse(&shared, wire, it, key).await;
+        }
+        Admitted::Client(principal) if principal.role == Role::Nobody => {
+            let place = shared.places.stranger(from.ip(), Transport::Quic);
+            let connection = wire.connection.clone();
+            wire.frames.allow(STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX);
+            tokio::select! {
+                () = clients::serve(&shared, wire, principal) => {}
+                () = tokio::time::sleep(STRANGER_STAYS) => {}
+                () = place.lost() => count(&shared.counters.connections_shed),
+            }
+            connection.close(Close::Crowded.code(), b"a caller without a certificate does not stay");
+        }
+        Admitted::Client(principal) => {
+            wire.frames.allow(FRAME_BYTES_MAX, u32::MAX);
+            admit(&wire.connection);
+            // Held for as long as it is served.
+            let _place = place_of_client;
+            clients::serve(&shared, wire, principal).await;
+        }
+    }
+}
+
+/// Who has a certificate of this cluster and is turned away belongs in the trail; of others there may be any number.
+fn audit_hello(shared: &Shared, who: Principal, error: &WireError) {
+    if who.role > Role::Nobody {
+        shared.inbox.push(Report::Input(Input::Noted {
+            principal: who,
+            call: "Connect",
+            about: error.text.clone(),
+            error: Some(error.code),
+        }));
+    }
+}
+
+/// A client's place; none for a member. A caller without a certificate is refused where it could do nothing.
+fn take_place(shared: &Arc<Shared>, admitted: &Admitted) -> Result<Option<Place>, WireError> {
+    match admitted {
+        Admitted::Peer(_) => Ok(None),
+        Admitted::Client(principal) if principal.role == Role::Nobody => match shared.signs_joins {
+            true => Ok(None),
+            false => Err(crate::shell::pki::join::keyless(&shared.peers.signers())),
+        },
+        Admitted::Client(principal) => shared.places.client(&principal.name, Transport::Quic).map(Some),
+    }
+}
+
+impl Shared {
+    /// Who judges callers here.
+    pub(in crate::shell) fn here(&self) -> Here {
+        Here {
+            cluster: self.cluster,
+            node: self.node,
+        }
+    }
+
+    /// What this node says of itself when it dials another.
+    pub(in crate::shell) fn hello(&self) -> Hello {
+        Hello {
+            protocol: (PROTOCOL_OLDEST, PROTOCOL_NEWEST),
+            cluster: Some(self.cluster),
+            feature_level: FEATURE_LEVEL,
+            node: Some(self.node_hello()),
+            software: SOFTWARE.to_owned(),
+        }
+    }
+
+    fn welcome(&self) -> HelloReply {
+        HelloReply::Welcome {
+            protocol: PROTOCOL_NEWEST,
+            cluster: self.cluster,
+            node: self.node_hello(),
+            feature_level: FEATURE_LEVEL,
+            software: SOFTWARE.to_owned(),
+        }
+    }
+
+    fn node_hello(&self) -> NodeHello {
+        NodeHello {
+            node: self.node,
+            store_id: self.store_id,
+            life: self.life,
+            boot: self.boot,
+            persisted: self.started_at,
+        }
+    }
+}
+
+const SOFTWARE: &str = concat!("isxd ", env!("CARGO_PKG_VERSION"));
+
+#[derive(Debug, thiserror::Error)]
+enum GreetError {
+    #[error("{0}")]
+    Connection(ConnectionError),
+    #[error("{0}")]
+    Wire(WireReadError),
+}

@@ -1,0 +1,8 @@
+//! The operating system: clocks, signals, systemd, standard error and resource limits.
+pub(super) mod clock;
+pub(super) mod memory;
+pub(super) mod notify;
+pub(crate) mod open_files;
+pub(super) mod room;
+pub(super) mod shutdown;
+pub mod stderr;

@@ -1,0 +1,494 @@
+//! Peers: one connection to each, an outbox with a bound, reconnecting with backoff.
+//!
+//! The node with the lower id dials. The other one dials too when it has had no connection for a while: the lower one
+//! may not know its address yet, or any more. A peer that connects again replaces its old connection, which a crash may
+//! have left standing at our end only.
+pub(super) mod link;
+pub(super) mod pace;
+pub(super) mod snapshots;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use quinn::ConnectionError;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use self::link::{Link, is_heartbeat};
+use super::Shared;
+use super::inbox::Report;
+use super::net::admission::{Standing, check_versions, judge_member};
+use super::net::wire::{Close, GREETING_TIMEOUT, Wire};
+use super::pki::credentials;
+use super::planted::{self, Bug};
+use isx_protocol::codec::{self, CodecError};
+use isx_protocol::endpoint::Endpoint;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::hello::{HelloReply, NodeHello};
+use isx_protocol::id::{KeyHash, NodeId};
+use isx_protocol::message::PeerFrame;
+use isx_protocol::shard_map::{Membership, NodeInfo};
+use isx_security::tls::node_name;
+
+/// Before the first attempt to reconnect; doubled after each.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// Longest pause between attempts.
+const BACKOFF_MAX: Duration = Duration::from_secs(2);
+/// The node with the higher id leaves dialling to the other for this long.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Who the peers are, and who of them is connected.
+pub(super) struct Peers {
+    me: NodeId,
+    known: Mutex<BTreeMap<NodeId, Known>>,
+}
+
+#[derive(Default)]
+struct Known {
+    name: String,
+    address: String,
+    /// Where it stands as a member; `None` where the map does not list it.
+    membership: Option<Membership>,
+    /// As the directory knows it; 0 where it does not.
+    store_id: u128,
+    /// The key that its certificate must be for, as the directory knows it.
+    key: Option<KeyHash>,
+    /// Whether it holds the authority's key.
+    signs: bool,
+    dialling: bool,
+    link: Option<Arc<Link>>,
+    changed: Arc<Notify>,
+}
+
+impl Peers {
+    /// Nodes that this one knows of. Each may have a connection.
+    pub(super) fn known(&self) -> usize {
+        self.lock().len()
+    }
+
+    pub(super) fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            known: Mutex::default(),
+        }
+    }
+
+    /// Takes in what the core knows of the members, all of them: new ones are dialled, changed ones under their new
+    /// address. Every live connection is judged again, as at its hello.
+    pub(super) fn learn<'a>(&self, shared: &Arc<Shared>, nodes: impl Iterator<Item = &'a NodeInfo>) {
+        let mut known = self.lock();
+        for peer in known.values_mut() {
+            peer.membership = None;
+        }
+        for node in nodes.filter(|node| node.id != self.me) {
+            let peer = known.entry(node.id).or_default();
+            peer.name.clone_from(&node.name);
+            peer.membership = Some(node.membership);
+            if peer.address != node.address {
+                peer.address.clone_from(&node.address);
+                peer.changed.notify_one();
+            }
+            if node.store_id != 0 {
+                peer.store_id = node.store_id;
+            }
+            peer.key = node.key.or(peer.key);
+            peer.signs = node.signs;
+            if !peer.dialling && peer.is_member() {
+                peer.dialling = true;
+                tokio::spawn(dial(shared.clone(), node.id));
+            }
+        }
+        for link in known.values().filter_map(|peer| peer.link.as_ref()) {
+            if let Err(error) = self.judge(&known, &link.hello, link.key.as_ref()) {
+                link.refuse(&error);
+            }
+        }
+    }
+
+    /// What the map says of a node.
+    pub(super) fn standing(&self, node: NodeId) -> Standing {
+        self.standing_in(&self.lock(), node)
+    }
+
+    /// Whether the one that answered is a member that may be connected.
+    fn check(&self, claim: &NodeHello, key: Option<&KeyHash>) -> Result<(), WireError> {
+        self.judge(&self.lock(), claim, key)
+    }
+
+    fn judge(
+        &self,
+        known: &BTreeMap<NodeId, Known>,
+        claim: &NodeHello,
+        key: Option<&KeyHash>,
+    ) -> Result<(), WireError> {
+        judge_member(self.me, claim, key, &self.standing_in(known, claim.node))
+    }
+
+    fn standing_in(&self, known: &BTreeMap<NodeId, Known>, node: NodeId) -> Standing {
+        if let Some(peer) = known.get(&node)
+            && let Some(membership) = peer.membership
+        {
+            return Standing::Listed {
+                membership,
+                store_id: peer.store_id,
+                key: peer.key,
+            };
+        }
+        let mut listed = known.iter().filter(|(_, peer)| peer.membership.is_some());
+        let newest = listed.next_back().map_or(self.me, |(&newest, _)| newest.max(self.me));
+        if node > newest {
+            Standing::Newer
+        } else {
+            Standing::Unknown
+        }
+    }
+
+    /// Connections that stand, one for each peer.
+    pub(super) fn links(&self) -> Vec<Arc<Link>> {
+        self.lock().values().filter_map(|peer| peer.link.clone()).collect()
+    }
+
+    /// What the directory calls a member; `None` where it is none.
+    pub(super) fn name_of(&self, node: NodeId) -> Option<String> {
+        let known = self.lock();
+        known
+            .get(&node)
+            .filter(|peer| peer.is_member())
+            .map(|peer| peer.name.clone())
+    }
+
+    /// The members that hold the authority's key, each as an [`Endpoint`]; those that are connected first.
+    pub(super) fn signers(&self) -> Vec<String> {
+        let known = self.lock();
+        let signing = known.iter().filter(|(_, peer)| peer.signs && peer.is_member());
+        let (up, down): (Vec<_>, Vec<_>) = signing.partition(|(_, peer)| peer.link.is_some());
+        let endpoints = up.into_iter().chain(down);
+        endpoints
+            .map(|(&node, peer)| Endpoint::of(node, &peer.address).to_string())
+            .collect()
+    }
+
+    /// Makes a link the peer's current one. Refused where the map has changed since the hello was judged.
+    fn attach(&self, link: &Arc<Link>) -> Result<(), WireError> {
+        let mut known = self.lock();
+        self.judge(&known, &link.hello, link.key.as_ref())?;
+        let peer = known.entry(link.node).or_default();
+        if let Some(old) = peer.link.replace(link.clone()) {
+            old.connection
+                .close(Close::Replaced.code(), b"replaced by a newer connection");
+        }
+        peer.changed.notify_one();
+        Ok(())
+    }
+
+    fn detach(&self, link: &Arc<Link>) {
+        if let Some(peer) = self.lock().get_mut(&link.node)
+            && peer.link.as_ref().is_some_and(|current| Arc::ptr_eq(current, link))
+        {
+            peer.link = None;
+            peer.changed.notify_one();
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Known>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Known {
+    /// Whether it may be connected, as far as its membership goes.
+    fn is_member(&self) -> bool {
+        !matches!(self.membership, None | Some(Membership::Gone | Membership::Pending))
+    }
+}
+
+/// Keeps one peer connected for as long as it is a member.
+async fn dial(shared: Arc<Shared>, node: NodeId) {
+    let mut backoff = BACKOFF_MIN;
+    let mut told = String::new();
+    loop {
+        let (address, connected, gone, changed) = {
+            let known = shared.peers.lock();
+            let Some(peer) = known.get(&node) else { return };
+            (
+                peer.address.clone(),
+                peer.link.is_some(),
+                !peer.is_member(),
+                peer.changed.clone(),
+            )
+        };
+        if gone {
+            if let Some(peer) = shared.peers.lock().get_mut(&node) {
+                peer.dialling = false;
+            }
+            return;
+        }
+        if connected || address.is_empty() {
+            changed.notified().await;
+            // The other side's turn, for a while.
+            if shared.node > node && !connected_now(&shared, node) {
+                let _ = timeout(jittered(PATIENCE), changed.notified()).await;
+            }
+            continue;
+        }
+        if shared.node > node && backoff == BACKOFF_MIN {
+            backoff = BACKOFF_MIN * 2;
+            if timeout(jittered(PATIENCE), changed.notified()).await.is_ok() {
+                continue;
+            }
+        }
+        match connect(&shared, node, &address).await {
+            Ok((wire, hello, key)) => {
+                backoff = BACKOFF_MIN;
+                told.clear();
+                converse(&shared, wire, hello, key).await;
+            }
+            Err(error) => {
+                // Once per reason: a peer may be down for days.
+                let text = error.to_string();
+                if told != text {
+                    tracing::warn!(%node, %address, "cannot connect to {node}: {text}");
+                    told = text;
+                }
+                let _ = timeout(jittered(backoff), changed.notified()).await;
+                backoff = (backoff * 2).min(BACKOFF_MAX);
+            }
+        }
+    }
+}
+
+fn connected_now(shared: &Shared, node: NodeId) -> bool {
+    shared.peers.lock().get(&node).is_some_and(|peer| peer.link.is_some())
+}
+
+/// Half to one and a half of it, so that nodes that failed together do not return together.
+fn jittered(pause: Duration) -> Duration {
+    pause.mul_f64(0.5 + fastrand::f64())
+}
+
+#[derive(Debug, thiserror::Error)]
+enum DialError {
+    #[error("`{0}` can't be resolved: {1}")]
+    Resolve(String, String),
+    #[error("{0}")]
+    Start(#[from] quinn::ConnectError),
+    #[error("it has only IPv6 addresses, and this node listens on IPv4; set `node.listen` to `[::]:{0}`")]
+    OnlyIpv6(u16),
+    #[error("no answer within {GREETING_TIMEOUT:?}")]
+    TimedOut,
+    #[error("{0}")]
+    Connection(#[from] ConnectionError),
+    #[error("{0}")]
+    Wire(#[from] super::net::wire::WireReadError),
+    #[error("its hello could not be sent: {0}")]
+    Send(#[from] std::io::Error),
+    #[error("it refuses us: {0}")]
+    Refused(WireError),
+    #[error("it is not who it should be: {0}")]
+    NotIt(WireError),
+}
+
+async fn connect(
+    shared: &Shared,
+    node: NodeId,
+    address: &str,
+) -> Result<(Wire, NodeHello, Option<KeyHash>), DialError> {
+    let addresses = isx_dial::resolve(address)
+        .await
+        .map_err(|error| DialError::Resolve(address.to_owned(), error.to_string()))?;
+    let deadline = Instant::now() + GREETING_TIMEOUT;
+    let start = |to| dial_with(shared, to, node).map(|connecting| async { Ok(connecting.await?) });
+    let connection = addresses.connect(deadline, DialError::TimedOut, start).await?;
+    let greeting = async {
+        let (send, recv) = connection.open_bi().await?;
+        let mut wire = Wire::new(connection, send, recv);
+        wire.send(&shared.hello()).await?;
+        let reply = match wire.receive().await {
+            Ok(reply) => reply,
+            Err(error) => {
+                // What the other side said when it closed tells more than that the stream ended.
+                return Err(match wire.connection.close_reason() {
+                    Some(reason) => reason.into(),
+                    None => error.into(),
+                });
+            }
+        };
+        // That it is `node` is proven: it was dialled by its name.
+        let loaded = shared.credentials.current();
+        let key = loaded.names.identify(&wire.connection).ok().and_then(|who| who.key);
+        match judge(shared, node, reply, key.as_ref()) {
+            Ok(hello) => Ok((wire, hello, key)),
+            Err(error) => {
+                // So that it can tell its operator, too.
+                let close = match &error {
+                    DialError::NotIt(error) if error.code == Code::OtherLife => Close::OtherLife,
+                    _ => Close::NotProven,
+                };
+                wire.connection.close(close.code(), error.to_string().as_bytes());
+                Err(error)
+            }
+        }
+    };
+    timeout_at(deadline, greeting).await.map_err(|_| DialError::TimedOut)?
+}
+
+/// Begins a handshake with the certificate that this node has now.
+fn dial_with(shared: &Shared, to: SocketAddr, node: NodeId) -> Result<quinn::Connecting, DialError> {
+    if to.is_ipv6() && shared.config.listen.is_ipv4() {
+        return Err(DialError::OnlyIpv6(shared.config.listen.port()));
+    }
+    let client = shared.credentials.current().client.clone();
+    Ok(shared.endpoint.connect_with(client, to, &node_name(node))?)
+}
+
+/// Whether the one that answered is the peer that was dialled, with the store that it registered with.
+fn judge(shared: &Shared, node: NodeId, reply: HelloReply, key: Option<&KeyHash>) -> Result<NodeHello, DialError> {
+    let not_it = |code, text| Err(DialError::NotIt(WireError::new(code, text)));
+    match reply {
+        HelloReply::Refused(error) => {
+            if error.code == Code::Removed {
+                shared.inbox.push(Report::Removed);
+            }
+            if error.code == Code::OtherLife {
+                shared.inbox.push(Report::Refused(error.text.clone()));
+            }
+            Err(DialError::Refused(error))
+        }
+        HelloReply::Welcome { cluster, .. } if cluster != shared.cluster => not_it(
+            Code::OtherCluster,
+            format!(
+                "{node} belongs to cluster {cluster}, {} to {}",
+                shared.node, shared.cluster
+            ),
+        ),
+        // Its certificate says so: it was dialled by its name.
+        HelloReply::Welcome { node: it, .. } if it.node != node => not_it(
+            Code::NotProven,
+            format!("you say you are {}, your certificate says {node}", it.node),
+        ),
+        HelloReply::Welcome { protocol, node: it, .. } => {
+            check_versions((protocol, protocol)).map_err(DialError::NotIt)?;
+            shared.peers.check(&it, key).map_err(DialError::NotIt)?;
+            Ok(it)
+        }
+    }
+}
+
+/// Exchanges messages with a greeted peer until the connection ends.
+pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello, key: Option<KeyHash>) {
+    let node = hello.node;
+    let link = Arc::new(Link::new(hello, key, wire.connection));
+    if let Err(error) = shared.peers.attach(&link) {
+        return link.refuse(&error);
+    }
+    shared.credentials.show(shared, &link);
+    shared.inbox.push(Report::PeerUp(link.clone()));
+    tracing::debug!(%node, from = %link.connection.remote_address(), "connected to {node}");
+    // They end with this task, however it ends.
+    let mut beside = JoinSet::new();
+    beside.spawn(write(shared.clone(), link.clone(), wire.send));
+    beside.spawn(snapshots::accept(shared.clone(), link.clone()));
+    beside.spawn({
+        let (shared, link) = (shared.clone(), link.clone());
+        async move { link.end.close_at(&shared, &link.connection).await }
+    });
+    let mut frames = wire.frames;
+    let end = loop {
+        link.unread.has_room().await;
+        let mut batch: Vec<PeerFrame> = Vec::new();
+        match frames.batch(&mut batch).await {
+            Ok(bytes) => {
+                link.unread.add(bytes);
+                let persisted = batch.iter().map(|frame| frame.persisted).max().unwrap_or(0);
+                let mut messages = batch.into_iter().flat_map(|frame| frame.messages).collect();
+                credentials::take(shared, &link, &mut messages);
+                shared.inbox.push(Report::Received {
+                    link: link.clone(),
+                    persisted,
+                    messages,
+                    bytes,
+                });
+            }
+            Err(error) => break error,
+        }
+    };
+    end.count(shared);
+    // Before it is closed from this side, which would take the reason's place.
+    let reason = link.connection.close_reason();
+    end.close(&link.connection);
+    link.connection.close(Close::Stopping.code(), b"");
+    match reason {
+        Some(ConnectionError::ApplicationClosed(close)) if close.error_code == Close::NotProven.code() => {
+            tracing::error!(%node, "{node} does not accept this node: {}", String::from_utf8_lossy(&close.reason));
+        }
+        Some(ConnectionError::ApplicationClosed(close)) if close.error_code == Close::OtherLife.code() => {
+            let why = String::from_utf8_lossy(&close.reason).into_owned();
+            shared.inbox.push(Report::Refused(why));
+        }
+        Some(reason) => tracing::debug!(%node, "connection to {node} ended: {reason}"),
+        None => tracing::debug!(%node, "connection to {node} ended: {end}"),
+    }
+    link.close_outbox();
+    beside.abort_all();
+    shared.peers.detach(&link);
+    shared.inbox.push(Report::PeerDown(link));
+}
+
+/// Messages as one frame, or as several where they do not fit one. A message that fits none is left out, which is an error.
+fn encode(mut frame: PeerFrame, out: &mut BytesMut) -> Result<(), CodecError> {
+    match codec::encode_frame(&frame, out) {
+        Err(CodecError::TooLong { .. }) if frame.messages.len() > 1 => {
+            let rest = PeerFrame {
+                persisted: frame.persisted,
+                messages: frame.messages.split_off(frame.messages.len() / 2),
+            };
+            encode(frame, out).and(encode(rest, out))
+        }
+        done => done,
+    }
+}
+
+/// Little against the 50 ms between two heartbeats.
+const HEARTBEAT_LINGERS: Duration = Duration::from_millis(4);
+
+async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream) {
+    let too_long = AtomicBool::new(false);
+    let mut busy_until = Instant::now();
+    loop {
+        // While entries flow, heartbeats wait for the next frame that goes anyway.
+        while link.has_only_heartbeats() && Instant::now() < busy_until {
+            let _ = timeout_at(busy_until, link.filled()).await;
+        }
+        let (messages, closed) = link.take();
+        if closed {
+            return;
+        }
+        if messages.is_empty() {
+            link.filled().await;
+            continue;
+        }
+        if !messages.iter().all(is_heartbeat) {
+            busy_until = Instant::now() + HEARTBEAT_LINGERS;
+        }
+        let mut frame = BytesMut::new();
+        // Read behind the messages: what they acknowledge was synced before they were made.
+        let persisted = shared.persisted.load(Ordering::Acquire) + u64::from(planted::has(Bug::ClaimsNextWrite));
+        if let Err(error) = encode(PeerFrame { persisted, messages }, &mut frame) {
+            // The core's limits keep messages below a frame; one that is not is lost, as any message may be.
+            if !too_long.swap(true, Ordering::Relaxed) {
+                tracing::error!(node = %link.node, "messages can't be sent: {error}");
+            }
+        }
+        if frame.is_empty() {
+            continue;
+        }
+        if send.write_chunk(frame.freeze()).await.is_err() {
+            return;
+        }
+    }
+}

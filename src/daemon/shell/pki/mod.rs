@@ -1,0 +1,5 @@
+//! Certificates: the node's own, those it issues, and joining a cluster.
+pub(super) mod credentials;
+pub(super) mod enroll;
+pub(super) mod issuing;
+pub(super) mod join;

@@ -1,0 +1,73 @@
+//! How the node is, for those who start, stop and send requests to it: `/livez`, `/readyz`, `/startedz`.
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Response, StatusCode};
+
+use crate::http::Body;
+use crate::shell::Shared;
+use crate::shell::os::clock::now_ms;
+
+/// The core takes a turn every two seconds at least. One that has not for so long hangs. Unit: ms.
+const SILENT_MS_MAX: u64 = 20_000;
+
+/// What the driver tells.
+#[derive(Debug, Default)]
+pub(in crate::shell) struct Health {
+    /// When the core's last turn ended. Unit: ms since 1970; 0: none has.
+    turn_ms: AtomicU64,
+    is_stopping: AtomicBool,
+}
+
+impl Health {
+    /// The core has ended a turn.
+    pub(in crate::shell) fn turned(&self, now_ms: u64) {
+        self.turn_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    /// The node hands over what it leads, and will be gone.
+    pub(in crate::shell) fn stops(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+}
+
+/// One thing that has to be so, and how it is.
+struct Check(&'static str, Result<String, String>);
+
+/// The answer at one of the three addresses; `None` for all others.
+pub(in crate::shell) fn answer(shared: &Shared, path: &str) -> Option<Response<Body>> {
+    let Health { turn_ms, is_stopping } = &shared.health;
+    let turn_ms = turn_ms.load(Ordering::Relaxed);
+    let started = || match turn_ms {
+        0 => Check("start", Err("the node has not begun to serve".to_owned())),
+        _ => Check("start", Ok("the store is open and the log is read".to_owned())),
+    };
+    let turns = || {
+        let silent_ms = now_ms().saturating_sub(turn_ms);
+        let text = format!("the core's last turn ended {silent_ms} ms ago");
+        Check("core", if silent_ms < SILENT_MS_MAX { Ok(text) } else { Err(text) })
+    };
+    let stays = || match is_stopping.load(Ordering::Relaxed) {
+        true => Check("stop", Err("the node hands over what it leads, and stops".to_owned())),
+        false => Check("stop", Ok("the node has not been asked to stop".to_owned())),
+    };
+    let checks = match path {
+        "/startedz" => vec![started()],
+        "/livez" => vec![turns()],
+        // No quorum is asked for: other nodes are not this one's fault, and it hands requests on.
+        "/readyz" => vec![started(), turns(), stays()],
+        _ => return None,
+    };
+    let is_well = checks.iter().all(|Check(_, state)| state.is_ok());
+    let lines = checks.into_iter().map(|Check(name, state)| match state {
+        Ok(text) => format!("ok    {name}: {text}\n"),
+        Err(text) => format!("FAIL  {name}: {text}\n"),
+    });
+    let mut response = Response::new(Body::from(lines.collect::<String>()));
+    let kind = HeaderValue::from_static("text/plain; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    if !is_well {
+        *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    }
+    Some(response)
+}
