@@ -46,6 +46,7 @@ fn measure(entries: u64, bytes: usize) {
                         term: 1,
                         vote: 0,
                         commit: first,
+                        ..Default::default()
                     }),
                     entries: (first..first + count)
                         .map(|index| Entry {

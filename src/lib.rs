@@ -18,11 +18,13 @@
 #![forbid(unsafe_code)]
 
 pub use isx_client::{self as client, typed};
+#[cfg(feature = "server")]
 pub use isx_ctl as ctl;
 pub use isx_protocol as protocol;
 pub use isx_security as security;
 
 /// `isxd`: a deterministic [`core`](daemon::core) and a [`store`](daemon::store), and what drives them.
+#[cfg(feature = "server")]
 pub mod daemon {
     pub use isx_core as core;
     pub use isx_daemon::*;

@@ -51,6 +51,7 @@ pub fn meta(shard: u64, applied: u64) -> ReplicaMeta {
             term: 1,
             vote: 0,
             commit: applied,
+            ..Default::default()
         },
         ..replica::first_meta(descriptor, Default::default())
     }

@@ -1,7 +1,7 @@
 //! The client library: what applications and `isxctl` talk to a cluster with.
 //!
 //! ```no_run
-//! use isx::client::{Client, ConnectOptions};
+//! use isx_client::{Client, ConnectOptions};
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::connect(ConnectOptions::from_context(None)?).await?;
@@ -45,7 +45,7 @@ mod watch;
 
 // The derive macros name the crate that applications use.
 #[cfg(test)]
-extern crate self as isx;
+extern crate self as isx_client;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -59,6 +59,8 @@ use tokio::time::sleep;
 use dialler::Dialler;
 pub use error::{ClientError, ConnectError};
 pub use index::{FindPage, FindQuery, IndexLag};
+/// The types that requests and responses are made of.
+pub use isx_protocol as protocol;
 use links::{Link, REDIAL_MIN, Shared, first_to_answer, look_out};
 pub(crate) use list::list;
 pub use list::{ListPage, ListQuery};

@@ -21,6 +21,9 @@ use self::access::principal;
 pub use self::access::{about, audit, token, user};
 pub use self::cluster::{faults, member, op, operator, settings, shard_clock, shard_map};
 use self::cluster::{policy, shard};
+#[cfg(feature = "peer")]
+#[doc(hidden)]
+pub use self::encoding::raft_codec;
 pub use self::encoding::{codec, decode, sample, text, walk};
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
 use self::entity::{scan, write};

@@ -2,30 +2,11 @@
 
 /// The known word that differs least from `word`, unless all differ too much.
 pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let of = |known: &'a str| (distance(word, known), known);
+    let of = |known: &'a str| (strsim::osa_distance(word, known), known);
     let near = known.into_iter().map(of).min_by_key(|&(distance, _)| distance)?;
     let length = word.chars().count().max(near.1.chars().count());
     // A third of the letters: more would be another word.
     (near.0 * 3 <= length.max(3)).then_some(near.1)
-}
-
-/// How many letters are missing, too many, wrong, or in the place of their neighbour.
-fn distance(one: &str, other: &str) -> usize {
-    let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
-    let mut rows: Vec<Vec<usize>> = vec![(0..=other.len()).collect()];
-    for (i, a) in one.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, b) in other.iter().enumerate() {
-            let replaced = rows[i][j] + usize::from(a != b);
-            let mut least = replaced.min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && (*a, one[i - 1]) == (other[j - 1], *b) {
-                least = least.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(least);
-        }
-        rows.push(row);
-    }
-    rows[one.len()][other.len()]
 }
 
 /// The nearest known field in serde's words about an unknown one: "unknown field `a`, expected one of `b`, `c`".

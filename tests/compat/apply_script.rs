@@ -63,7 +63,7 @@ fn entry(meta: &ReplicaMeta, payload: &Payload) -> Step {
     };
     if let Some(change) = payload.commands[0].conf_change() {
         entry.entry_type = EntryType::EntryConfChangeV2;
-        entry.context = std::mem::replace(&mut entry.data, change.encode().expect("plain data").into());
+        entry.context = std::mem::replace(&mut entry.data, isx::protocol::raft_codec::encode_conf_change(&change));
     }
     Step::Entry(ShardWrite {
         shard: meta.shard.id,

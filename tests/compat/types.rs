@@ -70,7 +70,7 @@ fn roots() -> Vec<Root> {
         Root::of::<message::SnapshotReply>("SnapshotReply"),
         Root::of::<message::SnapshotPart>("SnapshotPart"),
         Root::of::<Payload>("Payload"),
-        Root::of::<eraftpb::ConfChangeV2>("ConfChangeV2"),
+        Root::of::<isx::protocol::raft_codec::Adapter<eraftpb::ConfChangeV2>>("ConfChangeV2"),
         Root::of::<state::LogBatch>("LogBatch"),
         Root::of::<state::ReplicaMeta>("ReplicaMeta"),
         Root::of::<state::StoreIdentity>("StoreIdentity"),

@@ -14,8 +14,9 @@
 //! | field | `default = 0` | filled in where a document lacks the field |
 //! | field | `timestamp` | a text that is a time by RFC 3339 |
 //! | field | `index` | an index is kept over it |
+use proc_macro_crate::{FoundCrate, crate_name};
 use proc_macro2::TokenStream;
-use quote::quote;
+use quote::{format_ident, quote};
 use syn::{Attribute, Data, DeriveInput, Error, Expr, Fields, Ident, LitStr, Result, parse_macro_input};
 
 /// See the crate's page.
@@ -32,7 +33,17 @@ pub fn choice(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     expand_choice(&input).unwrap_or_else(Error::into_compile_error).into()
 }
 
+/// The crate through which the application reaches `typed`: `isx-client` or `isx`, possibly renamed.
+fn library() -> Ident {
+    match crate_name("isx-client").or_else(|_| crate_name("isx")) {
+        Ok(FoundCrate::Name(name)) => format_ident!("{name}"),
+        Ok(FoundCrate::Itself) => format_ident!("isx_client"),
+        Err(_) => format_ident!("isx"),
+    }
+}
+
 fn expand_record(input: &DeriveInput) -> Result<TokenStream> {
+    let isx = library();
     let Data::Struct(data) = &input.data else {
         return Err(Error::new_spanned(&input.ident, "a Record is a struct"));
     };
@@ -81,16 +92,16 @@ fn expand_record(input: &DeriveInput) -> Result<TokenStream> {
                 return Err(Error::new_spanned(&found.on_delete, "`cascade`, `detach` or `refuse`"));
             }
             children.push(quote! {
-                ::isx::typed::Children::of::<<#ty as ::isx::typed::Many>::Item>(#name, #on_delete)
+                ::#isx::typed::Children::of::<<#ty as ::#isx::typed::Many>::Item>(#name, #on_delete)
             });
             continue;
         }
         if let Some(service) = &found.parent {
-            parents.push(quote!(::isx::typed::Parent { field: #name, service: #service }));
+            parents.push(quote!(::#isx::typed::Parent { field: #name, service: #service }));
             continue;
         }
         let calls = &found.calls;
-        plain.push(quote!(::isx::typed::Field::of::<#ty>(#name) #(#calls)*));
+        plain.push(quote!(::#isx::typed::Field::of::<#ty>(#name) #(#calls)*));
     }
     let key = match key {
         Some(key) => quote!(::core::option::Option::Some(#key)),
@@ -100,17 +111,17 @@ fn expand_record(input: &DeriveInput) -> Result<TokenStream> {
     let name = &input.ident;
     let (generics, arguments, bounds) = input.generics.split_for_impl();
     Ok(quote! {
-        impl #generics ::isx::typed::Record for #name #arguments #bounds {
+        impl #generics ::#isx::typed::Record for #name #arguments #bounds {
             const SERVICE: &'static str = #service;
             const KEY_FIELD: ::core::option::Option<&'static str> = #key;
             const RULES: &'static str = #rules;
-            fn fields() -> ::std::vec::Vec<::isx::typed::Field> {
+            fn fields() -> ::std::vec::Vec<::#isx::typed::Field> {
                 ::std::vec![#(#plain),*]
             }
-            fn children() -> ::std::vec::Vec<::isx::typed::Children> {
+            fn children() -> ::std::vec::Vec<::#isx::typed::Children> {
                 ::std::vec![#(#children),*]
             }
-            fn parents() -> ::std::vec::Vec<::isx::typed::Parent> {
+            fn parents() -> ::std::vec::Vec<::#isx::typed::Parent> {
                 ::std::vec![#(#parents),*]
             }
         }
@@ -158,6 +169,7 @@ impl FieldAttributes {
 }
 
 fn expand_choice(input: &DeriveInput) -> Result<TokenStream> {
+    let isx = library();
     let Data::Enum(data) = &input.data else {
         return Err(Error::new_spanned(&input.ident, "a Choice is an enum"));
     };
@@ -174,9 +186,9 @@ fn expand_choice(input: &DeriveInput) -> Result<TokenStream> {
     }
     let name = &input.ident;
     Ok(quote! {
-        impl ::isx::typed::Value for #name {
-            fn shape() -> ::isx::typed::Shape {
-                ::isx::typed::Shape::Enum(::std::vec![#(#texts),*])
+        impl ::#isx::typed::Value for #name {
+            fn shape() -> ::#isx::typed::Shape {
+                ::#isx::typed::Shape::Enum(::std::vec![#(#texts),*])
             }
         }
     })

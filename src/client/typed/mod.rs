@@ -1,8 +1,8 @@
 //! Structs as entities: what an application writes instead of JSON and key strings.
 //!
 //! ```no_run
-//! use isx::client::{Client, ConnectOptions};
-//! use isx::typed::{Choice, Record, TypedClient};
+//! use isx_client::{Client, ConnectOptions};
+//! use isx_client::typed::{Choice, Record, TypedClient};
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Debug, Serialize, Deserialize, Record)]

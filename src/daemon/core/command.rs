@@ -178,7 +178,11 @@ impl Command {
         let single = |change| {
             let (replica, change_type) = single(change);
             let node_id = replica.0;
-            ConfChangeSingle { change_type, node_id }
+            ConfChangeSingle {
+                change_type,
+                node_id,
+                ..Default::default()
+            }
         };
         Some(ConfChangeV2 {
             transition: if changes.len() > 1 {

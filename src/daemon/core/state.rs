@@ -158,8 +158,10 @@ pub struct ShardWrite {
     /// The shard.
     pub shard: ShardId,
     /// Term, vote and commit, where they changed.
+    #[serde(with = "isx_protocol::raft_codec")]
     pub hard_state: Option<HardState>,
     /// Contiguous indexes.
+    #[serde(with = "isx_protocol::raft_codec")]
     pub entries: Vec<Entry>,
     /// The entries are everything the shard's log holds behind its applied index: earlier rows are not needed for it.
     pub complete: bool,
@@ -173,8 +175,10 @@ pub struct ReplicaMeta {
     /// Range, epoch and members as of `applied`.
     pub shard: ShardDescriptor,
     /// Raft's membership as of `applied`.
+    #[serde(with = "isx_protocol::raft_codec")]
     pub conf_state: ConfState,
     /// Term, vote, commit.
+    #[serde(with = "isx_protocol::raft_codec")]
     pub hard_state: HardState,
     /// All entries up to here are in the rows.
     pub applied: u64,

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode};
+use mediatype::{MediaTypeList, ReadParams as _, names};
 use ring::digest;
 
 use super::body::{Body, Held};
@@ -150,7 +151,7 @@ impl<'a, N: Node> Call<'a, N> {
             .get_all(ACCEPT)
             .iter()
             .filter_map(|accept| accept.to_str().ok());
-        accepted.any(|accept| accept.contains(kind))
+        accepted.any(|accept| lists_media_type(accept, kind))
     }
 
     /// Checks that the body is of this kind. Browsers send others to foreign servers without asking, certificate and all.
@@ -172,6 +173,20 @@ impl<'a, N: Node> Call<'a, N> {
     pub(super) fn id_header(&self) -> HeaderValue {
         HeaderValue::try_from(self.id.to_string()).expect("letters and digits")
     }
+}
+
+/// Whether an `Accept` value names `kind`, as a type or in a parameter, with a weight above zero (RFC 9110, 12.5.1).
+fn lists_media_type(accept: &str, kind: &str) -> bool {
+    MediaTypeList::new(accept).any(|range| match range {
+        Ok(range) => {
+            let is_refused = range
+                .get_param(names::Q)
+                .is_some_and(|weight| weight.as_str().parse() == Ok(0.0));
+            !is_refused && range.to_string().contains(kind)
+        }
+        // Callers with a malformed header still get what it mentions.
+        Err(_) => accept.contains(kind),
+    })
 }
 
 fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
@@ -243,6 +258,19 @@ pub(super) fn address_of(service: &str, key: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_media_type_with_weight_zero_is_not_accepted() {
+        let accepts = |header| lists_media_type(header, "text/event-stream");
+        assert!(accepts("application/json, text/event-stream;q=0.5"));
+        assert!(accepts("text/event-stream; malformed"));
+        assert!(!accepts("application/json, text/event-stream;q=0"));
+        assert!(!accepts("*/*"));
+        assert!(lists_media_type(
+            "application/vnd.google.protobuf;proto=a.B;q=0.7",
+            "a.B"
+        ));
+    }
 
     #[test]
     fn a_key_of_the_callers_own_is_the_same_id_each_time() {

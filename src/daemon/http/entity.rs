@@ -1,5 +1,6 @@
 //! One entity: `/v1/{service}/{key}`.
 use bytes::Bytes;
+use headers::{ETag, Header as _, HeaderMapExt as _, IfNoneMatch};
 use hyper::header::{ETAG, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
 use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::{Value, json};
@@ -22,7 +23,9 @@ const UPDATED: HeaderName = HeaderName::from_static("isx-updated");
 pub(super) type Answer = Result<HttpResponse<Body>, Problem>;
 
 pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {
-    let known = call.header(IF_NONE_MATCH.as_str())?;
+    let known = call
+        .header(IF_NONE_MATCH.as_str())?
+        .and_then(|_| call.headers.typed_get::<IfNoneMatch>());
     let request = Request::Get {
         service: service.to_owned(),
         key: key.to_owned(),
@@ -36,11 +39,8 @@ pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str
         other => return Err(unexpected(&other)),
     };
     let etag = etag(entity.version);
-    let is_known = known.is_some_and(|known| {
-        let tags = known.split(',').map(|tag| tag.trim().trim_start_matches("W/"));
-        tags.into_iter()
-            .any(|tag| tag == "*" || tag.as_bytes() == etag.as_bytes())
-    });
+    let current = ETag::decode(&mut std::iter::once(&etag)).expect("a quoted number");
+    let is_known = known.is_some_and(|known| !known.precondition_passes(&current));
     let mut response = match is_known {
         true => {
             let mut response = HttpResponse::new(Body::default());

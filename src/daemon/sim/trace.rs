@@ -285,7 +285,7 @@ impl fmt::Display for BriefRaft<'_> {
             MessageType::MsgHup => f.write_str("recovery probe"),
             MessageType::MsgTimeoutNow => f.write_str("lead now"),
             MessageType::MsgSnapshot => {
-                let index = snapshot.as_ref().map_or(0, |snapshot| snapshot.metadata.index);
+                let index = snapshot.as_ref().map_or(0, |snapshot| snapshot.get_metadata().index);
                 write!(f, "snapshot at {index}")
             }
             other => write!(f, "{other:?} {index}"),

@@ -1,6 +1,5 @@
 //! What one node sends another. A frame carries a batch of these: everything one step had for that peer.
 use bytes::Bytes;
-use raft::eraftpb;
 use serde::{Deserialize, Serialize};
 
 use crate::client_record::ClientRecords;
@@ -16,6 +15,7 @@ use crate::shard_map::{MapView, RouteHint};
 pub use crate::principal::{Principal, Role};
 
 /// A frame from node to node.
+#[cfg(feature = "peer")]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PeerFrame {
     /// The sender's log is synced up to this write: whatever it acknowledges in here is in it.
@@ -25,6 +25,7 @@ pub struct PeerFrame {
 }
 
 /// One message from node to node. May be lost, doubled, late and out of order.
+#[cfg(feature = "peer")]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Message {
     /// Between two replicas of a shard.
@@ -320,6 +321,7 @@ pub struct ShardLoad {
 }
 
 /// A message of the Raft crate with the names of both ends.
+#[cfg(feature = "peer")]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RaftMessage {
     /// The group.
@@ -331,10 +333,12 @@ pub struct RaftMessage {
     /// The shard's epoch as the sender knows it.
     pub epoch: Epoch,
     /// The message.
-    pub message: eraftpb::Message,
+    #[serde(with = "crate::raft_codec")]
+    pub message: raft::eraftpb::Message,
 }
 
 /// What precedes the chunks of a snapshot on its stream.
+#[cfg(feature = "peer")]
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SnapshotHeader {
     /// `MsgSnapshot`, its `Snapshot.data` holding a postcard `SnapshotManifest`.

@@ -200,7 +200,7 @@ impl Node {
             return Err("a snapshot of a freeze that the log has");
         }
         let taken = taken_over.iter().filter_map(|id| self.shards.replicas.get(id));
-        let end = &raft.message.get_snapshot().metadata;
+        let end = raft.message.get_snapshot().get_metadata();
         let incoming = Incoming {
             snapshot: (end.index, end.term),
             manifest,

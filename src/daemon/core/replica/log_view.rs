@@ -4,7 +4,7 @@
 //! the tail is gone for Raft (a follower that needs it gets a snapshot); on disk it is dropped once a checkpoint has it.
 use std::collections::VecDeque;
 
-use raft::eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata};
+use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
 use crate::knobs;
@@ -146,7 +146,7 @@ impl Storage for LogView {
         let mut size = 0;
         let mut found = Vec::with_capacity(take.min(64));
         for entry in self.entries.iter().skip(skip).take(take) {
-            size += entry.encoded_len() as u64;
+            size += raft::util::entry_approximate_size(entry) as u64;
             if !found.is_empty() && size > budget {
                 break;
             }
@@ -176,14 +176,18 @@ impl Storage for LogView {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         // Index, term and manifest are set again when the snapshot leaves: entries may be applied in between.
-        Ok(Snapshot {
-            metadata: SnapshotMetadata {
-                conf_state: self.conf_state.clone(),
-                index: self.applied.0,
-                term: self.applied.1,
-            },
-            ..Snapshot::default()
-        })
+        Ok(self.applied_snapshot())
+    }
+}
+
+impl LogView {
+    /// A snapshot at the applied index, without a manifest.
+    pub(super) fn applied_snapshot(&self) -> Snapshot {
+        let mut snapshot = Snapshot::default();
+        let metadata = snapshot.mut_metadata();
+        (metadata.index, metadata.term) = self.applied;
+        metadata.set_conf_state(self.conf_state.clone());
+        snapshot
     }
 }
 

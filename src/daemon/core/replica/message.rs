@@ -39,6 +39,8 @@ impl Replica {
                 // The leader remembers more of this replica's log than there is: the disk lost what it promised.
                 return Err("the leader remembers a longer log than this replica has");
             }
+            // No node sends one, and raft would parse its entries with protobuf.
+            MessageType::MsgPropose => return Err("a proposal from a peer"),
             MessageType::MsgSnapshot => return Err("a snapshot outside its stream"),
             _ => {}
         }

@@ -125,6 +125,7 @@ pub fn first_meta(shard: ShardDescriptor, clock: ShardClock) -> ReplicaMeta {
             term: LOG_BASE.1,
             vote: 0,
             commit: LOG_BASE.0,
+            ..Default::default()
         },
         applied: LOG_BASE.0,
         applied_term: LOG_BASE.1,

@@ -81,7 +81,7 @@ impl Replica {
                 previous.or_else(|| overlap.find(differs).map(|entry| entry.index))
             }
             MessageType::MsgSnapshot => {
-                let end = &message.get_snapshot().metadata;
+                let end = message.get_snapshot().get_metadata();
                 let (term, index) = (end.term, end.index);
                 self.contradicts(LogPosition { term, index }).then_some(index)
             }

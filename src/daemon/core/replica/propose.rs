@@ -2,7 +2,7 @@
 use std::collections::VecDeque;
 use std::iter::Peekable;
 
-use raft::eraftpb::{ConfChangeV2, Entry, EntryType, MessageType};
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::{Replica, Waiting};
 use crate::command::{Command, Payload};
@@ -176,14 +176,8 @@ impl Replica {
             wall_ms,
             commands: batch.commands,
         };
-        let proposal = raft::eraftpb::Message {
-            msg_type: MessageType::MsgPropose,
-            from: self.id.0,
-            entries: vec![entry_of(&payload, batch.conf_change)],
-            ..Default::default()
-        };
         let index = self.last_index() + 1;
-        if self.raft.raft.step(proposal).is_err() {
+        if !self.append(&payload, batch.conf_change) {
             reached(Mark::ProposalDropped);
             failed.extend(batch.waiters.into_iter().map(|waiting| (waiting, not_leader())));
             return;
@@ -202,6 +196,35 @@ impl Replica {
         if is_urgent {
             self.urgent = index;
         }
+    }
+
+    /// Appends an entry to the leader's log and sends it. Returns false if the proposal is dropped.
+    ///
+    /// This makes the checks of raft's `MsgPropose`, which would parse a membership change as protobuf.
+    pub(super) fn append(&mut self, payload: &Payload, change: Option<ConfChangeV2>) -> bool {
+        let raft = &mut self.raft.raft;
+        if raft.prs().get(raft.id).is_none() || raft.lead_transferee.is_some() {
+            return false;
+        }
+        let is_allowed = change.as_ref().is_none_or(|change| {
+            let is_joint = !raft.prs().conf().to_conf_state().voters_outgoing.is_empty();
+            // The empty change leaves a joint configuration, and no other change may follow one.
+            !raft.has_pending_conf() && is_joint == change.changes.is_empty()
+        });
+        let is_change = is_allowed && change.is_some();
+        let entry = if is_allowed {
+            entry_of(payload, change)
+        } else {
+            Entry::default()
+        };
+        if !raft.append_entry(&mut [entry]) {
+            return false;
+        }
+        if is_change {
+            raft.pending_conf_index = raft.raft_log.last_index();
+        }
+        raft.bcast_append();
+        true
     }
 
     /// Whether a change of the replicas is proposed and not applied, as far as the leader knows.
@@ -262,7 +285,7 @@ fn entry_of(payload: &Payload, conf_change: Option<ConfChangeV2>) -> Entry {
         },
         Some(change) => Entry {
             entry_type: EntryType::EntryConfChangeV2,
-            data: change.encode().expect("a few numbers are encoded").into(),
+            data: isx_protocol::raft_codec::encode_conf_change(&change),
             context: payload.encode(),
             ..Default::default()
         },

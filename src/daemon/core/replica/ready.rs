@@ -1,5 +1,5 @@
 //! What Raft has ready: its part of the log write, and what may leave before the disk has that, or must wait.
-use raft::eraftpb::{ConfChangeV2, Entry, EntryType, HardState, MessageType};
+use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
 
 use super::{Committed, Replica};
 use crate::effect::Effects;
@@ -87,7 +87,7 @@ impl Replica {
         let mut now_messages = ready.take_messages();
         let mut late = ready.take_persisted_messages();
 
-        if ready.snapshot().metadata.index > 0 {
+        if ready.snapshot().get_metadata().index > 0 {
             self.take_snapshot(&mut ready, number, now_messages, late, out);
             return Vec::new();
         }
@@ -250,8 +250,7 @@ fn committed_of(entry: Entry) -> Committed {
         _ => Committed {
             index: entry.index,
             term: entry.term,
-            // Raft itself has read it when it was proposed.
-            config: Some(ConfChangeV2::decode(&entry.data).unwrap_or_default()),
+            config: Some(isx_protocol::raft_codec::decode_conf_change(&entry.data)),
             data: entry.context,
         },
     }

@@ -78,11 +78,7 @@ impl Replica {
             let log = self.log();
             let snapshot = Snapshot {
                 data: isx_protocol::codec::encode(&manifest),
-                metadata: raft::eraftpb::SnapshotMetadata {
-                    conf_state: log.conf_state.clone(),
-                    index: log.applied.0,
-                    term: log.applied.1,
-                },
+                ..log.applied_snapshot()
             };
             let index = log.applied.0;
             message.set_snapshot(snapshot);
@@ -205,7 +201,7 @@ impl Replica {
             .incoming
             .take()
             .expect("raft has a snapshot only after one was offered");
-        let (index, term) = (snapshot.metadata.index, snapshot.metadata.term);
+        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
         assert_eq!(
             incoming.snapshot,
             (index, term),
@@ -224,7 +220,7 @@ impl Replica {
         let before = self.shard.range.clone();
         self.raft
             .mut_store()
-            .reset((index, term), snapshot.metadata.conf_state.clone());
+            .reset((index, term), snapshot.get_metadata().get_conf_state().clone());
         self.log_from = incoming.log_from;
         self.shard = incoming.manifest.shard;
         if !slips(Slip::SnapshotForgetsClock) {

@@ -155,15 +155,7 @@ fn an_offer_can_be_taken_back_until_it_is_out() {
     let mut leader = copy(&[1, 2, 3]);
     leader.raft.raft.become_candidate();
     leader.raft.raft.become_leader();
-    let is_refused = |leader: &mut Replica| {
-        let proposal = raft::eraftpb::Message {
-            msg_type: MessageType::MsgPropose,
-            from: 3,
-            entries: vec![raft::eraftpb::Entry::default()],
-            ..Default::default()
-        };
-        leader.raft.raft.step(proposal).is_err()
-    };
+    let is_refused = |leader: &mut Replica| !leader.append(&NO_COMMANDS, None);
     leader.transfer(ReplicaId(1), at(1));
     leader.transfer(ReplicaId(1), at(2));
     assert_eq!(leader.open_offer(), Some((NodeId(1), at(1))), "it was asked before");
@@ -204,7 +196,8 @@ fn a_checkpoint_in_a_full_turn_commits_no_replaced_entry() {
             index: 2,
             term,
             ..Default::default()
-        }],
+        }]
+        .into(),
         ..Default::default()
     };
     let mut follower = copy(&[1, 2, 3]);
@@ -216,5 +209,39 @@ fn a_checkpoint_in_a_full_turn_commits_no_replaced_entry() {
     assert_eq!(
         (write.entries[0].term, write.hard_state.map(|hard| hard.commit)),
         (2, Some(1))
+    );
+}
+
+const NO_COMMANDS: crate::command::Payload = crate::command::Payload {
+    elapsed_ms: 0,
+    wall_ms: 0,
+    commands: Vec::new(),
+};
+
+/// protobuf would recurse once for each byte of this entry and overflow the stack.
+#[test]
+fn a_proposal_from_a_peer_never_reaches_protobuf() {
+    let mut leader = copy(&[1, 2, 3]);
+    leader.raft.raft.become_candidate();
+    leader.raft.raft.become_leader();
+    let mut message = raft::eraftpb::Message::default();
+    message.set_msg_type(MessageType::MsgPropose);
+    let entry = message.entries.push_default();
+    entry.entry_type = raft::eraftpb::EntryType::EntryConfChangeV2;
+    entry.data = vec![0x7b; 1 << 20].into();
+    assert_eq!(
+        leader.receive(NodeId(1), message.clone()),
+        Err("a proposal from a peer")
+    );
+    let header = isx_protocol::message::RaftMessage {
+        shard: leader.shard.id,
+        from: ReplicaId(1),
+        to: leader.id,
+        epoch: leader.shard.epoch,
+        message,
+    };
+    assert_eq!(
+        crate::shards::snapshots::manifest_of(&header, NodeId(3)),
+        Err("another message on a snapshot's stream")
     );
 }

@@ -30,6 +30,9 @@ pub(crate) struct Offer {
 
 /// What a snapshot says of itself. The error says why it is dropped.
 pub(crate) fn manifest_of(raft: &RaftMessage, node: NodeId) -> Result<SnapshotManifest, &'static str> {
+    if raft.message.msg_type != raft::eraftpb::MessageType::MsgSnapshot {
+        return Err("another message on a snapshot's stream");
+    }
     let Ok(manifest) = codec::decode::<SnapshotManifest>(&raft.message.get_snapshot().data) else {
         return Err("a snapshot without a manifest");
     };
@@ -85,7 +88,7 @@ impl Shards {
         let Some(replica) = self.replicas.get(&raft.shard) else {
             return Ok(false);
         };
-        let end = &raft.message.get_snapshot().metadata;
+        let end = raft.message.get_snapshot().get_metadata();
         let is_known = replica.has_all_of(end.index, end.term);
         let has_orphans = self.orphans.values().any(|log| !log.entries.is_empty());
         if replica.is_behind_its_log() && !is_known && has_orphans {

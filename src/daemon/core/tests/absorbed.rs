@@ -273,6 +273,7 @@ fn a_childs_snapshot_waits_until_its_birth_is_on_disk() {
             term: TERM,
             vote: 0,
             commit: 2,
+            ..Default::default()
         }),
         entries: vec![entry],
         complete: false,
@@ -327,6 +328,7 @@ fn a_copy_without_the_right_half_applies_nothing_behind_the_merge() {
             term: TERM,
             vote: 0,
             commit: 3,
+            ..Default::default()
         }),
         entries: vec![entry(2, merge), entry(3, write)],
         complete: false,

@@ -218,6 +218,7 @@ fn an_empty_replica_that_follows_a_destroyed_one_keeps_its_vote() {
         term: 4,
         vote: 2,
         commit: 0,
+        ..Default::default()
     });
     let shards = vec![crate::state::ShardWrite {
         shard: SHARD,

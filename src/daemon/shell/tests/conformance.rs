@@ -177,7 +177,7 @@ fn a_full_link_sheds_the_oldest_raft_messages_and_counts_them() {
             epoch: Default::default(),
             message: raft::eraftpb::Message {
                 index,
-                entries: vec![entry.clone()],
+                entries: vec![entry.clone()].into(),
                 ..Default::default()
             },
         })

@@ -108,7 +108,12 @@ fn a_node_never_goes_back_behind_what_it_synced() {
     let write = |term, vote, last| LogBatch {
         shards: vec![ShardWrite {
             shard: ShardId(1),
-            hard_state: Some(HardState { term, vote, commit: 1 }),
+            hard_state: Some(HardState {
+                term,
+                vote,
+                commit: 1,
+                ..Default::default()
+            }),
             entries: vec![Entry {
                 index: last,
                 term,
