@@ -1,4 +1,5 @@
 //! What one node sends another. A frame carries a batch of these: everything one step had for that peer.
+#![cfg_attr(not(feature = "peer"), allow(unused_imports))]
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
