@@ -9,10 +9,10 @@ use isx::protocol::codec;
 use isx::protocol::key::{RowKind, split_row_key};
 use isx::protocol::request::Response;
 
-use crate::describe::describe;
-use crate::release::{Release, output};
-use crate::replay::{Replay, Rows, Step, meta_hash, payload};
-use crate::{apply_coverage, apply_script};
+use super::describe::describe;
+use super::release::{Release, output};
+use super::replay::{Replay, Rows, Step, meta_hash, payload};
+use super::{apply_coverage, apply_script};
 
 fn transcript(steps: &[Step]) -> Vec<String> {
     let (mut replay, mut lines, mut cluster) = (Replay::default(), Vec::new(), "");

@@ -10,10 +10,10 @@ use isx::protocol::error::without_claims;
 use isx::protocol::parcel::Content;
 use isx::protocol::walk::walk;
 
-use crate::describe::describe;
-use crate::release::input;
-use crate::replay::{Step, payload};
-use crate::source::{Item, all_items};
+use super::describe::describe;
+use super::release::input;
+use super::replay::{Step, payload};
+use super::source::{Item, all_items};
 
 pub fn required() -> Vec<String> {
     let samples = walk::<Payload>().samples;

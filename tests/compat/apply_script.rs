@@ -8,8 +8,8 @@ use raft::eraftpb::{Entry, EntryType};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::release::{output, read, repository, unhex};
-use crate::replay::{Replay, Step};
+use super::release::{output, read, repository, unhex};
+use super::replay::{Replay, Step};
 
 pub fn steps() -> Vec<Step> {
     let script = output(std::process::Command::new("bash").arg(repository("tests/compat/inputs/log.sh")));

@@ -8,9 +8,9 @@ use isx::daemon::core::state::State;
 use isx::daemon::store;
 use serde_json::Value;
 
-use crate::node::Node;
-use crate::release::{Release, input, output};
-use crate::{http, replay};
+use super::node::Node;
+use super::release::{Release, input, output};
+use super::{http, replay};
 
 fn current_programs() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_isxd")).parent().expect("a folder")

@@ -12,8 +12,8 @@ use isx::security::ca::{JoinLine, Pin};
 use isx::security::first_start::write_mark;
 use isx::security::token::token_hash;
 
-use crate::release::{Release, hex};
-use crate::types;
+use super::release::{Release, hex};
+use super::types;
 
 const NUMBER: u128 = 0x0123_4567_89ab_cdef_1122_3344_5566_7788;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::node::Node;
-use crate::release::output;
+use super::node::Node;
+use super::release::output;
 
 pub fn facts(node: &Node, requests: &[String]) -> Vec<String> {
     let created = output(&mut node.shell("isxctl token create --http --role admin --ttl 1h"));

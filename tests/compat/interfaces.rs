@@ -9,8 +9,8 @@ use isx::daemon::config;
 use isx::protocol::error::Code;
 use serde_json::Value;
 
-use crate::release::{Release, output, read};
-use crate::source;
+use super::release::{Release, output, read};
+use super::source;
 
 fn files() -> [(&'static str, Vec<String>); 4] {
     let (mut commands, mut root) = (Vec::new(), Cli::command());

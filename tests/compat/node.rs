@@ -10,7 +10,7 @@ use isx::protocol::message::Role;
 use isx::security::ca::{Authority, certificate_request_for};
 use tempfile::TempDir;
 
-use crate::release::{Release, output, read, repository};
+use super::release::{Release, output, read, repository};
 
 pub struct Node {
     pub home: TempDir,

@@ -2,8 +2,8 @@
 //! the crates that applications use.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::release::{Release, read};
-use crate::source::{CRATES, Item, all_items, is_word, items, without_words_before};
+use super::release::{Release, read};
+use super::source::{CRATES, Item, all_items, is_word, items, without_words_before};
 
 const FOR_APPLICATIONS: [&str; 3] = ["isx_client", "isx_protocol", "isx_security"];
 
@@ -105,10 +105,17 @@ fn the_paths_of_each_release_are_compiled() {
     for release in Release::all() {
         let line = format!("#[path = \"releases/{}/paths.rs\"]", release.name());
         assert!(
-            read("tests/compat/main.rs").contains(&line),
-            "main.rs needs a module with {line}"
+            read("tests/compat/mod.rs").contains(&line),
+            "mod.rs needs a module with {line}"
         );
     }
+}
+
+#[test]
+fn grouped_modules_are_recorded_at_their_public_path() {
+    let paths = paths().concat();
+    assert!(paths.contains("isx::protocol::key::{") && paths.contains("isx::daemon::store::log::{"));
+    assert!(!paths.contains("isx::protocol::entity::"));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 use std::path::Path;
 use std::sync::LazyLock;
 
-use crate::release::{read, repository};
+use super::release::{read, repository};
 
 /// Each crate's name, and its path below `isx`.
 pub const CRATES: [(&str, &str); 8] = [
@@ -142,6 +142,8 @@ pub fn all_items() -> &'static [Item] {
 }
 
 fn collect(found: Vec<Item>, folder: &Path, module: &str, is_reachable: bool, all: &mut Vec<Item>) {
+    let re_exports = found.iter().filter(|item| item.kind == "use" && item.is_public);
+    let re_exports: String = re_exports.flat_map(|item| item.lines.clone()).collect();
     for mut item in found {
         if item.kind == "mod" {
             let folder = folder.join(&item.name);
@@ -149,6 +151,18 @@ fn collect(found: Vec<Item>, folder: &Path, module: &str, is_reachable: bool, al
                 .into_iter()
                 .find(|file| file.exists());
             let inner = file.map_or_else(|| item.members(), |file| items(read(file).lines()));
+            // `pub use self::group::{a, b}` makes modules of a private group public in this one.
+            let (hoisted, inner) = inner.into_iter().partition(|child| {
+                let statements = re_exports
+                    .split(';')
+                    .filter(|line| line.contains(&format!("self::{}::", item.name)));
+                child.kind == "mod"
+                    && child.is_public
+                    && statements
+                        .flat_map(|line| line.split(|letter| !is_word(letter)))
+                        .any(|word| word == child.name)
+            });
+            collect(hoisted, &folder, module, is_reachable, all);
             collect(
                 inner,
                 &folder,

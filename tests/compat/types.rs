@@ -11,9 +11,9 @@ use raft::eraftpb;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::describe::{Description, describe};
-use crate::release::{Release, hex, input, unhex};
-use crate::source;
+use super::describe::{Description, describe};
+use super::release::{Release, hex, input, unhex};
+use super::source;
 
 struct Root {
     name: &'static str,
@@ -179,5 +179,5 @@ fn record() {
     let release = Release::to_record();
     release.record("types.txt", &facts);
     release.record("private-types.txt", &private);
-    crate::encodings::record(&release);
+    super::encodings::record(&release);
 }

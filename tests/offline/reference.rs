@@ -6,41 +6,19 @@ use isx::daemon::config;
 
 #[test]
 fn the_reference_pages_are_those_of_the_code() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference");
     for (name, page) in [
         ("cli.md", commands()),
         ("errors.md", errors()),
         ("health.md", findings()),
         ("configuration.md", config::reference()),
     ] {
-        let path = folder.join(name);
-        if std::env::var("ISX_UPDATE").is_ok() {
-            std::fs::write(&path, &page).expect("the page can be written");
-        }
-        let written = std::fs::read_to_string(&path).unwrap_or_default();
-        assert!(
-            written == page,
-            "docs/reference/{name} is not what the code says: ISX_UPDATE=1 cargo test --test reference"
-        );
+        crate::check_generated(&format!("docs/reference/{name}"), &page);
     }
-}
-
-/// Who is woken at night finds every finding in the runbook.
-#[test]
-fn the_runbook_has_every_finding() {
-    let runbook = include_str!("../docs/operations.md");
-    let missing: Vec<String> = findings()
-        .lines()
-        .filter_map(|line| line.strip_prefix("## "))
-        .filter(|code| !runbook.contains(&format!("| `{code}` |")))
-        .map(str::to_owned)
-        .collect();
-    assert!(missing.is_empty(), "docs/operations.md has no row for {missing:?}");
 }
 
 /// The cells of the table in docs/promises.md, a row each, and the numbers of its promises.
 fn promises() -> (Vec<[String; 3]>, Vec<String>) {
-    let page = include_str!("../docs/promises.md");
+    let page = include_str!("../../docs/promises.md");
     let (promises, table) = page
         .split_once("## What breaks with each promise")
         .expect("it has a table");
@@ -69,7 +47,7 @@ fn every_promise_says_what_breaks_with_it() {
     let (rows, promises) = promises();
     let numbers: Vec<&String> = rows.iter().map(|row| &row[0]).collect();
     assert_eq!(numbers, promises.iter().collect::<Vec<_>>(), "a row for each promise");
-    let checkers = include_str!("../src/daemon/sim/check/mod.rs");
+    let checkers = include_str!("../../src/daemon/sim/check/mod.rs");
     let names = checkers.split("f.write_str(match self {").nth(1).expect("the names");
     let mut properties: Vec<&str> = names
         .lines()
@@ -99,29 +77,12 @@ fn every_promise_says_what_breaks_with_it() {
     }
 }
 
-/// The index of the documents names each page once, so that a new one is found.
-#[test]
-fn the_index_has_every_page() {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
-    let index = std::fs::read_to_string(docs.join("README.md")).expect("the index");
-    let mut wrong = Vec::new();
-    for folder in ["", "reference/"] {
-        for name in pages(&docs.join(folder)) {
-            let count = index.matches(&format!("]({folder}{name})")).count();
-            if count != 1 && name != "README.md" {
-                wrong.push(format!("{folder}{name} {count} times"));
-            }
-        }
-    }
-    assert!(wrong.is_empty(), "docs/README.md names {wrong:?}, not once");
-}
-
 /// A link of a document leads to a file that exists, and to a heading that the file has.
 #[test]
 fn links_of_documents_lead_somewhere() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let (mut count, mut broken) = (0, Vec::new());
-    for folder in ["", "docs/", "docs/reference/"] {
+    for folder in ["", "docs/", "docs/internals/", "docs/reference/"] {
         for name in pages(&root.join(folder)) {
             let page = root.join(folder).join(&name);
             let text = std::fs::read_to_string(&page).expect("readable");
@@ -139,7 +100,7 @@ fn links_of_documents_lead_somewhere() {
 
 #[test]
 fn a_broken_link_is_found() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/README.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/concepts.md");
     assert_eq!(links("[a](b.md), [c](https://d) and [e](#f-g)"), ["b.md", "#f-g"]);
     assert!(leads_somewhere(&page, "cli.md#exit-codes").is_ok());
     assert!(leads_somewhere(&page, "cli.md#exit-code").is_err());

@@ -1,14 +1,12 @@
 //! Mutated bytes into every decoder and into the application of writes: nothing panics, and what one input allocates is
-//! bounded by its size. `ISX_FUZZ_SECS` (default 5) and `ISX_FUZZ_SEED` (default 1) set how long and which; a failure prints
+//! bounded by its size. `ISX_FUZZ_SEED` (default 1) chooses the inputs, and `ISX_FUZZ_INPUTS` their number in the sweep; a failure prints
 //! the target and the input.
-use std::time::{Duration, Instant};
-
 use isx::protocol::codec;
 use isx::protocol::message::{Message, PeerFrame};
 use isx::protocol::request::{Request, RequestFrame, Response, ResponseFrame};
 use isx::protocol::sample::Sampler;
 
-#[path = "fuzz/targets.rs"]
+#[path = "../fuzz/targets.rs"]
 mod targets;
 use targets::{MEMORY_BASE, Target, targets};
 
@@ -51,8 +49,8 @@ fn corpus(seed: u64) -> Vec<Vec<u8>> {
     }
     for text in [
         r#"{"a":1,"b":[1,2.50,{"c":null}],"d":"é\u00e9"}{"a":null,"b":{"c":1}}"#,
-        include_str!("../examples/schemas/campaign.toml"),
-        include_str!("../examples/configs/three-nodes-n1.toml"),
+        include_str!("../../examples/schemas/campaign.toml"),
+        include_str!("../../examples/configs/three-nodes-n1.toml"),
         "isx-join:127.0.0.1:7401:AAAA:isx1.B.C",
     ] {
         corpus.push(text.as_bytes().to_vec());
@@ -100,15 +98,23 @@ fn held(target: &Target, input: &[u8]) -> usize {
 
 #[test]
 fn no_input_panics_or_costs_more_than_its_size_allows() {
-    let (seed, time) = (
-        number("ISX_FUZZ_SEED", 1),
-        Duration::from_secs(number("ISX_FUZZ_SECS", 5)),
-    );
+    fuzz(1_000);
+}
+
+mod sweep {
+    #[test]
+    #[ignore = "sweep"]
+    fn many_inputs() {
+        super::fuzz(super::number("ISX_FUZZ_INPUTS", 100_000));
+    }
+}
+
+fn fuzz(inputs: u64) {
+    let seed = number("ISX_FUZZ_SEED", 1);
     let mut rng = fastrand::Rng::with_seed(seed);
     let targets = targets();
     let mut corpus = corpus(seed);
-    let (began, mut runs) = (Instant::now(), 0_u64);
-    while began.elapsed() < time {
+    for runs in 0..inputs {
         let input = if runs < corpus.len() as u64 {
             corpus[runs as usize].clone()
         } else {
@@ -140,10 +146,7 @@ fn no_input_panics_or_costs_more_than_its_size_allows() {
         if rng.u8(..) == 0 && corpus.len() < 4_000 && input.len() < 64 << 10 {
             corpus.push(input);
         }
-        runs += 1;
     }
-    println!("{runs} inputs into {} targets in {:?}", targets.len(), began.elapsed());
-    assert!(runs > 100, "{runs} runs only");
 }
 
 #[test]

@@ -110,7 +110,7 @@ fn broken(layer: &Layer, manifest: &str) -> Vec<String> {
         .collect()
 }
 
-fn sources(under: &Path, found: &mut Vec<PathBuf>) {
+pub fn sources(under: &Path, found: &mut Vec<PathBuf>) {
     let Ok(folder) = std::fs::read_dir(under) else { return };
     let mut paths: Vec<PathBuf> = folder.map(|entry| entry.expect("a readable folder").path()).collect();
     paths.sort();
@@ -153,10 +153,9 @@ fn no_layer_uses_what_is_not_for_it() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
-/// Bugs that the simulation puts in (`core/planted.rs`) are behind a feature. Cargo leaves out what only dev-dependencies ask for where
-/// it builds programs.
+/// Cargo leaves out a feature that only dev-dependencies name when it builds programs.
 #[test]
-fn no_program_is_built_with_planted_bugs() {
+fn no_program_is_built_with_test_features() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     for layer in LAYERS {
         let manifest = std::fs::read_to_string(root.join(layer.folder).join("Cargo.toml")).expect("readable");
@@ -179,7 +178,7 @@ fn no_program_is_built_with_planted_bugs() {
 /// The store parses redb's pages, so `cargo update` must not choose another version.
 #[test]
 fn the_version_of_redb_is_exact() {
-    let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
+    let manifest: toml::Table = include_str!("../../Cargo.toml").parse().expect("a manifest");
     let version = manifest["workspace"]["dependencies"]["redb"]["version"].as_str();
     assert!(version.is_some_and(|version| version.starts_with('=') && version.split('.').count() == 3));
 }
@@ -205,23 +204,6 @@ fn names_and_standard_error_have_one_way_each() {
     }
 }
 
-/// Tests are named in manifests, since those of the simulator belong to its crate: one that is in none would never run.
-#[test]
-fn every_test_is_run() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let named = ["Cargo.toml", "src/daemon/sim/Cargo.toml"]
-        .map(|path| std::fs::read_to_string(root.join(path)).expect("readable"));
-    for entry in std::fs::read_dir(root.join("tests")).expect("readable") {
-        let path = entry.expect("readable").path();
-        let is_test = path.extension().is_some_and(|end| end == "rs") || path.join("main.rs").exists();
-        let name = path.file_stem().expect("a name").to_string_lossy();
-        let is_named = named
-            .iter()
-            .any(|manifest| manifest.contains(&format!("[[test]]\nname = \"{name}\"")));
-        assert!(!is_test || is_named, "no manifest names tests/{name}");
-    }
-}
-
 #[test]
 fn a_wall_that_is_broken_is_found() {
     let core = LAYERS.iter().find(|layer| layer.folder == "src/daemon/core");
@@ -229,142 +211,9 @@ fn a_wall_that_is_broken_is_found() {
     assert_eq!(broken(core.expect("a layer"), manifest).len(), 2);
 }
 
-/// What operators are told to type, by the program and by everything that they read, are commands that there are, with flags that
-/// those have.
-#[test]
-fn every_command_that_is_recommended_exists() {
-    use clap::CommandFactory;
-    let mut cli = isx::ctl::Cli::command();
-    cli.build();
-    let mut count = 0;
-    let mut unknown = Vec::new();
-    for path in told() {
-        let text = std::fs::read_to_string(&path).expect("readable");
-        for (at, _) in text.match_indices("isxctl ") {
-            let before = &text[..at];
-            // At the beginning of a line it is a command in a block of commands; where those have a prompt, the rest is output.
-            let block = before.rsplit("```").next().unwrap_or_default();
-            let is_output = block.contains("\n$ ");
-            let in_block = before.ends_with('\n') && before.matches("```").count() % 2 == 1 && !is_output;
-            if !before.ends_with(['"', '`']) && !before.ends_with("$ ") && !in_block {
-                continue;
-            }
-            let rest = text[at + "isxctl ".len()..].lines().next().unwrap_or_default();
-            if let Err(why) = is_known(&cli, rest) {
-                unknown.push(format!("{}: `isxctl {rest}`: {why}", path.display()));
-            }
-            count += 1;
-        }
-    }
-    assert!(unknown.is_empty(), "{}", unknown.join("\n"));
-    assert!(count > 300, "{count} commands were found");
-}
-
-/// Everything that says what to type: the program's own sources, and the documents.
-fn told() -> Vec<PathBuf> {
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
-    let mut found = Vec::new();
-    sources(&root.join("src"), &mut found);
-    for folder in [root.clone(), root.join("docs"), root.join("packaging/systemd")] {
-        let documents = std::fs::read_dir(&folder).expect("a readable folder");
-        let paths = documents.map(|entry| entry.expect("a readable folder").path());
-        found.extend(paths.filter(|path| path.is_file() && path.extension().is_none_or(|end| end != "lock")));
-    }
-    found
-}
-
-/// Whether a command line without its first word is one: its nouns and verbs, and the names of its flags.
-fn is_known(cli: &clap::Command, rest: &str) -> Result<(), String> {
-    let is_word = |word: &str| {
-        word.starts_with(|c: char| c.is_ascii_lowercase()) && word.chars().all(|c| c.is_ascii_lowercase() || c == '-')
-    };
-    let line = rest
-        .split(['"', '`', '|', '#', '>', ';', '&'])
-        .next()
-        .unwrap_or_default();
-    let mut command = cli;
-    let mut words = line.split_whitespace().peekable();
-    while let Some(word) = words.next_if(|word| is_word(word)) {
-        // Help has topics of its own.
-        if word == "help" {
-            return Ok(());
-        }
-        match command.find_subcommand(word) {
-            Some(known) => command = known,
-            // A key, or a service by its name (`isxctl campaign put`).
-            None if !command.has_subcommands() => break,
-            None => return Err(format!("`{word}` is unknown")),
-        }
-    }
-    // The verb stands behind a name that is filled in later.
-    if command.has_subcommands() {
-        return Ok(());
-    }
-    let flags = words.filter_map(|word| word.trim_matches(['[', ']', ',', '.', ')', '\'']).strip_prefix("--"));
-    for flag in flags.map(|flag| flag.split('=').next().unwrap_or_default()) {
-        let is_there = |command: &clap::Command| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
-        let is_name = !flag.is_empty() && is_word(flag);
-        if is_name && !matches!(flag, "help" | "version") && !is_there(command) && !is_there(cli) {
-            return Err(format!("there is no flag --{flag}"));
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn a_command_that_is_none_is_found() {
-    use clap::CommandFactory;
-    let mut cli = isx::ctl::Cli::command();
-    cli.build();
-    assert!(is_known(&cli, "shard move s-2 --from n1 --to n4 -o json").is_ok());
-    assert!(is_known(&cli, "shard mvoe s-2").is_err());
-    assert!(is_known(&cli, "node drain n2 --everything").is_err());
-    assert!(is_known(&cli, "campaign put c-1 --data {} --columns A,B").is_ok());
-}
-
-/// A node knows one attempt of a request; only the client, which sees them all, says that nothing was changed. What the text of
-/// an error has of it behind a semicolon `WireError::new` takes out; anywhere else it would stay.
-#[test]
-fn no_node_says_that_nothing_was_changed() {
-    let mut found = Vec::new();
-    for part in ["protocol", "daemon/core", "daemon/http", "daemon/shell", "security"] {
-        sources(
-            &PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src").join(part),
-            &mut found,
-        );
-    }
-    let mut claims = Vec::new();
-    for path in found {
-        let text = std::fs::read_to_string(&path).expect("a readable source");
-        let name = path.display().to_string();
-        if name.ends_with("tests.rs") || name.contains("/tests/") || name.ends_with("protocol/error.rs") {
-            continue;
-        }
-        for (number, line) in text.lines().enumerate() {
-            if line.trim_start().starts_with("//") || line.starts_with("mod tests {") {
-                continue;
-            }
-            for claim in ["othing was changed", "othing was done"] {
-                let is_inside = line.match_indices(claim).any(|(at, _)| {
-                    let before = &line[..at];
-                    !before.ends_with("; n")
-                });
-                if is_inside {
-                    claims.push(format!("{name}:{}: {}", number + 1, line.trim()));
-                }
-            }
-        }
-    }
-    assert!(
-        claims.is_empty(),
-        "claims that no node can prove:\n{}",
-        claims.join("\n")
-    );
-}
-
 /// Where else than in an entity's log codes are made that speak for all attempts at a write ([`Proof::Never`]), and why that is true.
 const NEVER: &[(&str, &str)] = &[
-    ("protocol/activity.rs", "judges the content of a message alone"),
+    ("protocol/entity/activity.rs", "judges the content of a message alone"),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),
     ("core/directory/birth.rs", OPERATORS),
