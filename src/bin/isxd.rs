@@ -19,7 +19,7 @@ use isx::security::files::Draft;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The isx daemon: one node of a cluster.
+/// Run and maintain one node of an isx cluster.
 #[derive(Debug, Parser)]
 #[command(
     version,
@@ -30,14 +30,19 @@ Examples:
   isxd run --config /etc/isx/isxd.toml
   isxd join --token-file join-line --name n4 --listen 10.0.0.4:7401 --dir /var/lib/isx
 
-Any setting `section.key` of the file is overridden by the variable ISX_SECTION_KEY.
+The environment variable ISX_SECTION_KEY overrides the setting `section.key`.
 
 Exit codes:
-   0  stopped as asked                      76  removed from the cluster
-   2  wrong command line                    77  permission, token or certificate refused
-  70  an internal error                     78  configuration, another node's store, or lost data
-  74  disk failed                           79  disk full
-  75  may be over soon: port, network       80  data of a newer isxd"
+   0  clean shutdown
+   2  invalid command line
+  70  internal error
+  74  disk failure
+  75  temporary port or network failure; retry
+  76  node was removed from the cluster
+  77  permission denied, or token or certificate rejected
+  78  invalid configuration, another node's data, or lost data; the message says which
+  79  disk full
+  80  data was written by a newer isxd"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -50,61 +55,61 @@ enum Command {
     Run {
         #[command(flatten)]
         file: ConfigFile,
-        /// Leave an entry out of a shard's log for good; as ENTRY_BLOCKED names it, and on every node, always
+        /// Skip the log entry that ENTRY_BLOCKED names; pass this on every node, at every start
         #[arg(long, value_name = "SHARD:INDEX:TERM")]
         skip_entry: Vec<SkippedEntry>,
     },
-    /// Check the configuration, its certificates and keys; change nothing
+    /// Check the configuration, certificates and keys
     CheckConfig {
         #[command(flatten)]
         file: ConfigFile,
-        /// Check the settings only, not the files that they name
+        /// Check only the settings, not the files they name
         #[arg(long)]
         settings_only: bool,
     },
-    /// Print the settings in effect, each with its origin: file, environment or default
+    /// Print each effective setting and its source: file, environment or default
     PrintConfig {
         #[command(flatten)]
         file: ConfigFile,
-        /// What it prints anyway; scripts may still name it
+        /// Accepted for compatibility; has no effect
         #[arg(long, hide = true)]
         effective: bool,
     },
-    /// Let a founder with a hand-written configuration start for the first time
+    /// Prepare the first start of a founding node that was configured by hand
     #[command(after_help = "\
 Example:
   isxd init-data --never-started --config /etc/isx/isxd.toml
 
-A node makes its data once. `isxctl cluster init` and `isxd join` leave a mark in the data directory, and the first \
-start uses it up; this command leaves the mark for a configuration that was written by hand, and replaces one that is \
-older than the 7 days for which it holds. A node that has run and lost its data must not use it: let its host join under \
-a new id.")]
+A node creates its store only if the data directory has a first-start marker, which is valid for 7 days. `isxctl \
+cluster init` and `isxd join` write the marker, and the first start consumes it. This command writes one for a \
+hand-written configuration, or replaces an expired one. Never use it on a node that has run and lost its data: join \
+that host under a new id.")]
     InitData {
         #[command(flatten)]
         file: ConfigFile,
-        /// State that this node has never run
+        /// Confirm that this node has never run
         #[arg(long)]
         never_started: bool,
     },
-    /// Make this host a node of a cluster: key, certificate and configuration
+    /// Join this host to a cluster and write its key, certificate and configuration
     #[command(after_help = "\
 Example:
   isxd join --token-file join-line --name n4 --zone b --listen 10.0.0.4:7401 --dir /var/lib/isx
   ssh n1 isxctl token create | isxd join --name n4 --listen 10.0.0.4:7401 --dir /var/lib/isx
 
-The line comes from `isxctl token create` and is secret. It is read from a file or from standard input. On the \
-command line everybody on this machine can see it: --visible-token says that this is wanted.")]
+The token comes from `isxctl token create` and is secret. Pass it in a file or on standard input. With \
+--visible-token, every user of this machine can see it in the process list.")]
     Join(Join),
-    /// Show what a data directory holds, and export its entities; needs no cluster
+    /// Inspect a data directory or export its entities, offline
     #[command(after_help = "\
 Examples:
   isxd inspect --config /etc/isx/isxd.toml
   isxd inspect /var/lib/isx/data --export campaign --out campaign.jsonl
   isxctl campaign import campaign.jsonl
 
-No isxd may run on the directory. What a crash left open is repaired, as a start would; nothing else is \
-written. Entities are those of the last entry that this node knows to be committed. --assume-committed \
-applies the entries behind it too: the lost nodes may have acknowledged them, or replaced them.")]
+Stop isxd first. This command runs the same crash recovery as a normal start and writes nothing else to the \
+directory. It shows entities as of the last log entry known to be committed. --assume-committed also applies later \
+entries, which the lost nodes may have acknowledged or overwritten.")]
     Inspect(Inspect),
     /// Let a stopped node vote although its log may lack acknowledged writes
     #[command(after_help = "\
@@ -126,10 +131,10 @@ replace it with `isxctl node replace`.")]
 
 #[derive(Debug, Args)]
 struct Inspect {
-    /// The data directory
+    /// Data directory
     #[arg(required_unless_present = "config")]
     dir: Option<PathBuf>,
-    /// The node's configuration: names the data directory where DIR is not given, and the first shards
+    /// Node configuration; supplies the initial shards and the default for DIR
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Print this service's entities as JSON lines that `isxctl SERVICE import` reads
@@ -148,32 +153,32 @@ struct Inspect {
 
 #[derive(Debug, Args)]
 struct ConfigFile {
-    /// The configuration file
+    /// Configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/isx/isxd.toml")]
     config: PathBuf,
 }
 
 #[derive(Debug, Args)]
 struct Join {
-    /// File with the join line, or `-` for standard input
+    /// Read the join token from this file, or - for standard input
     #[arg(long, value_name = "FILE", default_value = "-", conflicts_with = "visible_token")]
     token_file: PathBuf,
-    /// The join line itself, although others can see it
+    /// Pass the join token on the command line, where other users can see it
     #[arg(long, value_name = "LINE")]
     visible_token: Option<String>,
-    /// The node's name
+    /// Node name
     #[arg(long)]
     name: String,
-    /// Its failure domain
+    /// Zone (failure domain) of the node
     #[arg(long, default_value = "default")]
     zone: String,
-    /// Where it listens (UDP)
+    /// UDP address to listen on
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = check_listen)]
     listen: SocketAddr,
-    /// Where peers and clients reach it, if that is not where it listens
+    /// Address that peers and clients connect to, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Where its configuration, certificates and data go
+    /// Directory for the configuration, certificates and data
     #[arg(long, default_value = "/var/lib/isx")]
     dir: PathBuf,
 }

@@ -15,75 +15,75 @@ use isx_protocol::units::{ANY, REQUEST, SpanRange, parse_size};
 /// The arguments that go with every command.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// Which cluster, by its name in the contexts file
+    /// Use this cluster from the contexts file
     #[arg(long, global = true, env = "ISX_CONTEXT", value_name = "NAME", help_heading = GLOBAL, hide_short_help = true)]
     pub context: Option<String>,
-    /// Nodes to begin with instead of the context's (repeat)
+    /// Connect to these nodes instead of the context's (repeatable)
     #[arg(long, global = true, env = "ISX_ENDPOINT", value_delimiter = ',', value_name = "HOST:PORT",
           value_parser = <Endpoint as FromStr>::from_str,
           help_heading = GLOBAL, hide_short_help = true)]
     pub endpoint: Vec<Endpoint>,
-    /// How data is printed
+    /// Output format
     #[arg(short, long, global = true, value_enum, env = "ISX_OUTPUT", default_value = "table", help_heading = GLOBAL,
           hide_short_help = true)]
     pub output: Format,
     /// Short for --output json
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub json: bool,
-    /// Columns of a list, in this order; without it, a table lacks columns at its right end where the terminal is too narrow
+    /// Show these columns, in this order; by default, a table omits columns that do not fit the terminal
     #[arg(long, global = true, value_delimiter = ',', value_name = "A,B", help_heading = GLOBAL, hide_short_help = true)]
     pub columns: Vec<String>,
-    /// Sort a list by this column; a - before it: largest first
+    /// Sort by this column; prefix it with - for descending order
     #[arg(long, global = true, value_name = "COLUMN", allow_hyphen_values = true, help_heading = GLOBAL,
           hide_short_help = true)]
     pub sort: Option<String>,
-    /// Only rows of a list with COLUMN=VALUE, COLUMN!=VALUE or COLUMN~PART (repeat: all must hold)
+    /// Show only rows that match COLUMN=VALUE, COLUMN!=VALUE or COLUMN~PART (repeatable; all must match)
     #[arg(long, global = true, value_name = "FILTER", help_heading = GLOBAL, hide_short_help = true)]
     pub filter: Vec<Filter>,
-    /// Tables without headings
+    /// Omit table headers
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub no_headers: bool,
-    /// Print long lists to a terminal without the pager (`PAGER`, or less)
+    /// Do not page long lists through `PAGER` or less
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub no_pager: bool,
-    /// Look again every so often: in place on a terminal, JSON lines elsewhere
+    /// Refresh at this interval (default 2s); prints JSON lines unless the output is a terminal
     #[arg(short, long, global = true, value_name = "SPAN", value_parser = span, num_args = 0..=1, require_equals = true,
           default_missing_value = "2s", help_heading = GLOBAL, hide_short_help = true)]
     pub watch: Option<Duration>,
-    /// Time limit of each request, with its retries
+    /// Timeout for each request, including retries
     #[arg(long, global = true, value_parser = within(REQUEST), default_value = "5s", value_name = "SPAN", help_heading = GLOBAL,
           hide_short_help = true)]
     pub timeout: Duration,
-    /// Never ask a question: fail with exit 13 and name the flag to pass
+    /// Never prompt; exit with 13 and name the flag to pass
     #[arg(long, global = true, env = "ISX_NO_INPUT", value_parser = clap::builder::FalseyValueParser::new(),
           help_heading = GLOBAL, hide_short_help = true)]
     pub no_input: bool,
-    /// Answer yes to questions of moderate danger
+    /// Answer yes to confirmation prompts, except those that need --confirm
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub yes: bool,
-    /// Answer a question of severe danger: the name of what it is about
+    /// Confirm a destructive action by naming its target
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL, hide_short_help = true)]
     pub confirm: Option<String>,
-    /// Check and show, change nothing
+    /// Show what would change, without changing it
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub dry_run: bool,
-    /// Where a shard has no quorum, show what its surviving copy holds, marked as stale
+    /// Show figures from a surviving replica, marked as stale, if a shard has no quorum
     #[arg(long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub stale: bool,
-    /// Print data and errors only: no remarks, no progress
+    /// Print only data and errors
     #[arg(short, long, global = true, help_heading = GLOBAL, hide_short_help = true)]
     pub quiet: bool,
-    /// Say on standard error which nodes were asked, and the time taken; twice: with which files
+    /// Print the nodes contacted and the time taken to standard error; -vv adds the files used
     #[arg(short, long, global = true, action = ArgAction::Count, help_heading = GLOBAL, hide_short_help = true)]
     pub verbose: u8,
-    /// When verdicts have colours and progress is drawn; auto: on a terminal, unless `NO_COLOR` is set
+    /// When to use colours and progress bars; auto uses them on a terminal unless `NO_COLOR` is set
     #[arg(long, global = true, value_enum, default_value = "auto", value_name = "WHEN", help_heading = GLOBAL,
           hide_short_help = true)]
     pub color: ColorChoice,
-    /// How tables show sizes
+    /// Size units in tables
     #[arg(long, global = true, value_enum, default_value = "binary", help_heading = GLOBAL, hide_short_help = true)]
     pub units: Units,
-    /// How tables show points in time
+    /// Timestamp format in tables
     #[arg(long, global = true, value_enum, default_value = "utc", value_name = "STYLE", help_heading = GLOBAL,
           hide_short_help = true)]
     pub time: Times,
@@ -117,7 +117,7 @@ pub enum Danger {
 /// How much of a list that may be long is shown.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Limit {
-    /// At most this many rows, after --filter and --sort; tables stop at 500 if not given
+    /// Maximum number of rows, after --filter and --sort; tables default to 500
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
 }
@@ -125,11 +125,11 @@ pub struct Limit {
 /// A switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Switch {
-    /// On
+    /// Enable
     On,
-    /// Off
+    /// Disable
     Off,
-    /// Say how it is
+    /// Show the current setting
     Show,
 }
 

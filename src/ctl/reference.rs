@@ -1,5 +1,5 @@
 //! The reference pages of docs/, made from what the program itself knows: commands and flags, error codes, findings.
-//! `tests/reference.rs` compares them with the files.
+//! A test compares them with the files.
 use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory};
@@ -9,7 +9,7 @@ use crate::render::advice;
 use isx_protocol::error::{Class, Code, Proof};
 
 /// The first line of each page.
-const MADE: &str = "<!-- Made from the code: ISX_UPDATE=1 cargo test --test reference -->\n";
+const MADE: &str = "<!-- Generated: ISX_UPDATE=1 cargo test --test offline reference -->\n";
 
 /// Every command of `isxctl` with its arguments, as Markdown.
 pub fn commands() -> String {
@@ -17,7 +17,7 @@ pub fn commands() -> String {
     root.build();
     let mut text = format!(
         "{MADE}# isxctl: every command\n\n\
-         Flags under [Global](#global) go with every command. Spans are `250ms`, `10s`, `5m`, `1h`, `30d`.\n\n## Contents\n\n"
+         The [global options](#global) apply to every command. A SPAN is a duration, such as `250ms`, `10s`, `5m`, `1h`, `30d`.\n\n## Contents\n\n"
     );
     let nouns: Vec<&Command> = root.get_subcommands().filter(|command| is_shown(command)).collect();
     for noun in &nouns {
@@ -79,7 +79,7 @@ fn arguments(text: &mut String, arguments: &[&Arg]) {
     if arguments.is_empty() {
         return;
     }
-    text.push_str("| Argument | Default | What it says |\n|---|---|---|\n");
+    text.push_str("| Argument | Default | Description |\n|---|---|---|\n");
     for arg in arguments {
         let value = arg.get_value_names().unwrap_or_default().join(" ");
         let takes = arg.get_action().takes_values();
@@ -136,16 +136,17 @@ fn escaped(text: &str) -> String {
 pub fn errors() -> String {
     let mut text = format!(
         "{MADE}# Error codes\n\n\
-         `isxctl explain ISX-1201` prints the same. The class says what can be done, the proof what \"not done\" rests on.\n\n\
+         `isxctl explain ISX-1201` prints an entry of this page. The class says what to do. The proof says whether the request \
+         may have taken effect.\n\n\
          | Class | What to do |\n|---|---|\n\
-         | retry | The same request, under the same id, may succeed in a moment. Programs that use the client library do it by themselves. |\n\
-         | refused | The same request would not fare better soon. |\n\
-         | unknown | It may have happened. Ask by the request id, or repeat with it. |\n\
-         | corrupt | Stored data failed its check; nothing wrong was returned. |\n\
-         | bug | isx broke a promise of its own. Please report it. |\n\n\
+         | retry | Retry with the same request id. The client library does this automatically. |\n\
+         | refused | Fix the cause first; an immediate retry fails again. |\n\
+         | unknown | Look up the request id, or retry with it. |\n\
+         | corrupt | Check `isxctl health`. Stored data failed its checksum and was not returned. |\n\
+         | bug | Report the internal error. |\n\n\
          | Proof | What is known |\n|---|---|\n\
-         | none | It may have been done, and may still be. |\n\
-         | this attempt | This attempt did nothing. An earlier one under the same id may have. |\n\
+         | none | The request may have taken effect, or may do so later. |\n\
+         | this attempt | This attempt changed nothing. An earlier one under the same id may have. |\n\
          | never | No attempt under this id has changed the entity, and none will, if the first was made within the last ten minutes. |\n"
     );
     let mut codes: Vec<Code> = Code::ALL.to_vec();
@@ -178,8 +179,8 @@ pub fn errors() -> String {
 pub fn findings() -> String {
     let mut text = format!(
         "{MADE}# Findings\n\n\
-         `isxctl health` lists what is wrong, the worst first, each with the command to go on with; `isxctl health CODE` prints what \
-         stands here. Codes stay. What to do step by step: [operations](../operations.md).\n"
+         `isxctl health` lists problems by severity, each with a next step. `isxctl health CODE` prints an entry \
+         of this page. Codes are stable. For procedures, see [operations](../operations.md).\n"
     );
     for (code, meaning) in advice::codes() {
         write!(text, "\n## {code}\n\n{}\n", escaped(meaning)).expect("a string takes all");

@@ -18,13 +18,13 @@ pub struct AuditArgs {
     /// Show the latest COUNT entries
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=AUDIT_KEPT as i64))]
     limit: u32,
-    /// Show only those of the last while
+    /// Show only entries newer than this
     #[arg(long, value_name = "SPAN", value_parser = span)]
     since: Option<Duration>,
-    /// Show only what this principal did
+    /// Show only requests by this principal
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
-    /// Show only what was refused, or may not have been done
+    /// Show only requests that were refused or whose outcome is unknown
     #[arg(long)]
     refused: bool,
 }

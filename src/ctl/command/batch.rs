@@ -27,16 +27,16 @@ use isx_protocol::schema::document::Document;
 /// What is written, and how.
 #[derive(Debug, Clone, Args)]
 pub struct BatchArgs {
-    /// JSON lines, - for standard input
+    /// File of JSON lines, or - for standard input
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// Writes in flight; those to one entity keep their order
+    /// Number of concurrent writes; writes to one entity stay in order
     #[arg(long, value_name = "COUNT", default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
     parallel: u32,
-    /// Begin nothing after the first item that fails; with --parallel 1 nothing behind it is sent
+    /// Start no more writes after a failure; with --parallel 1, no later line is sent
     #[arg(long)]
     stop_on_error: bool,
-    /// Begin at this line, counted from 1
+    /// Start at this line number, counting from 1
     #[arg(long, value_name = "LINE", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     resume_from: u64,
 }

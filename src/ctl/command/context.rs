@@ -17,50 +17,50 @@ use isx_client::{Client, ConnectOptions};
 /// Verbs on contexts.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ContextCommand {
-    /// All known clusters
+    /// List contexts
     List,
-    /// One of them, as commands use it
+    /// Show a context's connection settings
     Show {
-        /// Its name; that of --context or the current one if not given
+        /// Context name; defaults to --context or the current context
         name: Option<String>,
     },
-    /// Make one the current one
+    /// Set the current context
     Use {
-        /// Its name
+        /// Context name
         name: String,
     },
-    /// Add a cluster, once one of its nodes has answered
+    /// Add a context, after checking that a node responds
     #[command(
         before_help = "Example:\n  isxctl context add prod --endpoint 10.0.0.1:7401 --ca ca.pem --certificate ada.pem --key ada.key --protect"
     )]
     Add {
-        /// Its name
+        /// Context name
         name: String,
-        /// The cluster's certificate authority
+        /// CA certificate file
         #[arg(long, value_name = "FILE")]
         ca: PathBuf,
-        /// Your certificate
+        /// Client certificate file
         #[arg(long, value_name = "FILE")]
         certificate: PathBuf,
-        /// Your certificate's private key
+        /// Client private key file
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
-        /// Want the context's name typed wherever a command asks for consent
+        /// Require the context name at every confirmation prompt
         #[arg(long)]
         protect: bool,
     },
-    /// Write the addresses of the cluster's nodes anew, and whether it is protected
+    /// Update a context's node addresses and protection
     #[command(before_help = "Examples:\n  isxctl context refresh\n  isxctl context refresh prod --protect")]
     Refresh {
-        /// Its name; that of --context or the current one if not given
+        /// Context name; defaults to --context or the current context
         name: Option<String>,
-        /// Want the context's name typed wherever a command asks for consent; `--protect=false` ends that
+        /// Require the context name at every confirmation prompt; `--protect=false` turns this off
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         protect: Option<bool>,
     },
-    /// Remove one; the cluster and the files of your identity stay
+    /// Remove a context; the cluster and your certificate files are kept
     Rm {
-        /// Its name
+        /// Context name
         name: String,
     },
 }

@@ -18,19 +18,19 @@ use isx_protocol::events::{ClusterEvent, EVENTS_TOLD_MAX, EventFilter, EventKind
 /// Which events.
 #[derive(Debug, Clone, Args)]
 pub struct EventsArgs {
-    /// Only those of the last while
+    /// Show only entries newer than this
     #[arg(long, value_name = "SPAN", value_parser = span)]
     since: Option<Duration>,
-    /// Only those that name this node, shard, operation, principal, setting or code
+    /// Show only events about this node, shard, operation, principal, setting or code
     #[arg(long, value_name = "OBJECT")]
     about: Option<String>,
-    /// Only these kinds
+    /// Show only events of these kinds
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(EventKind::WORDS.map(|(_, word)| word)).map(kind_of))]
     kind: Vec<EventKind>,
-    /// The latest so many
+    /// Show the latest COUNT events
     #[arg(long, value_name = "COUNT", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=i64::from(EVENTS_TOLD_MAX)))]
     limit: u32,
-    /// Go on printing new ones, a line each, until interrupted
+    /// Stream new events until interrupted
     #[arg(long)]
     follow: bool,
 }

@@ -23,13 +23,13 @@ use isx_protocol::shard_map::ShardDescriptor;
 /// Which keys, and which time.
 #[derive(Debug, Clone, Args)]
 pub struct HeatArgs {
-    /// Over this time; nodes keep an hour, in memory
+    /// Time window; nodes keep one hour of samples in memory
     #[arg(long, value_name = "SPAN", value_parser = within(LAST), default_value = "1h")]
     last: Duration,
-    /// Only this service
+    /// Show only this service
     #[arg(long)]
     service: Option<String>,
-    /// Also draw it into this file
+    /// Also write the heat map to this SVG file
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
 }

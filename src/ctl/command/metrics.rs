@@ -16,12 +16,12 @@ use isx_protocol::shard_map::NodeInfo;
 /// Which figures.
 #[derive(Debug, Clone, Args)]
 pub struct MetricsArgs {
-    /// Ask this node only
+    /// Query only this node
     node: Option<String>,
-    /// Show only figures whose names have this part
+    /// Show only metrics whose names contain this text
     #[arg(long = "match", value_name = "PART")]
     part: Option<String>,
-    /// Print what one node tells Prometheus, as it is
+    /// Print one node's metrics in the Prometheus text format
     #[arg(long, requires = "node", conflicts_with = "part")]
     text: bool,
 }

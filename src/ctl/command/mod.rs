@@ -87,15 +87,19 @@ use user::UserCommand;
 
 use isx_protocol::id::RequestId;
 
-/// Shapes and watches an isx cluster, reads and writes its entities.
+/// Manage an isx cluster and its data.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "isxctl",
     version,
     max_term_width = 100,
-    before_help = "Examples:\n  isxctl dev up                                  a three-node cluster on this machine\n  \
+    before_help = "Examples:\n  isxctl dev up\n  \
                    isxctl campaign put c-1 --data '{\"name\":\"spring\"}'\n  isxctl status",
-    after_help = "`isxctl help exit-codes` and `isxctl help output` tell more; `isxctl explain ISX-1201` explains an error."
+    after_help = "Help topics:
+  isxctl help COMMAND     Options and examples for a command
+  isxctl help options     Global options, such as --context, --output and --dry-run
+  isxctl help output      Output formats, columns and filters
+  isxctl help exit-codes  Exit codes"
 )]
 pub struct Cli {
     /// What goes with every command.
@@ -180,226 +184,226 @@ fn named(matches: &ArgMatches) -> Option<RequestId> {
 /// Nouns.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Command {
-    /// How the cluster is, in ten lines; works with whatever nodes answer
+    /// Summarize the cluster's state, even without a quorum
     Status {
-        /// End with 11 when health is WARN, with 12 when it is CRITICAL
+        /// Exit with 11 if health is WARN, or 12 if it is CRITICAL
         #[arg(long)]
         exit_code: bool,
     },
-    /// What is wrong with the cluster, finding by finding, and what to do about each
+    /// List health problems and how to fix them
     #[command(before_help = "Examples:\n  isxctl health\n  isxctl health --mute NODE_DOWN --for 4h")]
     Health(health::HealthArgs),
-    /// Why something waits: a chain of causes that ends in a person, a node, a rule or a resource
+    /// Trace why something is waiting, down to the root cause
     #[command(
         before_help = "Examples:\n  isxctl why n2\n  isxctl why campaign/c-1\n  isxctl why campaign/c-1 profile/p-2\n  isxctl why op-1002"
     )]
     Why(why::WhyArgs),
-    /// What happened, when, and on whose order
+    /// List cluster events and who caused them
     #[command(
         before_help = "Examples:\n  isxctl events --since 1h --about n2\n  isxctl events --kind setting,refusal --follow"
     )]
     Events(events::EventsArgs),
-    /// Examine the machines and the network: clocks, buffers, disks, certificates
+    /// Check each node's clock, network, disk and certificates
     #[command(before_help = "Examples:\n  isxctl doctor\n  isxctl doctor --node n2 --bundle isx.tar")]
     Doctor(doctor::DoctorArgs),
-    /// The busiest nodes, shards or entities, or the oldest messages; live on a terminal
+    /// Show the busiest nodes, shards or entities, or the oldest messages
     #[command(before_help = "Examples:\n  isxctl top\n  isxctl top entities --by bytes --last 5m")]
     Top(top::TopArgs),
-    /// A heat map of key ranges over time
+    /// Show a heat map of load by key range over time
     #[command(before_help = "Examples:\n  isxctl heat\n  isxctl heat --service campaign --last 10m --svg heat.svg")]
     Heat(heat::HeatArgs),
-    /// Slow requests, and where their time went
+    /// List slow requests with a latency breakdown
     #[command(
         before_help = "Examples:\n  isxctl slow\n  isxctl slow --since 1h --min 200ms",
-        after_help = "Columns, as the NODE that the caller asked measures them:
-  QUEUE  behind other requests
-  RAFT   for other nodes: a majority, an election, or the leader that it was forwarded to
-  DISK   for the node's own log
-  APPLY  the round that applied and answered it"
+        after_help = "Columns, measured on the NODE that received the request:
+  QUEUE  waiting behind other requests
+  RAFT   waiting for a quorum, an election, or the leader it was forwarded to
+  DISK   waiting for the node's own log
+  APPLY  applying the request and responding"
     )]
     Slow(slow::SlowArgs),
-    /// Campaigns
+    /// Read and write campaigns (short for `entity campaign`)
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl campaign put c-1 --data '{\"name\":\"spring\"}'\n  isxctl campaign list --prefix c- --fields name"
     )]
     Campaign(EntityCommand),
-    /// Profiles
+    /// Read and write profiles (short for `entity profile`)
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl profile put p-1 --data '{\"name\":\"ana\"}'\n  isxctl profile list --prefix p- --fields name"
     )]
     Profile(EntityCommand),
-    /// Entities of any service
+    /// Read and write entities of any service
     #[command(before_help = "Examples:\n  isxctl entity campaign get c-1\n  isxctl entity profile list --prefix p-")]
     Entity {
-        /// The service
+        /// Service name
         service: String,
         /// What to do with its entities.
         #[command(subcommand)]
         command: EntityCommand,
     },
-    /// Many writes from a file, each with its own outcome
+    /// Run independent writes from a file
     #[command(
         before_help = "Examples:\n  isxctl batch -f writes.jsonl\n  isxctl batch -f writes.jsonl --stop-on-error --resume-from 120",
         after_help = "A line is {\"op\":\"put\",\"service\":\"campaign\",\"key\":\"c-1\",\"document\":{...}}. op is put, post, patch or \
-                      delete. A line may have ifVersion or ifAbsent, and a requestId, with which it has one effect however often the file \
-                      is run. A file with a wrong line changes nothing."
+                      delete. Optional members are ifVersion, ifAbsent and requestId, which makes a retry of the line \
+                      safe. If any line is malformed, nothing is written."
     )]
     Batch(batch::BatchArgs),
-    /// What entities have with one another
+    /// Inspect and manage messages and reservations
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl activity list --state pending --older-than 10s\n  isxctl activity show campaign/c-1 profile/p-1\n  isxctl activity reserve profile/p-1 campaign/c-1 --resource budget --amount 50"
     )]
     Activity(ActivityCommand),
-    /// Who did what from where: orders, joins, certificates, and what was refused
+    /// Show the audit log of admin actions and refused requests
     #[command(before_help = "Examples:\n  isxctl audit\n  isxctl audit --refused --limit 20")]
     Audit(AuditArgs),
-    /// What nodes measure: requests, disks, shards, messages
+    /// Show node metrics
     #[command(before_help = "Examples:\n  isxctl metrics --match requests\n  isxctl metrics n1 --text")]
     Metrics(MetricsArgs),
     /// Print a login link to the web console
     #[command(before_help = "Examples:\n  isxctl console\n  isxctl console n2")]
     Console {
-        /// The node that serves it; the first that answers if not given
+        /// Node that serves the console; defaults to the first that responds
         node: Option<String>,
     },
-    /// Clients in other languages
+    /// Generate a Python or TypeScript client
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl client generate --lang typescript > isx.ts"
     )]
     Client(ClientCommand),
-    /// What became of a write
+    /// Look up the outcome of a write by its request id
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl request show r-77ab...\n  isxctl request show r-77ab... --of campaign/c-1"
     )]
     Request(RequestCommand),
-    /// Nodes
+    /// Inspect, add, drain and remove nodes
     #[command(subcommand, before_help = "Examples:\n  isxctl node list\n  isxctl node show n2")]
     Node(NodeCommand),
-    /// Key ranges and their copies
+    /// Inspect, split, merge and move shards
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl shard list --problem\n  isxctl shard split s-2 --into 3 --dry-run"
     )]
     Shard(ShardCommand),
-    /// Copies of shards, for experts
+    /// Add, promote or remove individual replicas (advanced)
     #[command(subcommand)]
     Replica(ReplicaCommand),
-    /// Long operations: drains, moves, merges, healing
+    /// Monitor and control long-running operations
     #[command(subcommand)]
     Op(OpCommand),
-    /// Spreading copies and leaderships evenly
+    /// Balance replicas and leaders across nodes
     #[command(subcommand)]
     Rebalance(RebalanceCommand),
-    /// Plans in files: shown, checked, applied
+    /// Review and apply saved plans
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl node drain n3 --for leave --plan-out drain.plan\n  isxctl plan apply drain.plan"
     )]
     Plan(PlanCommand),
-    /// Where copies and leaders should be
+    /// Manage placement rules for replicas and leaders
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl rule list\n  isxctl rule set campaign --zones 2"
     )]
     Rule(RuleCommand),
-    /// How requests find their shard
+    /// Show or change request routing settings
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl router show\n  isxctl router set --hops 5"
     )]
     Router(RouterCommand),
-    /// What entities look like and what they do to each other
+    /// Validate, apply and inspect schemas
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl schema check -f campaign.toml -f profile.toml\n  isxctl schema apply -f campaign.toml -f profile.toml"
     )]
     Schema(SchemaCommand),
-    /// Finding entities by a field
+    /// Manage secondary indexes
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl index list\n  isxctl campaign list --where channel=tv\n  isxctl index verify campaign.by-channel"
     )]
     Index(IndexCommand),
-    /// Services
+    /// Create, configure and drop services (collections of entities)
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl service list\n  isxctl service list -o json"
     )]
     Service(ServiceCommand),
-    /// New clusters
+    /// Create a cluster, or show and change its settings
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl cluster init --name prod --nodes n1=10.0.0.1:7401@a,n2=10.0.0.2:7401@b,n3=10.0.0.3:7401@c --out ./prod\n  isxctl cluster init --name one --nodes n1=127.0.0.1:7401 --out ./one"
     )]
     Cluster(ClusterCommand),
-    /// Settings of the cluster and of its nodes
+    /// Inspect cluster and node settings, and change live ones
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl config show\n  isxctl config set heal-after=10m\n  isxctl config explain runtime.memory"
     )]
     Config(config::ConfigCommand),
-    /// Tokens for hosts that join, and for HTTP
+    /// Manage join tokens and HTTP bearer tokens
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl token create --name n4 --out join-line\n  isxctl token create --ttl 10m --uses 3 --zone b\n  isxctl token list"
     )]
     Token(TokenCommand),
-    /// Certificates: in use, new ones, renewal
+    /// Inspect, issue and renew certificates
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl cert status\n  isxctl cert issue ada --out ./ada\n  isxctl cert renew --if-due"
     )]
     Cert(CertCommand),
-    /// Principals with a role
+    /// Manage users and their roles
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl user create ada --role viewer\n  isxctl user list"
     )]
     User(UserCommand),
-    /// A cluster on this machine, for development
+    /// Run a local development cluster
     #[command(subcommand, before_help = "Examples:\n  isxctl dev up\n  isxctl dev kill n2")]
     Dev(DevCommand),
-    /// A guided run on a cluster of its own: split, join, drain, kill, heal, and the proof that nothing was lost
+    /// Run a guided demo: split, join, drain and kill under load
     Demo,
-    /// Known clusters
+    /// Manage saved cluster connections
     #[command(
         subcommand,
         before_help = "Examples:\n  isxctl context list\n  isxctl context use prod"
     )]
     Context(ContextCommand),
-    /// Load against the cluster, measured
+    /// Benchmark throughput and latency
     Bench(BenchArgs),
-    /// What would happen to your cluster, or to a made-up one of any size; changes nothing
+    /// Predict the effect of losing, draining or adding nodes
     #[command(
         before_help = "Examples:\n  isxctl simulate --lose n3\n  isxctl simulate --add 2@c --load x2\n  isxctl simulate --nodes 100 --shards 50000 --lose n3,n5"
     )]
     Simulate(SimulateArgs),
-    /// What an error's code means, offline
+    /// Explain an error code
     Explain {
-        /// Such as ISX-1201
+        /// Error code, such as ISX-1201
         code: String,
     },
-    /// Completions for a shell, with the names of your nodes, shards and services
+    /// Print a shell completion script
     #[command(before_help = "Example:\n  isxctl completion bash > ~/.local/share/bash-completion/completions/isxctl")]
     Completion {
-        /// The shell
+        /// Shell to generate the script for
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
-    /// Write manual pages
+    /// Generate man pages
     Man {
-        /// The directory that they go to
+        /// Output directory
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
-    /// Version of this program, and with --all of every node
+    /// Print the version of isxctl, or of every node
     Version {
-        /// Ask the nodes too
+        /// Include the version of every node
         #[arg(long)]
         all: bool,
     },

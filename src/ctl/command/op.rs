@@ -20,59 +20,59 @@ use isx_protocol::op::{Goal, OpAction, OpState};
 /// Verbs on operations.
 #[derive(Debug, Clone, Subcommand)]
 pub enum OpCommand {
-    /// Operations under way
+    /// List operations in progress
     List {
-        /// Those that are over too
+        /// Include finished operations
         #[arg(long)]
         all: bool,
     },
-    /// One operation: steps, progress, what stands in the way
+    /// Show an operation's steps, progress and blockers
     Show {
-        /// The operation
+        /// Operation id
         op: OpId,
     },
-    /// Watch it until it is over
+    /// Show an operation's progress until it finishes
     Watch {
-        /// The operation
+        /// Operation id
         op: OpId,
-        /// Stop watching after this long, with exit 8
+        /// Stop watching after this long and exit with 8
         #[arg(long, value_parser = span_of, value_name = "SPAN")]
         wait_for: Option<Duration>,
     },
-    /// Wait until it is over, without showing how it goes
+    /// Wait for an operation to finish, without showing progress
     Wait {
-        /// The operation
+        /// Operation id
         op: OpId,
-        /// Stop waiting after this long, with exit 8
+        /// Stop waiting after this long and exit with 8
         #[arg(long, value_parser = span_of, value_name = "SPAN")]
         wait_for: Option<Duration>,
     },
-    /// Begin nothing new until `resume`
+    /// Pause an operation; no new steps start until `resume`
     Pause {
-        /// The operation
+        /// Operation id
         op: OpId,
     },
-    /// Go on
+    /// Resume an operation after a pause
     Resume {
-        /// The operation
+        /// Operation id
         op: OpId,
     },
-    /// Change how fast copies are made
+    /// Change an operation's rate limit for replica moves
     Pace {
-        /// The operation
+        /// Operation id
         op: OpId,
-        /// How fast
+        /// New rate limit
         #[arg(value_enum)]
         pace: PaceArg,
     },
-    /// Give it up; half done steps are finished or taken back
+    /// Cancel an operation; steps in progress are completed or rolled back
     Cancel {
-        /// The operation
+        /// Operation id
         op: OpId,
     },
-    /// Start the operation that takes this one back
+    /// Start the inverse of an operation
     Undo {
-        /// The operation
+        /// Operation id
         op: OpId,
         #[command(flatten)]
         start: OpStart,

@@ -19,29 +19,29 @@ use isx_protocol::operator::PlanView;
 /// Verbs on plan files.
 #[derive(Debug, Clone, Subcommand)]
 pub enum PlanCommand {
-    /// What a plan file says; asks no cluster
+    /// Show a plan file, offline
     Show {
-        /// The file, as written by --plan-out
+        /// Plan file written by --plan-out
         file: PathBuf,
     },
-    /// Whether it can still be applied, and what has changed if not
+    /// Check that a plan still applies, and show what changed if not
     Check {
-        /// The file, as written by --plan-out
+        /// Plan file written by --plan-out
         file: PathBuf,
     },
-    /// What the same plan would be if it were made now
+    /// Compare a saved plan with one computed now
     Diff {
-        /// The file, as written by --plan-out
+        /// Plan file written by --plan-out
         file: PathBuf,
     },
-    /// Do what it says, if the cluster is as it was when the plan was made
+    /// Apply a plan, unless the cluster has changed since it was saved
     Apply {
-        /// The file, as written by --plan-out
+        /// Plan file written by --plan-out
         file: PathBuf,
-        /// Start it and return at once
+        /// Start the operation and return immediately
         #[arg(long)]
         no_wait: bool,
-        /// Stop watching after this long, with exit 8; the operation goes on
+        /// Stop watching after this long and exit with 8; the operation continues
         #[arg(long, value_parser = args::span, value_name = "SPAN")]
         wait_for: Option<std::time::Duration>,
     },

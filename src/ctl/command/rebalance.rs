@@ -18,29 +18,29 @@ use isx_protocol::op::{Goal, OpAction};
 /// Verbs on rebalancing.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RebalanceCommand {
-    /// What would be moved, and how the spread would change
+    /// Preview the moves and the resulting balance
     Plan {
-        /// End with 20 when there is something to do
+        /// Exit with 20 if the plan contains changes
         #[arg(long)]
         exit_code: bool,
-        /// Write the plan to this file; `isxctl plan apply FILE` carries it out
+        /// Save the plan to this file for `isxctl plan apply`
         #[arg(long, value_name = "FILE")]
         plan_out: Option<PathBuf>,
     },
-    /// Spread copies and leaderships evenly
+    /// Start balancing replicas and leaders across nodes
     Start {
         #[command(flatten)]
         start: OpStart,
     },
-    /// Begin nothing new until `resume`
+    /// Pause rebalancing; no new steps start until `resume`
     Pause,
-    /// Go on
+    /// Resume rebalancing after a pause
     Resume,
-    /// End it where it is
+    /// Stop rebalancing; completed moves are kept
     Stop,
-    /// Spread without being asked
+    /// Enable or disable automatic rebalancing
     Auto {
-        /// On, off, or how it is
+        /// Automatic rebalancing mode
         #[arg(value_enum)]
         switch: Switch,
     },

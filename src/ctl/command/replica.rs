@@ -18,35 +18,35 @@ use isx_protocol::shard_map::ShardDescriptor;
 /// Verbs on copies, for experts.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ReplicaCommand {
-    /// Give a shard one more copy
+    /// Add a replica to a shard
     #[command(
         after_help = "isx removes replicas beyond the shard's set number after the cooldown. For a lasting change, use `isxctl shard move` or `isxctl shard set-replicas`."
     )]
     Add {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// Where
+        /// Node for the replica
         #[arg(long, value_name = "NODE")]
         on: String,
         #[command(flatten)]
         start: OpStart,
     },
-    /// Make a learner a voter as soon as it has caught up: resumes its operation at the fast pace, and watches it
+    /// Speed up a learner's promotion to voter by resuming its operation at the fast pace
     #[command(
-        after_help = "Learners are promoted by the operation that adds them. One that is behind never is: a majority would wait for it."
+        after_help = "The operation that adds a learner also promotes it, but only after it has caught up: a lagging voter would delay commits."
     )]
     Promote {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// Where the learner is
+        /// Node that holds the learner
         #[arg(long, value_name = "NODE")]
         on: String,
     },
-    /// Take a copy away
+    /// Remove a replica from a shard
     Remove {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// Where
+        /// Node for the replica
         #[arg(long, value_name = "NODE")]
         from: String,
         #[command(flatten)]

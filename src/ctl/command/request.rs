@@ -12,12 +12,11 @@ use isx_protocol::id::RequestId;
 /// Verbs on requests.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RequestCommand {
-    /// Committed, refused, or not known
+    /// Show whether a write was committed or refused, or is unknown
     Show {
-        /// The request id, as printed by the write
+        /// Request id printed by the write
         id: RequestId,
-        /// The entity that was written, as SERVICE/KEY, or only SERVICE for a post; not needed on the machine and
-        /// account that wrote it
+        /// Entity that was written, as SERVICE/KEY, or SERVICE for a post; optional on the machine and account that sent the write
         #[arg(long, value_name = "SERVICE/KEY")]
         of: Option<String>,
     },

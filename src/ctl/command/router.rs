@@ -16,13 +16,13 @@ use isx_protocol::units::{MAP_REFRESH, ROUTER_RETRY};
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = true)]
 pub struct RouterArgs {
-    /// Hand a request on from node to node this often at most
+    /// Maximum number of times a request is forwarded between nodes
     #[arg(long, value_name = "COUNT")]
     hops: Option<u8>,
-    /// Ask for a map that is older than this anew where it is used
+    /// Refresh a cached shard map on use once it is older than this
     #[arg(long, value_parser = within(MAP_REFRESH), value_name = "SPAN")]
     map_refresh: Option<Duration>,
-    /// Wait this long before a request is repeated, and twice as long each time
+    /// Initial retry delay; it doubles with each attempt
     #[arg(long, value_parser = within(ROUTER_RETRY), value_name = "SPAN")]
     retry: Option<Duration>,
 }
@@ -30,9 +30,9 @@ pub struct RouterArgs {
 /// Verbs on the router.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RouterCommand {
-    /// How every node and client routes requests
+    /// Show routing settings
     Show,
-    /// Change it; every node and client follows within seconds
+    /// Change routing settings; nodes and clients apply them within seconds
     Set(RouterArgs),
 }
 

@@ -18,9 +18,9 @@ use isx_protocol::shard_map::MapView;
 /// Verbs on rules.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RuleCommand {
-    /// All rules: those that were set, and those that come from the services
+    /// List placement rules, including those derived from service settings
     List,
-    /// Set a rule, or change some of what one says
+    /// Create or update a placement rule
     #[command(
         before_help = "Examples:\n  isxctl rule set campaign --zones 2\n  isxctl rule set eu --service campaign --prefix eu- --leader-zone eu-1"
     )]
@@ -28,22 +28,22 @@ pub enum RuleCommand {
         /// What it says.
         #[command(flatten)]
         rule: RuleArgs,
-        /// Although it can't be met as the cluster is
+        /// Save the rule even if the cluster cannot satisfy it now
         #[arg(long)]
         even_if_unmet: bool,
-        /// Check and show, change nothing
+        /// Show what would change, without changing it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Whether a rule could be met, and what it would mean; changes nothing
+    /// Check whether a rule can be satisfied and preview its effect
     Check {
         /// What it says.
         #[command(flatten)]
         rule: RuleArgs,
     },
-    /// Remove a rule; what a service says holds again
+    /// Remove a rule; the service's own settings apply again
     Rm {
-        /// Its name
+        /// Rule name
         name: String,
     },
 }
@@ -51,21 +51,21 @@ pub enum RuleCommand {
 /// What a rule says.
 #[derive(Debug, Clone, Args)]
 pub struct RuleArgs {
-    /// Its name; a service's name stands for the service too
+    /// Rule name; a rule named after a service applies to that service
     name: String,
-    /// Only shards of this service
+    /// Apply only to shards of this service
     #[arg(long, value_name = "SERVICE")]
     service: Option<String>,
-    /// Only shards within this prefix of the service's keys
+    /// Apply only to shards within this key prefix
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
-    /// Copies of each shard; as the service says where no rule does
+    /// Replicas per shard; defaults to the service's setting
     #[arg(long, value_name = "COUNT")]
     copies: Option<u32>,
-    /// Copies are in at least this many zones
+    /// Minimum number of zones that a shard's replicas span
     #[arg(long, value_name = "COUNT")]
     zones: Option<u32>,
-    /// Leaders are in this zone where they can be; empty: anywhere
+    /// Preferred zone for leaders; empty for no preference
     #[arg(long, value_name = "ZONE")]
     leader_zone: Option<String>,
 }

@@ -29,36 +29,36 @@ use isx_protocol::schema::{Document, Schema, diff, index};
 /// Verbs on schemas.
 #[derive(Debug, Clone, Subcommand)]
 pub enum SchemaCommand {
-    /// Whether schemas are ones, and fit together; asks no cluster
+    /// Validate schema files and the references between them, offline
     Check {
         /// The schemas.
         #[command(flatten)]
         files: Files,
-        /// Together with those of the cluster
+        /// Also check against the cluster's schemas
         #[arg(long)]
         with_cluster: bool,
     },
-    /// What would change, and what of it breaks
+    /// Compare schema files with the cluster's and list breaking changes
     Diff {
         /// The schemas.
         #[command(flatten)]
         files: Files,
     },
-    /// Put new versions into effect, all or none
+    /// Apply new schema versions atomically
     Apply(ApplyArgs),
-    /// A schema as it was written
+    /// Print a schema's source
     Show {
-        /// The service
+        /// Service name
         service: String,
-        /// This version instead of the newest
+        /// Show this version instead of the latest
         #[arg(long, value_name = "V")]
         version: Option<u64>,
     },
-    /// Services and the versions of their schemas
+    /// List services and their schema versions
     List,
-    /// The versions of a service's schema
+    /// List the versions of a service's schema
     History {
-        /// The service
+        /// Service name
         service: String,
     },
 }
@@ -66,7 +66,7 @@ pub enum SchemaCommand {
 /// Schemas in files.
 #[derive(Debug, Clone, Args)]
 pub struct Files {
-    /// A schema, - for standard input (repeat: they are checked together)
+    /// Schema file, or - for standard input (repeatable; files are checked together)
     #[arg(short, long = "file", required = true, value_name = "FILE")]
     file: Vec<PathBuf>,
 }
@@ -77,19 +77,19 @@ pub struct ApplyArgs {
     /// The schemas.
     #[command(flatten)]
     files: Files,
-    /// Only if the one schema is at this version; 0: there is none
+    /// Fail unless the schema is at this version (one file only); 0 means no schema yet
     #[arg(long, value_name = "V")]
     if_version: Option<u64>,
-    /// Look at this many documents of a service whose schema may break them; 0: at none
+    /// Number of existing documents to test against a breaking change; 0 skips the test
     #[arg(long, default_value_t = 1_000, value_name = "N")]
     sample: u32,
-    /// Also what may make existing documents unacceptable
+    /// Allow changes that may invalidate existing documents
     #[arg(long)]
     allow_breaking: bool,
-    /// Check and show, change nothing
+    /// Show what would change, without changing it
     #[arg(long)]
     dry_run: bool,
-    /// Why, for those who ask later
+    /// Reason to record with the change
     #[arg(long, default_value = "", value_name = "TEXT")]
     because: String,
 }

@@ -19,13 +19,13 @@ use isx_protocol::waits::Object;
 /// Which requests.
 #[derive(Debug, Clone, Args)]
 pub struct SlowArgs {
-    /// Only those of the last while
+    /// Show only entries newer than this
     #[arg(long, value_name = "SPAN", value_parser = span, default_value = "10m")]
     since: Duration,
-    /// Only those that took this long; nodes keep none below 20ms
+    /// Show only requests at least this slow; nodes record none below 20ms
     #[arg(long, value_name = "SPAN", value_parser = within(SpanRange::new(SLOW_MS, ANY.most_ms)), default_value = "50ms")]
     min: Duration,
-    /// The slowest so many
+    /// Show this many of the slowest requests
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }

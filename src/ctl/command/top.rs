@@ -21,29 +21,29 @@ use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
 /// What is ranked, and by what.
 #[derive(Debug, Clone, Args)]
 pub struct TopArgs {
-    /// What is ranked
+    /// What to rank
     #[arg(value_enum, default_value = "nodes")]
     what: What,
-    /// The greatest of this comes first; lag for messages, else qps, if not given
+    /// Metric to rank by; defaults to lag for messages and qps otherwise
     #[arg(long, value_enum)]
     by: Option<By>,
-    /// Over this time
+    /// Time window
     #[arg(long, value_name = "SPAN", value_parser = within(LAST), default_value = "30s")]
     last: Duration,
-    /// At most this many
+    /// Maximum number of rows
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum What {
-    /// By the requests that callers send them
+    /// Nodes, by client requests received
     Nodes,
-    /// By the requests for their keys
+    /// Shards, by requests for their keys
     Shards,
-    /// Estimated from a sample
+    /// Entities, estimated from a sample
     Entities,
-    /// Sending shards, by their oldest message that is not applied
+    /// Sending shards, by their oldest pending message
     Messages,
 }
 
@@ -53,9 +53,9 @@ enum By {
     Qps,
     /// Bytes per second
     Bytes,
-    /// The mean time of a request
+    /// Mean request latency
     Latency,
-    /// Entries that a copy is behind; the age of a message
+    /// Replication lag in log entries, or message age
     Lag,
 }
 

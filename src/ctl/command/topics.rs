@@ -31,40 +31,46 @@ pub(crate) const EXIT_CODES: &str = "\x20  0  done, or nothing to do
   15  throttled; slow down
   16  resource exhausted: disk
   17  document, request or configuration invalid
+  20  changes are planned (`rebalance plan --exit-code`)
  130  interrupted
 
 `isxctl explain ISX-1201` names the exit code of one error.
 ";
 
 const OUTPUT: &str = "\
-Data goes to standard output, words and errors to standard error.
+Data goes to standard output. Progress, notes and errors go to standard error.
 
-  -o table   for people (default)        -o plain   a line per item, tabs, plain numbers, no headings
-  -o wide    with all columns            -o name    names only, a line each
-  -o json    one document                -o jsonl   a line of JSON per item
-  -o yaml    the same document as YAML
+Formats:
+  -o table   aligned table (default)
+  -o wide    table with all columns
+  -o json    one JSON document
+  -o jsonl   one line of JSON per item
+  -o yaml    the JSON document as YAML
+  -o plain   tab-separated values with raw numbers and no header
+  -o name    names only, one per line
 
-What is no list is with -o plain a line for each value, its path before it: `tolerance.nodes<TAB>1`. In plain output `-` is no value,
-`\"\"` an empty text, and escapes are those of JSON: `\\t`, `\\n`, `\\\\`, `\\u001b`.
+For a single object, -o plain prints a path and a value per line: `tolerance.nodes<TAB>1`.
+It prints `-` for no value and `\"\"` for an empty string, and uses JSON escapes such as `\\t`.
 
-Lists are shaped by their columns, in every format; --columns concerns table, wide and plain:
+--sort and --filter apply to lists in every format; --columns applies to table, wide and plain:
 
   isxctl shard list --columns SHARD,LEADER,SIZE --sort -SIZE
   isxctl shard list --filter SERVICE=campaign --filter LEADER!=n1 -o name
   isxctl campaign list --fields name --filter NAME~spring
 
-Columns go by heading or by JSON field; sorting uses the value behind the cell, not its rounded text.
-A document's field whose name the entity has, too, is `.version`. On a terminal too narrow for a table, columns at its
-right end are left out and named; long lists go through $PAGER (less -FRX) unless there is --no-pager.
-JSON documents name their `schema` (docs/reference/schemas), when they are from (`asOf`), who answered (`answeredBy`) and who did not (`missing`).
-Errors with -o json are JSON too, on standard error:
+Name a column by its header or JSON member. Sorting uses exact values, not rounded ones.
+If a document field has the name of a built-in column, prefix it with a dot: `.version`.
+A table omits the rightmost columns that do not fit the terminal, and names them.
+Long lists go through $PAGER (default: less -FRX) unless you pass --no-pager.
+
+JSON documents include their `schema` (see docs/reference/schemas), a timestamp (`asOf`),
+and the nodes that responded (`answeredBy`) or did not (`missing`).
+With -o json, errors are JSON too; `committed` is yes, no or unknown:
 {\"schema\":\"isx.error/1\",\"code\":\"ISX-1201\",\"exit\":4,\"message\":...,\"causes\":[],\"committed\":\"no\",\"next\":[...]}
-`committed` is yes, no or unknown.
 
---units, --time and --color concern tables only: programs always get bytes, RFC 3339 in UTC, and no colours.
--q drops remarks and progress; -v says which nodes were asked, and the time taken.
-
---watch[=2s] looks again and again: in place on a terminal, a line of JSON each time elsewhere.
+--units, --time and --color affect only tables. Other formats use bytes and RFC 3339 in UTC.
+-q hides notes and progress. -v prints the nodes contacted and the time taken.
+--watch[=2s] refreshes in place on a terminal, and otherwise prints a line of JSON each time.
 ";
 
 #[cfg(test)]
@@ -81,7 +87,11 @@ mod tests {
             .lines()
             .filter_map(|line| line.split_whitespace().next()?.parse().ok())
             .collect();
-        assert!((exit::OK..=exit::INVALID).chain([exit::INTERRUPTED]).eq(told));
+        assert!(
+            (exit::OK..=exit::INVALID)
+                .chain([exit::CHANGES, exit::INTERRUPTED])
+                .eq(told)
+        );
         let page = include_str!("../../../docs/cli.md");
         assert!(
             page.contains(EXIT_CODES.split("\n\n").next().unwrap_or_default()),

@@ -17,20 +17,20 @@ use isx_protocol::user::User;
 /// Verbs on users.
 #[derive(Debug, Clone, Subcommand)]
 pub enum UserCommand {
-    /// Make a principal with a role; isxctl cert issue makes its certificates
+    /// Create a user with a role; `isxctl cert issue` issues its certificates
     Create {
-        /// 1 to 40 of a-z, 0-9 and -; a name is never given twice
+        /// User name: 1 to 40 characters from a-z, 0-9 and -; names cannot be reused
         name: String,
-        /// The most that its certificates allow
+        /// Highest role that the user's certificates grant
         #[arg(long, value_enum)]
         role: UserRole,
     },
-    /// All users
+    /// List users
     List,
-    /// No new certificates for this name, for good; those that there are end by themselves
+    /// Remove a user permanently; existing certificates stay valid until they expire
     #[command(before_help = "Example:\n  isxctl user remove ada --confirm ada")]
     Remove {
-        /// The name
+        /// User name
         name: String,
     },
 }
@@ -38,11 +38,11 @@ pub enum UserCommand {
 /// What a user may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum UserRole {
-    /// Read
+    /// Read entities and cluster state
     Viewer,
-    /// Write entities
+    /// Also write entities
     Writer,
-    /// Change the cluster
+    /// Also change the cluster
     Admin,
 }
 

@@ -16,28 +16,28 @@ use isx_protocol::units::{PROTECT_P99, SpanRange};
 /// How an operation is started.
 #[derive(Debug, Clone, Default, Args)]
 pub struct OpStart {
-    /// Check and show what would be done, change nothing
+    /// Show the plan without running it
     #[arg(long)]
     pub dry_run: bool,
-    /// Write the plan to this file instead of carrying it out; `isxctl plan apply FILE` does
+    /// Save the plan to this file for `isxctl plan apply` instead of running it
     #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
     pub plan_out: Option<PathBuf>,
-    /// Start it and return at once
+    /// Start the operation and return immediately
     #[arg(long, overrides_with = "wait")]
     pub no_wait: bool,
-    /// Watch it until it is over; the default, and the end of an earlier --no-wait
+    /// Wait for the operation to finish (default); overrides an earlier --no-wait
     #[arg(long, overrides_with = "no_wait")]
     pub wait: bool,
-    /// How fast copies are made
+    /// Rate limit for replica moves
     #[arg(long, value_enum)]
     pub pace: Option<PaceArg>,
-    /// Slow copies down while writes take longer, such as p99=15ms
+    /// Throttle replica moves while write latency exceeds this, such as p99=15ms
     #[arg(long, value_parser = protect_of, value_name = "p99=SPAN")]
     pub protect: Option<Protect>,
-    /// Why, for those who ask later
+    /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub because: String,
-    /// Stop watching after this long, with exit 8; the operation goes on
+    /// Stop watching after this long and exit with 8; the operation continues
     #[arg(long, value_parser = span_of, value_name = "SPAN")]
     pub wait_for: Option<Duration>,
 }
@@ -64,11 +64,11 @@ impl OpStart {
 /// See [`Pace`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PaceArg {
-    /// Hardly felt
+    /// 8 MiB/s per node
     Gentle,
-    /// The usual one
+    /// 32 MiB/s per node
     Normal,
-    /// Gets done
+    /// 128 MiB/s per node
     Fast,
 }
 

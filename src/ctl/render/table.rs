@@ -14,20 +14,20 @@ use isx_protocol::schema::document::text;
 /// How data is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// For people
+    /// Aligned table
     #[default]
     Table,
-    /// For people with wide terminals: all columns
+    /// Table with all columns
     Wide,
     /// One JSON document
     Json,
-    /// One JSON document per line and item
+    /// One line of JSON per item
     Jsonl,
     /// The JSON document as YAML
     Yaml,
-    /// One line per item, columns separated by tabs, plain numbers, no header
+    /// Tab-separated values with raw numbers and no header
     Plain,
-    /// Only the names, one per line
+    /// Names only, one per line
     Name,
 }
 

@@ -11,7 +11,7 @@ pub enum Units {
     Binary,
     /// kB, MB, GB
     Decimal,
-    /// Not rounded
+    /// Exact number of bytes
     Bytes,
 }
 
@@ -21,7 +21,7 @@ pub enum Times {
     /// RFC 3339 in UTC
     #[default]
     Utc,
-    /// How long ago
+    /// Time elapsed
     Relative,
     /// Seconds since 1970
     Unix,

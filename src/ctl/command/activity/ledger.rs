@@ -20,11 +20,11 @@ use isx_protocol::tentative::{LEDGER_ITEMS_MAX, LedgerItem, LedgerPage, LedgerPo
 /// What makes a line of the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum By {
-    /// Each holder and resource
+    /// One row per holder and resource
     Holder,
-    /// Each service that holds
+    /// One row per holding service
     Service,
-    /// How long it has been set aside
+    /// One row per age range
     Age,
 }
 

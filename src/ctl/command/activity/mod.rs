@@ -43,41 +43,41 @@ pub enum ActivityCommand {
 /// Verbs on messages between entities.
 #[derive(Debug, Clone, Subcommand)]
 pub enum MessageCommand {
-    /// Who sends to whom, and how it stands
+    /// List sender and receiver pairs and their delivery state
     #[command(
         before_help = "Examples:\n  isxctl activity list --state pending --older-than 10s\n  isxctl activity list --of campaign/c-1 --with profile"
     )]
     List {
-        /// Only what this one sends: SERVICE/KEY, or a whole SERVICE
+        /// Filter by sender: SERVICE/KEY or SERVICE
         #[arg(long, value_name = "SENDER")]
         of: Option<Side>,
-        /// Only what this one is sent: SERVICE/KEY, or a whole SERVICE
+        /// Filter by receiver: SERVICE/KEY or SERVICE
         #[arg(long, value_name = "RECEIVER")]
         with: Option<Side>,
-        /// Only pairs in one of these states
+        /// Show only pairs in these states
         #[arg(long, value_enum, value_delimiter = ',', value_name = "STATE,STATE")]
         state: Vec<Standing>,
-        /// The same as --state parked
+        /// Short for --state parked
         #[arg(long, conflicts_with = "state")]
         parked: bool,
-        /// Only pairs whose oldest message has waited, or was refused and parked, for so long
+        /// Show only pairs whose oldest pending or parked message is at least this old
         #[arg(long, value_parser = span, value_name = "SPAN")]
         older_than: Option<Duration>,
-        /// At most this many
+        /// Maximum number of rows
         #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
         limit: u32,
     },
-    /// One entity's partners, or with PARTNER both ends compared, message by message
+    /// Show an entity's partners, or compare both ends of a pair message by message
     #[command(
         before_help = "Examples:\n  isxctl activity show campaign/c-1\n  isxctl activity show campaign/c-1 profile/p-17"
     )]
     Show {
-        /// SERVICE/KEY
+        /// Entity, as SERVICE/KEY
         entity: Named,
-        /// The other one, as SERVICE/KEY
+        /// Other entity of the pair, as SERVICE/KEY
         partner: Option<Named>,
     },
-    /// Send now what would be due later, and again what was refused and is parked
+    /// Resend pending messages now, and those parked after a refusal
     #[command(
         before_help = "Examples:\n  isxctl activity retry campaign/c-1 profile/p-17\n  isxctl activity retry campaign/c-1 profile/p-17 --message 1.41"
     )]
@@ -85,27 +85,26 @@ pub enum MessageCommand {
         /// Which pair.
         #[command(flatten)]
         act: Act,
-        /// Only this one of those that were refused, as `activity show` names it
+        /// Resend only this refused message, as `activity show` names it
         #[arg(long, value_name = "SESSION.NUMBER")]
         message: Option<MessageName>,
     },
-    /// Stop sending; everything is kept until `unpark`
+    /// Pause delivery for a pair; messages are kept until `unpark`
     Park(Act),
-    /// Go on sending
+    /// Resume delivery for a parked pair
     Unpark(Act),
-    /// Give up the first message that was refused and is parked; where there is none, take the first one back that is not
-    /// known to be applied, so that those behind it can go on
+    /// Discard the first parked refused message, or else cancel the first pending one
     #[command(
         before_help = "Examples:\n  isxctl activity skip campaign/c-1 profile/p-17 --because 'p-17 can never take it' --confirm campaign/c-1"
     )]
     Skip(Act),
-    /// Ask both ends of pairs and report those that can't both be right, over messages or over amounts set aside
+    /// Check that both ends of each pair agree on messages and reserved amounts
     #[command(before_help = "Examples:\n  isxctl activity audit\n  isxctl activity audit --of campaign --sample 1000")]
     Audit {
-        /// Only pairs in which this service sends or receives
+        /// Check only pairs in which this service sends or receives
         #[arg(long, value_name = "SERVICE")]
         of: Option<String>,
-        /// Only so many pairs of each direction, drawn at random
+        /// Check a random sample of this many pairs per direction
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         sample: Option<u32>,
     },

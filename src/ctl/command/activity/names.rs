@@ -43,17 +43,17 @@ impl Named {
 /// What is done to what one entity sends another.
 #[derive(Debug, Clone, Args)]
 pub struct Act {
-    /// Who sends, as SERVICE/KEY
+    /// Sender, as SERVICE/KEY
     pub entity: Named,
-    /// Who receives, as SERVICE/KEY
+    /// Receiver, as SERVICE/KEY
     pub partner: Named,
-    /// Why, for those who come later
+    /// Reason to record with the change
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub because: String,
-    /// Check, change nothing
+    /// Check the request without changing anything
     #[arg(long)]
     pub dry_run: bool,
-    /// Repeat an earlier request: it has one effect, however often
+    /// Retry an earlier request under its id, without applying it twice
     #[arg(long, value_name = "ID")]
     pub request_id: Option<RequestId>,
 }

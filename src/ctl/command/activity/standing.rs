@@ -7,13 +7,13 @@ use isx_protocol::activity::{ActivityFilter, SendView};
 /// How a pair stands. One may be several at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Standing {
-    /// Messages are not known to be applied
+    /// Messages await acknowledgement
     Pending,
-    /// Sending was stopped, or messages that were refused are parked
+    /// Delivery is paused, or refused messages are parked
     Parked,
-    /// Tentative operations are open
+    /// Reservations are open
     Tentative,
-    /// Nothing is left to say, the session ends
+    /// No messages remain and the session is closing
     Closed,
 }
 

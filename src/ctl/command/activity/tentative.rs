@@ -24,77 +24,77 @@ use isx_protocol::units::ENTITY_TTL;
 /// Verbs on tentative operations.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TentativeCommand {
-    /// Have a holder set aside an amount until it is confirmed, cancelled, or its deadline has passed
+    /// Reserve an amount from a pool until it is confirmed, cancelled or expired
     #[command(
         before_help = "Examples:\n  isxctl activity reserve profile/p-1 campaign/c-1 --resource budget --amount 50 --deadline 10m"
     )]
     Reserve {
-        /// Who wants it, as SERVICE/KEY
+        /// Requesting entity, as SERVICE/KEY
         entity: Named,
-        /// Who has it, as SERVICE/KEY
+        /// Entity that holds the pool, as SERVICE/KEY
         holder: Named,
-        /// The holder's field: a pool of its schema
+        /// Pool field in the holder's schema
         #[arg(long, value_name = "FIELD")]
         resource: String,
-        /// How much
+        /// Amount to reserve
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
         amount: i64,
-        /// How long the holder keeps it; afterwards it may give it back alone
+        /// Time after which the holder may expire the reservation
         #[arg(long, value_parser = within(ENTITY_TTL), default_value = "10m", value_name = "SPAN")]
         deadline: Duration,
         /// How it is asked for.
         #[command(flatten)]
         how: How,
     },
-    /// Take what was set aside
+    /// Confirm a reservation and consume its amount
     Confirm {
-        /// Who wants it, as SERVICE/KEY
+        /// Requesting entity, as SERVICE/KEY
         entity: Named,
-        /// Who has it, as SERVICE/KEY
+        /// Entity that holds the pool, as SERVICE/KEY
         holder: Named,
-        /// The operation's number, as `reserve` printed it
+        /// Operation number printed by `reserve`
         operation: u64,
         /// How it is asked for.
         #[command(flatten)]
         how: How,
     },
-    /// Give back what was set aside, or with --message take a message back before its receiver has applied it
+    /// Cancel a reservation, or with --message a message that is not yet applied
     #[command(
         before_help = "Examples:\n  isxctl activity cancel profile/p-1 campaign/c-1 7\n  isxctl activity cancel campaign/c-1 profile/p-1 --message 41 --because 'sent by mistake'"
     )]
     Cancel {
-        /// Who wanted it or sends, as SERVICE/KEY
+        /// Requester or sender, as SERVICE/KEY
         entity: Named,
-        /// Who has it or receives, as SERVICE/KEY
+        /// Holder or receiver, as SERVICE/KEY
         holder: Named,
-        /// The operation's number, as `reserve` printed it
+        /// Operation number printed by `reserve`
         #[arg(required_unless_present = "message", conflicts_with = "message")]
         operation: Option<u64>,
-        /// Take back this message instead, or give it up if it was refused and is parked; named as `activity show` prints it
+        /// Cancel this message, as `activity show` names it; a parked refused message is discarded
         #[arg(long, value_name = "N", requires = "because")]
         message: Option<MessageName>,
-        /// Why the message is taken back
+        /// Reason to record with the cancelled message
         #[arg(long, value_name = "TEXT", requires = "message")]
         because: Option<String>,
         /// How it is asked for.
         #[command(flatten)]
         how: How,
     },
-    /// What an entity knows of its own operations: those that are open, and the last 32 that ended
+    /// List an entity's open reservations and the last 32 that ended
     #[command(before_help = "Examples:\n  isxctl activity operations profile/p-1")]
     Operations {
-        /// Who asked, as SERVICE/KEY
+        /// Requesting entity, as SERVICE/KEY
         entity: Named,
     },
-    /// What is set aside, of whom and for whom
+    /// Show reserved amounts with their holders and requesters
     #[command(
         before_help = "Examples:\n  isxctl activity ledger\n  isxctl activity ledger --of campaign/c-1\n  isxctl activity ledger --by age"
     )]
     Ledger {
-        /// Only of this holder, as SERVICE/KEY, with what was taken; each operation is listed
+        /// List each reservation of this holder (SERVICE/KEY), and the amount consumed
         #[arg(long, value_name = "SERVICE/KEY", conflicts_with = "by")]
         of: Option<Named>,
-        /// What makes a line
+        /// Group the rows
         #[arg(long, value_enum, default_value = "holder")]
         by: By,
     },
@@ -106,7 +106,7 @@ pub struct How {
     /// Do not wait for the holder's answer
     #[arg(long)]
     pub no_wait: bool,
-    /// Repeat an earlier request: it has one effect, however often
+    /// Retry an earlier request under its id, without applying it twice
     #[arg(long, value_name = "ID")]
     pub request_id: Option<RequestId>,
 }

@@ -28,15 +28,15 @@ const PRELOAD_IN_FLIGHT_BYTES: u64 = 512 << 10;
 pub enum Workload {
     /// Replace a document.
     Put,
-    /// Read one, linearizable.
+    /// Read a document (linearizable).
     Get,
-    /// Half of each.
+    /// Half puts, half gets.
     Mix,
-    /// One entity sends messages to others of a second service (`--fan-out`), which merge a field.
+    /// Send messages to entities of a second service, which merge a field (see --fan-out).
     Activity,
-    /// Put a new key that is greater than all before it.
+    /// Put new keys in ascending order.
     Append,
-    /// Reserve an amount of one pool, and confirm it when it is set aside.
+    /// Reserve an amount from one pool, then confirm it.
     Reserve,
 }
 
@@ -57,48 +57,46 @@ impl Workload {
 /// Flags of `isxctl bench`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct BenchArgs {
-    /// What each request does
+    /// Type of request to send
     #[arg(long, value_enum, default_value = "put")]
     pub workload: Workload,
-    /// Requests in flight
+    /// Number of concurrent requests
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub clients: u32,
-    /// Requests per second to start, whatever the answers do (open loop); without it each client starts its next request
-    /// when it has the answer to the last (closed loop)
+    /// Start this many requests per second (open loop); by default each client waits for its last response (closed loop)
     #[arg(long, value_name = "PER_S")]
     pub rate: Option<u32>,
     /// Size of each document
     #[arg(long, alias = "value-bytes", default_value = "300", value_name = "SIZE", value_parser = size_within(20..=1_000_000))]
     pub value_size: u64,
-    /// Number of different keys, chosen uniformly; 300 where nothing else is said with `--workload activity`
+    /// Number of distinct keys, chosen uniformly; defaults to 300 with `--workload activity`
     #[arg(long, default_value_if("workload", "activity", "300"), default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..))]
     pub keys: u32,
-    /// How long to measure; Ctrl-C ends it earlier, with the report
+    /// How long to measure; Ctrl-C stops early and prints the report
     #[arg(long, default_value = "10s", value_parser = seconds, value_name = "SPAN")]
     pub duration: u64,
-    /// Print a row each SPAN while it runs: rate, latencies, and what the nodes use; for hours, to see whether anything fades
+    /// Print throughput, latency and node resource use at this interval
     #[arg(long, value_name = "SPAN", value_parser = seconds)]
     pub every: Option<u64>,
     /// How long to run before measuring
     #[arg(long, default_value = "2s", value_parser = seconds, value_name = "SPAN")]
     pub warmup: u64,
-    /// Seed of the set of keys
+    /// Seed for generating keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Put every key once before the load starts; always with `--workload activity`, whose messages need both ends, and with
-    /// `--workload get` in a service of its own
+    /// Put every key before the run; implied by `--workload activity`, and by `--workload get` without --service
     #[arg(long, default_value_if("workload", "activity", "true"))]
     pub preload: bool,
-    /// Remember every acknowledged write and read all of them back at the end; exit 1 if one is lost
+    /// Read back every acknowledged write at the end; exit with 1 if any is lost
     #[arg(long)]
     pub verify: bool,
-    /// Receivers of each write's messages, with `--workload activity`
+    /// Number of receivers per write, with `--workload activity`
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub fan_out: u32,
-    /// Shards of the service that is made for the load, and dropped behind it
+    /// Number of shards in the temporary benchmark service
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub presplit: u32,
-    /// Key order of that service
+    /// Key order of the temporary benchmark service
     #[arg(
         long,
         value_enum,
@@ -107,7 +105,7 @@ pub struct BenchArgs {
         conflicts_with = "service"
     )]
     pub key_order: crate::command::service::create::Order,
-    /// Use this service, which is there already, instead; what is written stays
+    /// Use this existing service instead of a temporary one; the written data is kept
     #[arg(long, conflicts_with = "presplit")]
     pub service: Option<String>,
 }

@@ -26,18 +26,18 @@ use isx_security::tls::facts;
 /// What an admin's certificate is made from.
 #[derive(Debug, Clone, Args)]
 pub struct IssueAdmin {
-    /// The admin's name: 1 to 40 of a-z, 0-9 and -
+    /// Admin name: 1 to 40 characters from a-z, 0-9 and -
     name: String,
-    /// The authority's certificate
+    /// CA certificate file
     #[arg(long, value_name = "FILE")]
     ca: PathBuf,
-    /// The authority's key
+    /// CA private key file
     #[arg(long, value_name = "FILE")]
     ca_key: PathBuf,
-    /// Where the files go: NAME.key, NAME.pem and ca.pem
+    /// Directory for NAME.key, NAME.pem and ca.pem
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// How long it is valid
+    /// Certificate lifetime
     #[arg(long, value_parser = within(LIFE), value_name = "SPAN")]
     ttl: Option<Duration>,
 }
@@ -45,21 +45,21 @@ pub struct IssueAdmin {
 /// What a node's certificate is made from.
 #[derive(Debug, Clone, Args)]
 pub struct IssueNode {
-    /// The node's id, such as n2
+    /// Node id, such as n2
     node: NodeId,
-    /// The authority's certificate
+    /// CA certificate file
     #[arg(long, value_name = "FILE")]
     ca: PathBuf,
-    /// The authority's key
+    /// CA private key file
     #[arg(long, value_name = "FILE")]
     ca_key: PathBuf,
-    /// The node's key: the cluster knows the node by it
+    /// The node's existing private key, which identifies it to the cluster
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// The certificate to write or replace
+    /// Certificate file to write or replace
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// How long it is valid
+    /// Certificate lifetime
     #[arg(long, value_parser = within(LIFE), value_name = "SPAN")]
     ttl: Option<Duration>,
 }

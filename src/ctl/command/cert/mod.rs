@@ -17,32 +17,31 @@ use status::status;
 /// Verbs on certificates.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertCommand {
-    /// Every certificate in use: of nodes, the authority, clients that were connected, and your own
+    /// List the certificates of the nodes, the CA, recent clients and this context
     Status,
-    /// Make a key here and get a certificate for it: NAME.key, NAME.pem and ca.pem
+    /// Generate a key and request a user certificate; writes NAME.key, NAME.pem and ca.pem
     #[command(
         before_help = "Examples:\n  isxctl user create ada --role writer\n  isxctl cert issue ada --out ./ada --ttl 720h"
     )]
     Issue {
-        /// A user: isxctl user create
+        /// User name, from `isxctl user create`
         name: String,
-        /// Where the files go
+        /// Output directory
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
-        /// How long it is valid at most; the signers' configuration says how long it can be
+        /// Certificate lifetime, capped by the signing node's configuration
         #[arg(long, value_parser = within(LIFE), value_name = "SPAN")]
         ttl: Option<Duration>,
     },
-    /// Renew your own certificate, for the key that you have; the context's file is replaced
+    /// Renew this context's certificate in place, keeping its key
     Renew {
-        /// Only when two thirds of its life are over: for a timer
+        /// Renew only after two thirds of the lifetime; for scheduled jobs
         #[arg(long)]
         if_due: bool,
     },
-    /// Make a node's certificate without the cluster, with the authority's key: the way back for a node whose own has ended
+    /// Issue a node certificate offline with the CA key, to replace an expired one
     IssueNode(IssueNode),
-    /// Make an admin's key and certificate without the cluster, with the authority's key: the way back when no admin's
-    /// certificate is valid any more
+    /// Issue an admin key and certificate offline with the CA key, to regain access
     #[command(
         before_help = "Examples:\n  isxctl cert issue-admin operator --ca ca.pem --ca-key ca.key --out ./operator"
     )]

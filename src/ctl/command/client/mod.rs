@@ -18,7 +18,7 @@ pub enum ClientCommand {
     /// Print a typed client for the cluster's services
     #[command(before_help = "Examples:\n  isxctl client generate --lang python > isx.py")]
     Generate {
-        /// The language
+        /// Language to generate
         #[arg(long, value_enum)]
         lang: Language,
     },

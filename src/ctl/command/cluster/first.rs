@@ -13,10 +13,10 @@ use isx_security::lives::{LIFE, Lives};
 /// How the services of a new cluster are cut into shards.
 #[derive(Debug, Clone, Args)]
 pub struct FirstCuts {
-    /// Shards of each service, even over the keys that posts get
+    /// Initial shards per service, spread evenly over the keys that `post` generates
     #[arg(long, default_value_t = 3, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=8192))]
     pub presplit: u32,
-    /// Cut a service at these keys instead, for keys of your own (repeat)
+    /// Split a service at these keys instead (repeatable)
     #[arg(long, value_name = "SERVICE=KEY,KEY")]
     pub cuts: Vec<String>,
 }
@@ -52,10 +52,10 @@ pub(crate) fn services(first: &FirstCuts) -> Result<Vec<NewService>, CtlError> {
 /// How long the first certificates of a new cluster live, and those that its signers make.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Validities {
-    /// Validity of nodes' certificates, renewed by themselves at two thirds; default five years
+    /// Lifetime of node certificates (default five years); nodes renew after two thirds of it
     #[arg(long, value_parser = within(LIFE), value_name = "SPAN")]
     pub node_validity: Option<Duration>,
-    /// Validity of clients' certificates; default two years
+    /// Lifetime of client certificates (default two years)
     #[arg(long, value_parser = within(LIFE), value_name = "SPAN")]
     pub client_validity: Option<Duration>,
 }

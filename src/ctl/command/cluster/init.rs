@@ -18,19 +18,19 @@ use isx_protocol::shard_map::{check_first_copies, usual_copies};
 /// What a new cluster is.
 #[derive(Debug, Clone, Args)]
 pub struct InitArgs {
-    /// Its name
+    /// Cluster name
     #[arg(long)]
     pub name: String,
-    /// Its first nodes (repeat or separate by commas): NAME=HOST:PORT, with @ZONE behind it if wanted
+    /// Founding nodes, as NAME=HOST:PORT or NAME=HOST:PORT@ZONE (repeatable or comma-separated)
     #[arg(long, required = true, value_delimiter = ',', value_name = "NODE")]
     pub nodes: Vec<String>,
-    /// Copies of each shard: 1, 3, 5 or 7; three by default, or as many as there are nodes
+    /// Replicas per shard: 1, 3, 5 or 7; defaults to 3, limited by the number of nodes
     #[arg(long, value_name = "COUNT")]
     pub replicas: Option<u32>,
-    /// The nodes that hold the authority's key and let hosts join; the first two by default
+    /// Nodes that hold the CA key and sign certificates; defaults to the first two
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub signers: Vec<String>,
-    /// Where the files go
+    /// Output directory
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
     /// How its services are cut.

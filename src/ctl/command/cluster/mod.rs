@@ -12,11 +12,11 @@ use set::SettingArgs;
 /// Verbs on clusters.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClusterCommand {
-    /// Make the files of a new cluster: authority, certificates, configurations, the operator's identity
+    /// Generate the CA, certificates, node configurations and admin identity of a new cluster
     Init(InitArgs),
-    /// The cluster's settings
+    /// Show cluster settings
     Show,
-    /// Change settings; in effect at once
+    /// Change cluster settings, effective immediately
     Set(SettingArgs),
 }
 

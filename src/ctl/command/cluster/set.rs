@@ -14,28 +14,28 @@ use isx_protocol::units::{COOLDOWN, HEAL_AFTER, PROTECT_P99};
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = true)]
 pub struct SettingArgs {
-    /// Make the copies of a silent node again after this long
+    /// Rebuild a node's replicas elsewhere after it has been unreachable this long
     #[arg(long, value_parser = within(HEAL_AFTER), value_name = "SPAN")]
     heal_after: Option<Duration>,
-    /// Fill no disk above this by moving copies
+    /// Do not move replicas to a disk if its usage would exceed this
     #[arg(long, value_name = "PERCENT")]
     disk_limit: Option<u32>,
-    /// Begin to spread when a node is further than this from its share
+    /// Start rebalancing when a node deviates from its fair share by more than this
     #[arg(long, value_name = "PERCENT")]
     hysteresis: Option<u32>,
-    /// Let a shard that was moved to spread things rest for this long
+    /// Minimum time before rebalancing moves the same shard again
     #[arg(long, value_parser = within(COOLDOWN), value_name = "SPAN")]
     cooldown: Option<Duration>,
-    /// How fast copies are made where the operation does not say
+    /// Default rate limit for replica moves
     #[arg(long, value_enum)]
     pace: Option<PaceArg>,
-    /// Slow copies down while ninety-nine of a hundred writes take longer than this; 0: never
+    /// Throttle replica moves while p99 write latency exceeds this; 0 disables throttling
     #[arg(long, value_parser = within(PROTECT_P99), value_name = "SPAN")]
     protect_p99: Option<Duration>,
-    /// Split and merge shards without being asked
+    /// Enable or disable automatic shard splits and merges
     #[arg(long, value_name = "BOOL")]
     auto_split: Option<bool>,
-    /// Spread without being asked
+    /// Enable or disable automatic rebalancing
     #[arg(long, value_name = "BOOL")]
     auto_rebalance: Option<bool>,
 }

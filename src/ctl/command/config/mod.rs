@@ -25,33 +25,33 @@ use live::Live;
 /// Verbs on settings.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ConfigCommand {
-    /// Every setting of the cluster and of its nodes, and where nodes differ
+    /// Show all cluster and node settings, and where nodes differ
     Show(Nodes),
-    /// Change live settings; in effect at once
+    /// Change live settings, effective immediately
     Set {
-        /// Such as heal-after=10m or router.hops=5
+        /// Settings to change, such as heal-after=10m or router.hops=5
         #[arg(value_name = "KEY=VALUE", value_parser = pair, required_unless_present = "file")]
         changes: Vec<(String, String)>,
-        /// Those of a file, as `config export` writes it
+        /// Read the settings from a file written by `config export`
         #[arg(short, long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Live settings that are not the default, and keys in which nodes differ; with a file: what setting it would change
+    /// Show settings that differ from their defaults or between nodes, or what a file would change
     Diff {
-        /// As `config export` writes it
+        /// Settings file written by `config export`
         #[arg(short, long, value_name = "FILE", conflicts_with = "nodes")]
         file: Option<PathBuf>,
         #[command(flatten)]
         nodes: Nodes,
     },
-    /// What a setting means, its value everywhere, and which source won
+    /// Explain a setting and show its value and source on each node
     Explain {
-        /// A key of `config show`; or context, endpoint or output, of this program
+        /// A key from `config show`, or one of isxctl's own: context, endpoint, output
         setting: String,
     },
-    /// Check a file of live settings; asks no cluster
+    /// Validate a file of live settings, offline
     Validate {
-        /// As `config export` writes it
+        /// Settings file written by `config export`
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
     },
@@ -62,7 +62,7 @@ pub enum ConfigCommand {
 /// Whose files.
 #[derive(Debug, Clone, Args)]
 pub struct Nodes {
-    /// Only the files of these nodes
+    /// Show node settings for these nodes only
     #[arg(long, value_delimiter = ',', value_name = "NODE,NODE")]
     nodes: Vec<String>,
 }

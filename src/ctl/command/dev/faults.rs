@@ -19,19 +19,19 @@ use isx_protocol::units::{ANY, SpanRange};
 /// A fault, and whose.
 #[derive(Debug, Clone, Args)]
 pub struct ChaosArgs {
-    /// What goes wrong, until `heal`
+    /// Fault to inject; it lasts until `heal`
     #[arg(value_enum)]
     fault: Fault,
-    /// The node; `heal` without one heals all
+    /// Node name; omit it with `heal` to heal all nodes
     #[arg(required_if_eq_any = [("fault", "slow-disk"), ("fault", "full-disk"), ("fault", "cut"), ("fault", "damage")])]
     node: Option<String>,
-    /// slow-disk: each sync takes this much longer
+    /// With slow-disk: delay added to each sync
     #[arg(long, value_name = "SPAN", value_parser = within(SpanRange::new(1, 10_000)), default_value = "700ms")]
     delay: Duration,
-    /// cut: only from these nodes
+    /// With cut: drop messages from these nodes only
     #[arg(long, value_delimiter = ',', value_name = "NODE")]
     from: Vec<String>,
-    /// damage: the copy of this shard
+    /// With damage: shard whose replica is damaged
     #[arg(long, required_if_eq("fault", "damage"))]
     shard: Option<ShardId>,
     /// Where its files are.
@@ -41,27 +41,27 @@ pub struct ChaosArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Fault {
-    /// Its log syncs slowly
+    /// Delay log syncs
     SlowDisk,
-    /// It finds no room on its disk
+    /// Simulate a full disk
     FullDisk,
-    /// It drops the messages of other nodes; clients still reach it
+    /// Drop messages from other nodes; clients can still connect
     Cut,
-    /// One of its copies reports a damaged row, once
+    /// Make one replica report a damaged row, once
     Damage,
-    /// End all faults but those of the clock
+    /// Clear all faults except clock skew
     Heal,
 }
 
 /// A wall clock, and whose.
 #[derive(Debug, Clone, Args)]
 pub struct TimeArgs {
-    /// The node; all if not given
+    /// Node name; defaults to all nodes
     node: Option<String>,
-    /// Its wall clock is this far ahead of the machine's; without --ahead and --behind it is right again
+    /// Set the wall clock this far ahead; omit --ahead and --behind to reset it
     #[arg(long, value_name = "SPAN", value_parser = within(ANY), conflicts_with = "behind")]
     ahead: Option<Duration>,
-    /// It is this far behind
+    /// Set the wall clock this far behind
     #[arg(long, value_name = "SPAN", value_parser = within(ANY))]
     behind: Option<Duration>,
     /// Where its files are.

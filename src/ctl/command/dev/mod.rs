@@ -31,12 +31,12 @@ use place::{DevPlace, directory, lead};
 /// Verbs on the local cluster.
 #[derive(Debug, Clone, Subcommand)]
 pub enum DevCommand {
-    /// Start it: each node a process, real certificates, files and QUIC on loopback
+    /// Start the local cluster, one process per node on loopback
     Up {
-        /// How many nodes a new cluster has
+        /// Number of nodes in a new cluster
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
         nodes: u32,
-        /// Remove an earlier local cluster and its data first
+        /// Delete the existing local cluster and its data first
         #[arg(long)]
         fresh: bool,
         /// How the services of a new cluster are cut.
@@ -49,60 +49,60 @@ pub enum DevCommand {
         #[command(flatten)]
         place: DevPlace,
     },
-    /// Stop it; its data stays
+    /// Stop the local cluster and keep its data
     Down {
-        /// Remove its data too
+        /// Delete the data too
         #[arg(long)]
         wipe: bool,
         /// Where its files are.
         #[command(flatten)]
         place: DevPlace,
     },
-    /// Its processes
+    /// Show the local node processes
     Status {
         /// Where its files are.
         #[command(flatten)]
         place: DevPlace,
     },
-    /// Kill a node's process at once, as a crash would
+    /// Kill a node's process to simulate a crash
     Kill {
-        /// Its name
+        /// Node name
         node: String,
         /// Where its files are.
         #[command(flatten)]
         place: DevPlace,
     },
-    /// Start a node that is not running
+    /// Start a stopped node
     Start {
-        /// Its name
+        /// Node name
         node: String,
         /// Where its files are.
         #[command(flatten)]
         place: DevPlace,
     },
-    /// Let one more node join, as a host would: with a token, a key of its own and a signed certificate
+    /// Add a node through the normal join procedure
     Add {
-        /// Its failure domain; the next of a, b, c where absent
+        /// Zone (failure domain); defaults to the next of a, b, c
         #[arg(long)]
         zone: Option<String>,
         /// Where its files are.
         #[command(flatten)]
         place: DevPlace,
     },
-    /// Cause a fault in a node: a slow or full disk, a cut, a damaged copy
+    /// Inject a fault: slow disk, full disk, network partition or damaged replica
     #[command(
         before_help = "Examples:\n  isxctl dev chaos slow-disk n2\n  isxctl dev chaos cut n3 --from n1\n  isxctl dev chaos heal"
     )]
     Chaos(ChaosArgs),
-    /// Set the wall clock of nodes wrong; elections, leases and times to live do not depend on it
+    /// Skew node wall clocks; elections, leases and TTLs are unaffected
     #[command(before_help = "Examples:\n  isxctl dev time n2 --ahead 1h\n  isxctl dev time")]
     Time(TimeArgs),
-    /// Sample campaigns as JSON lines, the same for the same seed
+    /// Print sample campaigns as JSON lines
     Data {
-        /// How many
+        /// Number of campaigns
         #[arg(long, default_value_t = 10_000)]
         count: u32,
-        /// Which
+        /// Random seed; the same seed gives the same data
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },

@@ -11,7 +11,7 @@ use crate::render::shell::Typed;
 /// Where the local cluster is.
 #[derive(Debug, Clone, Args)]
 pub struct DevPlace {
-    /// Directory of its files
+    /// Directory of the local cluster
     #[arg(long, value_name = "DIR", env = VARIABLE)]
     pub dir: Option<PathBuf>,
 }

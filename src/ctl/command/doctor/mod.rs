@@ -24,13 +24,13 @@ use isx_protocol::request::{Request, Response};
 /// What is examined.
 #[derive(Debug, Clone, Args)]
 pub struct DoctorArgs {
-    /// Only this node
+    /// Check only this node
     #[arg(long)]
     node: Option<String>,
-    /// Also write a tar archive for support: logs, configurations, statuses, metrics, events; no keys, no documents
+    /// Write a support bundle (tar) of logs, configuration, status, metrics and events, without keys or documents
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
-    /// End with 11 when there is something to fix
+    /// Exit with 11 if a check fails
     #[arg(long)]
     exit_code: bool,
 }

@@ -22,23 +22,23 @@ use isx_protocol::schema::{OnDelete, Schema};
 /// What is read along with an entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum With {
-    /// Its children.
+    /// Include child entities.
     Children,
 }
 
 /// What to do about an entity's children when it is deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Cascade {
-    /// Show what would happen to them, delete nothing
+    /// Show the effect on the children without deleting anything
     Plan,
-    /// Delete the entity, and with it what its schema says
+    /// Delete the entity and apply the schema's delete rules to its children
     Apply,
 }
 
 /// How long a write waits for its messages.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Waiting {
-    /// Wait until the children have taken it, or the time limit
+    /// What to wait for after the commit, up to --timeout
     #[arg(
         long,
         value_enum,
@@ -47,7 +47,7 @@ pub struct Waiting {
         hide_possible_values = false
     )]
     wait: WaitFor,
-    /// Wait as with --wait children, and end with 10 when a message is still pending or was refused
+    /// Like --wait children, but exit with 10 if a message is still pending or was refused
     #[arg(long)]
     fail_on_pending: bool,
 }
@@ -62,10 +62,10 @@ impl Waiting {
 /// Whom a write waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum WaitFor {
-    /// Nobody: what is committed is enough
+    /// Return as soon as the write commits
     #[default]
     None,
-    /// Everybody who was sent something
+    /// Wait until every receiver has processed its message
     Children,
 }
 

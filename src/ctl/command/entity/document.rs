@@ -15,10 +15,10 @@ use isx_protocol::schema::{self, Raw};
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = false)]
 pub struct Document {
-    /// From this file, - for standard input
+    /// Read the document from this file, or - for standard input
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// From the command line
+    /// Pass the document as inline JSON
     #[arg(long, value_name = "JSON")]
     pub data: Option<String>,
 }
@@ -27,10 +27,10 @@ pub struct Document {
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = true)]
 pub struct PatchSource {
-    /// A merge patch from this file, - for standard input
+    /// Read a JSON merge patch from this file, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub merge: Option<PathBuf>,
-    /// Set a field: budget.total=100, name=spring; null removes it (repeat)
+    /// Set a field, such as budget.total=100 or name=spring; null removes it (repeatable)
     #[arg(long, value_name = "PATH=VALUE")]
     pub set: Vec<String>,
 }

@@ -34,194 +34,196 @@ use write::change_entity;
 /// Verbs on entities.
 #[derive(Debug, Clone, Subcommand)]
 pub enum EntityCommand {
-    /// Print entities
+    /// Read entities by key
     #[command(before_help = "Examples:\n  isxctl campaign get c-1\n  isxctl campaign get c-1 c-2 -o jsonl")]
     Get {
-        /// Keys
+        /// Entity keys
         #[arg(required = true)]
         keys: Vec<String>,
-        /// With its children, as one object
+        /// Include related entities in the same object
         #[arg(long, value_enum, value_name = "WHAT")]
         with: Option<With>,
     },
-    /// Replace or create an entity
+    /// Create or replace an entity
     #[command(
         before_help = "Examples:\n  isxctl campaign put c-1 --data '{\"name\":\"spring\"}'\n  isxctl campaign put c-1 -f spring.json --if-version 7"
     )]
     Put {
-        /// Key
+        /// Entity key
         key: String,
         /// The document.
         #[command(flatten)]
         document: Document,
-        /// Only if the entity is at this version
+        /// Fail unless the entity is at this version
         #[arg(long, value_name = "V", conflicts_with = "if_absent")]
         if_version: Option<u64>,
-        /// Only if there is no such entity
+        /// Fail if the entity already exists
         #[arg(long)]
         if_absent: bool,
-        /// The entity ends by itself after so long; a put without it takes that back
+        /// Expire the entity after this time; a put without --ttl clears the expiry
         #[arg(long, value_parser = within(ENTITY_TTL), value_name = "SPAN")]
         ttl: Option<Duration>,
-        /// Repeat an earlier write: it has one effect, however often
+        /// Retry an earlier write under its id, without applying it twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
         /// For children to hear of it.
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Create an entity under a key made by the router
+    /// Create an entity with a generated key
     Post {
         /// The document.
         #[command(flatten)]
         document: Document,
-        /// Repeat an earlier post: it has one effect, however often
+        /// Retry an earlier post under its id, without applying it twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
         /// For children to hear of it.
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Change fields of an entity (JSON merge patch, RFC 7396)
+    /// Update fields of an entity (JSON merge patch, RFC 7396)
     #[command(
         before_help = "Examples:\n  isxctl campaign patch c-1 --set budget.total=120\n  isxctl campaign patch c-1 --merge change.json --if-version 7"
     )]
     Patch {
-        /// Key
+        /// Entity key
         key: String,
         /// The patch.
         #[command(flatten)]
         document: PatchSource,
-        /// Only if the entity is at this version
+        /// Fail unless the entity is at this version
         #[arg(long, value_name = "V")]
         if_version: Option<u64>,
-        /// Repeat an earlier write: it has one effect, however often
+        /// Retry an earlier write under its id, without applying it twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
         /// For children to hear of it.
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Ask another entity to do something, as a message of this one
+    /// Send a message from this entity to another
     #[command(
         before_help = "Examples:\n  isxctl campaign send c-1 --to profile/p-1 --action pause --data '{\"reason\":\"rain\"}'"
     )]
     Send {
         /// Key of the sender
         key: String,
-        /// The receiver
+        /// Receiving entity
         #[arg(long, value_name = "SERVICE/KEY")]
         to: String,
-        /// An action that the receiver's schema accepts
+        /// Action defined in the receiver's schema
         #[arg(long, value_name = "NAME")]
         action: String,
-        /// Parameters, a JSON object
+        /// Action parameters, as a JSON object
         #[arg(long, value_name = "JSON", default_value = "{}")]
         data: String,
-        /// Repeat an earlier message: it has one effect, however often
+        /// Retry an earlier send under its id, without sending twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
         /// For the receiver to take it.
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Remove an entity
+    /// Delete an entity
     Delete {
-        /// Key
+        /// Entity key
         key: String,
-        /// Only if the entity is at this version
+        /// Fail unless the entity is at this version
         #[arg(long, value_name = "V")]
         if_version: Option<u64>,
-        /// Its children: show what would happen to them, or do it
+        /// Preview or apply the effect on the entity's children
         #[arg(long, value_enum, value_name = "STEP")]
         cascade: Option<Cascade>,
-        /// Repeat an earlier write: it has one effect, however often
+        /// Retry an earlier write under its id, without applying it twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
         /// For its children and parents to hear of it.
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Keys, versions and times, in key order unless the service is hashed
+    /// List entities, in key order unless the service is hashed
     #[command(
         before_help = "Examples:\n  isxctl campaign list --prefix c-1 --fields name,budget\n  isxctl campaign list --from c-100 --to c-200 -o name"
     )]
     List {
-        /// Only keys that begin with this
+        /// Include only keys with this prefix
         #[arg(long, default_value = "")]
         prefix: String,
-        /// Only keys from this one on
+        /// Start at this key (inclusive)
         #[arg(long, default_value = "", value_name = "KEY")]
         from: String,
-        /// Only keys before this one
+        /// Stop at this key (exclusive)
         #[arg(long, value_name = "KEY")]
         to: Option<String>,
-        /// At most this many
+        /// Maximum number of rows
         #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
         limit: u32,
-        /// Only entities with this value in a field that has an index
+        /// Filter by the value of an indexed field
         #[arg(long = "where", value_name = "FIELD=VALUE", conflicts_with_all = ["prefix", "from", "to"])]
         by: Option<String>,
-        /// Where an earlier listing stopped
+        /// Continue from the token that an earlier listing printed
         #[arg(long = "continue", value_name = "POSITION")]
         resume: Option<String>,
-        /// Fields of the document to show as columns
+        /// Document fields to show as columns
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         fields: Vec<String>,
     },
-    /// Put entities from JSON lines: {"key": "...", "document": {...}}
+    /// Import entities from JSON lines: {"key": "...", "document": {...}}
     #[command(
         before_help = "Examples:\n  isxctl campaign import campaigns.jsonl --rejects bad.jsonl\n  isxctl campaign import campaigns.jsonl --resume"
     )]
     Import {
-        /// The file, - for standard input
+        /// Input file, or - for standard input
         file: PathBuf,
-        /// Each line is a document; its key is in this field
+        /// Treat each line as a document and take its key from this field
         #[arg(long, value_name = "FIELD")]
         key_field: Option<String>,
-        /// Requests in flight
+        /// Number of concurrent requests
         #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
         parallel: u32,
-        /// At most this many lines per second
+        /// Maximum lines per second
         #[arg(long, value_name = "PER_S", value_parser = clap::value_parser!(u32).range(1..))]
         rate: Option<u32>,
-        /// Go on where an interrupted import of the same file stopped
+        /// Resume an interrupted import of the same file
         #[arg(long, conflicts_with = "resume_from")]
         resume: bool,
-        /// Begin at this line, counted from 1
+        /// Start at this line number, counting from 1
         #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
         resume_from: Option<u64>,
-        /// Go on trying for this long when the cluster does not answer
+        /// Keep retrying for this long while the cluster is unavailable
         #[arg(long, value_name = "SPAN", value_parser = span, default_value = "60s")]
         patience: Duration,
-        /// Write lines that were not taken to this file, each with its reason
+        /// Write rejected lines to this file, each with its reason
         #[arg(long, value_name = "FILE")]
         rejects: Option<PathBuf>,
     },
-    /// Print all entities as JSON lines, in the order of `list`
+    /// Export entities as JSON lines, in the order of `list`
     Export {
-        /// Only keys that begin with this
+        /// Include only keys with this prefix
         #[arg(long, default_value = "")]
         prefix: String,
-        /// To this file instead of standard output
+        /// Write to this file instead of standard output
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// The latest versions of an entity, when each was made, how and by what, and the messages beside them
+    /// Show an entity's recent versions, their causes and related messages
     #[command(
-        after_help = "What is kept: the last 8 versions for good. Messages that were sent by them, for at least 10 minutes after the \
-write; those that are pending or refused and parked, until that is over; of those that others refused, the last 16 for good. Of \
-messages received: the one that made each version kept, and the last of each sender while the two have a session open.",
+        after_help = "Retention:
+  versions           the last 8
+  sent messages      at least 10 minutes; pending and parked ones until they are resolved
+  refused messages   the last 16
+  received messages  the cause of each retained version, and the latest of each open session",
         before_help = "Examples:\n  isxctl campaign history c-1\n  isxctl campaign history c-1 --since 1h -o json"
     )]
     History {
-        /// Key
+        /// Entity key
         key: String,
-        /// Only what was made in the last while
+        /// Show only history newer than this
         #[arg(long, value_name = "SPAN", value_parser = span)]
         since: Option<Duration>,
     },
-    /// Follow changes as they happen, a line each, until interrupted
+    /// Stream changes, one per line, until interrupted
     #[command(
         before_help = "Examples:\n  isxctl campaign watch c-1 --documents\n  isxctl campaign watch --prefix c- -o jsonl\n  isxctl campaign watch --resume w-0g..."
     )]

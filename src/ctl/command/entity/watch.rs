@@ -21,25 +21,25 @@ use isx_protocol::change::Change;
 #[derive(Debug, Clone, Args)]
 #[group(id = "scope", required = true, multiple = true)]
 pub struct WatchArgs {
-    /// This entity
+    /// Key of the entity to watch
     #[arg(group = "scope", conflicts_with_all = ["prefix", "all"])]
     pub key: Option<String>,
-    /// Entities whose keys begin with this
+    /// Watch keys with this prefix
     #[arg(long, group = "scope", value_name = "P", conflicts_with = "all")]
     pub prefix: Option<String>,
-    /// All entities of the service
+    /// Watch all entities of the service
     #[arg(long, group = "scope")]
     pub all: bool,
-    /// Go on where an earlier watch stopped: the last `token` that it printed
+    /// Resume from the last `token` that an earlier watch printed
     #[arg(long, group = "scope", value_name = "TOKEN")]
     pub resume: Option<String>,
-    /// Begin with every entity that was ever written, then follow
+    /// Print every entity written so far, then stream changes
     #[arg(long, conflicts_with = "resume")]
     pub from_start: bool,
-    /// Print documents too, where the change is still the entity's last one
+    /// Include the document if the change is still the entity's latest
     #[arg(long)]
     pub documents: bool,
-    /// End after this many changes
+    /// Exit after this many changes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
 }

@@ -26,18 +26,18 @@ use isx_protocol::units::MUTE;
 /// Which findings are shown, or count.
 #[derive(Debug, Clone, Args)]
 pub struct HealthArgs {
-    /// Only findings with this code, with an explanation
+    /// Explain this finding code and show only its findings
     code: Option<String>,
-    /// End with 11 when health is WARN, with 12 when it is CRITICAL
+    /// Exit with 11 if health is WARN, or 12 if it is CRITICAL
     #[arg(long)]
     exit_code: bool,
-    /// Findings with this code are still listed, and count for no operator's health for a while
+    /// Mute a finding code for all operators; it stays listed but does not affect health
     #[arg(long, value_name = "CODE", requires = "span", conflicts_with_all = ["code", "unmute"])]
     mute: Option<String>,
-    /// How long they are muted, at most 30d
+    /// How long to mute, at most 30d
     #[arg(long = "for", value_name = "SPAN", value_parser = within(MUTE), requires = "mute")]
     span: Option<Duration>,
-    /// Let them count again
+    /// Unmute a finding code
     #[arg(long, value_name = "CODE", conflicts_with = "code")]
     unmute: Option<String>,
 }

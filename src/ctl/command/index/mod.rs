@@ -29,50 +29,50 @@ use isx_protocol::schema::{Field, Schema, index};
 /// Verbs on indexes.
 #[derive(Debug, Clone, Subcommand)]
 pub enum IndexCommand {
-    /// The indexes of all schemas, and how far each is behind
+    /// List indexes and their lag
     List,
-    /// Add `index = true` to a field of a service's schema, and enter the entities that are there
+    /// Add `index = true` to a schema field and index the existing entities
     #[command(
         before_help = "Example:\n  isxctl index create campaign name",
-        after_help = "Keep the new schema where you keep the old one: `isxctl schema show SERVICE` prints it."
+        after_help = "This changes the schema. Update your schema file from `isxctl schema show SERVICE`."
     )]
     Create {
-        /// The service
+        /// Service name
         service: String,
-        /// A field of its schema
+        /// Schema field to index
         field: String,
     },
-    /// Compare an index with the entities that it is over, both ways; ends with 5 where they differ
+    /// Check an index for missing and stale entries; exit with 5 if there are any
     #[command(
         before_help = "Examples:\n  isxctl index verify campaign.by-channel\n  isxctl index verify campaign.by-channel -o json"
     )]
     Verify {
-        /// The index, as `index list` names it
+        /// Index name, from `index list`
         index: String,
-        /// Only entities from this key on, in the order of `list`
+        /// Start at this entity key, in the order of `list`
         #[arg(long, default_value = "", value_name = "KEY")]
         from: String,
     },
-    /// Enter what is missing and take back what is stale; for entities that are older than the index
+    /// Add missing entries to an index and remove stale ones
     #[command(
         before_help = "Examples:\n  isxctl index rebuild campaign.by-channel\n  isxctl index rebuild campaign.by-channel --from c-5000"
     )]
     Rebuild {
-        /// The index, as `index list` names it
+        /// Index name, from `index list`
         index: String,
-        /// Go on at this key, where an earlier run stopped
+        /// Resume an earlier run at this key
         #[arg(long, default_value = "", value_name = "KEY")]
         from: String,
-        /// Look and say, change nothing
+        /// Show what would change, without changing it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Take all entries out of an index that no schema wants any more; run again, it drops the empty index
+    /// Empty an index that no schema declares; run it again to drop the empty index
     #[command(before_help = "Examples:\n  isxctl index drop campaign.by-channel --yes")]
     Drop {
-        /// The index, as `index list` names it
+        /// Index name, from `index list`
         index: String,
-        /// Look and say, change nothing
+        /// Show what would change, without changing it
         #[arg(long)]
         dry_run: bool,
     },

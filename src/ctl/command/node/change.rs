@@ -28,111 +28,111 @@ use isx_protocol::units::{MAINTENANCE, TOKEN_TTL};
 /// What a drain is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum DrainFor {
-    /// Leaderships go, copies stay
+    /// Move leaders away and keep replicas
     Restart,
-    /// Copies go too
+    /// Move leaders and replicas away
     Leave,
 }
 
 /// Verbs that change nodes.
 #[derive(Debug, Clone, Subcommand)]
 pub enum NodeVerb {
-    /// Take leaderships off a node, or everything, and keep them off until `undrain`
+    /// Move leaders, or also replicas, off a node until `undrain`
     Drain {
-        /// Its name or id
+        /// Node name or id
         node: String,
-        /// What it is for
+        /// Purpose of the drain
         #[arg(long = "for", value_enum, default_value = "restart", value_name = "WHAT")]
         purpose: DrainFor,
         #[command(flatten)]
         start: OpStart,
     },
-    /// Let a drained node take part again
+    /// Return a drained node to service
     Undrain {
-        /// Its name or id
+        /// Node name or id
         node: String,
     },
-    /// Move everything off a node and end its membership for good
+    /// Drain a node and remove it from the cluster permanently
     Leave {
-        /// Its name or id
+        /// Node name or id
         node: String,
         #[command(flatten)]
         start: OpStart,
     },
-    /// Cancel a leave that is under way
+    /// Cancel a `node leave` in progress
     Stay {
-        /// Its name or id
+        /// Node name or id
         node: String,
     },
-    /// Put what one node holds on another one, and end the first one's membership
+    /// Move a node's replicas to another node, then remove it from the cluster
     Replace {
-        /// The node that goes; it may be dead
+        /// Node to remove; it may be down
         old: String,
-        /// The node that takes its place
+        /// Replacement node
         #[arg(long, value_name = "NODE")]
         with: String,
         #[command(flatten)]
         start: OpStart,
     },
-    /// End the membership of a dead node that holds nothing
+    /// Remove a dead node that holds no replicas
     Forget {
-        /// Its name or id
+        /// Node name or id
         node: String,
     },
-    /// Set labels; `zone=...` sets its failure domain
+    /// Set node labels; `zone=...` sets the failure domain
     Label {
-        /// Its name or id
+        /// Node name or id
         node: String,
-        /// NAME=VALUE; NAME= removes it
+        /// Labels, as NAME=VALUE; NAME= removes a label
         #[arg(required = true, value_name = "NAME=VALUE")]
         labels: Vec<String>,
     },
-    /// Suspend healing for a node during maintenance
+    /// Suspend automatic replacement of a node's replicas during maintenance
     Maintenance {
-        /// On or off
+        /// Maintenance mode
         #[arg(value_enum)]
         switch: Switch,
-        /// Its name or id
+        /// Node name or id
         node: String,
-        /// For how long; needed to switch it on
+        /// Length of the maintenance window; required with `on`
         #[arg(long = "for", value_parser = within(MAINTENANCE), value_name = "SPAN")]
         duration: Option<Duration>,
     },
-    /// Print a line with which one more host joins
+    /// Print a join token for one new node
     #[command(before_help = "Examples:\n  isxctl node add --zone b\n  isxctl node add --name n4 --no-approval")]
     Add {
-        /// How long the line is valid
+        /// Token lifetime
         #[arg(long, value_parser = within(TOKEN_TTL), default_value = "1h", value_name = "SPAN")]
         token_ttl: Duration,
-        /// Its failure domain
+        /// Zone (failure domain) of the node
         #[arg(long, default_value = "default")]
         zone: String,
-        /// Its name; without it the host may take any
+        /// Require the new node to use this name
         #[arg(long)]
         name: Option<String>,
-        /// Let the host in without `isxctl node approve`
+        /// Admit the node without `isxctl node approve`
         #[arg(long)]
         no_approval: bool,
     },
-    /// Let a host in that waits for it
+    /// Approve a pending join request
     Approve {
-        /// Its name or id
+        /// Node name or id
         node: String,
     },
-    /// Send a host away that waits to be let in
+    /// Reject a pending join request
     Reject {
-        /// Its name or id
+        /// Node name or id
         node: String,
     },
-    /// In which order nodes can be restarted, some at a time, with every shard going on
+    /// Plan a rolling restart in which every shard keeps its quorum
     RestartOrder {
-        /// Most nodes at a time
+        /// Maximum number of nodes to restart at once
         #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
         max_parallel: u32,
     },
-    /// Whether these nodes may be stopped now without refusing writes: exit 0 or 5
+    /// Check that stopping these nodes keeps every shard writable; exit with 5 if not
     OkToStop {
-        /// Names or ids
+        /// Node names or ids
         #[arg(required = true)]
         nodes: Vec<String>,
     },

@@ -14,20 +14,20 @@ use view::{Wanted, list_nodes, show_node};
 /// Verbs on nodes.
 #[derive(Debug, Clone, Subcommand)]
 pub enum NodeCommand {
-    /// All nodes
+    /// List nodes
     #[command(after_help = "Columns:
   MEMBERSHIP  pending, joining, active or leaving; then draining, drained or maintenance
-  HEALTH      up; suspect: silent for less than 5 s; down
+  HEALTH      up; suspect: unreachable for less than 5 s; down
   LEADERS     shards that it leads
-  REPLICAS    copies of shards that it holds
-  DISK        how full the file system of its data is
+  REPLICAS    replicas that it holds
+  DISK        usage of the file system that holds its data
   LOAD        requests per second for the shards that it leads
-  CERT        days until its certificate ends
+  CERT        days until its certificate expires
   SEEN        when any node last heard from it")]
     List(Wanted),
-    /// One node, with its shards and counters
+    /// Show a node with its shards and counters
     Show {
-        /// Its name or id
+        /// Node name or id
         node: String,
     },
     /// Verbs that change nodes.

@@ -20,10 +20,10 @@ use isx_protocol::shard_map::{Membership, NodeInfo};
 /// Which nodes.
 #[derive(Debug, Clone, Args)]
 pub struct Wanted {
-    /// Only those of this zone
+    /// Show only nodes in this zone
     #[arg(long)]
     zone: Option<String>,
-    /// Only those with this health or membership
+    /// Show only nodes with this health or membership state
     #[arg(long, value_parser = STATES)]
     state: Option<String>,
     #[command(flatten)]

@@ -23,7 +23,7 @@ use isx_protocol::shard_map::ShardSizes;
 pub enum Order {
     /// Shards hold ranges of keys
     Ordered,
-    /// Shards hold ranges of the keys' hashes
+    /// Shards hold ranges of key hashes
     Hashed,
 }
 

@@ -15,33 +15,33 @@ use set::ServiceArgs;
 /// Verbs on services.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ServiceCommand {
-    /// All services
+    /// List services
     List,
-    /// One service: its schema and relations, its shards, how they are cut and copied
+    /// Show a service's schema, relations, shards and settings
     Show {
-        /// Its name
+        /// Service name
         service: String,
     },
-    /// A new service
+    /// Create a service
     #[command(
         before_help = "Examples:\n  isxctl service create advertiser\n  isxctl service create click --presplit 12 --replicas 5\n  isxctl service create event --key-order hashed --presplit 6"
     )]
     Create {
-        /// Its name: a to z, 0 to 9, _ and -
+        /// Service name, made of a-z, 0-9, _ and -
         service: String,
-        /// Copies of each shard
+        /// Replicas per shard
         #[arg(long, default_value_t = 3)]
         replicas: u32,
-        /// Shards that it begins with, even over the keys that posts get
+        /// Initial number of shards, spread evenly over the keys that `post` generates
         #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
         presplit: u32,
-        /// Cut at these keys instead
+        /// Split at these keys instead
         #[arg(long, value_delimiter = ',', value_name = "KEY,KEY", conflicts_with = "presplit")]
         cuts: Vec<String>,
-        /// Begin with as many shards as this much data fills by half, at most 256
+        /// Expected data size; creates enough shards to be half full, at most 256
         #[arg(long, value_name = "SIZE", value_parser = size_within(1..=1 << 50), conflicts_with_all = ["presplit", "cuts"])]
         expect_size: Option<u64>,
-        /// `hashed` spreads keys that arrive in sequence over all shards, two at least; listings are then not in key order
+        /// Key order; `hashed` spreads sequential keys over all shards (at least two), but listings are not in key order
         #[arg(
             long,
             value_enum,
@@ -50,27 +50,27 @@ pub enum ServiceCommand {
             conflicts_with = "cuts"
         )]
         key_order: create::Order,
-        /// Its first schema
+        /// Initial schema file
         #[arg(long, value_name = "FILE")]
         schema: Option<PathBuf>,
-        /// Check, change nothing
+        /// Check the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Forget an empty service, with its schema and its shards
+    /// Drop an empty service with its schema and shards
     #[command(
         before_help = "Examples:\n  isxctl service drop click --dry-run\n  isxctl service drop click --confirm click"
     )]
     Drop {
-        /// Its name
+        /// Service name
         service: String,
-        /// Check, change nothing
+        /// Check the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Change how its shards are cut and copied; in effect at once
+    /// Change a service's replication, split and merge settings
     Set {
-        /// Its name
+        /// Service name
         service: String,
         /// What to change
         #[command(flatten)]

@@ -19,25 +19,25 @@ use isx_protocol::units::parse_size;
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = true)]
 pub struct ServiceArgs {
-    /// Copies of each shard: 1, 3, 5 or 7
+    /// Replicas per shard: 1, 3, 5 or 7
     #[arg(long, value_name = "COUNT")]
     replicas: Option<u32>,
-    /// Cut a shard that is larger, such as 512MiB
+    /// Split shards larger than this, such as 512MiB
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     split_size: Option<u64>,
-    /// Cut a shard that is busier; 0: never
+    /// Split shards above this request rate; 0 disables splitting by load
     #[arg(long, value_name = "REQ/S")]
     split_rate: Option<u64>,
-    /// Merge neighbours that are smaller together; 0: never
+    /// Merge adjacent shards whose combined size is below this; 0 disables merging
     #[arg(long, value_parser = parse_size, value_name = "SIZE")]
     merge_size: Option<u64>,
-    /// Never fewer shards than this
+    /// Minimum number of shards
     #[arg(long, value_name = "COUNT")]
     min_shards: Option<u32>,
-    /// Cut it into this many parts, even over the keys that posts get, where it is not cut there yet
+    /// Split into this many even ranges of the keys that `post` generates; existing boundaries stay
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(2..=1024))]
     presplit: Option<u32>,
-    /// Show what would change, change nothing
+    /// Show what would change, without changing it
     #[arg(long)]
     dry_run: bool,
 }

@@ -31,124 +31,125 @@ use view::{list_shards, show_shard};
 /// Verbs on shards.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ShardCommand {
-    /// All shards in key order
+    /// List shards in key order
     #[command(after_help = "Columns:
-  START, END  its keys, END excluded; - is the service's first or last key
-  SIZE        keys and documents of one copy, as its leader counts them
-  REQ/S       callers' requests over the last seconds
-  LAG         entries that its slowest copy is behind
-  EPOCH       grows with each change of its range or its copies
-  STATE       ok; catching up; under-replicated: a copy is down; electing; starting;
-              no quorum: it refuses writes; closing: its service is being dropped
-  MARKS       what operators laid down: frozen, pinned, not merged")]
+  START, END  key range, END excluded; - is the service's first or last key
+  SIZE        keys and documents of one replica, measured by the leader
+  REQ/S       recent client requests per second
+  LAG         log entries by which the slowest replica lags
+  EPOCH       increases whenever the range or the replicas change
+  STATE       ok; catching up; under-replicated: a replica is down; electing; starting;
+              no quorum: reads and writes fail; closing: its service is being dropped
+  MARKS       set by operators: frozen, pinned, not merged")]
     List {
-        /// Only of this service
+        /// Show only shards of this service
         #[arg(long)]
         service: Option<String>,
-        /// Only those with a copy on this node
+        /// Show only shards with a replica on this node
         #[arg(long)]
         node: Option<String>,
-        /// Only those with something wrong
+        /// Show only unhealthy shards
         #[arg(long)]
         problem: bool,
         #[command(flatten)]
         limit: Limit,
     },
-    /// The busiest shards: whether one key or the whole range is hot, and what helps
+    /// List the busiest shards, whether a key or a range is hot, and what to do
     #[command(before_help = "Examples:\n  isxctl shard hot\n  isxctl shard hot --last 10m")]
     Hot {
-        /// Over this time
+        /// Time window
         #[arg(long, value_name = "SPAN", value_parser = within(LAST), default_value = "1m")]
         last: Duration,
-        /// At most this many
+        /// Maximum number of rows
         #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
         limit: u32,
     },
-    /// One shard, copy by copy
+    /// Show a shard and each of its replicas
     Show {
-        /// The shard
+        /// Shard id
         shard: ShardId,
     },
-    /// Show what happened to a shard, also to one that is gone: newest last
+    /// Show the history of a current or former shard, oldest first
     #[command(
         before_help = "Examples:\n  isxctl shard history s-2\n  isxctl shard history s-2 --filter KIND=move\n  isxctl shard history s-2 -o json",
-        after_help = "The directory hears of changes within seconds, and not of what was taken back meanwhile. It keeps the latest 4,000 \
-                      events of all shards, 1,000 changes of leaders among them. Where earlier ones may be missing, the answer says so."
+        after_help = "Changes are recorded within seconds; one that is reverted sooner may not appear. The cluster \
+                      keeps the latest 4,000 shard events, including up to 1,000 leader changes. The output says when \
+                      older events may be missing."
     )]
     History {
-        /// The shard
+        /// Shard id
         shard: ShardId,
     },
-    /// The shard that holds a key
+    /// Find the shard that holds a key
     Find {
-        /// Service
+        /// Service name
         service: String,
         /// Entity key
         key: String,
     },
-    /// Cut a shard; no data moves
+    /// Split a shard; no data moves
     #[command(
         before_help = "Examples:\n  isxctl shard split s-2 --at c-5000 --dry-run\n  isxctl shard split s-2 --into 3\n  isxctl shard split s-2 --by load"
     )]
     Split(SplitArgs),
-    /// Ask a copy to lead the shard
+    /// Transfer or pin a shard's leadership
     Lead {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// The node that should lead it
+        /// Node that should lead the shard
         #[arg(long, value_name = "NODE", required_unless_present = "unpin")]
         on: Option<String>,
-        /// Keep the lead there for this long, while the node can
+        /// Pin the leader to that node for this long, while the node is able to lead
         #[arg(long, value_name = "SPAN", value_parser = within(MARK), requires = "on")]
         pin: Option<Duration>,
-        /// Keep it nowhere any more
+        /// Remove the leader pin
         #[arg(long, conflicts_with_all = ["on", "pin"])]
         unpin: bool,
     },
-    /// Keep writes away from the shard for a while; reads go on
+    /// Block writes to a shard temporarily; reads continue
     #[command(before_help = "Examples:\n  isxctl shard freeze s-2 --for 10m\n  isxctl shard thaw s-2")]
     Freeze {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// It ends by itself after this long, at most 24h
+        /// Thaw automatically after this long, at most 24h
         #[arg(long = "for", value_name = "SPAN", value_parser = within(FREEZE))]
         span: Duration,
     },
-    /// End a freeze at once: an operator's, or a merge's that does not come about
+    /// Unfreeze a shard that an operator or a stalled merge has frozen
     #[command(
         before_help = "Examples:\n  isxctl shard thaw s-2 --dry-run\n  isxctl shard thaw s-2",
-        after_help = "A shard that is frozen for a merge is thawed after the shard that was to absorb it has given the merge up. \
-                      Without an answer from that shard's leader it stays frozen, because the merge may still happen. A frozen \
-                      shard starts this by itself after 5 s."
+        after_help = "A shard frozen for a merge thaws only after the left shard aborts the merge. If the left \
+                      shard's leader is unreachable, it stays frozen, because the merge may still commit. The frozen \
+                      shard requests the abort automatically after 5 s."
     )]
     Thaw {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// Say what would be done, change nothing
+        /// Show what would change, without changing it
         #[arg(long)]
         dry_run: bool,
     },
-    /// Compare the shard's copies with each other, row by row; ends with 5 where they differ
+    /// Compare a shard's replicas row by row; exit with 5 if they differ
     #[command(
         before_help = "Examples:\n  isxctl shard verify s-2\n  isxctl shard verify s-2 --timeout 60s --output json"
     )]
     Verify {
-        /// The shard
+        /// Shard id
         shard: ShardId,
     },
-    /// Leave an entry out of a shard's log for good, where no copy of the shard can apply it
+    /// Skip a log entry that no replica can apply, permanently
     #[command(
         before_help = "Example:\n  isxctl shard skip-entry s-7 --index 5120 --term 4",
-        after_help = "`isxctl health` names the entry (ENTRY_BLOCKED). What it would have done is lost: those who wait for it were told \
-                      that its outcome is unknown. Refused unless every copy reports that it stands at this very entry."
+        after_help = "`isxctl health` names the entry (ENTRY_BLOCKED). The entry's effect is lost; its clients received \
+                      an unknown outcome. The command is refused unless every replica is blocked at this entry."
     )]
     SkipEntry {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// The entry's place in the log
+        /// Log index of the entry
         #[arg(long)]
         index: u64,
-        /// The entry's term
+        /// Raft term of the entry
         #[arg(long)]
         term: u64,
     },

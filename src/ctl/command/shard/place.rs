@@ -13,52 +13,52 @@ use isx_protocol::op::{Goal, Scope};
 /// Verbs that change shards.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ShardVerb {
-    /// Make two neighbours one shard
+    /// Merge two adjacent shards
     Merge {
-        /// The shard that stays
+        /// Left shard, which remains
         left: ShardId,
-        /// The shard that goes into it, its right neighbour
+        /// Right shard, which the left one absorbs
         right: ShardId,
         #[command(flatten)]
         start: OpStart,
     },
-    /// Move a copy from one node to another
+    /// Move a shard's replica to another node
     Move {
-        /// The shard
+        /// Shard id
         shard: ShardId,
-        /// Where the copy is
+        /// Source node
         #[arg(long, value_name = "NODE")]
         from: String,
-        /// Where it should be
+        /// Destination node
         #[arg(long, value_name = "NODE")]
         to: String,
         #[command(flatten)]
         start: OpStart,
     },
-    /// Give a shard, or every shard of a service, this many copies
+    /// Set the replica count of a shard or a whole service
     #[command(
         allow_missing_positional = true,
         before_help = "Examples:\n  isxctl shard set-replicas s-17 5\n  isxctl shard set-replicas --service campaign 3"
     )]
     SetReplicas {
-        /// The shard
+        /// Shard id
         #[arg(required_unless_present = "service", conflicts_with = "service")]
         shard: Option<ShardId>,
-        /// 1, 3, 5 or 7; for one shard `auto`: as its rule says
+        /// Replica count: 1, 3, 5 or 7; for one shard, `auto` follows its placement rule
         #[arg(required = true, value_name = "COPIES", value_parser = copies_of)]
         copies: Copies,
-        /// All shards of this service, and those that come of them
+        /// Apply to all current and future shards of this service
         #[arg(long)]
         service: Option<String>,
         #[command(flatten)]
         start: OpStart,
     },
-    /// Spread the shards of a service evenly over the nodes
+    /// Spread a service's shards evenly across nodes
     Scatter {
-        /// The service
+        /// Service name
         #[arg(long)]
         service: String,
-        /// What is to be even
+        /// What to balance
         #[arg(long, value_enum, value_delimiter = ',', default_values_t = [ScatterGoal::Leaders, ScatterGoal::Bytes, ScatterGoal::Load])]
         goal: Vec<ScatterGoal>,
         #[command(flatten)]
@@ -83,11 +83,11 @@ fn copies_of(text: &str) -> Result<Copies, String> {
 /// What a scatter evens out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ScatterGoal {
-    /// Leaderships
+    /// Number of leaders
     Leaders,
-    /// Copies, by number and by bytes
+    /// Number and size of replicas
     Bytes,
-    /// Load
+    /// Request load
     Load,
 }
 

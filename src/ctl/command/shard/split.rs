@@ -31,22 +31,22 @@ use isx_protocol::units::MARK;
 /// Which shard is cut, and where.
 #[derive(Debug, Clone, Args)]
 pub struct SplitArgs {
-    /// The shard
+    /// Shard id
     shard: ShardId,
-    /// First key of the right half; it need not exist. In a hashed service also a hash, such as #80000000
+    /// First key of the right half; it need not exist. A hashed service also accepts a hash, such as #80000000
     #[arg(long, value_name = "KEY", required_unless_present_any = ["into", "by", "keys_from"])]
     at: Option<String>,
-    /// Into this many parts
+    /// Split into this many shards
     #[arg(long, value_name = "N", conflicts_with_all = ["at", "keys_from"],
           value_parser = clap::value_parser!(u32).range(2..=64))]
     into: Option<u32>,
-    /// What the parts have in equal shares
+    /// What to divide evenly between the new shards
     #[arg(long, value_enum, value_name = "WHAT", conflicts_with_all = ["at", "keys_from"])]
     by: Option<SplitBy>,
-    /// At the keys in this file, one on a line; - for standard input
+    /// Split at the keys in this file, one per line, or - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "at")]
     keys_from: Option<PathBuf>,
-    /// Don't merge the parts again by itself for this long, such as 7d
+    /// Prevent automatic merging of the new shards for this long, such as 7d
     #[arg(long, value_name = "SPAN", value_parser = args::within(MARK))]
     sticky: Option<Duration>,
     /// How it is started.
@@ -59,7 +59,7 @@ pub struct SplitArgs {
 pub enum SplitBy {
     /// Bytes of keys and documents
     Size,
-    /// Requests, by the keys of the latest ones
+    /// Requests, estimated from recently accessed keys
     Load,
 }
 

@@ -31,25 +31,25 @@ use isx_protocol::id::NodeId;
 /// What happens, and to which cluster.
 #[derive(Debug, Clone, Args)]
 pub struct SimulateArgs {
-    /// Nodes that are lost for good
+    /// Simulate the permanent loss of these nodes
     #[arg(long, value_delimiter = ',', value_name = "NODES")]
     pub lose: Vec<String>,
-    /// Nodes that are drained
+    /// Simulate draining these nodes
     #[arg(long, value_delimiter = ',', value_name = "NODES")]
     pub drain: Vec<String>,
-    /// Empty nodes that come, such as 2@c (repeat)
+    /// Simulate adding empty nodes, such as 2@c for two in zone c (repeatable)
     #[arg(long, value_name = "COUNT@ZONE", value_parser = growth)]
     pub add: Vec<(u32, String)>,
-    /// Load grows by this, such as x2
+    /// Multiply the load by this factor, such as x2
     #[arg(long, value_name = "xN", value_parser = factor)]
     pub load: Option<u64>,
-    /// How fast copies are made
+    /// Rate limit for replica moves
     #[arg(long, default_value = "normal", value_parser = pace)]
     pub pace: Pace,
-    /// What a plan file would do, too
+    /// Also simulate this plan file
     #[arg(long, value_name = "FILE", conflicts_with = "MadeUp")]
     pub plan: Option<PathBuf>,
-    /// Also print so many of the steps, from the first on
+    /// Print this many of the first planned steps
     #[arg(long, default_value_t = 0, value_name = "N")]
     pub steps: usize,
     /// With any of these, no cluster is asked.
@@ -59,36 +59,36 @@ pub struct SimulateArgs {
 
 /// A cluster that is made up.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "A made-up cluster, in place of yours")]
+#[command(next_help_heading = "Synthetic cluster (instead of the current one)")]
 pub struct MadeUp {
-    /// Nodes, n1 and so on, dealt out to the zones
+    /// Number of nodes (n1, n2, ...), spread across the zones
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub nodes: u32,
-    /// Zones, zone-a and so on
+    /// Number of zones (zone-a, zone-b, ...)
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub zones: u32,
-    /// Shards
+    /// Number of shards
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=20_000_000))]
     pub shards: u32,
-    /// Copies of each shard
+    /// Replicas per shard
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub replicas: u32,
-    /// Zones that the copies of a shard must be in
+    /// Minimum number of zones that a shard's replicas span
     #[arg(long, default_value_t = 1, value_name = "ZONES", value_parser = clap::value_parser!(u32).range(1..=7))]
     pub rule_zones: u32,
-    /// Mean size of a shard; sizes are between a quarter and seven quarters of it
+    /// Mean shard size; sizes range from 0.25 to 1.75 times this
     #[arg(long, default_value = "64MiB", value_name = "SIZE", value_parser = size_within(1 << 20..=64 << 30))]
     pub shard_size: u64,
     /// Size of each disk
     #[arg(long, default_value = "1TiB", value_name = "SIZE", value_parser = size_within(1 << 30..=1 << 50))]
     pub disk_size: u64,
-    /// Mean requests per second and shard
+    /// Mean requests per second per shard
     #[arg(long, default_value_t = 20, value_name = "PER_S", value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     pub shard_load: u64,
-    /// Where everything random comes from
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Do not even it out before something happens to it
+    /// Start from an unbalanced placement
     #[arg(long)]
     pub scattered: bool,
 }

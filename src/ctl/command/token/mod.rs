@@ -29,38 +29,38 @@ use line::{authority, join_line, say_how, unexpected, unread};
 /// Verbs on tokens.
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokenCommand {
-    /// Print a line with which a host may join, or a token for HTTP; both are secret
+    /// Create a join token or an HTTP bearer token; keep it secret
     Create {
-        /// How long it is valid, at most 30 days
+        /// Token lifetime, at most 30d
         #[arg(long, value_parser = within(TOKEN_TTL), default_value = "1h", value_name = "SPAN")]
         ttl: Duration,
-        /// How many hosts may use it
+        /// Number of hosts that may join with the token
         #[arg(long, default_value_t = 1, value_name = "COUNT")]
         uses: u32,
-        /// The only name that its host may take
+        /// Require the joining node to use this name
         #[arg(long)]
         name: Option<String>,
-        /// The only zone that its hosts may be in
+        /// Require joining nodes to be in this zone
         #[arg(long)]
         zone: Option<String>,
-        /// Let its hosts in without `isxctl node approve`
+        /// Admit nodes without `isxctl node approve`
         #[arg(long)]
         no_approval: bool,
-        /// Write the line into a new file that only its owner can read
+        /// Write the token to a new file that only its owner can read
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
-        /// Make a bearer token for the HTTP gateway
+        /// Create a bearer token for the HTTP gateway
         #[arg(long, requires = "role", conflicts_with_all = ["uses", "name", "zone", "no_approval"])]
         http: bool,
-        /// What the holder of an HTTP token may do
+        /// Role of the HTTP token
         #[arg(long, value_enum, requires = "http")]
         role: Option<UserRole>,
     },
-    /// List the tokens that have not ended
+    /// List active tokens
     List,
-    /// End a token; nodes that joined with it stay
+    /// Revoke a token; nodes that joined with it remain members
     Revoke {
-        /// Its id, as `isxctl token list` shows it
+        /// Token id, from `isxctl token list`
         token: TokenId,
     },
 }

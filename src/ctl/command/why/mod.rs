@@ -33,12 +33,12 @@ use isx_protocol::waits::WaitCode;
 /// What is asked about.
 #[derive(Debug, Clone, Args)]
 pub struct WhyArgs {
-    /// n2, s-17, op-1002, campaign/c-1, a service, an index, caller/NAME, a request id or a finding's code; all findings if not given
+    /// Node, shard, operation, SERVICE/KEY, service, index, caller/NAME, request id or finding code; defaults to all findings
     object: Option<String>,
-    /// With an entity: the other one of a pair. With a request id: the entity that it wrote
+    /// After an entity, the other entity of the pair; after a request id, the entity it wrote
     #[arg(value_name = "SERVICE/KEY")]
     partner: Option<String>,
-    /// Follow causes this far
+    /// Maximum depth of the chain of causes
     #[arg(long, value_name = "LEVELS", default_value_t = 6, value_parser = clap::value_parser!(u8).range(1..=20))]
     depth: u8,
 }
