@@ -42,7 +42,7 @@ use isx_protocol::settings::misspelt;
 pub fn run() -> u8 {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().collect();
     if let Some(text) = topics::asked(&arguments) {
-        let _ = screen::print(text, Text::Words);
+        let _ = screen::print(&text, Text::Words);
         return exit::OK;
     }
     if command::completion::answer(&arguments) {

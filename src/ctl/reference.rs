@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory};
 
-use crate::command::{Cli, danger, name_of};
+use crate::command::{Cli, danger, help, name_of};
 use crate::render::advice;
 use isx_protocol::error::{Class, Code, Proof};
 
@@ -17,12 +17,15 @@ pub fn commands() -> String {
     root.build();
     let mut text = format!(
         "{MADE}# isxctl: every command\n\n\
-         The [global options](#global) apply to every command. A SPAN is a duration, such as `250ms`, `10s`, `5m`, `1h`, `30d`.\n\n## Contents\n\n"
+         The [global options](#global) apply to every command. A SPAN is a duration, such as `250ms`, `10s`, `5m`, `1h`, `30d`.\n\n## Contents\n"
     );
     let nouns: Vec<&Command> = root.get_subcommands().filter(|command| is_shown(command)).collect();
-    for noun in &nouns {
-        let name = noun.get_name();
-        writeln!(text, "* [{name}](#isxctl-{name}): {}", about(noun)).expect("a string takes all");
+    for (heading, names) in help::GROUPS {
+        write!(text, "\n**{heading}**\n\n").expect("a string takes all");
+        for noun in names.iter().filter_map(|name| root.find_subcommand(name)) {
+            let name = noun.get_name();
+            writeln!(text, "* [{name}](#isxctl-{name}): {}", about(noun)).expect("a string takes all");
+        }
     }
     text.push_str("\n## Global\n\n");
     let global: Vec<&Arg> = root.get_arguments().filter(|arg| arg.is_global_set()).collect();

@@ -19,6 +19,7 @@ mod events;
 mod explain;
 pub(crate) mod health;
 mod heat;
+pub(crate) mod help;
 mod index;
 mod man;
 mod metrics;
@@ -116,7 +117,9 @@ impl Cli {
         arguments: impl IntoIterator<Item = impl Into<std::ffi::OsString> + Clone>,
     ) -> Result<Self, clap::Error> {
         let arguments: Vec<std::ffi::OsString> = arguments.into_iter().map(Into::into).collect();
-        let matches = Self::command().try_get_matches_from(&arguments)?;
+        let matches = Self::command()
+            .try_get_matches_from(&arguments)
+            .map_err(|error| with_layout(error, &arguments))?;
         check_written(&matches).map_err(|why| Self::command().error(ErrorKind::ArgumentConflict, why))?;
         let mut this = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;
         this.global.named = named(&matches);
@@ -132,6 +135,17 @@ impl Cli {
             false => danger::of(&path(&matches)),
         };
         Ok(this)
+    }
+}
+
+/// Renders a request for help in the layout of [`help`]. Other errors are returned unchanged.
+fn with_layout(error: clap::Error, arguments: &[std::ffi::OsString]) -> clap::Error {
+    match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            let tree = help::laid_out(Cli::command());
+            tree.try_get_matches_from(arguments).err().unwrap_or(error)
+        }
+        _ => error,
     }
 }
 

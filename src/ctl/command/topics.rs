@@ -1,16 +1,20 @@
 //! What `isxctl help TOPIC` tells: concepts rather than commands.
 use std::ffi::OsString;
 
+use clap::CommandFactory as _;
+
+use crate::command::{Cli, help};
+
 /// The text that a command line such as `isxctl help exit-codes` asks for.
-pub(crate) fn asked(arguments: &[OsString]) -> Option<&'static str> {
+pub(crate) fn asked(arguments: &[OsString]) -> Option<String> {
     let words: Vec<&str> = arguments.iter().skip(1).filter_map(|word| word.to_str()).collect();
     match words[..] {
-        ["help" | "explain", topic] => TOPICS.iter().find(|(name, _)| *name == topic).map(|(_, text)| *text),
+        ["help" | "explain", "exit-codes"] => Some(EXIT_CODES.to_owned()),
+        ["help" | "explain", "output"] => Some(OUTPUT.to_owned()),
+        ["help" | "explain", "options"] => Some(help::global_options(Cli::command())),
         _ => None,
     }
 }
-
-const TOPICS: [(&str, &str); 2] = [("exit-codes", EXIT_CODES), ("output", OUTPUT)];
 
 /// Exit codes, as docs/cli.md has them too.
 pub(crate) const EXIT_CODES: &str = "\x20  0  done, or nothing to do
@@ -81,7 +85,7 @@ mod tests {
     #[test]
     fn topics_are_found_and_every_exit_code_is_told() {
         let words = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
-        assert_eq!(asked(&words("isxctl help exit-codes")), Some(EXIT_CODES));
+        assert_eq!(asked(&words("isxctl help exit-codes")).as_deref(), Some(EXIT_CODES));
         assert_eq!(asked(&words("isxctl help status")), None);
         let told: Vec<u8> = EXIT_CODES
             .lines()
