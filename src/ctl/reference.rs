@@ -170,7 +170,7 @@ pub fn errors() -> String {
         write!(
             text,
             "\n## {code}: {}\n\nClass: {class}. Proof: {proof}.\n\n{}\n",
-            code.title(),
+            code.summary(),
             escaped(code.explain())
         )
         .expect("a string takes all");

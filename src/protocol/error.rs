@@ -19,7 +19,7 @@ pub enum Class {
     Unknown,
     /// Stored data failed its check; nothing wrong was returned.
     Corrupt,
-    /// isx broke a promise of its own. Please report it.
+    /// An internal error. Please report it.
     Bug,
 }
 
@@ -47,7 +47,7 @@ pub const REQUEST_MEMORY: Duration = Duration::from_secs(600);
 /// The text that `isxctl explain` prints for a proof.
 macro_rules! proof_text {
     (None) => {
-        " It may have been done."
+        " The request may have taken effect."
     };
     (ThisAttempt) => {
         " This attempt changed nothing; an earlier one under the same request id may have."
@@ -58,7 +58,7 @@ macro_rules! proof_text {
 }
 
 macro_rules! codes {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $class:ident, $proof:ident, $title:literal, $explain:literal;)*) => {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $class:ident, $proof:ident, $title:literal $(=> $summary:literal)?, $explain:literal;)*) => {
         /// Every error isx answers, by number. Numbers are never reused.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[non_exhaustive]
@@ -77,8 +77,11 @@ macro_rules! codes {
             /// What "not done" rests on where this is answered.
             pub fn proof(self) -> Proof { match self { $(Code::$name => Proof::$proof,)* } }
 
-            /// A few words.
+            /// A few words that never change: apply puts them into the answer to a retried write. Display [`Code::summary`].
             pub fn title(self) -> &'static str { match self { $(Code::$name => $title,)* } }
+
+            /// The heading that `isxctl` displays.
+            pub fn summary(self) -> &'static str { match self { $(Code::$name => [$($summary,)? $title][0],)* } }
 
             /// A paragraph for `isxctl explain`.
             pub fn explain(self) -> &'static str { match self { $(Code::$name => concat!($explain, proof_text!($proof)),)* } }
@@ -87,192 +90,193 @@ macro_rules! codes {
 }
 
 codes! {
+    // Variant = number, class, proof, title => summary (if it differs), explanation.
     /// No leader known.
-    NoLeader = 1001, Retry, ThisAttempt, "the shard has no leader at the moment",
-        "The shard is electing a leader, or too few of its replicas are up to elect one. isxctl repeats such requests by itself until its time limit. If it lasts: `isxctl status` says which nodes are missing.";
+    NoLeader = 1001, Retry, ThisAttempt, "the shard has no leader at the moment" => "the shard has no leader",
+        "The shard is electing a leader, or too few replicas are up to elect one. isxctl retries until its timeout. If the error persists, `isxctl status` shows which nodes are down.";
     /// Lost leadership before the proposal was accepted or committed.
-    LeaderChanged = 1002, Retry, ThisAttempt, "the shard's leader changed before it accepted the request",
-        "The request reached a node that stopped leading before the request was accepted. Repeating it with the same request id is safe.";
+    LeaderChanged = 1002, Retry, ThisAttempt, "the shard's leader changed before it accepted the request" => "the shard's leader changed",
+        "The node lost leadership before it accepted the request. Retry with the same request id.";
     /// Queue full.
-    Busy = 1003, Retry, ThisAttempt, "the node has as many requests in hand as it allows",
-        "A bound on waiting requests was reached. Slow down, or spread the load over more shards: `isxctl shard list` shows where it falls.";
+    Busy = 1003, Retry, ThisAttempt, "the node has as many requests in hand as it allows" => "too many requests",
+        "The node or the caller reached a request limit. Slow down, or spread the load over more shards. `isxctl shard list` shows the load per shard.";
     /// Routing did not converge.
-    TooManyHops = 1004, Retry, ThisAttempt, "the request was handed on too often",
-        "Nodes disagreed about where the shard is, more often than the router's hop limit allows. Their maps converge within seconds.";
+    TooManyHops = 1004, Retry, ThisAttempt, "the request was handed on too often" => "forwarding hop limit exceeded",
+        "The request was forwarded too many times because nodes disagree about the shard's location. Their shard maps converge within seconds; retry.";
     /// No shard known for the key.
     NoShard = 1005, Retry, ThisAttempt, "no shard is known for this key",
-        "The router's map has no shard that holds this key. Just after a cluster starts or a service is created the map may be a moment behind.";
+        "The router's shard map does not cover this key. The map can lag briefly after a cluster starts or a service is created; retry.";
     /// Starting or stopping.
     NotServing = 1006, Retry, ThisAttempt, "the node is starting or stopping",
-        "The node does not serve right now. Another node does.";
+        "This node is not serving requests. Retry on another node.";
     /// The key is not in the shard that was named, or the epoch is old.
-    StaleRoute = 1007, Retry, ThisAttempt, "the request was routed by an outdated map",
-        "The shard no longer holds this key: it was split or moved after the sender learnt its map. The answer carries the newer descriptor; the client library routes again by itself.";
+    StaleRoute = 1007, Retry, ThisAttempt, "the request was routed by an outdated map" => "stale shard map",
+        "The shard was split or moved after the sender fetched its map. The response includes the new shard descriptor, and the client library reroutes automatically.";
     /// Sealed for a merge.
     ShardFrozen = 1008, Retry, ThisAttempt, "the shard is being merged",
-        "The shard stands still for the moment in which its left neighbour takes it over. isxctl and the client library repeat such requests by themselves. If the merge does not come about, the shard serves again by itself after five seconds; `isxctl health SHARD_STANDS_STILL` says what is in the way of that, and `isxctl shard thaw` ends it at once.";
+        "The shard pauses reads and writes while its left neighbour absorbs it. isxctl and the client library retry automatically. If the merge stalls, the shard requests an abort after five seconds; `isxctl shard thaw` requests it immediately. `isxctl health SHARD_STANDS_STILL` shows what blocks the abort.";
     /// Another membership change.
-    ChangePending = 1009, Retry, ThisAttempt, "another change of the shard's replicas is under way",
-        "A shard changes its replicas one step at a time. The same request can be made again in a moment.";
+    ChangePending = 1009, Retry, ThisAttempt, "another change of the shard's replicas is under way" => "a membership change is in progress",
+        "A shard makes one membership change at a time. Retry shortly.";
     /// The learner is behind, or the others are.
     NotCaughtUp = 1010, Retry, ThisAttempt, "a replica has not caught up",
-        "A replica must have nearly the whole log, and be heard from, before it may vote. The message names the replica and how far it is.";
+        "A replica must be reachable and have nearly the whole log before it can vote. The message names the replica and its progress.";
     /// Not every replica has applied the seal.
-    NotFrozenYet = 1011, Retry, ThisAttempt, "not all replicas of the shard are known to stand still",
-        "A merge waits until every replica of the right shard has applied the freeze. The message names the nodes that are missing; if one stays away, give the merge up: it is never urgent.";
+    NotFrozenYet = 1011, Retry, ThisAttempt, "not all replicas of the shard are known to stand still" => "not all replicas have confirmed the freeze",
+        "A merge waits until every replica of the right shard has applied the freeze. The message names the missing nodes. If one stays down, cancel the merge.";
     /// Not let in yet.
-    NodePending = 1012, Retry, ThisAttempt, "the node waits to be let in",
-        "The host joined with a token that needs an operator's approval. It holds no certificate and takes part in nothing until `isxctl node approve` lets it in; `isxctl node reject` sends it away. `isxd join` goes on by itself once it is let in.";
+    NodePending = 1012, Retry, ThisAttempt, "the node waits to be let in" => "the node is awaiting approval",
+        "The join token requires an operator's approval, and the host has no certificate until then. Run `isxctl node approve` or `isxctl node reject`. After approval, `isxd join` continues automatically.";
     /// Frozen by an operator.
     ShardHeld = 1013, Retry, ThisAttempt, "an operator has frozen the shard",
-        "`isxctl shard freeze` keeps writes away from a shard for a set time; reads go on. It ends by itself, `isxctl shard show` says when; `isxctl shard thaw` ends it at once.";
+        "`isxctl shard freeze` blocks writes for a set time; reads continue. `isxctl shard show` shows when the freeze expires, and `isxctl shard thaw` lifts it immediately.";
     /// Proposed and not heard of again in time.
-    OutcomeUnknown = 1101, Unknown, None, "the outcome of the write is not known",
-        "The write was handed to the shard's log and its outcome was not learnt in time: it may be committed now, later or never. Repeating it with the same request id is safe and gives the definite answer; `isxctl request show` asks without repeating.";
+    OutcomeUnknown = 1101, Unknown, None, "the outcome of the write is not known" => "write outcome unknown",
+        "The write was proposed to the shard's log, but no result arrived in time. It may be committed now, later or never. Retry with the same request id to get the result, or look it up with `isxctl request show`.";
     /// Expected version differs.
-    VersionConflict = 1201, Refused, Never, "the entity's version is not the one that was asked for",
-        "`--if-version` named a version that is not the entity's current one. Read it again and decide.";
+    VersionConflict = 1201, Refused, Never, "the entity's version is not the one that was asked for" => "version conflict",
+        "The entity is not at the version given by `--if-version`. Read it again before you retry.";
     /// Should not exist, does.
-    Exists = 1202, Refused, Never, "the entity exists already",
+    Exists = 1202, Refused, Never, "the entity exists already" => "the entity already exists",
         "`--if-absent` was given and the entity exists.";
     /// Does not exist.
-    NotFound = 1203, Refused, Never, "there is no such entity",
-        "The operation needs an existing entity (patch, delete).";
+    NotFound = 1203, Refused, Never, "there is no such entity" => "entity not found",
+        "The operation, such as a patch or delete, requires an existing entity.";
     /// Same id, other content.
-    RequestIdReused = 1204, Refused, ThisAttempt, "the request id was used before for something else",
-        "A request id names one write for ever. This one was already used for a write with other content to the same entity. `isxctl request show` tells what became of that one. Use a fresh id.";
+    RequestIdReused = 1204, Refused, ThisAttempt, "the request id was used before for something else" => "request id reused for a different write",
+        "The entity has a record of a different write with this request id. Records expire, but are kept for at least ten minutes. `isxctl request show` shows the earlier outcome. Use a new id for each write.";
     /// The receiver's rules.
-    NotAccepted = 1205, Refused, Never, "the receiver does not accept this message",
-        "The receiving entity's schema does not accept the message, or accepts it only in another state. The receiver is unchanged; the sender has been told with a message of its own, which `activity show` lists.";
+    NotAccepted = 1205, Refused, Never, "the receiver does not accept this message" => "the receiver refused the message",
+        "The receiver's schema does not accept this message, or not in the receiver's current state. The receiver is unchanged. The sender gets a refusal, which `activity show` lists.";
     /// No such message or pair.
-    NoSuchMessage = 1206, Refused, Never, "there is no such message outstanding",
-        "The entity has no open pair with that receiver, or the message is applied already. `activity show` lists what is outstanding.";
+    NoSuchMessage = 1206, Refused, Never, "there is no such message outstanding" => "pending message not found",
+        "The entity has no open session with that receiver, or the message was already applied. `activity show` lists pending messages.";
     /// Messages caused by messages, too far.
-    TooDeep = 1207, Refused, Never, "a message was caused by too long a chain of messages",
-        "Messages that cause messages carry their depth, and beyond 16 they are refused: two entities were telling each other the same thing for ever. Look at the actions in the schemas of both.";
+    TooDeep = 1207, Refused, Never, "a message was caused by too long a chain of messages" => "message chain too deep",
+        "A chain of messages that trigger further messages is limited to a depth of 16. Check the actions in the schemas for a loop.";
     /// A parent that its schema does not let go.
-    HasChildren = 1208, Refused, Never, "the entity has children that would be left behind",
-        "The schema's relation says `on_delete = \"refuse\"`: an entity with children is not deleted. Delete or move the children first; `isxctl SERVICE get KEY --with children` lists them.";
+    HasChildren = 1208, Refused, Never, "the entity has children that would be left behind" => "the entity still has children",
+        "The relation has `on_delete = \"refuse\"`. Delete or move the children first; `isxctl entity SERVICE get KEY --with children` lists them.";
     /// An index was asked about before its shard knew of it.
-    SchemaBehind = 1209, Refused, Never, "the shard has not heard of the newest schema yet",
-        "What is asked for depends on whether a field has an index, and the shard's log does not hold the schema that says so. It takes a moment after `isxctl schema apply`; `isxctl index` tries again by itself, under a new request id.";
+    SchemaBehind = 1209, Refused, Never, "the shard has not heard of the newest schema yet" => "the shard does not have the latest schema yet",
+        "The request depends on an index change that has not reached the shard. This lasts a moment after `isxctl schema apply`. `isxctl index` retries automatically with a new request id.";
     /// No such tentative operation.
-    NoSuchOperation = 1221, Refused, Never, "the entity has no such operation",
-        "The entity has no tentative operation of that number with that holder: it never had, or it ended so long ago that 32 others have ended since. `activity operations` lists what it knows.";
+    NoSuchOperation = 1221, Refused, Never, "the entity has no such operation" => "reservation not found",
+        "The entity has no reservation with this number and holder. It keeps open reservations and the last 32 that ended; `activity operations` lists them.";
     /// The tentative operation has ended, or is about to.
-    OperationIsOver = 1222, Refused, Never, "the operation is decided already",
-        "A tentative operation is decided once: confirmed or cancelled by its requester, or, after its deadline, expired by its holder. The message says which. What has expired must be reserved anew.";
+    OperationIsOver = 1222, Refused, Never, "the operation is decided already" => "the reservation is already decided",
+        "The reservation was confirmed, cancelled or expired; the message says which. The decision is final. If it expired, reserve again.";
     /// Less would be left than is reserved.
-    PoolInUse = 1223, Refused, Never, "others have reserved of it",
-        "The field is a pool, and the change would leave less in it than is set aside and taken; or the entity would be gone while something is set aside. `activity ledger --of` shows who has it; what is set aside comes back when it is cancelled or its deadline has passed.";
+    PoolInUse = 1223, Refused, Never, "others have reserved of it" => "the change conflicts with existing reservations",
+        "The change would shrink a pool below its reserved and consumed amounts, or delete an entity with open reservations. `activity ledger --of` lists them. Cancel them, or wait until they expire.";
     /// Too many tentative operations.
-    TooManyOperations = 1224, Refused, Never, "the entity has too many operations open",
-        "A requester may have 1000 tentative operations open. Confirm or cancel some; `activity operations` lists them.";
+    TooManyOperations = 1224, Refused, Never, "the entity has too many operations open" => "too many open reservations",
+        "A requester can have 1,000 open reservations. Confirm or cancel some; `activity operations` lists them.";
     /// Not JSON, not an object, too deep, duplicate field.
-    BadDocument = 1301, Refused, Never, "the document is not acceptable",
-        "Documents are JSON objects in UTF-8, without duplicate field names, nested at most 64 deep, with at most 10,000 members in one object and 100,000 values in all. The message names the place.";
+    BadDocument = 1301, Refused, Never, "the document is not acceptable" => "invalid document",
+        "A document must be a UTF-8 JSON object without duplicate field names. The limits are 64 levels of nesting, 10,000 members per object and 100,000 values in total. The message gives the location of the error.";
     /// Larger than allowed.
     TooLarge = 1302, Refused, Never, "the document or request is too large",
-        "Documents are limited to 1 MiB, a write with its receivers to 2 MiB, and what one change may write with all the messages that it causes to 16 MiB. Send to fewer receivers at a time, or less to each.";
+        "The limits are 1 MiB per document, 2 MiB per write including its receivers, and 16 MiB per change including the messages it causes. Send less data, or send to fewer receivers at a time.";
     /// Malformed request.
-    BadRequest = 1303, Refused, ThisAttempt, "the request is not well-formed",
-        "A name, key or parameter breaks its rules; the message says which.";
+    BadRequest = 1303, Refused, ThisAttempt, "the request is not well-formed" => "invalid request",
+        "A name, key or parameter is invalid; the message says which.";
     /// Unknown service.
-    NoService = 1304, Refused, ThisAttempt, "there is no such service",
-        "The first part of the address names no service of this cluster. `isxctl service list` shows them.";
+    NoService = 1304, Refused, ThisAttempt, "there is no such service" => "service not found",
+        "The cluster has no service with this name. `isxctl service list` lists the services.";
     /// A schema that is none, or does not fit the others.
-    BadSchema = 1311, Refused, ThisAttempt, "the schema is not acceptable",
-        "The text is not a schema, or does not fit the schemas of the services that it names; each problem begins with its place. `isxctl schema check -f FILE` shows the same without a cluster.";
+    BadSchema = 1311, Refused, ThisAttempt, "the schema is not acceptable" => "invalid schema",
+        "The schema is malformed or conflicts with a schema that it references. The message locates each problem. `isxctl schema check -f FILE` runs the same checks offline.";
     /// A document that is not what its schema says.
-    AgainstSchema = 1312, Refused, Never, "the document is not what its service's schema says",
-        "The message names each field, its value and the rule that it breaks. The same goes for every child of a combined object. `isxctl schema show SERVICE` prints the schema.";
+    AgainstSchema = 1312, Refused, Never, "the document is not what its service's schema says" => "the document violates the schema",
+        "The message names each invalid field, its value and the rule that it breaks, including fields of children in a combined object. `isxctl schema show SERVICE` prints the schema.";
     /// A new version that existing documents may not fit.
-    BreakingSchema = 1313, Refused, ThisAttempt, "the new schema may refuse documents that exist",
-        "A field, a value or a message that is allowed today would not be any more. `isxctl schema diff` lists what breaks, `isxctl schema apply --sample 1000` counts documents that would be refused; `--allow-breaking` applies it all the same.";
+    BreakingSchema = 1313, Refused, ThisAttempt, "the new schema may refuse documents that exist" => "breaking schema change",
+        "The new schema rejects a field, value or message that is valid today. `isxctl schema diff` lists the breaking changes, and `isxctl schema apply --sample 1000` tests existing documents. Pass `--allow-breaking` to apply it anyway.";
     /// Certificate's role does not allow it.
-    Forbidden = 1401, Refused, ThisAttempt, "the client's role does not allow this",
-        "Roles are in the client's certificate: viewer reads, writer also writes entities, admin also changes the cluster.";
+    Forbidden = 1401, Refused, ThisAttempt, "the client's role does not allow this" => "permission denied",
+        "The role in the client's certificate or token does not allow this request. A viewer can read, a writer can also write entities, and an admin can also change the cluster.";
     /// Handshake: other cluster.
     OtherCluster = 1402, Refused, ThisAttempt, "the peer belongs to another cluster",
         "The cluster ids differ. Check the endpoint and the context (`isxctl context show`).";
     /// Handshake: no common protocol.
-    ProtocolVersion = 1403, Refused, ThisAttempt, "no protocol version in common",
-        "The two programs are too far apart in version. Upgrade the older one.";
+    ProtocolVersion = 1403, Refused, ThisAttempt, "no protocol version in common" => "incompatible protocol versions",
+        "The two programs share no protocol version. Upgrade the older one.";
     /// Handshake: certificate does not prove the node id, or the store id changed.
-    NotProven = 1404, Refused, ThisAttempt, "the peer is not what it says it is",
-        "A certificate does not prove the node id that its holder claims, or the node's store is not the one it registered with: its disk was wiped, restored from an image or cloned. Such a node must not vote. Replace it under a new id.";
+    NotProven = 1404, Refused, ThisAttempt, "the peer is not what it says it is" => "peer identity not verified",
+        "The certificate does not match the claimed node id, or the node's store is not the one it registered. A node whose disk was wiped, restored or cloned must not vote. Replace it under a new id.";
     /// The node was sent away.
-    Removed = 1405, Refused, ThisAttempt, "the node is no member of the cluster any more",
-        "The node has left the cluster, was replaced or forgotten. Its id is never used again; isxd ends with exit code 76 and is not to be restarted. To use the host again, remove its data and let it join as a new node.";
+    Removed = 1405, Refused, ThisAttempt, "the node is no member of the cluster any more" => "the node was removed from the cluster",
+        "The node left, or was replaced or forgotten. Node ids are never reused. isxd exits with 76; do not restart it. To reuse the host, delete its data and join it as a new node.";
     /// Wiped, restored or cloned.
-    OtherLife = 1406, Refused, ThisAttempt, "the node's disk is not the one that its peers know",
-        "The disk of a node was wiped, restored from an older image, or cloned, so it may have forgotten what it acknowledged and must not vote or count as the node it was. isxd ends with exit code 78. Stop it. Let the host join again under a new id (`isxctl token create`, then `isxd join` with an empty directory) and put that in the old node's place: `isxctl node replace OLD --with NEW`. A copy that ran beside the original is only stopped.";
+    OtherLife = 1406, Refused, ThisAttempt, "the node's disk is not the one that its peers know" => "the node's disk was wiped, restored or cloned",
+        "The node may have lost acknowledged writes, so it must not vote. Stop it. If it is a clone of a running node, that is all. Otherwise join the host under a new id (`isxctl token create`, then `isxd join` with an empty directory) and run `isxctl node replace OLD --with NEW`. isxd exits with 78 for this error, but also for an invalid configuration: read its message before you replace a node.";
     /// Split point outside or at the edge.
-    BadSplit = 1501, Refused, ThisAttempt, "the shard can't be split there",
-        "The split point must lie inside the shard's range, behind its start. `isxctl shard show` prints the range.";
+    BadSplit = 1501, Refused, ThisAttempt, "the shard can't be split there" => "invalid split point",
+        "The split point must be inside the shard's range and after its start. `isxctl shard show` prints the range.";
     /// Shard id unknown.
-    NoSuchShard = 1502, Refused, ThisAttempt, "there is no such shard",
-        "No shard with this id is known. `isxctl shard list` shows them all.";
+    NoSuchShard = 1502, Refused, ThisAttempt, "there is no such shard" => "shard not found",
+        "No shard has this id. `isxctl shard list` lists the shards.";
     /// Descriptor changed since the plan.
-    StaleEpoch = 1503, Refused, ThisAttempt, "the shard changed since this was planned",
-        "The request was made for another epoch of the shard. Look again (`isxctl shard show`) and decide.";
+    StaleEpoch = 1503, Refused, ThisAttempt, "the shard changed since this was planned" => "stale shard epoch",
+        "The shard's range or replicas changed after the request was prepared. Check `isxctl shard show` before you retry.";
     /// Target cannot lead.
-    BadTarget = 1504, Refused, ThisAttempt, "that node can't do this",
-        "The node named is no voter of the shard, or is not known.";
+    BadTarget = 1504, Refused, ThisAttempt, "that node can't do this" => "invalid target node",
+        "The node is unknown, or is not a voter of the shard.";
     /// Token refused.
-    BadToken = 1505, Refused, ThisAttempt, "the join token is not valid",
-        "The token is misspelt, expired, or made by another cluster. Make a new one: `isxctl token create`.";
+    BadToken = 1505, Refused, ThisAttempt, "the join token is not valid" => "invalid join token",
+        "The token is mistyped, expired or from another cluster. Create a new one with `isxctl token create`.";
     /// The change would cost the quorum.
     TooFewReplicas = 1506, Refused, ThisAttempt, "too few healthy replicas would be left",
-        "After this change the shard would have fewer live, caught-up voters than a majority, or fewer than now and than its service wants. Add a replica first, or wait until the others have caught up.";
+        "The change would leave the shard without a quorum of live, caught-up voters, or reduce them below the configured replica count. Add a replica first, or wait for the others to catch up.";
     /// Malformed membership change.
-    BadChange = 1507, Refused, ThisAttempt, "the shard's replicas can't be changed like that",
-        "A replica id is unknown, was used before, or its node has a replica of the shard already; the message says which.";
+    BadChange = 1507, Refused, ThisAttempt, "the shard's replicas can't be changed like that" => "invalid membership change",
+        "The replica id is unknown or was used before, or the node already has a replica of the shard; the message says which.";
     /// Shards that do not fit.
-    BadMerge = 1508, Refused, ThisAttempt, "these shards can't be merged, or the merge can't be taken back",
-        "The left shard must end where the right one begins, in the same service, and both must have their replicas on the same nodes, all of them voters. A merge can be taken back only while the left shard has not taken the right one over.";
+    BadMerge = 1508, Refused, ThisAttempt, "these shards can't be merged, or the merge can't be taken back" => "the merge cannot be started or aborted",
+        "The shards must be adjacent, in the same service and on the same nodes, and every replica must be a voter. A merge can be aborted only until the left shard absorbs the right one.";
     /// Another operation is in the way.
-    OpConflict = 1509, Refused, ThisAttempt, "another operation is in the way",
-        "Two operations would pull at the same node or shard. `isxctl op show` tells about the other one; wait for it, or cancel it.";
+    OpConflict = 1509, Refused, ThisAttempt, "another operation is in the way" => "conflicting operation in progress",
+        "Another operation is changing the same node or shard. Inspect it with `isxctl op show`, then wait for it or cancel it.";
     /// Unknown operation.
-    NoSuchOp = 1510, Refused, ThisAttempt, "there is no such operation",
-        "The directory does not know the operation: `isxctl op list --all` lists those it remembers.";
+    NoSuchOp = 1510, Refused, ThisAttempt, "there is no such operation" => "operation not found",
+        "The cluster has no record of this operation. `isxctl op list --all` lists the recorded ones.";
     /// The operation has ended.
-    OpIsOver = 1511, Refused, ThisAttempt, "the operation has ended already",
-        "An operation that is done, failed or cancelled can't be changed any more. `isxctl op undo` starts the inverse of one that has an inverse.";
+    OpIsOver = 1511, Refused, ThisAttempt, "the operation has ended already" => "the operation has already finished",
+        "A completed, failed or cancelled operation cannot be changed. `isxctl op undo` starts its inverse, if it has one.";
     /// A safety check refused the operation.
     UnsafeOp = 1512, Refused, ThisAttempt, "a safety check refused the operation",
-        "The change would leave shards without enough copies, zones or disk space. Each blocker is named with its object and the command that removes it.";
+        "The change would leave shards without enough replicas, zones or disk space. The message lists each blocker and a command to resolve it.";
     /// Unknown node.
-    NoSuchNode = 1513, Refused, ThisAttempt, "there is no such node",
-        "The directory does not know the node: `isxctl node list` lists the members.";
+    NoSuchNode = 1513, Refused, ThisAttempt, "there is no such node" => "node not found",
+        "The cluster has no such node. `isxctl node list` lists the members.";
     /// Made for another configuration.
-    StalePlan = 1514, Refused, ThisAttempt, "the plan was made for another configuration of the cluster",
-        "Nodes, shards, rules or services have changed since the plan was made, so that it may no longer be right or safe. `isxctl plan check` makes it anew and shows what is different; `--plan-out` writes a new one.";
+    StalePlan = 1514, Refused, ThisAttempt, "the plan was made for another configuration of the cluster" => "the plan is out of date",
+        "Nodes, shards, rules or services changed after the plan was saved, so it may be unsafe. `isxctl plan check` shows the differences. Save a new plan with `--plan-out`.";
     /// Unknown rule.
-    NoSuchRule = 1515, Refused, ThisAttempt, "there is no such rule",
-        "No rule with this name was set: `isxctl rule list` shows them. Rules that come from a service's own settings are changed with `isxctl service set`.";
+    NoSuchRule = 1515, Refused, ThisAttempt, "there is no such rule" => "rule not found",
+        "No rule has this name; `isxctl rule list` lists the rules. Use `isxctl service set` to change a rule that is derived from service settings.";
     /// Disk nearly full.
     DiskFull = 1601, Refused, ThisAttempt, "the node's disk is nearly full",
-        "Free space on a replica's disk fell below its reserve: reads and deletes go on, other writes are refused until there is room. It clears by itself.";
+        "Free space on a replica's disk is below the reserve. Reads and deletes continue. Other writes resume automatically when you free some space.";
     /// Too many messages outstanding.
-    OutboxFull = 1602, Refused, Never, "too many messages are outstanding",
-        "An entity may have 10000 messages or 64 MiB of them outstanding and parked, counted until their receivers have applied them. It clears by itself when the receivers' shards are back: `activity list` shows whom they wait for.";
+    OutboxFull = 1602, Refused, Never, "too many messages are outstanding" => "the entity's outbox is full",
+        "An entity can have 10,000 pending and parked messages, or 64 MiB of them. The outbox drains as receivers apply them. `activity list` shows which receivers are behind.";
     /// Checksum mismatch.
-    Corrupt = 1701, Corrupt, None, "stored data failed its check",
-        "A row's checksum does not match. It was not returned. The node says which file; its replica must be rebuilt from its peers.";
+    Corrupt = 1701, Corrupt, None, "stored data failed its check" => "stored data is corrupt",
+        "A row failed its checksum and was not returned. The node reports the file. The replica must be rebuilt from its peers; check `isxctl health`.";
     /// Should not happen.
-    Internal = 1901, Bug, None, "isx broke a promise of its own",
-        "Please report this with the node's log.";
+    Internal = 1901, Bug, None, "isx broke a promise of its own" => "internal error",
+        "This is a bug in isx. Please report it with the node's log.";
     /// Too many messages outstanding in the shard.
-    ShardOutboxFull = 1603, Refused, ThisAttempt, "too many messages of the shard are outstanding",
-        "The entities of a shard may have a million messages, or 1 GiB of them, outstanding together, counted until their receivers have applied them. It clears by itself when the receivers' shards are back: `activity list` shows whom they wait for.";
+    ShardOutboxFull = 1603, Refused, ThisAttempt, "too many messages of the shard are outstanding" => "the shard's outbox is full",
+        "A shard can have one million pending messages, or 1 GiB of them. The outbox drains as receivers apply them. `activity list` shows which receivers are behind.";
     /// Unknown user.
-    NoSuchUser = 1516, Refused, ThisAttempt, "there is no such user",
-        "No user with this name was made: `isxctl user list` shows them, `isxctl user create` makes one.";
+    NoSuchUser = 1516, Refused, ThisAttempt, "there is no such user" => "user not found",
+        "No user has this name. `isxctl user list` lists the users, and `isxctl user create` adds one.";
     /// A range of keys in a hashed service, or the reverse.
-    OtherKeyOrder = 1305, Refused, ThisAttempt, "the service's keys are in another order",
-        "A hashed service has no ranges of keys. isxctl, the client library and the HTTP gateway then read all of it and filter. A continuation or a watch token of a service that was dropped and made anew can't be used: begin again.";
+    OtherKeyOrder = 1305, Refused, ThisAttempt, "the service's keys are in another order" => "key order mismatch",
+        "A hashed service cannot be read by key range; isxctl, the client library and the HTTP gateway scan and filter it instead. If the service was dropped and recreated, its old continuation and watch tokens are invalid: start again without the token.";
 }
 
 impl fmt::Display for Code {
@@ -383,7 +387,12 @@ mod tests {
                     "{code} claims more than its proof: {own_words}"
                 );
             }
-            assert!(claims.iter().all(|claim| !code.title().contains(claim)), "{code}");
+            assert!(
+                claims
+                    .iter()
+                    .all(|claim| !code.title().contains(claim) && !code.summary().contains(claim)),
+                "{code}"
+            );
         }
         let mut numbers: Vec<u16> = Code::ALL.iter().map(|code| code.number()).collect();
         numbers.sort_unstable();

@@ -20,13 +20,13 @@ pub(crate) fn run(env: &Environment, text: &str) -> Ended {
     if env.wants_document() {
         let class = format!("{:?}", code.class()).to_lowercase();
         return env.print_json(&serde_json::json!({
-            "schema": "isx.explain/1", "code": code.to_string(), "class": class, "title": code.title(),
+            "schema": "isx.explain/1", "code": code.to_string(), "class": class, "title": code.summary(),
             "exit": exit::of(code), "text": code.explain(),
         }));
     }
     env.print(&format!(
-        "{code}  {}\n\n{}\n\nisxctl ends with exit code {}.\n",
-        code.title(),
+        "{code}  {}\n\n{}\n\nisxctl exits with code {}.\n",
+        code.summary(),
         code.explain(),
         exit::of(code)
     ))
