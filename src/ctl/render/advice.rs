@@ -5,39 +5,43 @@ use isx_protocol::waits::WaitCode;
 pub(crate) const CODES: [(&str, &str); 38] = [
     (
         "WRITES_LOST",
-        "A shard elected a leader that lacks committed entries, so acknowledged writes are missing from it. The cause is an older disk \
-         image that no peer could recognise, or `isxd accept-loss`. The replica that noticed has stopped and keeps its data. Stop its \
-         node, export its entities with `isxd inspect`, and write again what the cluster lacks. Then replace the node: \
-         `isxctl node replace`. If the shard has no quorum left, export from each of its nodes and import into a new cluster.",
+        "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
+         undetected older disk image, or `isxd accept-loss`. The replica that noticed has stopped and keeps its data. \
+         Stop its node, export its entities with `isxd inspect`, and rewrite the missing ones. Then run `isxctl node \
+         replace OLD --with NEW`. If the shard has no quorum left, export from each of its nodes and import into a \
+         new cluster.",
     ),
     (
         "REPLICAS_DIFFER",
-        "The copies of a shard hold different rows and no majority of them agrees, so nobody can say which is right. Nothing \
-         was changed. `isxctl shard verify` shows where they begin to differ; compare those entities with what the \
-         application knows, and keep a backup of all copies.",
+        "A shard's replicas hold different rows and no majority agrees, so isx repairs none of them. The cause is \
+         faulty memory or disks on several machines, or a bug in isx. Copy the data directory of every replica first. \
+         `isxctl shard verify SHARD` shows the first difference; compare those entities with the application's \
+         records. Please report it.",
     ),
     (
         "ENTRY_BLOCKED",
-        "A copy of a shard can't apply an entry of its log: applying it failed in isx itself, or this build can't read it. All that \
-         it did was taken back. The copy serves nothing; the node's other shards go on. If another copy could apply the entry, \
-         that one leads, and this one is best replaced; report the entry. If no copy can, the shard stands still until the entry is \
-         left out: `isxctl shard skip-entry`, with what the finding names. What the entry would have done is lost then.",
+        "A replica cannot apply a log entry, because of a bug in isx or because this build cannot decode it. The \
+         entry was rolled back and the replica serves nothing; the node's other shards continue. If another replica \
+         applied the entry, replace this one: `isxctl shard move SHARD --from NODE --to OTHER`. Otherwise the shard \
+         is unavailable until you run `isxctl shard skip-entry` with the values in the finding, which discards the \
+         entry's effect. Please report it.",
     ),
     (
         "REPLICA_DAMAGED",
-        "A row of a copy fails its checksum, and the shard has no other sound copy that could take this one's place. The row \
-         is never returned; all others are served. Bring the nodes with the other copies back, or restore from a backup.",
+        "A row fails its checksum, usually because of a faulty disk, and no healthy replica is available to rebuild \
+         from. The damaged row is never returned; other rows are still served. Start the nodes that hold the other \
+         replicas. isx has no backup or restore, so it cannot recover the row without one of them.",
     ),
     (
         "REPLICA_QUARANTINED",
-        "A copy is damaged or differs from most others of its shard. It serves nothing and is not counted on; once the other \
-         copies have been read from end to end it is removed and made again under a new id, without a hand. If it comes \
-         back, look at that node's disk and memory.",
+        "A replica is damaged or differs from the majority, and serves nothing. isx verifies the other replicas, then \
+         rebuilds this one automatically. If the finding recurs, check the node's disk and memory, and replace it \
+         with `isxctl node replace`.",
     ),
     (
         "LOG_RECOVERING",
         "A node's log may lack writes that the node acknowledged, usually because a power cut tore its last record. Its replicas take \
-         part again when the other voters have answered, because one of those may hold the only sound copy. Start the nodes that the \
+         part again when the other voters have answered, because one of those may hold the only intact copy. Start the nodes that the \
          finding names; the rest is automatic. If one of them will never return, stop the recovering node, run `isxd accept-loss --yes` \
          on its host, and start it again. Writes that only the missing node holds are then lost, so replace that node and never \
          start it again.",
@@ -55,157 +59,172 @@ pub(crate) const CODES: [(&str, &str); 38] = [
     ),
     (
         "VERIFY_INCOMPLETE",
-        "Two comparisons of a shard's replicas in a row ended without the answer of a running node. Damage on that node can go unnoticed, \
-         and a quarantined replica is not replaced until a comparison completes. Check the node's disk with `isxctl doctor`. The leader \
-         retries automatically; `isxctl shard verify` retries at once.",
+        "A running node did not respond to two consecutive comparisons of a shard's replicas, usually because its \
+         disk is very slow. Damage on that node can go unnoticed, and a quarantined replica is not rebuilt until a \
+         comparison completes. Check the disk with `isxctl doctor --node NODE`. The leader retries automatically; \
+         `isxctl shard verify SHARD` retries immediately.",
     ),
     (
         "SHARD_NO_QUORUM",
-        "Fewer than a majority of the shard's voters answer. It refuses writes and linearizable reads until enough of them are \
-         back; nothing that was acknowledged is lost as long as their disks are. Start the nodes that are down.",
+        "No majority of the shard's voters is reachable, so it refuses reads and writes. Acknowledged writes are safe \
+         while the disks are intact. Start or reconnect the missing nodes. If most of the disks are permanently lost, \
+         export the remaining data with `isxd inspect`.",
     ),
     (
         "SHARD_NO_LEADER",
-        "Enough voters of the shard answer and none of them leads. Each restart and each drain brings an election, which usually takes \
-         less than a second; requests wait for it. It is a warning at first, and critical after five seconds: look at the links \
-         between the nodes (`isxctl node show`) and at their logs. A shard whose copies are being made or removed is listed here too.",
+        "The shard has a quorum but no leader, so requests wait. An election after a restart or drain usually takes \
+         under a second; the finding becomes critical after five seconds. If it persists, check the links for packet \
+         loss (`isxctl node show NODE`), then the logs. Shards whose replicas are being created or removed also \
+         appear here.",
     ),
     (
         "SHARD_NOT_APPLYING",
-        "A copy of the shard has committed entries and has applied none of them for over five seconds. Requests that it leads wait. \
-         Its disk may hang, or a checkpoint: `isxctl why` follows the cause, and `isxctl doctor` measures the disk.",
+        "A replica has applied none of its committed entries for over five seconds. If it is the leader, requests \
+         wait. Its disk or a checkpoint may be stalled. Run `isxctl why SHARD`, then `isxctl doctor --node NODE`.",
     ),
     (
         "SHARD_STANDS_STILL",
-        "A shard has served nothing for over five seconds, because it was frozen for a merge that does not come about, or for a \
-         drop of its service. A merge is given up by the frozen shard itself after five seconds, once the shard that was to take \
-         it over has confirmed that the merge can't happen any more: without that both could serve the same keys. The finding \
-         says what is in the way; the shard goes on asking by itself. Bring the nodes of that other shard back. \
-         `isxctl shard thaw` asks at once and prints the answer. A drop that does not end within ten seconds opens its shards again.",
+        "A shard has refused reads and writes for over five seconds, because it is frozen for a stalled merge or \
+         service drop. It thaws automatically once the left shard confirms that the merge is aborted; otherwise both \
+         could serve the same keys. Usually the left shard has no leader: start its nodes. `isxctl shard thaw SHARD` \
+         requests the abort immediately and prints the result. A drop that does not finish within ten seconds reopens \
+         its shards.",
     ),
     (
         "DISK_FULL",
-        "Free space on a node's disk fell below its reserve: the node takes deletes and answers reads, and refuses other \
-         writes (ISX-1601). It clears by itself when there is room again.",
+        "Free space on a node's disk is below the reserve. The node serves reads and deletes, and refuses other \
+         writes (ISX-1601). Free some space, or add a node and run `isxctl rebalance start`. The finding then clears \
+         automatically.",
     ),
     (
         "DISK_SLOW",
-        "A write on a node's disk took half a second or longer. While another node's disk is well, this one hands over what it leads and gets nothing back until its syncs have been short for a while: ten seconds at first, longer each time it becomes slow again. Where all disks are slow nobody hands over. Look at the disk, and at who else uses it.",
+        "A disk write took half a second or longer. Check for a failing disk, another process using it, or a full \
+         write cache. The node transfers its leaders to nodes with healthy disks, if there are any. It can lead again \
+         after ten seconds of fast syncs; this period grows with each recurrence.",
     ),
     (
         "DISK_SHORT",
-        "Free space on a node's disk is near its reserve. Leaderships leave the node for others that have room, and then its copies, where there is a node that can take them. It ends by itself when there is 1 GiB free.",
+        "Free space on a node's disk is close to the reserve. isx moves leaders, then replicas, to nodes that have \
+         space. Free some space, or add a node and run `isxctl rebalance start`. The finding clears when 1 GiB is \
+         free.",
     ),
     (
         "NODE_DOWN",
-        "The node did not answer in time. Its shards go on while a majority of their copies does. Start it again: it catches \
-         up by itself.",
+        "The node did not respond in time. Its shards stay available while they have a quorum. Start `isxd` on it; \
+         the node catches up automatically. If it is permanently lost, run `isxctl node replace OLD --with NEW`.",
     ),
     (
         "NODE_REFUSED",
-        "The node's disk has lost writes that the node had acknowledged: it was emptied, or restored from an older state. Its votes could \
-         undo commits, so the other nodes refuse it. Let its host join as a new node, then `isxctl node replace`.",
+        "The node's disk was wiped, restored or cloned, and lacks acknowledged writes. Its votes could undo commits, \
+         so the other nodes reject it. Join its host as a new node, then run `isxctl node replace OLD --with NEW`.",
     ),
     (
         "SHARD_UNDER_REPLICATED",
-        "A copy of the shard does not answer; a majority does, so the shard serves. Fewer further nodes may be lost.",
+        "A replica is unreachable. The shard still has a quorum, but tolerates fewer failures. Start the node. \
+         Otherwise isx rebuilds the replica on another eligible node after `heal-after` (see `isxctl cluster show`).",
     ),
     (
         "SHARD_BEHIND",
-        "A copy of the shard is more than two thousand entries behind its leader and is catching up.",
+        "A replica is more than 2,000 log entries behind its leader and is catching up. This is normal after a \
+         restart. If it persists, check the node's disk and network.",
     ),
     (
         "SHARD_FROZEN",
-        "An operator froze the shard (`isxctl shard freeze`): it answers reads and refuses writes. It ends by itself at the time that \
-         the finding names, and at once with `isxctl shard thaw`.",
+        "An operator ran `isxctl shard freeze`: the shard serves reads and refuses writes. Wait until the time in the \
+         finding, or run `isxctl shard thaw SHARD`.",
     ),
     (
         "SHARD_ONE_COPY",
-        "The shard has a single copy. While its node is down the shard serves nothing, and what its disk loses is lost. This is a note \
-         and not a warning: a service has as many copies as it was given. `isxctl shard set-replicas` gives it more.",
+        "The shard has one replica. It is unavailable while that node is down, and a disk failure loses its data. \
+         This is a note and does not affect health. To add replicas, run `isxctl shard set-replicas --service SERVICE \
+         3`.",
     ),
     (
         "INDEX_UNBUILT",
-        "A schema added an index to a service that has entities. Those have no entry until the index is built, so a look-up by it may \
-         miss them: `list --where` says that it is partial and ends with 10. Build it: `isxctl index rebuild`.",
+        "A schema added an index to a service that already had entities. Until the index is built, `list --where` may \
+         miss them, so it reports a partial result and exits with 10. Run `isxctl index rebuild INDEX`.",
     ),
     (
         "OPERATION_BLOCKED",
-        "An operation is blocked. The finding names what stands in its way, and `isxctl op show` all of it with a command for \
-         each. The operation continues by itself when that is gone.",
+        "An operation cannot proceed. `isxctl op show OP` lists each blocker and a command to resolve it. The \
+         operation then continues automatically.",
     ),
     (
         "OPERATION_PAUSED",
-        "An operator paused an operation. It begins nothing new until `isxctl op resume`; `isxctl why` names who paused it.",
+        "An operator paused an operation; `isxctl why OP` shows who. It starts no new steps until `isxctl op resume \
+         OP`. This is a note and does not affect health.",
     ),
     (
         "OPERATIONS_UNKNOWN",
-        "The directory has a leader that did not answer in time, so it is not known whether an operation is under way or blocked. Ask \
-         again; if it lasts, look at the load and the disk of the node that leads `s-0`.",
+        "The directory's leader did not respond in time, so the state of operations is unknown. Retry. If it \
+         persists, check the load and disk of the node that leads `s-0` with `isxctl node show NODE`.",
     ),
     (
         "CLOCKS_DIFFER",
-        "The wall clocks of two nodes are more than two seconds apart. No order and no time to live depends on them, but the ends of \
-         certificates, tokens, pins and maintenance do, and times in logs and listings mislead. Synchronize them, with NTP for example.",
+        "The wall clocks of two nodes differ by more than two seconds. Write ordering and TTLs are unaffected. \
+         Timestamps and the expiry of certificates, tokens, pins and maintenance windows do use wall clocks. \
+         Synchronize them, for example with NTP.",
     ),
     (
         "MESSAGES_LATE",
-        "A message between two entities has waited longer than half a minute, although nobody stopped it. Its receiver's shard \
-         has no leader or can't be reached from the sender's. It arrives by itself when that is over; nothing is lost and \
-         nothing overtakes it.",
+        "A message has been pending for over 30 seconds, because the receiver's shard has no leader or is unreachable \
+         from the sender's. Delivery resumes automatically, in order and without loss. `isxctl activity list --state \
+         pending --older-than 30s` lists the affected pairs.",
     ),
     (
         "MESSAGES_PARKED",
-        "Somebody stopped the sending from one entity to another: the messages are kept, new ones of the same pair wait behind \
-         them, and `isxctl activity unpark` lets them go on. Or a receiver refused messages whose sender's schema says that such are \
-         parked: `isxctl activity show` says why; mend the cause, then `activity retry` sends them again, or `activity skip` \
-         gives one up. Those hold up nothing.",
+        "`isxctl activity list --state parked` lists the affected pairs. If an operator paused delivery, messages \
+         queue until `isxctl activity unpark`. If a receiver refused messages and the sender's schema has `park = \
+         true`, those are kept without blocking later ones. `isxctl activity show` gives the reason. Fix it and run \
+         `activity retry`, or discard a message with `activity skip`.",
     ),
     (
         "CALLER_THROTTLED",
-        "A caller is over one of its limits at a node: requests per second (`network.caller_rate`), or bytes in flight. What is over is \
-         refused as busy, and changes nothing. Other callers are not affected. Slow the caller down, or raise the limit.",
+        "A caller exceeds a node's limit on requests per second (`network.caller_rate`) or bytes in flight. Excess \
+         requests are refused as busy and change nothing. Other callers are unaffected. `isxctl why caller/NAME` \
+         names the limit. Slow the caller down, or raise the limit.",
     ),
     (
         "WAIT_LONG",
-        "Something has waited, without progress, for longer than it does in a healthy cluster, and no other finding covers it. \
-         `isxctl why` says what it waits for, and what ends the wait.",
+        "A node or shard has made no progress for unusually long, and no other finding explains it. The usual cause \
+         is a slow link or disk. `isxctl why OBJECT` shows what it is waiting for.",
     ),
     (
         "LINK_DOWN",
-        "Two nodes that both answer this program have no connection to each other: a cut, a firewall, or one of them has \
-         just started.",
+        "Two nodes respond to isxctl but are not connected to each other. The cause is a network partition, a \
+         firewall or a recent start. Allow UDP between them on the port of `node.listen`.",
     ),
     (
         "VERSION_SKEW",
-        "Nodes run different versions. That is as it should be during an upgrade and at no other time.",
+        "Nodes run different versions, which is expected only during an upgrade. Finish the upgrade; `isxctl version \
+         --all` lists the versions.",
     ),
     (
         "NODE_LEADERLESS",
-        "A node sees no leader for some of its shards, although others may. It is cut off from the majority, or an election \
-         is under way.",
+        "A node sees no leader for some of its shards, although other nodes do. It is partitioned from the majority, \
+         or an election is in progress. Check its links with `isxctl node show NODE`.",
     ),
     (
         "CERTIFICATE_ENDS",
-        "A certificate in use ends within a month, or within a third of its life where that is less, or a node could not \
-         renew its own. Nodes renew theirs by themselves with the help of a node that holds the authority's key (tls.ca_key): \
-         start one that does. Clients are renewed by their holders: `isxctl cert renew`. `isxctl cert status` shows all.",
+        "A certificate expires within a month or a third of its lifetime, whichever is shorter, or a node failed to \
+         renew its own. `isxctl cert status` lists the certificates. Nodes renew automatically through a node that \
+         holds the CA key (`tls.ca_key`), so make sure that one is running. Clients renew with `isxctl cert renew`.",
     ),
     (
         "CERTIFICATE_FILES",
-        "Certificate, key or authority of a node were changed on its disk and can't be used; it goes on with what it had, and \
-         would not start again. Put the right files in their place: they are read again by themselves.",
+        "A node's certificate, key or CA file changed on disk and is invalid or incomplete. The node keeps using the \
+         credentials it had loaded, but cannot restart. Install the correct files; it reloads them within seconds.",
     ),
     (
         "SIGNERS_FEW",
-        "Hosts join, and certificates are renewed, at nodes that hold the authority's key (`tls.ca_key`). Fewer than two of them \
-         answer: when the last one is gone, joins and renewals wait, and nodes whose certificates end drop out. Start the \
-         others, or let another node take over: copy ca.key beside its isxd.toml, add `ca_key = \"ca.key\"` to its [tls], \
-         run `isxd check-config`, restart it.",
+        "Fewer than two nodes that hold the CA key (`tls.ca_key`) are reachable. With none, joins and renewals wait, \
+         and nodes drop out as their certificates expire. Start the missing signers, or add one: copy ca.key (mode \
+         0600) next to its isxd.toml, set `ca_key = \"ca.key\"` under [tls], run `isxd check-config`, and restart it.",
     ),
     (
         "NODE_FINDING",
-        "Something that a node found out about itself; its own words say what.",
+        "A node reports a problem that has no code of its own. Read the finding's text and run `isxctl node show \
+         NODE`.",
     ),
 ];
 

@@ -92,35 +92,35 @@ macro_rules! wait_codes {
 
 wait_codes! {
     // Variant and word, usual time, what, until.
-    NodeSilent "NODE_SILENT", Some(3_000), "does not answer", "the node runs and can be reached";
+    NodeSilent "NODE_SILENT", Some(3_000), "does not answer", "the node is running and reachable";
     NodeRefused "NODE_REFUSED", Some(0), "is refused, because its disk has lost acknowledged writes", "its host joins again as a new node";
-    DiskSlow "DISK_SLOW", Some(0), "has a slow disk", "its syncs have been short for ten seconds or more";
+    DiskSlow "DISK_SLOW", Some(0), "has a slow disk", "its syncs have been fast for ten seconds or more";
     DiskShort "DISK_SHORT", Some(0), "is short of disk space", "1 GiB is free";
     DiskFull "DISK_FULL", Some(0), "has a full disk, and refuses writes", "384 MiB are free";
     Checkpoint "CHECKPOINT", Some(5_000), "refuses writes as busy, because its memtables are full", "the checkpoint is on the disk";
-    Forward "FORWARD", Some(3_000), "waits for answers to requests that it has forwarded", "the other node answers, or the requests time out";
+    Forward "FORWARD", Some(3_000), "waits for responses to forwarded requests", "the other node answers, or the requests time out";
     NoQuorum "NO_QUORUM", Some(3_000), "has no quorum", "a majority of its voters is up";
     LeaderSilent "LEADER_SILENT", Some(5_000), "does not hear from its leader", "the leader is back, or another one is elected";
     Election "ELECTION", Some(5_000), "has no leader", "a majority has voted for one replica";
-    Waking "WAKING", Some(10_000), "sleeps without a leader, and is in line to wake", "it has its turn, or a request arrives";
-    Transfer "TRANSFER", Some(3_000), "hands its leadership over", "the successor has all entries and is elected";
+    Waking "WAKING", Some(10_000), "is hibernating without a leader and queued to wake", "it reaches the front of the queue, or a request arrives";
+    Transfer "TRANSFER", Some(3_000), "is transferring leadership", "the successor has all entries and is elected";
     Commit "COMMIT", Some(3_000), "waits for a majority", "a majority has synced and answered";
     Apply "APPLY", Some(5_000), "commits but does not apply", "the replica has the entries on its disk and applies them";
-    Outcome "OUTCOME", Some(5_000), "waits to learn what became of writes that it proposed as leader", "the new leader's entries arrive";
+    Outcome "OUTCOME", Some(5_000), "waits for the outcome of writes that it proposed as leader", "the new leader's entries arrive";
     EntryBlocked "ENTRY_BLOCKED", Some(0), "cannot apply an entry", "the replica is replaced, or an operator skips the entry";
-    Damaged "REPLICA_DAMAGED", Some(0), "has a damaged replica", "the other replicas are verified, and this one is made again";
+    Damaged "REPLICA_DAMAGED", Some(0), "has a damaged replica", "the other replicas are verified, and this one is rebuilt";
     Snapshot "SNAPSHOT", Some(600_000), "has a replica that waits for a snapshot", "the snapshot has arrived and is on the disk";
-    FollowerBehind "FOLLOWER_BEHIND", Some(10_000), "has a follower that is behind", "the follower has caught up";
-    Joint "JOINT", Some(10_000), "changes its voters", "the old and the new majority have the change";
-    Frozen "FROZEN", Some(0), "is frozen, and refuses writes", "its time is over, or with `isxctl shard thaw`";
-    Sealed "SEALED", Some(5_000), "stands still for a merge or a drop", "that is done, or given up";
-    Messages "MESSAGES", Some(30_000), "has messages that are not applied yet", "the receivers' shard takes them";
-    Parked "MESSAGES_PARKED", Some(0), "has parked messages", "an operator sends them again or gives them up";
-    Cooldown "COOLDOWN", None, "is not moved to spread load, because it was moved lately", "the setting `cooldown` has passed";
-    Order "ORDER", Some(5_000), "holds operators' requests", "the order before them is applied, or the shards have answered";
-    Verify "VERIFY", None, "compares its replicas", "all rows were read";
-    Watch "WATCH", None, "has watches that wait for a change", "an entity changes, or their time is over";
-    Throttled "CALLER_THROTTLED", Some(0), "is refused as busy, because it is over its limit", "it asks for less";
+    FollowerBehind "FOLLOWER_BEHIND", Some(10_000), "has a lagging follower", "the follower has caught up";
+    Joint "JOINT", Some(10_000), "is changing its voters", "the old and the new majority have the change";
+    Frozen "FROZEN", Some(0), "is frozen, and refuses writes", "the freeze expires, or an operator runs `isxctl shard thaw`";
+    Sealed "SEALED", Some(5_000), "refuses reads and writes during a merge or a drop", "the merge or drop completes or is aborted";
+    Messages "MESSAGES", Some(30_000), "has messages that are not applied yet", "the receivers' shard applies them";
+    Parked "MESSAGES_PARKED", Some(0), "has parked messages", "an operator retries or skips them";
+    Cooldown "COOLDOWN", None, "is excluded from rebalancing after a recent move", "the `cooldown` period has passed";
+    Order "ORDER", Some(5_000), "has queued admin requests", "the preceding request is applied, or the shards have answered";
+    Verify "VERIFY", None, "is verifying its replicas", "all rows have been read";
+    Watch "WATCH", None, "has watches that wait for a change", "an entity changes, or the watches time out";
+    Throttled "CALLER_THROTTLED", Some(0), "is refused as busy, because it is over its limit", "it reduces its load";
 }
 
 impl fmt::Display for WaitCode {

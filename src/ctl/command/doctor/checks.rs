@@ -89,7 +89,7 @@ pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, node
         };
         checks.extend(results.into_iter().map(|(name, found)| {
             let is_known = found.is_some();
-            let (detail, fix) = found.unwrap_or_else(|| ("its system does not say".to_owned(), None));
+            let (detail, fix) = found.unwrap_or_else(|| ("not reported by the operating system".to_owned(), None));
             Check {
                 name,
                 node: node.clone(),
@@ -196,7 +196,7 @@ fn open_files(own: &Examined) -> Found {
 fn memory(host: &Host, status: &NodeStatus) -> Found {
     let (used, limit) = (status.load.memory_bytes, host.memory_limit?);
     let detail = format!(
-        "{} used, {} set, {} there",
+        "{} used, {} configured, {} available",
         size(used),
         size(host.memory_setting),
         size(limit)
@@ -233,7 +233,7 @@ fn disk_space(status: &NodeStatus) -> Found {
     found(
         format!("{} free, {used} % used", size(status.disk_free_bytes)),
         is_short || used > DISK_FULL_PERCENT,
-        "make room, or add a node: isxctl node add",
+        "free some space, or add a node: isxctl node add",
     )
 }
 

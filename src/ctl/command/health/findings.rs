@@ -142,11 +142,11 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
         };
         (code, severity, command!("isxctl health {}", code))
     } else if text.starts_with("disk nearly full") {
-        ("DISK_FULL", Severity::Critical, "make room on its disk".to_owned())
+        ("DISK_FULL", Severity::Critical, "free space on its disk".to_owned())
     } else if text.starts_with("disk slow") {
         ("DISK_SLOW", Severity::Warn, command!("isxctl node show {}", name))
     } else if text.starts_with("disk short") {
-        ("DISK_SHORT", Severity::Warn, "make room on its disk".to_owned())
+        ("DISK_SHORT", Severity::Warn, "free space on its disk".to_owned())
     } else if let Some(code) = OF_COPIES.iter().find(begins) {
         let severity = match *code {
             "REPLICA_QUARANTINED" => Severity::Warn,
@@ -255,12 +255,12 @@ fn signers(cluster: &Cluster, found: &mut Found) {
         };
         let (what, next) = match (signing.is_empty(), silent.is_empty()) {
             (true, true) => (
-                "no node holds the authority's key: hosts can't join and certificates are not renewed".to_owned(),
+                "no node holds the CA key: hosts can't join and certificates are not renewed".to_owned(),
                 None,
             ),
             (true, false) => (
                 format!(
-                    "no node with the authority's key answers ({}): joins and renewals wait",
+                    "no node with the CA key answers ({}): joins and renewals wait",
                     named(&silent)
                 ),
                 Some(silent[0]),

@@ -23,7 +23,7 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
             .iter()
             .any(|info| info.name == *index && info.dropping.is_none())
         {
-            let what = format!("{index} may lack entities that are older than it: it is not built yet");
+            let what = format!("{index} is not built yet and may miss older entities");
             found.add(
                 "INDEX_UNBUILT",
                 Severity::Warn,
@@ -42,21 +42,26 @@ fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<
             "no quorum",
             "SHARD_NO_QUORUM",
             Severity::Critical,
-            "too few copies up: reads and writes are refused",
+            "too few replicas up: reads and writes are refused",
         ),
         (
             "starting",
             "SHARD_NO_LEADER",
             Severity::Warn,
-            "copies are being made or removed",
+            "replicas are being created or removed",
         ),
         (
             "under-replicated",
             "SHARD_UNDER_REPLICATED",
             Severity::Warn,
-            "a copy is down",
+            "a replica is down",
         ),
-        ("catching up", "SHARD_BEHIND", Severity::Warn, "a copy is catching up"),
+        (
+            "catching up",
+            "SHARD_BEHIND",
+            Severity::Warn,
+            "a replica is catching up",
+        ),
     ] {
         let ill = in_state(state);
         if !ill.is_empty() {
@@ -96,7 +101,7 @@ fn few_copies(cluster: &Cluster, shards: &[ShardHealth<'_>], found: &mut Found) 
         alone.entry(health.shard.range.service()).or_default().push(health);
     }
     for (service, shards) in alone {
-        let what = format!("{}: one copy each: what its disk loses is lost", some(&shards));
+        let what = format!("{}: only one replica: a disk failure loses data", some(&shards));
         let next = match shards[0].shard.id {
             // A node holds one copy of a shard at most, and the directory gets its copies by itself.
             _ if members < COPIES_USUAL => "isxctl node add".to_owned(),

@@ -36,7 +36,10 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
         };
         let names: BTreeSet<String> = waits.iter().map(|wait| cluster.name_of(&wait.of)).collect();
         let what = match code {
-            WaitCode::NodeSilent => format!("{} answers here, and is not heard by all nodes", some_of(&names)),
+            WaitCode::NodeSilent => format!(
+                "{} responds to isxctl but is unreachable from some nodes",
+                some_of(&names)
+            ),
             _ => format!("{} {}", some_of(&names), code.what()),
         };
         let oldest = waits

@@ -188,11 +188,11 @@ fn of_pair(finder: &mut Finder<'_>, item: &ActivityItem) -> Vec<Cause> {
             counted(sends.parked as usize, "message")
         );
         let cause = Cause::new("MESSAGES_PARKED", &from, rest).lasting(now.saturating_sub(*since));
-        causes.push(
-            cause
-                .until("an operator sends them again or gives them up")
-                .next(command!("isxctl activity retry {} {}", from, to)),
-        );
+        causes.push(cause.until("an operator retries or skips them").next(command!(
+            "isxctl activity retry {} {}",
+            from,
+            to
+        )));
     }
     if let Some((by, since)) = &sends.held {
         let cause = Cause::new(
@@ -215,7 +215,7 @@ fn of_pair(finder: &mut Finder<'_>, item: &ActivityItem) -> Vec<Cause> {
         );
         let cause = cause
             .lasting(sends.oldest_ms.map(|oldest| now.saturating_sub(oldest)))
-            .until("the receiver's shard takes them");
+            .until("the receiver's shard applies them");
         causes.push(
             cause
                 .next(command!("isxctl activity show {} {}", from, to))
@@ -301,7 +301,7 @@ pub(super) async fn request(
             timestamp(written.updated_ms)
         ),
         Some(Ok(None)) => {
-            "is not committed, as far as the entity remembers: repeating it with --request-id is safe".to_owned()
+            "is not committed, as far as the entity remembers: retrying it with --request-id is safe".to_owned()
         }
         Some(Err(error)) if error.code.is_some() && error.exit != exit::UNREACHABLE => {
             format!("was refused: {}", error.message)

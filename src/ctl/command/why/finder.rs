@@ -145,7 +145,7 @@ impl<'a> Finder<'a> {
         }
         let next = match wait.code {
             WaitCode::DiskSlow => Some(command!("isxctl doctor --node {}", name)),
-            WaitCode::DiskShort | WaitCode::DiskFull => Some(format!("make room on the disk of {name}")),
+            WaitCode::DiskShort | WaitCode::DiskFull => Some(format!("free space on the disk of {name}")),
             WaitCode::NodeRefused => Some("isxctl health NODE_REFUSED".to_owned()),
             WaitCode::Frozen | WaitCode::Sealed => Some(command!("isxctl shard thaw {}", name)),
             WaitCode::Parked => Some("isxctl activity list --state parked".to_owned()),
@@ -218,7 +218,7 @@ impl<'a> Finder<'a> {
         let cause = Cause::new(
             "LINK_DOWN",
             self.cluster.node_name(id),
-            format!("answers here, and is not heard by {deaf}"),
+            format!("responds to isxctl but is unreachable from {deaf}"),
         );
         cause
             .until("the network between them carries packets again")
@@ -446,7 +446,8 @@ impl<'a> Finder<'a> {
             causes.push(self.under_way(shown));
         }
         if info.overlay.intent != Intent::Stay && !causes.iter().any(|cause| cause.code == "OPERATION") {
-            let cause = Cause::new("DRAINED", &name, "is drained, and is given nothing").by(self.ordered(id, "drain"));
+            let cause =
+                Cause::new("DRAINED", &name, "is drained and excluded from placement").by(self.ordered(id, "drain"));
             causes.push(cause.next(command!("isxctl node undrain {}", name)));
         }
         if info.overlay.maintenance_until_ms > cluster.as_of_ms {
@@ -626,7 +627,7 @@ fn silent(name: &str, why: &str) -> Cause {
         let cause = Cause::new(
             "CERTIFICATE_EXPIRED",
             name,
-            format!("has a certificate that has ended: {why}"),
+            format!("has an expired certificate: {why}"),
         );
         return cause
             .until("it has a new one")

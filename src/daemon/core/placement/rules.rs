@@ -109,7 +109,7 @@ impl Tally {
         let mut reasons = Vec::new();
         for (count, what) in [
             (self.without_quorum, "without a majority"),
-            (self.too_few, "with too few copies"),
+            (self.too_few, "with too few replicas"),
             (self.too_near, "in too few zones"),
         ] {
             if count > 0 {
@@ -126,7 +126,7 @@ impl Tally {
         }
         if nodes < rule.replicas as usize {
             reasons.push(format!(
-                "{nodes} {} for {} copies",
+                "{nodes} {} for {} replicas",
                 plural(nodes as u64, "node"),
                 rule.replicas
             ));

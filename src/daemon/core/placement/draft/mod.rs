@@ -198,7 +198,10 @@ impl<'v> Draft<'v> {
                         let (from, to) = (recent.to, recent.from);
                         self.notes.push(Note {
                             code: "BACK_AND_FORTH".to_owned(),
-                            text: format!("{} went from {from} to {to} and back: it rests", recent.shard),
+                            text: format!(
+                                "{} went from {from} to {to} and back, so it is in cooldown",
+                                recent.shard
+                            ),
                         });
                     }
                     trips.insert((at, recent.from, recent.to));

@@ -111,22 +111,25 @@ impl Draft<'_> {
         let (code, text, next) = if node.is_lost || member.membership != Membership::Active {
             return None;
         } else if member.intent != Intent::Stay {
-            let text = format!("{id} is drained and takes nothing");
+            let text = format!("{id} is drained and accepts no replicas");
             (BlockCode::Draining, text, format!("isxctl node undrain {id}"))
         } else if member.disk.is_short {
-            let text = format!("the disk of {id} is nearly full: it takes nothing");
+            let text = format!("the disk of {id} is nearly full and accepts no replicas");
             (BlockCode::DiskProjected, text, format!("isxctl node show {id}"))
         } else if node.intent != Intent::Stay {
             return None;
         } else if member.maintenance {
-            let text = format!("{id} is in maintenance and takes nothing");
+            let text = format!("{id} is in maintenance and accepts no replicas");
             (
                 BlockCode::Maintenance,
                 text,
                 format!("isxctl node maintenance off {id}"),
             )
         } else if member.health != Health::Up {
-            let text = format!("{id} has been silent for {} s and takes nothing", member.down_ms / 1000);
+            let text = format!(
+                "{id} has been unreachable for {} s and accepts no replicas",
+                member.down_ms / 1000
+            );
             (BlockCode::Silent, text, format!("isxctl node show {id}"))
         } else {
             return None;
@@ -170,7 +173,7 @@ impl Draft<'_> {
                     } else {
                         vec![
                             format!("isxctl node show {}          bring it back if you can", dead[0]),
-                            "isxctl shard list --problem          what can't be written until then".to_owned(),
+                            "isxctl shard list --problem          lists the unavailable shards".to_owned(),
                         ]
                     },
                 )
@@ -187,13 +190,13 @@ impl Draft<'_> {
                 };
                 (
                     format!(
-                        "{count} {shards} must keep a copy in zone {object}; {} {verb} there",
+                        "{count} {shards} must keep a replica in zone {object}; {} {verb} there",
                         list(&leaving)
                     ),
                     vec![
                         format!("isxctl token create          for a host in zone {object}, then run this again"),
                         format!(
-                            "the rule `{scope}` with {} zones          lowers what you can lose",
+                            "the rule `{scope}` with {} zones          reduces fault tolerance",
                             rule.zones.saturating_sub(1).max(1)
                         ),
                     ],
@@ -201,14 +204,16 @@ impl Draft<'_> {
             }
             BlockCode::NoTargetNode => (
                 format!(
-                    "{count} {shards} want {} copies on as many nodes; {targets} {} can hold one",
+                    "{count} {shards} {} {} {}, but only {targets} {} eligible",
+                    if count == 1 { "needs" } else { "need" },
                     refused.want,
-                    plural(targets, "node")
+                    plural(refused.want.into(), "replica"),
+                    if targets == 1 { "node is" } else { "nodes are" }
                 ),
                 {
                     let more = "isxctl token create          for one more host, then run this again".to_owned();
                     let fewer = format!(
-                        "isxctl service set {scope} --replicas {}          lowers what you can lose",
+                        "isxctl service set {scope} --replicas {}          reduces fault tolerance",
                         targets.saturating_sub(1) / 2 * 2 + 1
                     );
                     // The directory's number of replicas can't be set: it follows from the nodes that stay.
@@ -226,7 +231,7 @@ impl Draft<'_> {
                 };
                 (
                     format!(
-                        "{object} would reach {} % (limit {} %), and no other node has room; {count} {shards} want in",
+                        "{object} would reach {} % (limit {} %), and no other node has space for {count} {shards}",
                         permille(used, total).div_ceil(10),
                         permille(limit, total).div_ceil(10)
                     ),
@@ -243,12 +248,12 @@ impl Draft<'_> {
                     _ => 0,
                 };
                 (
-                    format!("{object} takes {load} requests/s and holds one entity: it can't be cut"),
+                    format!("{object} takes {load} requests/s and holds one entity: it can't be split"),
                     vec!["isxctl shard list --sort -REQ/S".to_owned()],
                 )
             }
             BlockCode::TooManyCopies => (
-                format!("{object} has more than {COPIES_MAX} copies and is left alone"),
+                format!("{object} has more than {COPIES_MAX} replicas, so the planner skips it"),
                 vec![format!("isxctl shard show {object}")],
             ),
             // Said where they are found.
