@@ -9,103 +9,103 @@ use isx_protocol::settings::{DAEMON_KEYS, variable};
 pub(super) const KEYS: [(&str, &str); 28] = [
     (
         "cluster.id",
-        "The cluster's id: 26 characters, the same on every node. `isxctl cluster init` makes it.",
+        "Cluster id: 26 characters, the same on every node. `isxctl cluster init` generates it.",
     ),
-    ("cluster.name", "The cluster's name, a label for people."),
+    ("cluster.name", "Display name of the cluster."),
     (
         "node.id",
-        "This node's id, from 1 on. It is never used again, even when the node has left.",
+        "Node id, 1 or greater. Ids are never reused, even after a node leaves.",
     ),
-    ("node.name", "Its name in lists and commands."),
+    ("node.name", "Node name in listings and commands."),
     (
         "node.zone",
-        "Its failure domain: copies of a shard go to different zones where there are enough.",
+        "Failure domain. A shard's replicas are placed in different zones where possible.",
     ),
     (
         "node.listen",
-        "The address and port on which it listens. One UDP port carries everything.",
+        "UDP address and port for QUIC traffic from peers and clients.",
     ),
     (
         "node.advertise",
-        "`host:port` at which peers and clients reach it. Needed where it listens on all addresses.",
+        "`host:port` that peers and clients connect to. Required if `node.listen` is a wildcard address.",
     ),
     (
         "node.data_dir",
-        "Where its data is. A relative path is relative to this file; so are those of `[tls]`.",
+        "Data directory. Relative paths, here and in `[tls]`, are relative to this file.",
     ),
-    ("tls.ca", "The certificate of the cluster's authority."),
+    ("tls.ca", "CA certificate of the cluster."),
     (
         "tls.certificate",
-        "This node's certificate. Read again within seconds when it changes.",
+        "Node certificate. Reloaded within seconds of a change.",
     ),
-    ("tls.key", "Its key, mode 0600."),
+    ("tls.key", "Private key of the node, mode 0600."),
     (
         "tls.ca_key",
-        "The authority's key, on nodes that let hosts join and renew certificates: two are best.",
+        "CA private key, for nodes that sign joins and renewals. Set it on two nodes.",
     ),
     (
         "tls.node_validity_s",
-        "How long certificates of nodes live that this node signs. Unit: s.",
+        "Lifetime of the node certificates that this node signs, in seconds.",
     ),
     (
         "tls.client_validity_s",
-        "How long certificates of clients live that this node signs. Unit: s.",
+        "Lifetime of the client certificates that this node signs, in seconds.",
     ),
     (
         "log.format",
-        "`human`, `json`, or `auto`: JSON where standard error is the journal.",
+        "`human`, `json` or `auto`, which uses JSON if standard error is the systemd journal.",
     ),
     (
         "log.level",
-        "Which lines are written: `error`, `warn`, `info`, `debug`, or a filter such as `info,isx_daemon::shell=debug`.",
+        "`error`, `warn`, `info`, `debug`, or a filter such as `info,isx_daemon::shell=debug`.",
     ),
     (
         "runtime.io_threads",
-        "Threads for encryption, parsing and encoding, 1 to 64. With 1 the core's thread does this work too. 0 chooses by the processor cores that the node may use: 1 for up to three, then half of them, at most 8.",
+        "Threads for encryption, parsing and encoding, 1 to 64. With 1, the core thread does this work. 0 selects automatically: 1 for up to three available CPUs, otherwise half of them, at most 8.",
     ),
     (
         "runtime.memory",
-        "Memory for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a quarter of the machine. A node uses what its data needs of it. [What it holds](../performance.md#memory)",
+        "Memory budget for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a quarter of the machine's memory. Allocated as needed. [Memory use](../performance.md#memory)",
     ),
     (
         "runtime.stop_timeout_s",
-        "How long a stop may take while leaderships are handed over. Unit: s.",
+        "Time allowed for transferring leaders during shutdown, in seconds.",
     ),
     (
         "network.mtu_max",
-        "Largest datagram to try for; 8,192 on loopback, where the default depends on `node.listen`. Unit: bytes.",
+        "Upper bound for path MTU discovery, in bytes. Defaults to 8,192 if `node.listen` is a loopback address.",
     ),
     (
         "network.idle_timeout_ms",
-        "A connection that is silent for this long is gone. Unit: ms.",
+        "Time after which a silent connection is closed, in milliseconds.",
     ),
     (
         "network.caller_rate",
-        "Reads and writes of entities that one certificate or token may ask of this node in a second, by QUIC and HTTP together. More are refused as busy. 0: no limit.",
+        "Entity reads and writes per second that this node allows each certificate or token, over QUIC and HTTP combined. Excess requests are refused as busy. 0 means no limit.",
     ),
     (
         "http.listen",
-        "The address and port of the HTTP gateway, TCP, such as `127.0.0.1:8401`. Empty: there is none. [HTTP](../http.md)",
+        "TCP address and port of the HTTPS gateway, such as `127.0.0.1:8401`. Empty disables it. [HTTP](../http.md)",
     ),
     (
         "http.plain",
-        "Where the gateway listens without TLS, for callers with a token: a loopback address with a port, or the absolute path of a Unix socket. Empty: nowhere.",
+        "Gateway listener without TLS, for callers with a token: a loopback address and port, or the absolute path of a Unix socket. Empty disables it.",
     ),
     (
         "telemetry.otlp",
-        "The OTLP/HTTP port of an OpenTelemetry collector on this machine, such as `127.0.0.1:4318`. Needs a build with the feature `otlp`. Empty: spans are only logged.",
+        "OTLP/HTTP address of a local OpenTelemetry collector, such as `127.0.0.1:4318`. Requires a build with the `otlp` feature. If empty, spans are only logged.",
     ),
     (
         "telemetry.request_metrics",
-        "Whether requests are counted and timed by service, verb and outcome.",
+        "Count and time requests by service, verb and outcome.",
     ),
     (
         "telemetry.sampling",
-        "Whether a sample of the timed requests, and the slow ones, are kept for `isxctl top`, `heat` and `slow`.",
+        "Keep slow requests and a sample of timed requests for `isxctl top`, `heat` and `slow`.",
     ),
     (
         "dev.faults",
-        "The file through which `isxctl dev chaos` causes faults in a local cluster. Leave it empty on real hosts.",
+        "Fault injection file for `isxctl dev chaos`. Leave it empty in production.",
     ),
 ];
 
@@ -136,15 +136,15 @@ impl Config {
     }
 }
 
-/// The reference page of the configuration, as Markdown; `tests/reference.rs` compares it with the file in docs/.
+/// The reference page of the configuration, as Markdown; a test compares it with the file in docs/.
 pub fn reference() -> String {
     let config = least();
     let mut text = format!(
-        "<!-- Made from the code: ISX_UPDATE=1 cargo test --test reference -->\n# Configuration of isxd\n\n\
-         A TOML file, `isxd run --config /etc/isx/isxd.toml`. An environment variable overrides a key: `node.listen` is `{}`. \
-         `isxd check-config` checks a file with the certificates that it names, `isxd print-config` shows what is in effect and \
-         where each value comes from. A key that is not in this list is refused. A length of time or a size is a number in the unit that \
-         its line names, or text with a unit: `\"30d\"`, `\"500ms\"`, `\"8KiB\"`.\n",
+        "<!-- Generated: ISX_UPDATE=1 cargo test --test offline reference -->\n# Configuration of isxd\n\n\
+         isxd reads a TOML file: `isxd run --config /etc/isx/isxd.toml`. Environment variables override keys: \
+         `node.listen` is `{}`. `isxd check-config` validates the file and its certificates. `isxd print-config` \
+         shows each effective value and its source. Unknown keys are rejected. A duration or size is a number in the \
+         key's unit, or a string with a unit: `\"30d\"`, `\"500ms\"`, `\"8KiB\"`.\n",
         variable("node.listen")
     );
     let mut section = "";
@@ -154,7 +154,7 @@ pub fn reference() -> String {
         let (this, name) = key.split_once('.').expect("section.key");
         if this != section {
             text.push_str(&format!(
-                "\n## [{this}]\n\n| Key | Default | What it says |\n|---|---|---|\n"
+                "\n## [{this}]\n\n| Key | Default | Description |\n|---|---|---|\n"
             ));
             section = this;
         }
@@ -162,7 +162,7 @@ pub fn reference() -> String {
             (_, "node.name") => "`n` and the id".to_owned(),
             (Source::Default, _) => format!("`{}`", setting.value),
             (_, "node.advertise") => "`node.listen`".to_owned(),
-            _ => "must be set".to_owned(),
+            _ => "required".to_owned(),
         };
         text.push_str(&format!("| `{name}` | {default} | {says} |\n"));
     }
@@ -173,12 +173,12 @@ pub fn reference() -> String {
 const BOOTSTRAP: &str = "
 ## [[bootstrap.nodes]]
 
-The founders, the same on each of them: `id`, `address`, and `name` and `zone` where they are not the defaults. They count until the
-node's store exists; afterwards the cluster knows its members itself.
+The founding nodes, identical on each of them: `id`, `address`, and optionally `name` and `zone`. The list applies only until the
+node's store exists; after that, membership comes from the cluster.
 
 ## [[bootstrap.services]]
 
 The services of a new cluster, the same on each founder: `name`, `replicas` (1 to 7, by default 3 or as many as there are founders), and
-either `presplit = N`, shards cut evenly over the keys that the router makes, or `cuts = [\"m\"]`, the keys at which shards begin. Without
-any, a new cluster has `campaign` and `profile`. `isxctl service create` makes others later.
+either `presplit = N`, for even ranges of generated keys, or `cuts = [\"m\"]`, for explicit split keys. By
+default, a new cluster has `campaign` and `profile`. `isxctl service create` adds others later.
 ";
