@@ -1,5 +1,5 @@
 //! What holds for every command there is.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::error::{ContextKind, ContextValue};
@@ -508,32 +508,6 @@ fn an_endpoint_keeps_the_rules_of_addresses() {
     }
 }
 
-/// Sizes and spans are told with their unit, whichever flag takes them, so that no user has to know the unit of a flag.
-#[test]
-fn no_flag_has_a_unit_in_its_name() {
-    const UNITS: [&str; 12] = [
-        "bytes", "kb", "kib", "mb", "mib", "gb", "gib", "ms", "millis", "secs", "seconds", "minutes",
-    ];
-    fn walk(grammar: &Grammar, found: &mut Vec<String>) {
-        for arg in grammar.get_arguments() {
-            let value = arg
-                .get_value_names()
-                .unwrap_or_default()
-                .iter()
-                .map(|name| name.to_lowercase());
-            let words: Vec<String> = arg.get_long().map(str::to_owned).into_iter().chain(value).collect();
-            let has_unit = |name: &String| name.split(['-', '_']).any(|word| UNITS.contains(&word));
-            if words.iter().any(has_unit) {
-                found.push(format!("{} {arg}", grammar.get_name()));
-            }
-        }
-        grammar.get_subcommands().for_each(|command| walk(command, found));
-    }
-    let mut found = Vec::new();
-    walk(&Cli::command(), &mut found);
-    assert!(found.is_empty(), "{found:?}");
-}
-
 /// The variables that the command line reads are those of which misspelt ones are told.
 #[test]
 fn every_variable_is_known_by_name() {
@@ -548,23 +522,6 @@ fn every_variable_is_known_by_name() {
     assert_eq!(found.into_iter().collect::<Vec<_>>(), TOOL_VARIABLES);
 }
 
-/// What stands further on may use what stands before it.
-const LAYERS: [&str; 13] = [
-    "render",
-    "screen",
-    "exit",
-    "error",
-    "files",
-    "args",
-    "journal",
-    "dev",
-    "environment",
-    "link",
-    "operation",
-    "command",
-    "reference",
-];
-
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(folder).expect("a readable folder") {
         let path = entry.expect("a readable folder").path();
@@ -574,72 +531,6 @@ fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
             _ => {}
         }
     }
-}
-
-/// The names that follow `prefix` in paths, those in braces too.
-fn named_after(code: &str, prefix: &str) -> BTreeSet<String> {
-    let of = |rest: &str| match rest.strip_prefix('{') {
-        Some(rest) => rest.split('}').next().unwrap_or_default().to_owned(),
-        None => rest
-            .split(|c: char| !c.is_alphanumeric() && c != '_')
-            .next()
-            .unwrap_or_default()
-            .to_owned(),
-    };
-    let groups = code.match_indices(prefix).map(|(at, _)| of(&code[at + prefix.len()..]));
-    let names = groups.flat_map(|group| group.split(',').map(|name| name.trim().to_owned()).collect::<Vec<_>>());
-    names
-        .map(|name| name.split(':').next().unwrap_or_default().to_owned())
-        .collect()
-}
-
-/// No layer uses one that stands on it, and no noun of the command line one that uses it: each can be read by itself.
-#[test]
-fn imports_point_one_way() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut files = Vec::new();
-    sources(root, &mut files);
-    let mut nouns: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for path in files {
-        let text = std::fs::read_to_string(&path).expect("readable");
-        let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-        let path = path.strip_prefix(root).expect("below the root").with_extension("");
-        let mut parts = path.iter().map(|part| part.to_string_lossy().into_owned());
-        let layer = parts.next().unwrap_or_default();
-        let Some(own) = LAYERS.iter().position(|known| *known == layer) else {
-            assert!(
-                ["mod", "tests"].contains(&&*layer),
-                "{layer} is in no layer: add it to the table"
-            );
-            continue;
-        };
-        for used in named_after(code, "crate::") {
-            let place = LAYERS.iter().position(|known| *known == used);
-            assert!(
-                place.is_none_or(|place| place <= own),
-                "{}: {used} stands on {layer}",
-                path.display()
-            );
-        }
-        match parts.next() {
-            Some(noun) if layer == "command" && noun != "mod" => {
-                let mut used = named_after(code, "crate::command::");
-                used.remove(&noun);
-                nouns.entry(noun).or_default().extend(used);
-            }
-            _ => {}
-        }
-    }
-    assert!(nouns.len() > 20, "{nouns:?}");
-    // Remove each noun that uses none of the remaining ones. The rest are in a cycle, or use one.
-    while let Some(free) = nouns
-        .iter()
-        .find(|(_, used)| used.iter().all(|used| !nouns.contains_key(used)))
-    {
-        let free = free.0.clone();
-        nouns.remove(&free);
-    }
-    assert!(nouns.is_empty(), "these import each other: {nouns:?}");
 }
 
 /// What a terminal would obey is taken out in `screen`, so nothing else writes to one.

@@ -44,7 +44,7 @@ fn zeros(whole: &Value, part: &Value, at: &str, found: &mut Vec<String>) {
     }
 }
 
-/// The screens of an outage, as an operator sees them. `ISX_GOLDEN=write cargo test -p isx-ctl --lib outage` writes them anew.
+/// The screens of an outage, as an operator sees them. `ISX_UPDATE=1 cargo test -p isx-ctl --lib outage` writes them anew.
 #[test]
 fn the_screens_of_an_outage() {
     let situations = [
@@ -75,7 +75,8 @@ fn the_screens_of_an_outage() {
         }
     }
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("command/outage.txt");
-    if std::env::var("ISX_GOLDEN").is_ok_and(|value| value == "write") {
+    let is_set = |name, wanted: &str| std::env::var(name).is_ok_and(|value| value == wanted);
+    if is_set("ISX_UPDATE", "1") || is_set("ISX_GOLDEN", "write") {
         std::fs::write(&file, &found).expect("writable");
     }
     let wanted = std::fs::read_to_string(&file).unwrap_or_default();
