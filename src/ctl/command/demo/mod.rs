@@ -23,18 +23,9 @@ use isx_protocol::tentative::{Stage, Tentative};
 use load::Writers;
 
 const SCHEMAS: [(&str, &str); 3] = [
-    (
-        "advertiser.toml",
-        include_str!("../../../../examples/schemas/advertiser.toml"),
-    ),
-    (
-        "campaign.toml",
-        include_str!("../../../../examples/schemas/campaign.toml"),
-    ),
-    (
-        "profile.toml",
-        include_str!("../../../../examples/schemas/profile.toml"),
-    ),
+    ("advertiser.toml", include_str!("advertiser.toml")),
+    ("campaign.toml", include_str!("campaign.toml")),
+    ("profile.toml", include_str!("profile.toml")),
 ];
 const CAMPAIGNS: u64 = 100;
 const PROFILES_EACH: u64 = 3;
