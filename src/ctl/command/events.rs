@@ -9,6 +9,7 @@ use crate::environment::{Ended, Environment};
 use crate::exit;
 use crate::link::inspect::events;
 use crate::render::advice::wait_of;
+use crate::render::event::describe;
 use crate::render::table::{Cell, Listing, Rows};
 use crate::render::text::{dash, now_ms, timestamp};
 use crate::render::visible::cell;
@@ -51,7 +52,7 @@ fn listing() -> Listing<'static, ClusterEvent> {
         .column("KIND", "kind", |event| event.kind.word())
         .column("OBJECT", "object", |event| Cell::or_dash(&event.object))
         .column("WHO", "who", |event| Cell::or_dash(&event.who))
-        .column("WHAT", "what", |event| event.what.clone())
+        .column("WHAT", "what", |event| (describe(event), event.what.clone()))
         .column("OP", "op", |event| event.op.map(|op| op.to_string()))
         .column("BECAUSE", "because", |event| Cell::or_dash(&event.because))
 }
@@ -71,7 +72,8 @@ fn line(event: &ClusterEvent) -> String {
     let op = event.op.map(|op| op.to_string()).unwrap_or_default();
     let text = format!(
         "{time}  {kind:8} {object:12} {who:8} {}  {op}  {}",
-        event.what, event.because
+        describe(event),
+        event.because
     );
     format!("{}\n", cell(text.trim_end()))
 }

@@ -1,5 +1,6 @@
 //! How things are shown.
 pub(crate) mod advice;
+pub(crate) mod event;
 pub(crate) mod json;
 pub(crate) mod shell;
 pub(crate) mod table;
