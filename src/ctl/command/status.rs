@@ -155,7 +155,7 @@ impl<'a> Screen<'a> {
         };
         text += &match self.tolerance() {
             None => "tolerance unknown: no shard is known\n".to_owned(),
-            Some(i64::MIN..0) => "tolerance writes to some shards are refused: too few copies are up\n".to_owned(),
+            Some(i64::MIN..0) => "tolerance writes to some shards are refused: too few replicas are up\n".to_owned(),
             Some(0) => "tolerance no further node may be lost without refusing writes\n".to_owned(),
             Some(nodes) => format!(
                 "tolerance can lose {} or {} without refusing writes\n",

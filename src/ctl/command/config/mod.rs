@@ -277,14 +277,14 @@ fn own_setting(env: &Environment, key: &str) -> Result<Option<Row>, CtlError> {
             "ISX_ENDPOINT",
             env.context(None)?.1.endpoints.join(","),
             "contexts file",
-            "The nodes that are asked first.",
+            "Nodes to connect to first.",
         ),
         "output" => (
             &["--output", "-o", "--json"],
             "ISX_OUTPUT",
             format!("{:?}", env.format()).to_lowercase(),
             "default",
-            "How data is printed.",
+            "Output format.",
         ),
         _ => return Ok(None),
     };

@@ -196,7 +196,7 @@ fn open_files(own: &Examined) -> Found {
 fn memory(host: &Host, status: &NodeStatus) -> Found {
     let (used, limit) = (status.load.memory_bytes, host.memory_limit?);
     let detail = format!(
-        "{} used, {} configured, {} available",
+        "{} used, {} configured, {} limit",
         size(used),
         size(host.memory_setting),
         size(limit)

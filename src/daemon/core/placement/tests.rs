@@ -315,7 +315,7 @@ fn three_nodes_with_three_copies_cannot_lose_one() {
     assert_eq!(codes(&blockers), ["NO_TARGET_NODE n3"]);
     assert_eq!(
         blockers[0].text,
-        "10 shards want 3 copies on as many nodes; 2 nodes can hold one"
+        "10 shards need 3 replicas, but only 2 nodes are eligible"
     );
     assert!(blockers[0].next[0].starts_with("isxctl token create"));
     assert_eq!(check::ok_to_stop(&view, &[NodeId(3)]), Ok(()));
@@ -347,13 +347,13 @@ fn the_last_node_of_a_zone_that_the_rule_needs_stays() {
     assert_eq!(codes(&blockers), ["NO_TARGET_ZONE zone-c"]);
     assert_eq!(
         blockers[0].text,
-        "20 shards must keep a copy in zone zone-c; n3 is the last node there"
+        "20 shards must keep a replica in zone zone-c; n3 is the last node there"
     );
     assert_eq!(
         blockers[0].next,
         [
             "isxctl token create          for a host in zone zone-c, then run this again",
-            "the rule `default` with 2 zones          lowers what you can lose"
+            "the rule `default` with 2 zones          reduces fault tolerance"
         ]
     );
     // With a rule that asks for less, or with a node there, it may go.
