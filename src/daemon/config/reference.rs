@@ -65,7 +65,7 @@ pub(super) const KEYS: [(&str, &str); 28] = [
     ),
     (
         "runtime.memory",
-        "Memory budget for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a quarter of the machine's memory. Allocated as needed. [Memory use](../performance.md#memory)",
+        "Memory budget for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a quarter of the machine's memory. Allocated as needed. [Memory use](../deploy.md#memory)",
     ),
     (
         "runtime.stop_timeout_s",
