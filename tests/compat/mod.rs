@@ -1,4 +1,4 @@
-//! Checks this build against what each release sends, stores and computes. `docs/formats.md` lists what is pinned.
+//! Checks this build against what each release sends, stores and computes. `docs/internals/formats.md` lists what is pinned.
 //!
 //! `releases/` has one folder for each release, and its files never change. The ignored `record` tests fill the folder of a new
 //! release from its code, its programs and `inputs/`.

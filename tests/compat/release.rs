@@ -58,7 +58,7 @@ impl Release {
         };
         assert!(
             lost.is_empty(),
-            "{} lines of {}/{file} no longer hold. Change the code, not the file: see docs/formats.md.\n{}",
+            "{} lines of {}/{file} no longer hold. Change the code, not the file: see docs/internals/formats.md.\n{}",
             lost.len(),
             self.name(),
             lost.iter().take(5).map(show).collect::<String>()

@@ -16,9 +16,9 @@ fn the_reference_pages_are_those_of_the_code() {
     }
 }
 
-/// The cells of the table in docs/promises.md, a row each, and the numbers of its promises.
+/// The cells of the table in docs/guarantees.md, a row each, and the numbers of its promises.
 fn promises() -> (Vec<[String; 3]>, Vec<String>) {
-    let page = include_str!("../../docs/promises.md");
+    let page = include_str!("../../docs/guarantees.md");
     let (promises, table) = page
         .split_once("## What breaks with each promise")
         .expect("it has a table");

@@ -1,4 +1,4 @@
-//! Messages between entities, as senders, receivers and operators see them. How they travel: docs/messages.md.
+//! Messages between entities, as senders, receivers and operators see them. How they travel: docs/internals/message-protocol.md.
 use std::fmt;
 
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Tentative operations between two entities, as requesters and operators see them. The protocol is in docs/messages.md.
+//! Tentative operations between two entities, as requesters and operators see them. The protocol is in docs/internals/message-protocol.md.
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
