@@ -2,7 +2,6 @@
 use std::time::Duration;
 
 use crate::cluster::{Cluster, Link, doubt, fallback, leader_of, learn};
-use crate::slips::{Slip, slips};
 use crate::{Cause, Clock, Effect, Input, Outcome};
 use isx_protocol::error::{Class, Code, Knowledge, Proof, WireError};
 use isx_protocol::id::NodeId;
@@ -101,9 +100,7 @@ impl Call {
                 })
             }
             Input::Lost { attempt, reason } => self.end_attempt(attempt).map(|node| {
-                if !slips(Slip::LossIsNotCounted) {
-                    self.known.lost();
-                }
+                self.known.lost();
                 self.last = Some(format!("lost {node}: {reason}"));
                 self.instead_of_retry().unwrap_or_else(|| self.send(now, cluster))
             }),
@@ -133,9 +130,7 @@ impl Call {
         if now.monotonic < self.deadline {
             return Effect::Wait { until: self.deadline };
         }
-        if !slips(Slip::TimeoutIsNotCounted) {
-            self.known.lost();
-        }
+        self.known.lost();
         self.last = Some(format!("{} did not answer in time", attempt.node));
         self.give_up()
     }
@@ -163,7 +158,7 @@ impl Call {
     fn hedge(&mut self, cluster: &mut impl Cluster) -> Option<Effect> {
         let tried = self.under_way.iter().map(|attempt| attempt.term).max()?;
         let (term, node) = leader_of(cluster.map(), &self.target)?;
-        let may_hedge = self.refused.is_none() && self.under_way.len() < UNDER_WAY_MAX && !slips(Slip::NeverHedges);
+        let may_hedge = self.refused.is_none() && self.under_way.len() < UNDER_WAY_MAX;
         (may_hedge && term > tried && cluster.link(node) == Link::Up).then(|| self.begin_attempt(node, term, None))
     }
 
@@ -177,12 +172,10 @@ impl Call {
         cluster: &mut impl Cluster,
     ) -> Effect {
         let speaks_for_all = request.speaks_for_all(self.age(now));
-        if !(slips(Slip::UnknownIsNotCounted) && error.class() == Class::Unknown) {
-            self.known.told(error.code, speaks_for_all);
-        }
+        self.known.told(error.code, speaks_for_all);
         let is_final = !matches!(error.class(), Class::Retry | Class::Unknown);
         let is_for_all = !self.may_change || speaks_for_all && error.code.proof() == Proof::Never;
-        if is_final && (is_for_all || slips(Slip::RefusalSpeaksForAll)) {
+        if is_final && is_for_all {
             return Effect::Done(Outcome::Refused(error));
         }
         self.last = Some(format!("{node} says: {error}"));

@@ -7,6 +7,7 @@
 //! clocks: it dials, measures silence, and fetches the map while requests are slow.
 mod call;
 mod cluster;
+#[doc(hidden)]
 pub mod slips;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,3 @@
-use super::slips::{Slip, make};
 use super::*;
 use isx_protocol::error::{Class, Proof, REQUEST_MEMORY};
 use isx_protocol::id::{Epoch, ReplicaId, RequestId, ShardId};
@@ -294,20 +293,4 @@ fn attempts_that_never_left_do_not_count() {
     rig.view.links.clear();
     assert!(matches!(rig.step(Input::NotSent { attempt: 1 }), Effect::Dial { .. }));
     assert_eq!(rig.wake_at(DEADLINE), Effect::Done(Outcome::Unreachable));
-}
-
-#[test]
-fn each_slip_fails_a_test() {
-    for &slip in Slip::ALL {
-        let test: fn() = match slip {
-            Slip::LossIsNotCounted => a_loss_after_a_refusal_counts,
-            Slip::TimeoutIsNotCounted | Slip::UnknownIsNotCounted => a_write_ends_as_unknown_only_if_an_attempt_is_open,
-            Slip::RefusalSpeaksForAll => a_refusal_of_one_attempt_never_stands_for_all,
-            Slip::NeverHedges => each_new_leader_gets_one_hedge_up_to_a_bound,
-        };
-        make(Some(slip));
-        let result = std::panic::catch_unwind(test);
-        make(None);
-        assert!(result.is_err(), "{slip:?} goes unnoticed");
-    }
 }

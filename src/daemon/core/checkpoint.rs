@@ -11,7 +11,6 @@ use crate::knobs;
 use crate::limits::CHECKPOINT_STAGGER;
 use crate::memory::Memory;
 use crate::shards::Shards;
-use crate::slips::{Slip, slips};
 use crate::state::{LogBatch, LogSeq, ReplicaMeta, ShardWrite};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
@@ -197,7 +196,7 @@ impl Shards {
         let saved: BTreeSet<ShardId> = metas.iter().map(|meta| meta.shard.id).collect();
         for (absorber, meta) in std::mem::take(&mut self.absorbed_metas) {
             if saved.contains(&absorber) {
-                metas.extend((!slips(Slip::AbsorbedNeverEnds)).then_some(meta));
+                metas.push(meta);
             } else {
                 self.absorbed_metas.push((absorber, meta));
             }

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::event::Event;
 use crate::limits::{DISK_RESERVE_BYTES, DISK_ROOMY_BYTES, DISK_SHORT_BYTES, REPORT_EVERY, TICK};
 use crate::peers::Peers;
-use crate::planted::PlantedBug;
 use crate::replica::Replica;
 use crate::state::LogSeq;
 use crate::time::{Span, Time};
@@ -30,7 +29,6 @@ use isx_protocol::waits::WaitCode;
 #[derive(Debug)]
 pub(crate) struct Disks {
     own: NodeId,
-    planted: PlantedBug,
     /// Log writes that were given out and are not synced, and when.
     unsynced: VecDeque<(LogSeq, Time)>,
     /// Syncs that have ended: the slowest of this period and of the one before, and when this one began.
@@ -78,10 +76,9 @@ struct Told {
 }
 
 impl Disks {
-    pub(crate) fn new(now: Time, own: NodeId, planted: PlantedBug) -> Self {
+    pub(crate) fn new(now: Time, own: NodeId) -> Self {
         Self {
             own,
-            planted,
             unsynced: VecDeque::new(),
             slowest: [Span(0); 2],
             turned: now,
@@ -260,9 +257,6 @@ impl Disks {
 
     /// What this node says of its disk.
     pub(crate) fn health(&self, now: Time) -> DiskHealth {
-        if self.planted == PlantedBug::KeepsLeading {
-            return DiskHealth::default();
-        }
         DiskHealth {
             sync_us: self.sync_time(now).0 / 1_000,
             is_slow: self.slow_since.is_some(),
@@ -274,7 +268,6 @@ impl Disks {
     pub(crate) fn health_of(&self, node: NodeId, now: Time) -> DiskHealth {
         match node == self.own {
             true => self.health(now),
-            false if self.planted == PlantedBug::HandsToTheSick => DiskHealth::default(),
             false => self.peers.get(&node).map(|told| told.health).unwrap_or_default(),
         }
     }
@@ -289,9 +282,7 @@ impl Disks {
     /// Nodes that can lead in this one's place, because its disk is not well.
     pub(crate) fn successors(&self, peers: &Peers, now: Time) -> BTreeSet<NodeId> {
         let mut well = self.well(peers, now);
-        if self.planted != PlantedBug::HandsToTheSick {
-            well.retain(|&node| self.is_proven(node));
-        }
+        well.retain(|&node| self.is_proven(node));
         well
     }
 
@@ -462,7 +453,7 @@ mod tests {
 
     #[test]
     fn a_write_that_is_not_synced_makes_the_disk_slow_before_it_ends() {
-        let mut disks = Disks::new(at(0), NodeId(1), PlantedBug::None);
+        let mut disks = Disks::new(at(0), NodeId(1));
         ticked(&mut disks, at(0)).given(at(0), LogSeq(1));
         assert!(!ticked(&mut disks, at(499)).look(at(499)));
         assert!(ticked(&mut disks, at(500)).look(at(500)));
@@ -472,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_well_again_late_and_later_each_time() {
-        let mut disks = Disks::new(at(0), NodeId(1), PlantedBug::None);
+        let mut disks = Disks::new(at(0), NodeId(1));
         assert_eq!(run(&mut disks, 0, 20_000, 30), []);
         assert_eq!(run(&mut disks, 20_000, 20_100, 900), [(20_900, true)]);
         let well = run(&mut disks, 21_000, 60_000, 30);
@@ -496,7 +487,7 @@ mod tests {
 
     #[test]
     fn which_disks_are_slow_is_known_when_the_last_of_them_has_had_time_to_say_so() {
-        let mut disks = Disks::new(at(0), NodeId(1), PlantedBug::None);
+        let mut disks = Disks::new(at(0), NodeId(1));
         disks.told(at(0), NodeId(2), health(1));
         assert!(!disks.are_unsettled(at(5_000)));
         // The own one.
@@ -517,7 +508,7 @@ mod tests {
 
     #[test]
     fn where_some_disk_is_always_slow_anew_nobody_waits_for_it() {
-        let mut disks = Disks::new(at(0), NodeId(1), PlantedBug::None);
+        let mut disks = Disks::new(at(0), NodeId(1));
         let mut waited = 0;
         for tick in 0..2_000 {
             let now = at(tick * 10);
@@ -533,7 +524,7 @@ mod tests {
 
     #[test]
     fn a_process_that_stood_still_has_no_slow_disk() {
-        let mut disks = Disks::new(at(0), NodeId(1), PlantedBug::None);
+        let mut disks = Disks::new(at(0), NodeId(1));
         (0..500).for_each(|ms| assert!(!disks.look(at(10 * ms))));
         disks.given(at(5_000), LogSeq(1));
         // Stopped for four seconds, in which the disk has done its work.
@@ -547,7 +538,7 @@ mod tests {
 
     #[test]
     fn silence_proves_nothing() {
-        let mut disks = Disks::new(at(0), NodeId(1), PlantedBug::None);
+        let mut disks = Disks::new(at(0), NodeId(1));
         run(&mut disks, 0, 100, 900);
         assert!(!ticked(&mut disks, at(100_000)).look(at(100_000)) && disks.slow_since.is_some());
         assert!(disks.wants_probe(at(100_000)));

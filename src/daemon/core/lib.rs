@@ -28,6 +28,7 @@ mod messages;
 pub mod node;
 mod peers;
 pub mod placement;
+#[doc(hidden)]
 pub mod planted;
 pub mod recovery;
 mod registry;
@@ -37,6 +38,7 @@ mod schemas;
 mod shards;
 pub mod shares;
 mod sketch;
+#[doc(hidden)]
 pub mod slips;
 pub mod state;
 #[cfg(test)]

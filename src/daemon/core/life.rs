@@ -3,7 +3,6 @@ use crate::effect::Effect;
 use crate::limits::{ELECTION_TICKS, LEASE, TICK};
 use crate::peers::Peers;
 use crate::shards::Shards;
-use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
 
@@ -51,7 +50,7 @@ impl Life {
 
     /// Whether replicas may vote: no leader from before the start can still have a lease.
     pub(crate) fn may_vote(&self, now: Time) -> bool {
-        now >= self.vote_from || slips(Slip::VotesAtOnce)
+        now >= self.vote_from
     }
 
     /// Whether the node has stopped: nothing is taken in or done any more.

@@ -8,10 +8,8 @@ use std::sync::Arc;
 use crate::command::Command;
 use crate::entity::draft::{Draft, Stop};
 use crate::entity::effects::{NoRules, RelayRules, Rules};
-use crate::entity::message::Outgoing;
 use crate::entity::schema::BySchema;
 use crate::node::{NodeConfig, Shards};
-use crate::planted::PlantedBug;
 use crate::replica::{Replica, Waiter, Waiting};
 use crate::state::StateError;
 use crate::time::{Span, Time};
@@ -20,7 +18,6 @@ use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
-use isx_protocol::schema::index;
 use isx_protocol::shard_map::ShardMap;
 
 /// What this node has made of schemas.
@@ -38,37 +35,17 @@ pub(crate) struct Schemas {
 pub(crate) struct Judge {
     schema: Option<Arc<Ruleset>>,
     plain: &'static dyn Rules,
-    planted: PlantedBug,
 }
 
 impl Rules for Judge {
     fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
-        if self.planted == PlantedBug::ForgetsBefore && draft.depth == 0 {
-            draft.before = None;
-        }
         match &self.schema {
-            Some(rules) => BySchema(rules).follow(draft)?,
-            None => self.plain.follow(draft)?,
+            Some(rules) => BySchema(rules).follow(draft),
+            None => self.plain.follow(draft),
         }
-        if self.planted == PlantedBug::KeepsEntries {
-            let is_kept = |sent: &Outgoing| index::parts(sent.to.parts().0).is_some() && *sent.body == Body::Delete;
-            draft.sends.retain(|sent| !is_kept(sent));
-        }
-        Ok(())
     }
 
     fn receive(&self, from: &Position, body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
-        if let (Body::Attach { relation, values }, PlantedBug::FeedsTwice) = (body, self.planted) {
-            let (relation, twice) = (relation.clone(), |(name, value): &(String, i64)| {
-                (name.clone(), 2 * value)
-            });
-            let values = values.iter().map(twice).collect();
-            let body = Body::Attach { relation, values };
-            return match &self.schema {
-                Some(rules) => BySchema(rules).receive(from, &body, draft),
-                None => self.plain.receive(from, &body, draft),
-            };
-        }
         match &self.schema {
             Some(rules) => BySchema(rules).receive(from, body, draft),
             None => self.plain.receive(from, body, draft),
@@ -103,11 +80,7 @@ impl Judge {
             true => &RelayRules,
             false => &NoRules,
         };
-        Self {
-            schema,
-            plain,
-            planted: config.planted.bug(),
-        }
+        Self { schema, plain }
     }
 }
 
@@ -130,17 +103,6 @@ impl Schemas {
             replica.rules = self.read(replica.shard.range.service(), &replica.schema)?;
         }
         Ok(Judge::new(replica.rules.clone(), config))
-    }
-
-    /// The same, of a shard that is only looked at.
-    pub(crate) fn judge_by(
-        &mut self,
-        schema: &Bundle,
-        service: &str,
-        config: &NodeConfig,
-    ) -> Result<Judge, StateError> {
-        let schema = self.read(service, schema)?;
-        Ok(Judge::new(schema, config))
     }
 
     fn read(&mut self, service: &str, schema: &Bundle) -> Result<Option<Arc<Ruleset>>, StateError> {

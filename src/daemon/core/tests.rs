@@ -19,9 +19,10 @@ use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::request::*;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
-/// All rows, a part of the keys of those that went bad, what can be taken back, and the most bytes that one entry made.
+/// All rows, a part of the keys of those that went bad, what can be taken back, the most bytes that one entry made, and whether
+/// writing a row that contains `poison` panics.
 #[derive(Default)]
-struct Rows(BTreeMap<Bytes, Bytes>, Option<&'static str>, Undo<Bytes>, usize);
+struct Rows(BTreeMap<Bytes, Bytes>, Option<&'static str>, Undo<Bytes>, usize, bool);
 
 impl Rows {
     fn check(&self, key: &[u8]) -> Result<(), StateError> {
@@ -55,11 +56,17 @@ impl State for Rows {
     fn keep(&mut self, _: super::integrity::slice::Slice) {}
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let length = value.as_ref().map_or(0, Bytes::len);
+        let is_poison = self.4
+            && value
+                .iter()
+                .flat_map(|value| value.windows(6))
+                .any(|part| part == b"poison");
         let before = match value {
             Some(value) => self.0.insert(key.clone(), value),
             None => self.0.remove(&key),
         };
         self.2.note(key, length, before);
+        assert!(!is_poison, "this row can't be written");
     }
     fn begin(&mut self) {
         self.2.begin();

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 
 use super::inbox::{DiskReport, Inbox, Report};
 use super::machine::Machine;
-use super::planted::{self, Bug};
 use super::read_ahead::ReadAhead;
 use super::telemetry::{Counters, chain, count};
 use isx_core::state::{LogBatch, LogSeq};
@@ -81,21 +80,19 @@ impl Disk {
         };
         let (counters, state_counters) = (counters.clone(), counters.clone());
         let (machine, same_machine) = (machine.clone(), machine.clone());
-        let log_thread = std::thread::Builder::new()
-            .name("isx-log".to_owned())
-            .spawn(planted::inherit(move || {
-                reports.run(|reports| {
-                    write_log(
-                        &machine,
-                        log,
-                        &read_ahead,
-                        &log_jobs,
-                        reports,
-                        &counters,
-                        &sync_delay_ms,
-                    )
-                })
-            }))?;
+        let log_thread = std::thread::Builder::new().name("isx-log".to_owned()).spawn(move || {
+            reports.run(|reports| {
+                write_log(
+                    &machine,
+                    log,
+                    &read_ahead,
+                    &log_jobs,
+                    reports,
+                    &counters,
+                    &sync_delay_ms,
+                )
+            })
+        })?;
         let reports = Reports {
             what: "the state file",
             inbox: inbox.clone(),
@@ -182,11 +179,6 @@ fn write_log(
             log.trim(trim)?;
         }
         if !batches.is_empty() {
-            if planted::has(Bug::ReportsBeforeSync) {
-                reports.push(DiskReport::Persisted(batches[batches.len() - 1].0));
-                machine.append(&mut log, &std::mem::take(&mut batches))?;
-                continue;
-            }
             let loading = read_ahead.entries(&batches);
             let began = Instant::now();
             if let ms @ 1.. = sync_delay_ms.load(Ordering::Relaxed) {

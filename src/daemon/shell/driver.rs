@@ -29,7 +29,6 @@ use super::peers::snapshots;
 use super::peers::snapshots::ToSend;
 use super::pki::issuing::{Issuing, certificates};
 use super::pki::join::{INTERNAL, Intercepted, Joins};
-use super::planted::{self, Bug};
 use super::telemetry::{count, tell};
 use super::{Shared, StopReason};
 use isx_core::effect::Effect;
@@ -499,7 +498,7 @@ impl Driver {
                     // One look at the clock for all answers of the drain: it is short against what leases allow for.
                     let late =
                         valid_until.is_some_and(|until| *read_clock.get_or_insert_with(clock::monotonic) > until);
-                    if late && !planted::has(Bug::KeepsLateAnswer) {
+                    if late {
                         count(&self.shared.counters.leases_missed);
                         response = Response::Error(WireError::new(
                             Code::LeaderChanged,

@@ -6,7 +6,6 @@ use std::sync::{Arc, PoisonError};
 
 use super::clients::session::Session;
 use super::peers::link::Link;
-use super::planted::{self, Bug};
 use super::sync::{Mutex, MutexGuard, Notify};
 use isx_core::input::{Input, SessionId};
 use isx_core::state::LogSeq;
@@ -94,9 +93,6 @@ impl Inbox {
         reports.push(report);
         let was_empty = reports.len() == 1;
         drop(reports);
-        if planted::has(Bug::CountsAfterUnlock) && self.lock().len() != 1 {
-            return;
-        }
         // The driver takes everything at once, so only the first report after that has to wake it.
         if was_empty {
             self.waiting.notify_one();

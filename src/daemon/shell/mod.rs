@@ -22,7 +22,6 @@ mod net;
 pub(crate) mod os;
 mod peers;
 mod pki;
-mod planted;
 mod read_ahead;
 mod sync;
 mod telemetry;

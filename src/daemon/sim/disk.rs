@@ -68,16 +68,6 @@ impl Media {
         opens
     }
 
-    /// A planted bug: checksums are not looked at.
-    pub fn trust(&self) {
-        self.disk.trust();
-    }
-
-    /// A planted bug: the state file is not synced between the pages of a commit and the header that makes them valid.
-    pub fn skip_state_syncs(&self) {
-        self.disk.skip_syncs(SimFile::State);
-    }
-
     /// The next write of the log fails, in the write or in the sync.
     pub fn fail_log(&self, in_sync: bool) {
         self.fail(SimFile::Log, in_sync);

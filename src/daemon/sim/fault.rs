@@ -30,7 +30,7 @@ macro_rules! faults {
 }
 
 faults! {
-    // Any run may have these. One more changes what every seed draws: kept seeds of old bugs then mean other runs.
+    // Any run may have these.
     drawn {
         /// A process dies; what it had not synced is lost.
         Crash,

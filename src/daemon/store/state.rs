@@ -35,7 +35,6 @@ use super::snapshot::slice::KeptSlice;
 use super::snapshot::staging::Staging;
 use super::snapshot::{Layers, SnapshotRows};
 use isx_core::integrity::slice::{SLICES_AT_ONCE, Slice};
-use isx_core::slips::{Slip, slips};
 use isx_core::state::{Install, LogSeq, ReplicaMeta, State, StateError, Undo};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
@@ -369,7 +368,7 @@ impl Store {
 impl State for Store {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         let hash = hash(key);
-        let frozen = self.frozen.as_ref().filter(|_| !slips(Slip::FrozenRowsAreNotRead));
+        let frozen = self.frozen.as_ref();
         let copy = |value: Option<&[u8]>| value.map(Bytes::copy_from_slice);
         let in_memtable = self.active.get(key, hash).or_else(|| frozen?.get(key, hash));
         let cached = || self.reader.cache().get(key, hash).map(copy);

@@ -171,12 +171,6 @@ impl Changes {
         let known = self.floors.iter().rev().find(|(from, _)| from <= position);
         known.map_or(self.floor, |&(_, floor)| floor)
     }
-
-    /// A planted bug: the changes are lost, and no watcher is told.
-    pub fn lose(&mut self) {
-        self.items.clear();
-        self.bytes = 0;
-    }
 }
 
 #[cfg(test)]

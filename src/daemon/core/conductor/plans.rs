@@ -8,7 +8,6 @@ use crate::placement::check;
 use crate::placement::plan::{self, BlockCode, Blocker, Goals, Plan, SplitBy, StepKind};
 use crate::placement::price::price;
 use crate::placement::view::ClusterView;
-use crate::slips::{Slip, slips};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
@@ -24,12 +23,7 @@ impl Conductor {
             nodes: of.nodes,
             zones: of.zones,
         };
-        let steps = planned
-            .steps
-            .iter()
-            .take(PLAN_STEPS_MAX)
-            .skip(slips(Slip::PlanHidesAStep).into())
-            .map(ToString::to_string);
+        let steps = planned.steps.iter().take(PLAN_STEPS_MAX).map(ToString::to_string);
         let notes = match op.goal.shards().is_empty() {
             true => planned.notes.iter().map(|note| note.text.clone()).collect(),
             false => Vec::from_iter(reversal(self.cluster_view(see, None), &op.goal, &planned.steps)),

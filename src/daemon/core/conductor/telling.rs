@@ -9,7 +9,6 @@ use crate::placement::check;
 use crate::placement::plan::{Blocker, Goals, Plan, StepKind, plan};
 use crate::placement::price::price;
 use crate::placement::view::{ClusterView, Intent, Moved};
-use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use crate::waits::Reasons;
 use isx_protocol::id::{DIRECTORY_SHARD, OpId, ShardId};
@@ -60,7 +59,6 @@ impl Conductor {
         let view = self.cluster_view(see, None);
         let ops = see.directory.ledger.ops.values();
         let ops = ops.filter(|op| all || !op.state.is_over());
-        let ops = ops.filter(|op| op.state != OpState::Cancelled || !slips(Slip::EndedOperationsVanish));
         let (now, repairs) = (check::tolerance(&view).nodes, OnceCell::new());
         ops.map(|op| {
             let (lowest, after) = tolerance_ahead(see, op, &view, &repairs).unwrap_or((now, now));

@@ -5,7 +5,6 @@ use super::{Conductor, DOWN_AFTER, Seen};
 use crate::placement::plan::Goals;
 use crate::placement::rulebook::Rulebook;
 use crate::placement::view::{ClusterView, Health, NodeView, ReplicaView, ShardView};
-use crate::planted::PlantedBug;
 use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::{Goal, Intent, Settings};
@@ -77,10 +76,7 @@ impl Conductor {
             true => now,
             false => see.heard(info.id).or(self.since).unwrap_or(now),
         };
-        let silent = match see.config.planted.bug() {
-            PlantedBug::CountsTheLost => Span(0),
-            _ => now.since(heard),
-        };
+        let silent = now.since(heard);
         let health = if silent <= see.silent_after(info.id) {
             Health::Up
         } else if silent <= DOWN_AFTER {

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{put, remove};
 use crate::marks::{Mark, reached};
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -140,7 +139,7 @@ impl Ledger {
                 };
                 // A lost node that is being healed may still be told to leave.
                 let heals = matches!(op.goal, Goal::Heal { .. }) || matches!(goal, Goal::Heal { .. });
-                (same_node && !heals && !slips(Slip::OperationsNeverConflict)) || same_shard || into_leaving
+                (same_node && !heals) || same_shard || into_leaving
             })
             .inspect(|_| reached(Mark::OperationsConflict))
     }

@@ -3,7 +3,6 @@ use super::Directory;
 use super::history::told_of_node;
 use super::ledger::LedgerCommand;
 use super::rows::put;
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::events::{ClusterEvent, EventKind};
@@ -31,9 +30,7 @@ impl Directory {
         node.name = known.name.clone();
         node.zone = known.zone.clone();
         // The leader proposed this from what it had applied. An operator's change may lie before it in the log.
-        if !slips(Slip::RegistersOverOrders) {
-            node.overlay = known.overlay.clone();
-        }
+        node.overlay = known.overlay.clone();
         if known.membership == Membership::Pending {
             let text = format!("{} waits to be let in; nothing was changed", known.name);
             return Response::Error(WireError::new(Code::NodePending, text));

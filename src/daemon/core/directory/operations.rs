@@ -1,7 +1,6 @@
 //! What operations mean for the nodes and services that they are about.
 use super::Directory;
 use super::ledger::{Ledger, LedgerCommand, LedgerOutcome};
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, OpId};
@@ -73,7 +72,7 @@ impl Directory {
     /// Why a plan for another configuration is not applied: what has changed since.
     pub fn stale(&self, at: u64) -> Option<WireError> {
         let now = self.history.epoch();
-        if at == now || slips(Slip::StalePlansBegin) {
+        if at == now {
             return None;
         }
         let text = format!("made for epoch {at}, the cluster is at {now}; nothing was changed");

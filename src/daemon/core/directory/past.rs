@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use super::DirectoryCommand;
 use super::ledger::{Ledger, LedgerCommand};
 use super::rows::{put, remove};
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::about::about;
 use isx_protocol::audit::{AuditEntry, Outcome};
@@ -79,9 +78,7 @@ impl Past {
             .any(|event| event.shard == news.now.id && !event.is_order);
         for (mut kind, mut text) in facts(news, wall_ms) {
             // The map forgets a shard when it hears of a part of it first.
-            if kind == ShardEventKind::Create
-                && (is_known || news.parent.is_some() && slips(Slip::ShardHistoryLacksBirth))
-            {
+            if kind == ShardEventKind::Create && is_known {
                 kind = ShardEventKind::Split;
                 text = format!("{} was split at {}", news.now.id, news.now.range.end);
             }

@@ -1,7 +1,6 @@
 //! Users in the directory: made and removed by admins, read by the node that signs a certificate.
 use super::Directory;
 use super::rows::put;
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::Role;
@@ -55,7 +54,7 @@ impl Directory {
                 let text = format!("there is no user {name:.60}; nothing was changed");
                 Response::Error(WireError::new(Code::NoSuchUser, text))
             }
-            Some(known) if known.removed_ms.is_some() || slips(Slip::UsersStayAfterRemoval) => told(known),
+            Some(known) if known.removed_ms.is_some() => told(known),
             Some(known) => {
                 let wall_ms = self.wall_ms;
                 self.put_user(name, known.role, by, Some(wall_ms), state)

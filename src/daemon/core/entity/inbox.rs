@@ -10,7 +10,6 @@ use super::outbox;
 use super::subject::Subject;
 use super::tentative;
 use crate::knobs;
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::activity::{Body, REASON_BYTES_MAX, REJECTIONS_KEPT, Rejection, Returned};
 use isx_protocol::change::How;
@@ -75,13 +74,13 @@ pub fn deliver(
     }
     let mut subject = Subject::load(parcel.to.clone(), state)?;
     let Content::Letters { first, letters, .. } = &parcel.content else {
-        subject.head_mut().closed += u64::from(!slips(Slip::ClosesUncounted));
+        subject.head_mut().closed += 1;
         subject.store(state, delta);
         state.put(row, None);
         return Ok(nothing(Receipt::Closed));
     };
     let last = known
-        .filter(|known| known.session == parcel.session || slips(Slip::SessionsShareMarks))
+        .filter(|known| known.session == parcel.session)
         .map_or(0, |known| known.last);
     // Messages take effect once and in order, in one session after the other.
     assert!(

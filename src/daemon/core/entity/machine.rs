@@ -23,7 +23,6 @@ use super::subject::Subject;
 use super::tentative;
 use crate::knobs;
 use crate::limits::REQUEST_DEDUP;
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
@@ -172,9 +171,6 @@ pub fn show_request(
     let row = row_key(&position, RowKind::Head, &[]);
     let Some(value) = state.get(&row)? else { return Ok(None) };
     let head = decode_head(&row, &value)?;
-    if !head.exists && slips(Slip::DeletedForgetRequests) {
-        return Ok(None);
-    }
     match remembered(&head, &position, id, context, state)? {
         Some(known) => outcome_of(&position, &known, context.shard, state).map(Some),
         None => Ok(None),

@@ -165,7 +165,7 @@ pub enum Known {
     Idle,
     /// The receiver has forgotten the session.
     Forgotten,
-    /// A bug planted by the simulator: a receiver's mark, late.
+    /// Sets a receiver's mark. No node proposes it, but it is part of the log's format.
     #[doc(hidden)]
     Planted(u64),
 }

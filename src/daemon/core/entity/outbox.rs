@@ -11,7 +11,6 @@ use super::effects::Rules;
 use super::message::*;
 use super::subject::Subject;
 use crate::limits::{MADE_BYTES_MAX, MESSAGE_DEPTH_MAX, OUTBOX_ENTITY_BYTES_MAX, OUTBOX_ENTITY_MAX};
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::activity::{ActivityAction, Body, SENT_AGAIN_MAX, Sent};
 use isx_protocol::codec;
@@ -598,9 +597,7 @@ const _: () = assert!(2 * SENT_AGAIN_BYTES_MAX <= MADE_BYTES_MAX && SENT_AGAIN_M
 
 /// The session with a partner, or a new one: the receiver may have forgotten a session that ends.
 fn open_session(subject: &mut Subject, row: &[u8], state: &dyn State) -> Result<Partner, StateError> {
-    if let Some(partner) =
-        read_row::<Partner>(row, state)?.filter(|partner| !partner.closing || slips(Slip::SendsWhileClosing))
-    {
+    if let Some(partner) = read_row::<Partner>(row, state)?.filter(|partner| !partner.closing) {
         return Ok(partner);
     }
     let head = subject.head_mut();

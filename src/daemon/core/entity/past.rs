@@ -3,7 +3,6 @@
 //! It lies in the head row: a row of its own for each version would cost another row in every checkpoint.
 use super::head::{Head, Remembered};
 use crate::knobs;
-use crate::slips::{Slip, slips};
 use isx_protocol::change::{How, Version};
 use isx_protocol::id::RequestId;
 
@@ -23,10 +22,7 @@ pub fn made_by(head: &Head) -> Option<RequestId> {
     if matches!(head.how, How::Message { .. }) {
         return None;
     }
-    let made = head
-        .requests
-        .iter()
-        .find(|known| makes(known, head.version) || slips(Slip::HistoryNamesAnotherRequest));
+    let made = head.requests.iter().find(|known| makes(known, head.version));
     made.map(|known| known.id)
 }
 
@@ -37,7 +33,7 @@ pub fn makes(known: &Remembered, version: u64) -> bool {
 
 /// Adds the current version to the past, and forgets the oldest beyond the bound.
 pub fn keep_current(head: &mut Head) {
-    let kept = head.past.len() + 1 + usize::from(slips(Slip::HistoryLosesAVersion));
+    let kept = head.past.len() + 1;
     if kept >= knobs::head_versions_max() && !head.past.is_empty() {
         head.past.remove(0);
     }

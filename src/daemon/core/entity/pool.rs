@@ -12,7 +12,6 @@ use super::packing::decode_head;
 use super::tentative::{self, Reservation, SUMS, Sums};
 use super::timer;
 use crate::budget::Budgeted;
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::codec;
 use isx_protocol::key::{KeyRange, Position, RowKind, row_key, split_row_key, work_key, work_start};
@@ -169,11 +168,7 @@ fn pools(holder: &Position, rules: &dyn Rules, state: &dyn State, page: &mut Led
                 .map(|fields| tentative::whole_number(fields, &resource)),
             resource,
             reserved: sums.reserved,
-            confirmed: if slips(Slip::LedgerHidesWhatWasTaken) {
-                sums.reserved
-            } else {
-                sums.confirmed
-            },
+            confirmed: sums.confirmed,
             open: sums.open,
         }
     }));

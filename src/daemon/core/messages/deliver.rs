@@ -1,15 +1,12 @@
 //! What messages do at their receivers, and acknowledgements at their senders.
-use super::planted;
 use crate::entity::effects::Rules;
 use crate::entity::machine::Delta;
-use crate::entity::message::{Acknowledgement, PairNews, ParkNews, source_row};
+use crate::entity::message::{Acknowledgement, PairNews, ParkNews};
 use crate::entity::{inbox, outbox};
 use crate::event::Event;
 use crate::knobs;
 use crate::marks::{Mark, reached};
-use crate::node::PlantedBug;
 use crate::replica::Replica;
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
@@ -36,7 +33,6 @@ pub(crate) fn look_at(
     parcels: Vec<Parcel>,
     range: &KeyRange,
     elsewhere: &dyn Fn(&Position) -> Receipt,
-    planted: PlantedBug,
     state: &dyn State,
 ) -> Result<Arrived, StateError> {
     let mut arrived = Arrived::default();
@@ -49,8 +45,7 @@ pub(crate) fn look_at(
         }
         arrived.is_finish = parcel.content == Content::Finish;
         // A session that this replica does not know may be in the log behind it; that is no reason to call it closed.
-        let must_ask = arrived.is_finish || planted::takes_ticket(&parcel, planted);
-        let known = if must_ask {
+        let known = if arrived.is_finish {
             None
         } else {
             match inbox::inspect(&parcel, state) {
@@ -88,34 +83,21 @@ pub(crate) fn deliver(
     state: &mut dyn State,
     turn: &mut Turn<'_>,
 ) -> Result<(Vec<(u32, Receipt)>, Delta), StateError> {
-    let planted = turn.config.planted.bug();
     let mut delta = Delta::default();
     let mut receipts = Vec::with_capacity(parcels.len());
     let (mut applied, mut refused) = (0, 0);
     let counts = replica.is_leader();
     for parcel in parcels {
-        if !replica.shard.range.contains(&parcel.to) && !slips(Slip::ParcelsIgnoreSplit) {
+        if !replica.shard.range.contains(&parcel.to) {
             reached(Mark::ParcelBehindSplit);
             receipts.push((parcel.slot, Receipt::Elsewhere(RouteHint::find(map, &parcel.to))));
             continue;
         }
         if state.made() > knobs::made_bytes_max() {
-            let receipt = match parcel.content {
-                Content::Letters { first, .. } if slips(Slip::FullEntryAcknowledges) => {
-                    Receipt::Applied { last: first }
-                }
-                _ => Receipt::Crowded,
-            };
-            receipts.push((parcel.slot, receipt));
+            receipts.push((parcel.slot, Receipt::Crowded));
             continue;
         }
         let context = replica.context(&parcel.to, applying.wall_ms);
-        let changed = planted::with_ticket(parcel, planted, state)?;
-        let parcel = changed.as_ref().unwrap_or(parcel);
-        let before = match planted {
-            PlantedBug::MarksLater => Some(state.get(&source_row(&parcel.to, &parcel.from))?),
-            _ => None,
-        };
         let delivered = inbox::deliver(parcel, context, applying.rules, state, &mut delta)?;
         applied += delivered.applied.end - delivered.applied.start;
         refused += delivered.refused.len() as u64;
@@ -126,9 +108,6 @@ pub(crate) fn deliver(
         }
         if turn.config.tells_messages {
             tell_delivered((replica.shard.id, applying.index), parcel, &delivered, turn);
-        }
-        if let Some(before) = before.filter(|_| !delivered.applied.is_empty()) {
-            planted::mark_later(replica, parcel, before, state, turn.now())?;
         }
         receipts.push((parcel.slot, delivered.receipt));
     }

@@ -10,7 +10,6 @@
 mod batch;
 pub(crate) mod deliver;
 mod pair;
-pub(crate) mod planted;
 mod read;
 mod sender;
 pub(crate) mod timers;
@@ -21,7 +20,7 @@ use self::batch::Batches;
 use self::sender::Sender;
 use crate::command::Command;
 use crate::entity::machine::Delta;
-use crate::node::{PlantedBug, Shards};
+use crate::node::Shards;
 use crate::replica::{Replica, Waiter, Waiting};
 use crate::state::{State, StateError};
 use crate::time::{Span, Time};
@@ -242,12 +241,8 @@ impl Messages {
     }
 
     /// The shard takes over the entities from `start` on, with the clock that they had.
-    pub(crate) fn take_clock(&mut self, left: &mut Replica, right: &ShardClock, start: &Position, planted: PlantedBug) {
-        if planted == PlantedBug::MergeForgetsClock {
-            left.clock = ShardClock::new(left.clock.now_ms().max(right.now_ms()));
-        } else {
-            left.clock.take_over(right, start);
-        }
+    pub(crate) fn take_clock(&mut self, left: &mut Replica, right: &ShardClock, start: &Position) {
+        left.clock.take_over(right, start);
         if let Some(sender) = self.senders.get_mut(&left.shard.id) {
             sender.timers.go_by(&left.clock);
         }

@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::deliver::Applying;
-use super::planted;
 use crate::broken::broken;
 use crate::command::Command;
 use crate::entity::due;
@@ -19,7 +18,6 @@ use crate::entity::timer::{Timer, TimerNews};
 use crate::knobs;
 use crate::limits::{ENTRY_BYTES_MAX, TICK};
 use crate::node::Shards;
-use crate::planted::PlantedBug;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
 use crate::time::{Span, Time};
@@ -191,7 +189,6 @@ pub(crate) fn fire(
     timers: &[Timer],
     applying: &Applying<'_>,
     replica: &mut Replica,
-    planted: PlantedBug,
     state: &mut dyn State,
 ) -> Result<Delta, StateError> {
     let mut delta = Delta::default();
@@ -204,11 +201,7 @@ pub(crate) fn fire(
             break;
         }
         let context = replica.context(&due.entity, applying.wall_ms);
-        let kept = planted::kept_for_later(due, planted, state)?;
         due::fire(due, context, applying.rules, state, &mut delta)?;
-        if let Some((row, value)) = kept {
-            state.put(row, Some(value));
-        }
     }
     Ok(delta)
 }

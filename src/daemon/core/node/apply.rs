@@ -3,24 +3,21 @@ use super::{Node, outcome_unknown};
 use crate::command::{Command, Payload};
 use crate::directory::DirectoryCommand;
 use crate::effect::{Answer, Effect, Effects};
-use crate::entity::machine::{self, Context, Delta};
+use crate::entity::machine::{self, Delta};
 use crate::event::Event;
 use crate::integrity::blocked::{self, Before};
 use crate::knobs;
 use crate::marks::{Mark, reached};
-use crate::messages::planted;
-use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiting};
 use crate::request::serve::known_or;
 use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
-use crate::slips::{Slip, slips};
 use crate::state::{LogBatch, LogSeq, State, StateError};
 use crate::turn::turn;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::Principal;
-use isx_protocol::request::{Change, Response, RouteHint, Write};
+use isx_protocol::request::{Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::trace::TraceParent;
 
@@ -129,7 +126,7 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
-        if replica.shard.sealed.is_none() || slips(Slip::ClockRunsInSeal) {
+        if replica.shard.sealed.is_none() {
             // Behind a seal nothing changes: copies are taken over at different indexes.
             replica.clock.advance(payload.elapsed_ms);
         }
@@ -211,9 +208,7 @@ impl Node {
                     .keep_slice(replica, entry.index, slice, state, &mut turn!(self, effects));
                 Response::Asked
             }
-            Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_)
-                if replica.shard.sealed.is_some() && !slips(Slip::SealedTakesMessages) =>
-            {
+            Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_) if replica.shard.sealed.is_some() => {
                 return Ok((Response::Error(seal::refusal(&replica.shard)), None));
             }
             Command::Deliver(_) | Command::Due(_)
@@ -239,45 +234,39 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<Answer, StateError> {
-        self.meet_poison(&write.change);
         let position = replica.order().position(&write.service, &write.key);
-        if replica.shard.sealed.is_some() && !slips(Slip::SealedTakesWrites) {
+        if replica.shard.sealed.is_some() {
             reached(Mark::WriteBehindSeal);
             return Ok((Response::Error(seal::refusal(&replica.shard)), None));
         }
-        if let Some(strange) = self.router().strange(replica, &position, true) {
+        if let Some(strange) = self.router().strange(replica, &position) {
             reached(Mark::WriteBehindSplit);
             return Ok(strange);
         }
         if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) {
             reached(Mark::WriteBehindFreeze);
-            let known = known_or(error, write, replica, self.clock, self.config.planted.bug(), state)?;
+            let known = known_or(error, write, replica, self.clock, state)?;
             return Ok((known, None));
         }
         // Counted from the entry and the rows alone, so that every copy stops at the same write.
         if state.made() > knobs::made_bytes_max() {
             reached(Mark::EntryWritesTooMuch);
-            let (clock, planted) = (self.clock, self.config.planted.bug());
-            let known = known_or(too_much_at_once(), write, replica, clock, planted, state)?;
+            let known = known_or(too_much_at_once(), write, replica, self.clock, state)?;
             return Ok((known, None));
         }
         let context = replica.context(&position, wall_ms);
-        if self.skips(replica, entry, &write.change) {
-            return Ok((outcome_unknown(write.id), None));
-        }
-        let planted = self.config.planted.bug();
-        if replica.clients.has_answer(write.id) && !slips(Slip::LateCopiesAreApplied) {
+        if replica.clients.has_answer(write.id) {
             reached(Mark::LateCopy);
             // A late copy. The caller has the answer, and the entity may have forgotten the request.
             let Response::Error(late) = outcome_unknown(write.id) else {
                 unreachable!("it is an error")
             };
-            return Ok((known_or(late, write, replica, self.clock, planted, state)?, None));
+            return Ok((known_or(late, write, replica, self.clock, state)?, None));
         }
         replica.note_client(write.id);
         let mut delta = Delta::default();
         let rules = self.schemas.judge(replica, &self.config)?;
-        let is_answered = |id| replica.clients.has_answer(id) || planted == PlantedBug::ForgetsUnanswered;
+        let is_answered = |id| replica.clients.has_answer(id);
         delta.spans.begin_write(trace, write, wall_ms);
         let outcome = machine::apply_among(write, context, &rules, &is_answered, state, &mut delta)?;
         delta.spans.end(outcome.is_ok());
@@ -319,15 +308,8 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<Response, StateError> {
-        let planted = self.config.planted.bug();
         Ok(match command {
-            Command::Split { epoch, at, child, .. } => {
-                let response = self.apply_split(replica, *epoch, at, *child, effects);
-                if let Response::Split { right, .. } = &response {
-                    planted::forget_at_split(planted, &right.range, state)?;
-                }
-                response
-            }
+            Command::Split { epoch, at, child, .. } => self.apply_split(replica, *epoch, at, *child, effects),
             Command::Seal {
                 epoch,
                 into,
@@ -338,7 +320,7 @@ impl Node {
                     return Ok(Response::Error(error));
                 }
                 if *into == DIRECTORY_SHARD
-                    && let Some(error) = closing::refusal(replica, state, planted)?
+                    && let Some(error) = closing::refusal(replica, state)?
                 {
                     return Ok(Response::Error(error));
                 }
@@ -421,13 +403,8 @@ impl Node {
             Ok(halves) => halves,
             Err(error) => return Response::Error(error),
         };
-        let (meta, mut changes) = split::cut(parent, halves, at, child);
+        let (meta, changes) = split::cut(parent, halves, at, child);
         let (left, right) = (parent.shard.clone(), meta.shard.clone());
-        match self.config.planted.bug() {
-            PlantedBug::ParentLingers => self.shards.let_linger(left.id, &right.range, self.clock.now),
-            PlantedBug::SplitForgetsChanges => changes.lose(),
-            _ => {}
-        }
         self.messages.keep(left.id, &left.range);
         if let Some(here) = self.shards.begin_half(parent, meta, &self.config) {
             // A checkpoint under way has it as it was before.
@@ -513,11 +490,8 @@ impl Node {
         }
         left.add_totals(&taken);
         self.watchers.joined(left, std::mem::take(&mut taken.changes), boundary);
-        self.messages
-            .take_clock(left, &taken.clock, boundary, self.config.planted.bug());
-        if !slips(Slip::MergeForgetsClients) {
-            left.clients.take_over(&taken.clients, left.clock.now_ms());
-        }
+        self.messages.take_clock(left, &taken.clock, boundary);
+        left.clients.take_over(&taken.clients, left.clock.now_ms());
         if taken.schema.revision > left.schema.revision {
             left.take_schema(taken.schema.clone());
         }
@@ -542,7 +516,7 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<Option<Box<Replica>>, StateError> {
         // No other log can still have its birth: that parent would hold the keys before it, which the left shard has.
-        if !slips(Slip::MergeDoesNotProveSeal) && self.shards.prove_seal(right) {
+        if self.shards.prove_seal(right) {
             reached(Mark::SealProvedByMerge);
             self.settle_inside(right.id, seq, batch, state, effects)?;
         }
@@ -576,59 +550,6 @@ impl Node {
             }
         }
         Ok(())
-    }
-
-    /// A planted bug: the entry's writes take effect once more, as if their request ids were forgotten.
-    pub(super) fn apply_again(
-        &mut self,
-        replica: &Replica,
-        entry: &Committed,
-        state: &mut dyn State,
-    ) -> Result<(), StateError> {
-        let Ok(payload) = Payload::decode(&entry.data) else {
-            return Ok(());
-        };
-        for command in payload.commands {
-            let Command::Write(mut write) = command else { continue };
-            write.id.0 ^= 1;
-            let position = replica.order().position(&write.service, &write.key);
-            let context = Context {
-                shard: replica.shard.id,
-                order: replica.order(),
-                wall_ms: payload.wall_ms,
-                shard_time_ms: replica.clock.at(&position),
-                change_at: replica.history + 1,
-            };
-            if replica.shard.range.contains(&position) {
-                let rules = self
-                    .schemas
-                    .judge_by(&replica.schema, replica.shard.range.service(), &self.config)?;
-                let _ = machine::apply(&write, context, &rules, state, &mut Delta::default())?;
-            }
-        }
-        Ok(())
-    }
-
-    /// A planted bug: whether this copy leaves out a write. None that sends: a message numbered twice is noticed by its receiver.
-    fn skips(&mut self, replica: &Replica, entry: &Committed, change: &Change) -> bool {
-        self.config.planted == PlantedBug::SkipsAWrite
-            && matches!(change, Change::Put(_) | Change::Patch(_))
-            && self.config.node == NodeId(2)
-            && !replica.is_leader()
-            && entry.index > 30
-            && self.shards.skipped.insert(replica.shard.id)
-    }
-
-    /// A planted entry that can't be applied.
-    fn meet_poison(&self, change: &Change) {
-        let is_here = match self.config.planted.bug() {
-            PlantedBug::MeetsPoison => true,
-            PlantedBug::MeetsPoisonAlone => self.config.node == NodeId(2),
-            _ => false,
-        };
-        if let (true, Change::Put(document)) = (is_here, change) {
-            assert!(!document.windows(6).any(|part| part == b"poison"), "poison");
-        }
     }
 
     // --- standing still ----------------------------------------------------------------------------------------

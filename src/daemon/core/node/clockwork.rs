@@ -1,5 +1,4 @@
 //! What time brings: ticks, reports, unanswered requests, checkpoints.
-use super::PlantedBug;
 use crate::disk::Disks;
 use crate::limits::{ELECTION_TICKS_MIN, HEARTBEAT_TICKS, REPORT_EVERY, TICK};
 use crate::peers::Peers;
@@ -93,14 +92,8 @@ impl Shards {
             }
             replica.allow_snapshots(may_send);
             membership::leave_joint(replica, now);
-            match turn.config.planted.bug() {
-                PlantedBug::KeepsItsPace => {}
-                PlantedBug::GivesUpRounds => replica.give_up_round(now),
-                _ => {
-                    let sync = disks.sync_of_majority(&replica.shard, now);
-                    replica.set_pace(peers.distances.pace(&replica.shard, peers.silent(), sync));
-                }
-            }
+            let sync = disks.sync_of_majority(&replica.shard, now);
+            replica.set_pace(peers.distances.pace(&replica.shard, peers.silent(), sync));
             replica.set_reluctant(is_reluctant);
             replica.tick_times(ticks, now);
             if replica.has_work() {

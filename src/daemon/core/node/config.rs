@@ -73,7 +73,7 @@ pub struct NodeConfig {
     pub scrub_every: Span,
     /// Entries that take no effect, beside those that the directory knows: how one gets past an entry of the directory itself.
     pub skips: BTreeSet<SkippedEntry>,
-    /// A bug to be planted by the simulator, to see that its properties catch it.
+    /// Ignored.
     #[doc(hidden)]
     pub planted: Planted,
 }

@@ -1,16 +1,15 @@
 //! Sends, receives and applies messages between entities.
 
-use super::{Node, PlantedBug};
+use super::Node;
 use crate::command::Command;
 use crate::effect::{Effect, Effects};
 use crate::entity::machine::Delta;
 use crate::event::Event;
 use crate::limits::PENDING_REQUESTS_MAX;
 use crate::messages::deliver::{self, Applying};
-use crate::messages::{BATCH_TIMEOUT, planted, timers};
+use crate::messages::{BATCH_TIMEOUT, timers};
 use crate::replica::{Committed, Replica, Waiter, Waiting};
 use crate::shards::freeze;
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::turn::turn;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
@@ -91,8 +90,7 @@ impl Node {
             self.reply(waiting, receipts, None, None, effects);
             return Ok(());
         };
-        let planted = self.config.planted.bug();
-        let arrived = deliver::look_at(parcels, &replica.shard.range, &elsewhere, planted, state)?;
+        let arrived = deliver::look_at(parcels, &replica.shard.range, &elsewhere, state)?;
         if !arrived.receipts.is_empty() {
             self.reply(waiting, Response::Receipts(arrived.receipts), None, None, effects);
         }
@@ -105,10 +103,6 @@ impl Node {
         if arrived.is_finish {
             self.messages.finish_later(shard, waiting, arrived.proposed);
             return Ok(());
-        }
-        if planted == PlantedBug::AcknowledgesEarly {
-            let receipts = Response::Receipts(planted::early_receipts(&arrived.proposed));
-            self.reply(waiting, receipts, None, None, effects);
         }
         self.shards.propose(shard, Command::Deliver(arrived.proposed), waiting);
         Ok(())
@@ -143,7 +137,7 @@ impl Node {
                 receipts = told;
             }
             Command::Due(due) => {
-                let delta = timers::fire(due, &applying, replica, self.config.planted.bug(), state)?;
+                let delta = timers::fire(due, &applying, replica, state)?;
                 self.take_delta(replica, entry, delta, effects);
                 self.messages.timers_applied(replica.shard.id);
             }
@@ -160,9 +154,7 @@ impl Node {
         mut delta: Delta,
         effects: &mut Effects,
     ) {
-        if delta.entities > 0 || !slips(Slip::StatusCountsDeleted) {
-            replica.entities = replica.entities.saturating_add_signed(delta.entities);
-        }
+        replica.entities = replica.entities.saturating_add_signed(delta.entities);
         replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
         // A later leader may apply the entry again after a restart.

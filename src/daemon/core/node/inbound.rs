@@ -28,7 +28,6 @@ impl Shards {
         raft: RaftMessage,
         silent: &BTreeSet<NodeId>,
         may_send_snapshots: bool,
-        is_deaf: bool,
     ) -> Result<(), &'static str> {
         let shard = raft.shard;
         let Some(replica) = self.replicas.get_mut(&shard) else {
@@ -42,14 +41,9 @@ impl Shards {
             return Err("from a replica of another node");
         }
         replica.allow_snapshots(may_send_snapshots);
-        if replica.is_asleep() && !replica.is_leader() {
-            if asks_for_vote(&raft) && is_deaf {
-                return Ok(());
-            }
-            if raft.message.msg_type != MessageType::MsgHeartbeatResponse {
-                let is_lost = replica.leader().is_some_and(|leader| silent.contains(&leader));
-                replica.wake(is_lost);
-            }
+        if replica.is_asleep() && !replica.is_leader() && raft.message.msg_type != MessageType::MsgHeartbeatResponse {
+            let is_lost = replica.leader().is_some_and(|leader| silent.contains(&leader));
+            replica.wake(is_lost);
         }
         // Also where it is dropped: it may have woken the replica.
         self.touched.insert(shard);

@@ -52,6 +52,7 @@ mod trying;
 pub use super::shards::Hibernation;
 pub(crate) use super::shards::Shards;
 use super::shards::{Orphan, closing, merge, removal};
+#[doc(hidden)]
 pub use crate::planted::{Planted, PlantedBug};
 use clockwork::{COUNT_EVERY, Clockwork, EXPIRE_EVERY, is_due};
 pub use config::{NodeConfig, ServiceConfig};
@@ -100,10 +101,7 @@ impl Node {
         let mut names = fastrand::Rng::with_seed(
             config.seed ^ clock.wall_ms.rotate_left(20) ^ recovered.last_seq.0.rotate_left(42) ^ now.0,
         );
-        let (next_forward, mut first_batch) = (names.u64(1..1 << 62), names.u64(1..1 << 62));
-        if config.planted == PlantedBug::NamesBatchesAgain {
-            first_batch = 0;
-        }
+        let (next_forward, first_batch) = (names.u64(1..1 << 62), names.u64(1..1 << 62));
         let mut node = Self {
             clock,
             counters: Counters::default(),
@@ -119,7 +117,7 @@ impl Node {
             clockwork: Clockwork::new(now),
             checkpoint: Checkpoint::new(recovered.last_seq, now),
             life: Life::new(now, fresh),
-            disks: Disks::new(now, config.node, config.planted.bug()),
+            disks: Disks::new(now, config.node),
             conductor: Conductor::default(),
             messages: Messages::new(first_batch),
             schemas: Schemas::default(),
@@ -188,7 +186,7 @@ impl Node {
             }
             Input::PeerPersisted { peer, seq } => self.peers.standings.persisted(peer, seq),
             Input::Received { from, .. } | Input::SnapshotReceived { from, .. }
-                if let Some(why) = self.peers.standings.turned_away(from, &self.map, &self.config) =>
+                if let Some(why) = self.peers.standings.turned_away(from, &self.map) =>
             {
                 self.drop_message(from, why, effects);
             }
@@ -249,7 +247,7 @@ impl Node {
             } => {
                 self.shards.snapshot_sent(shard, to, attempt, delivered, self.clock.now);
             }
-            Input::Connected { peer, up: true } if self.peers.standings.is_refused(peer, &self.map, &self.config) => {}
+            Input::Connected { peer, up: true } if self.peers.standings.is_refused(peer, &self.map) => {}
             Input::Connected { peer, up } => self.connection(peer, up, effects),
             Input::DiskSpace {
                 total_bytes,
@@ -513,7 +511,7 @@ impl Node {
                 let hint = self.hint_of(replica);
                 self.reply(waiting, Response::Error(error), hint, None, effects);
             }
-            let committed = replica.committed_now(seq, write, self.config.planted.bug(), effects);
+            let committed = replica.take_committed(seq, write, effects);
             self.answer_out_of_sight(replica, effects);
             let applied = !committed.is_empty();
             for entry in committed {
@@ -524,9 +522,6 @@ impl Node {
                     || self.shards.condemned.contains_key(&replica.shard.id)
                 {
                     break;
-                }
-                if self.config.planted == PlantedBug::ApplyTwice && entry.index % 13 == 0 {
-                    self.apply_again(replica, &entry, state)?;
                 }
             }
             if applied {
@@ -593,11 +588,7 @@ impl Node {
     fn answer_out_of_sight(&mut self, replica: &mut Replica, effects: &mut Effects) {
         for waiting in replica.take_out_of_sight() {
             reached(Mark::WaiterOutOfSight);
-            let response = match self.config.planted.bug() {
-                PlantedBug::SnapshotsForgetWaiters => Response::Error(replica::not_leader()),
-                _ => outcome_unknown(waiting.id),
-            };
-            self.reply(waiting, response, None, None, effects);
+            self.reply(waiting, outcome_unknown(waiting.id), None, None, effects);
         }
     }
 
@@ -677,7 +668,7 @@ impl Node {
     pub(super) fn rouse_for(&mut self, request: &Request) {
         let shard = self.router().replica_for(request);
         if let Some(shard) = shard.filter(|_| self.life.may_vote(self.clock.now)) {
-            self.shards.rouse_for(shard, &self.peers, &self.config, self.clock.now);
+            self.shards.rouse_for(shard, &self.peers, self.clock.now);
         }
     }
 
@@ -820,9 +811,8 @@ impl Node {
         self.report(effects);
         self.tend_directory(effects);
         self.schemas.tend(&self.map, &mut self.shards, now);
-        let (told, started) = (self.registry.told(), self.life.started());
-        self.shards
-            .find_condemned(told, &self.map, started, &turn!(self, effects));
+        let told = self.registry.told();
+        self.shards.find_condemned(told, &self.map);
         self.shards.unload_abandoned(told);
         self.bury_condemned(effects);
         self.integrity
@@ -883,7 +873,7 @@ impl Node {
         let now = self.clock.now;
         let (mut harmless, mut unknown) = self.shards.take_expired(now);
         for forwarded in self.requests.unanswered(now) {
-            if forwarded.may_change && self.config.planted != PlantedBug::ForgetsForwards {
+            if forwarded.may_change {
                 unknown.push(forwarded.waiting)
             } else {
                 let heard = self.peers.heard_at(forwarded.to);

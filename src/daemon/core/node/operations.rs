@@ -10,7 +10,6 @@ use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
 use crate::request::Asked;
 use crate::request::confirmed::{CONFIRMED_PER_TURN, Next};
 use crate::shares::Held;
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
@@ -129,10 +128,6 @@ impl Node {
             request: asked.request,
             by: asked.principal.name,
         };
-        if slips(Slip::OperatorsAskUnconfirmed) {
-            self.requests.confirm(read);
-            return Ok(());
-        }
         replica.read(self.clock.now, false, read);
         self.touch(DIRECTORY_SHARD);
         Ok(())

@@ -1,6 +1,6 @@
 //! Tracks connections to peers and dispatches their messages.
 
-use super::{Node, PlantedBug, outcome_unknown};
+use super::{Node, outcome_unknown};
 use crate::effect::Effects;
 use crate::integrity::quarantine;
 use crate::marks::{Mark, reached};
@@ -36,7 +36,7 @@ impl Node {
         }
         for forwarded in self.requests.lost_with(peer) {
             reached(Mark::ForwardLostWithPeer);
-            let response = if forwarded.may_change && self.config.planted != PlantedBug::ForgetsForwards {
+            let response = if forwarded.may_change {
                 outcome_unknown(forwarded.waiting.id)
             } else {
                 Response::Error(WireError::new(Code::NoLeader, format!("{peer} went away")))

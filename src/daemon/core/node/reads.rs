@@ -1,5 +1,5 @@
 //! Serves reads from the replicas that this node leads.
-use super::{Node, PlantedBug};
+use super::Node;
 use crate::budget::Budgeted;
 use crate::effect::{Answer, Effects};
 use crate::integrity::quarantine;
@@ -7,7 +7,6 @@ use crate::marks::{Mark, reached};
 use crate::replica::{Read, Replica, Waiter, Waiting};
 use crate::request::serve;
 use crate::state::{State, StateError};
-use crate::time::Time;
 use crate::turn::turn;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
@@ -32,22 +31,12 @@ impl Node {
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
-        let unchecked = match self.config.planted.bug() {
-            PlantedBug::ReadsWithoutQuorum => true,
-            PlantedBug::ReadsAsleep => replica.is_asleep() && replica.is_leader(),
-            _ => false,
-        };
         let read = Read {
             waiting,
             request,
             by: String::new(),
         };
-        let immediate = if unchecked {
-            Some((read, Time(u64::MAX)))
-        } else {
-            replica.read(now, lease_allowed, read)
-        };
-        let Some((read, valid_until)) = immediate else {
+        let Some((read, valid_until)) = replica.read(now, lease_allowed, read) else {
             return self.touch(shard);
         };
         if matches!(read.request, Request::Changes { .. }) {
@@ -89,9 +78,7 @@ impl Node {
         }
         // For all of them, and before anything is said: the shard may have been split since the request was let in.
         if let Target::Position(position) = request.target()
-            && let Some(strange) = self
-                .router()
-                .strange(replica, &position, matches!(request, Request::Get { .. }))
+            && let Some(strange) = self.router().strange(replica, &position)
         {
             return Ok(strange);
         }
@@ -104,10 +91,10 @@ impl Node {
                     error.retry_after_ms = 1;
                     error
                 });
-                serve::known_or(refusal, write, replica, self.clock, self.config.planted.bug(), rows)?
+                serve::known_or(refusal, write, replica, self.clock, rows)?
             }
             Request::TryWrite(write) if let Some(refusal) = self.takes_no(write, replica) => {
-                serve::known_or(refusal, write, replica, self.clock, self.config.planted.bug(), rows)?
+                serve::known_or(refusal, write, replica, self.clock, rows)?
             }
             request => {
                 let reader = serve::Reader {
@@ -130,8 +117,7 @@ impl Node {
         state: &dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
-        let all = self.config.planted == PlantedBug::ReadsWaitForDisk;
-        for read in replica.take_reads(all) {
+        for read in replica.finish_round() {
             if let Waiter::Dispatch { shard, term } = read.waiting.waiter {
                 self.messages.leadership_confirmed(shard, term, true, self.clock.now);
             } else {

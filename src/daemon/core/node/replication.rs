@@ -7,9 +7,7 @@ use crate::event::Event;
 use crate::marks::{Mark, reached};
 use crate::recovery::Probe;
 use crate::replica::{self, Incoming, Replica};
-use crate::shards::hibernation::is_deaf;
 use crate::shards::snapshots::manifest_of;
-use crate::slips::{Slip, slips};
 use crate::state::{StagedCopy, State};
 use crate::turn::turn;
 use isx_protocol::id::{NodeId, ShardId};
@@ -32,10 +30,8 @@ impl Node {
             return self.drop_message(from, why, effects);
         }
         if self.shards.replicas.contains_key(&shard) {
-            let (may_send, is_deaf) = (self.shards.may_send_snapshots(), is_deaf(&self.config));
-            let heard = self
-                .shards
-                .raft_received(from, raft, self.peers.silent(), may_send, is_deaf);
+            let may_send = self.shards.may_send_snapshots();
+            let heard = self.shards.raft_received(from, raft, self.peers.silent(), may_send);
             if let Err(why) = heard {
                 self.drop_message(from, why, effects);
             }
@@ -181,7 +177,7 @@ impl Node {
         if self.shards.replicas.get(&shard).is_some_and(Replica::has_work) {
             return Err("a snapshot while the log is still being applied");
         }
-        if !self.shards.unsaved_births.is_empty() && !slips(Slip::SnapshotBeforeSplitIsSaved) {
+        if !self.shards.unsaved_births.is_empty() {
             reached(Mark::SnapshotBeforeBirthIsSaved);
             // This may be their parent: its snapshot takes the place of the log entries that make them. Or one of them: its
             // rows would be on disk before the parent has let go of them, and what the parent's log says of the time before

@@ -10,7 +10,6 @@ use crate::replica::{Replica, Waiting};
 use crate::request::route::{Route, Router};
 use crate::request::{Asked, admit, intake};
 use crate::shards::{freeze, membership, merge, seal, split, unseal};
-use crate::slips::{Slip, slips};
 use crate::state::State;
 use crate::turn::turn;
 use isx_protocol::calls::Kind;
@@ -48,9 +47,7 @@ impl Node {
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
-        if let Err(error) = admit::allowed(&principal, &request)
-            && !(hops > 1 && slips(Slip::TrustsLaterHops))
-        {
+        if let Err(error) = admit::allowed(&principal, &request) {
             let turn = &mut turn!(self, effects);
             self.requests
                 .refused(waiting.waiter, &principal, &request, error.code, turn);
@@ -153,7 +150,6 @@ impl Node {
     pub(crate) fn router(&self) -> Router<'_> {
         Router {
             me: self.config.node,
-            now: self.clock.now,
             map: &self.map,
             shards: &self.shards,
             peers: &self.peers,
@@ -312,7 +308,7 @@ impl Node {
         let response = match may_lead(&replica.shard, to) {
             Ok(target) => {
                 if to != self.config.node {
-                    replica.transfer_asked(target, self.clock.now, self.config.planted.bug());
+                    replica.transfer(target, self.clock.now);
                 }
                 self.touch(shard);
                 Response::Asked

@@ -13,8 +13,7 @@ impl Node {
     pub fn reasons(&self) -> Reasons {
         let now = self.clock.now;
         let mut reasons = Reasons::new(now, self.config.node, self.peers.alive(now));
-        self.peers
-            .list_waits(&self.map, &self.config, self.life.started(), &mut reasons);
+        self.peers.list_waits(&self.map, self.life.started(), &mut reasons);
         self.disks.list_waits(&mut reasons);
         if self.checkpoint.is_full(self.config.memory) {
             reasons.add_own(WaitCode::Checkpoint);

@@ -14,7 +14,6 @@ use self::copies::Copies;
 use self::distance::Distances;
 use self::standing::Standings;
 use crate::event::Event;
-use crate::node::NodeConfig;
 use crate::time::{Span, Time};
 use crate::turn::Turn;
 use crate::waits::Reasons;
@@ -157,11 +156,11 @@ impl Peers {
     }
 
     /// Lists the members that are refused or silent.
-    pub(crate) fn list_waits(&self, map: &ShardMap, config: &NodeConfig, started: Time, reasons: &mut Reasons) {
+    pub(crate) fn list_waits(&self, map: &ShardMap, started: Time, reasons: &mut Reasons) {
         let is_expected = |membership| matches!(membership, Membership::Active | Membership::Leaving);
         for info in map.nodes.values().filter(|info| is_expected(info.membership)) {
             let (of, since) = (Object::Node(info.id), self.heard_at(info.id).unwrap_or(started));
-            if self.standings.is_refused(info.id, map, config) {
+            if self.standings.is_refused(info.id, map) {
                 reasons.add(WaitCode::NodeRefused, of);
             } else if !reasons.alive.contains(&info.id) {
                 reasons.add(WaitCode::NodeSilent, of).since(since);

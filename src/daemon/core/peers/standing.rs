@@ -20,8 +20,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::effect::Effect;
 use crate::event::Event;
-use crate::node::NodeConfig;
-use crate::planted::PlantedBug;
 use crate::recovery::local_row;
 use crate::state::{LogSeq, State, StateError};
 use crate::turn::Turn;
@@ -67,11 +65,7 @@ impl Standings {
     pub(crate) fn greeted(&mut self, hello: &NodeHello, map: &ShardMap, turn: &mut Turn) {
         let peer = hello.node;
         let known = self.peers.get(&peer);
-        let judged = match turn.config.planted.bug() {
-            PlantedBug::AdmitsTheWiped => Ok(()),
-            _ => judge(hello, known, map.nodes.get(&peer)),
-        };
-        match judged {
+        match judge(hello, known, map.nodes.get(&peer)) {
             Ok(()) => {
                 let before = known.map_or(0, |known| known.persisted);
                 let standing = Standing {
@@ -171,8 +165,8 @@ impl Standings {
     }
 
     /// Why nothing is taken from a node, whatever it says.
-    pub(crate) fn turned_away(&self, peer: NodeId, map: &ShardMap, config: &NodeConfig) -> Option<&'static str> {
-        if self.is_refused(peer, map, config) {
+    pub(crate) fn turned_away(&self, peer: NodeId, map: &ShardMap) -> Option<&'static str> {
+        if self.is_refused(peer, map) {
             return Some("from a node that was refused");
         }
         match map.nodes.get(&peer)?.membership {
@@ -184,13 +178,12 @@ impl Standings {
 
     /// Whether a peer was refused and has not come back as itself since, or turns out to have another store than the
     /// directory says.
-    pub(crate) fn is_refused(&self, peer: NodeId, map: &ShardMap, config: &NodeConfig) -> bool {
+    pub(crate) fn is_refused(&self, peer: NodeId, map: &ShardMap) -> bool {
         let Some(known) = self.peers.get(&peer) else {
             return false;
         };
         let told = map.nodes.get(&peer).map_or(0, |info| info.store_id);
-        let admits = config.planted == PlantedBug::AdmitsTheWiped;
-        known.is_refused || (!admits && known.store_id != 0 && told != 0 && known.store_id != told)
+        known.is_refused || (known.store_id != 0 && told != 0 && known.store_id != told)
     }
 }
 

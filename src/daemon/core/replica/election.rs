@@ -8,7 +8,6 @@ use super::read::{LEASE_RENEW, LEASES_PAY_UP_TO};
 use super::{LOG_BASE, Replica};
 use crate::event::Event;
 use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN};
-use crate::planted::PlantedBug;
 use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
@@ -222,15 +221,6 @@ impl Replica {
             self.offer = Some(Offer { to, since, is_out });
         }
         self.raft.transfer_leader(to.0);
-    }
-
-    /// Asks another voter to take over because an operator or the directory wants it.
-    pub fn transfer_asked(&mut self, to: ReplicaId, now: Time, planted: PlantedBug) {
-        let lease = (self.leaseless_term, self.lease_until);
-        self.transfer(to, now);
-        if planted == PlantedBug::TransfersUnderLease {
-            (self.leaseless_term, self.lease_until) = lease;
-        }
     }
 
     /// The node that has been asked to take over, and when, while it still lacks entries: it has not been told to begin.

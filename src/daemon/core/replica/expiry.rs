@@ -1,7 +1,6 @@
 //! Who waits for an answer, and until when.
 use super::{Read, Replica};
 use crate::input::SessionId;
-use crate::slips::{Slip, slips};
 use crate::time::Time;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 
@@ -126,12 +125,7 @@ impl Replica {
                 .iter_mut()
                 .filter(|waiting| late(waiting) && waiting.waiter != Waiter::Own)
             {
-                if slips(Slip::LateWritesAreCalledRefused) {
-                    &mut harmless
-                } else {
-                    &mut unknown
-                }
-                .push(*waiting);
+                unknown.push(*waiting);
                 waiting.waiter = Waiter::Own;
             }
             waiters

@@ -4,7 +4,6 @@ use raft::eraftpb::{ConfChangeV2, ConfState};
 
 use super::{Committed, Replica, Waiting};
 use crate::marks::{Mark, reached};
-use crate::slips::{Slip, slips};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
 
@@ -105,8 +104,7 @@ impl Replica {
         }
         let progress = self.raft.raft.prs().get(id.0)?;
         // Probing counts: in an idle shard a follower whose connection was lost for a moment is probed until the next write.
-        let follows =
-            progress.matched > 0 && progress.state != raft::ProgressState::Snapshot || slips(Slip::PromotesLaggards);
+        let follows = progress.matched > 0 && progress.state != raft::ProgressState::Snapshot;
         follows.then(|| self.committed().saturating_sub(progress.matched))
     }
 }

@@ -47,7 +47,6 @@ use crate::limits::{
     APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
     REQUEST_DEDUP,
 };
-use crate::slips::{Slip, slips};
 use crate::state::{LogSeq, ReplicaMeta};
 use crate::time::Time;
 use election::Offer;
@@ -375,9 +374,7 @@ impl Replica {
         self.entities += taken.entities;
         self.bytes += taken.bytes;
         // The greater of two places: along a key they only grow.
-        if !slips(Slip::MergeForgetsPlace) {
-            self.history = self.history.max(taken.history);
-        }
+        self.history = self.history.max(taken.history);
     }
 
     /// Entities and bytes of one half of the shard, which the other half no longer counts. They are estimated until a later scan

@@ -4,7 +4,6 @@ use raft::ReadState;
 use super::{Replica, Waiting};
 use crate::limits::LEASE;
 use crate::marks::{Mark, reached};
-use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use isx_protocol::request::Request;
 
@@ -42,14 +41,7 @@ impl Replica {
         }
         let lease = self.lease().filter(|&until| lease_allowed && now < until);
         if let Some(until) = lease.filter(|_| self.is_readable()) {
-            return Some((
-                read,
-                if slips(Slip::AnswersOutliveLease) {
-                    until + Span::secs(1)
-                } else {
-                    until
-                },
-            ));
+            return Some((read, until));
         }
         self.reads.push(read);
         None
@@ -68,7 +60,6 @@ impl Replica {
     /// keys: followers apply a split on their own, and the child may have answered writes.
     fn reads_from(&self) -> u64 {
         match self.readable {
-            _ if slips(Slip::NewLeaderReadsEarly) => 0,
             (term, index) if term == self.term() => index,
             _ => u64::MAX,
         }
@@ -112,19 +103,10 @@ impl Replica {
         }
     }
 
-    /// A planted bug: a round is begun anew when it has taken for as long as one among near copies does.
-    pub fn give_up_round(&mut self, now: Time) {
-        let is_late = |round: &ReadRound| round.index.is_none() && now.since(round.started) > Span::millis(150);
-        if let Some(round) = self.round.take_if(|round| is_late(round)) {
-            self.reads.splice(0..0, round.reads);
-        }
-    }
-
-    /// Reads whose round is confirmed, where enough is applied. The round also gives a lease from its start. With `all`, enough is
-    /// all that is committed.
-    pub fn take_reads(&mut self, all: bool) -> Vec<Read> {
+    /// Reads whose round is confirmed, where enough is applied. The round also gives a lease from its start.
+    pub(crate) fn finish_round(&mut self) -> Vec<Read> {
         let applied = self.applied();
-        let from = if all { u64::MAX } else { self.reads_from() };
+        let from = self.reads_from();
         let Some(round) = self
             .round
             .take_if(|round| round.index.is_some_and(|index| index.min(from) <= applied))
@@ -132,12 +114,7 @@ impl Replica {
             return Vec::new();
         };
         if self.leases() {
-            let lease = if slips(Slip::LeaseTooLong) {
-                Span(3 * LEASE.0)
-            } else {
-                LEASE
-            };
-            self.lease_until = self.lease_until.max(round.started + lease);
+            self.lease_until = self.lease_until.max(round.started + LEASE);
         }
         round.reads
     }

@@ -3,8 +3,6 @@ use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
 
 use super::{Committed, Replica};
 use crate::effect::Effects;
-use crate::planted::PlantedBug;
-use crate::slips::{Slip, slips};
 use crate::state::{LogSeq, ShardWrite};
 use isx_protocol::id::ShardId;
 
@@ -29,16 +27,15 @@ impl Replica {
         self.held.is_empty() && self.installing.is_none()
     }
 
-    /// Takes one `Ready` from Raft as [`Replica::collect`] does, and returns what is to be applied now: nothing while an entry
+    /// Takes one `Ready` from Raft as [`Replica::take_ready`] does, and returns what is to be applied now: nothing while an entry
     /// can't be, and everything since once it need not be; nothing ever behind a merge without its other half.
-    pub fn committed_now(
+    pub(crate) fn take_committed(
         &mut self,
         seq: LogSeq,
         write: &mut Option<ShardWrite>,
-        planted: PlantedBug,
         out: &mut Effects,
     ) -> Vec<Committed> {
-        let committed = self.collect(seq, write, planted, out);
+        let committed = self.take_ready(seq, write, out);
         if self.blocked.is_some() || self.stalled {
             return Vec::new();
         }
@@ -55,11 +52,10 @@ impl Replica {
 
     /// Takes one `Ready` from Raft: its part of the log write, what may leave at once; what must wait is kept under `seq`.
     /// Returns committed entries to apply. Call again while `has_ready`.
-    pub fn collect(
+    pub(crate) fn take_ready(
         &mut self,
         seq: LogSeq,
         write: &mut Option<ShardWrite>,
-        planted: PlantedBug,
         out: &mut Effects,
     ) -> Vec<Committed> {
         if self.installing.is_some() || !self.raft.has_ready() {
@@ -101,7 +97,6 @@ impl Replica {
             // They claim nothing about this disk, and a leader whose followers' disks are slow must not lose sight of them.
             now_messages.extend(late.extract_if(.., |message| is_word_of_life(message)));
         }
-        now_messages.extend(late.extract_if(.., |message| leaves_early(message, planted)));
         self.send(now_messages, out);
         self.raft.advance_append_async(ready);
         self.send_later(late, number, must_sync.then_some(seq), out);
@@ -185,7 +180,6 @@ impl Replica {
 
     /// Log writes up to `seq` are synced: what waited for them may leave.
     pub fn persisted(&mut self, seq: LogSeq, out: &mut Effects) {
-        let seq = LogSeq(seq.0 + u64::from(slips(Slip::SyncsCountEarly)));
         while self.held.front().is_some_and(|held| held.seq <= seq) {
             let Some(held) = self.held.pop_front() else { break };
             self.synced = self.synced.max(held.number);
@@ -211,7 +205,7 @@ impl Replica {
 
     /// Whether it is on disk for good how the shard's replicas changed last, with log writes synced up to `persisted`.
     pub fn is_kept(&self, persisted: LogSeq) -> bool {
-        self.kept_in <= persisted || slips(Slip::NewsLeaveUnsynced)
+        self.kept_in <= persisted
     }
 
     /// Writes the commit along with this step's log write, where something depends on it.
@@ -263,15 +257,6 @@ fn nothing_yet(shard: ShardId) -> ShardWrite {
         hard_state: None,
         entries: Vec::new(),
         complete: false,
-    }
-}
-
-/// A planted bug: a vote, or an acknowledgement, does not wait for its sync.
-fn leaves_early(message: &raft::eraftpb::Message, planted: PlantedBug) -> bool {
-    match planted {
-        PlantedBug::VotesBeforeSync => message.msg_type == MessageType::MsgRequestVoteResponse,
-        PlantedBug::AcksBeforeSync => message.msg_type == MessageType::MsgAppendResponse,
-        _ => false,
     }
 }
 

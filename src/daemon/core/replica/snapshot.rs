@@ -9,7 +9,6 @@ use crate::effect::{Effect, Effects};
 use crate::event::Event;
 use crate::knobs;
 use crate::limits::INSTALL_BYTES_PER_MS;
-use crate::slips::{Slip, slips};
 use crate::state::{Install, LogSeq, ReplicaMeta, StagedCopy};
 use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId};
@@ -94,9 +93,7 @@ impl Replica {
                     total_bytes,
                 },
             );
-            if !slips(Slip::FollowersAreForgotten) {
-                self.following.insert(to, (now, index));
-            }
+            self.following.insert(to, (now, index));
             let raft = RaftMessage {
                 shard: self.shard.id,
                 from: self.id,
@@ -223,19 +220,13 @@ impl Replica {
             .reset((index, term), snapshot.get_metadata().get_conf_state().clone());
         self.log_from = incoming.log_from;
         self.shard = incoming.manifest.shard;
-        if !slips(Slip::SnapshotForgetsClock) {
-            self.clock = incoming.manifest.clock;
-        }
-        if !slips(Slip::SnapshotForgetsClients) {
-            self.clients = incoming.manifest.clients;
-        }
+        self.clock = incoming.manifest.clock;
+        self.clients = incoming.manifest.clients;
         self.entities = incoming.manifest.entities;
         self.bytes = incoming.manifest.bytes;
         self.take_schema(incoming.manifest.schema);
         self.history = incoming.manifest.history;
-        if !slips(Slip::SnapshotKeepsChanges) {
-            self.changes = Changes::behind(self.history);
-        }
+        self.changes = Changes::behind(self.history);
         // The snapshot may hold what they asked for. Entries behind it are judged when their places in the log are filled.
         let behind = self.proposed.split_off(&(index + 1));
         let covered = std::mem::replace(&mut self.proposed, behind).into_values();

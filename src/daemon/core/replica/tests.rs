@@ -7,7 +7,6 @@ use super::log_view::LogView;
 use super::{LOG_BASE, Replica, Sending, empty_meta, first_meta};
 use crate::effect::Effects;
 use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MIN};
-use crate::planted::PlantedBug;
 use crate::state::LogSeq;
 use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
@@ -202,7 +201,7 @@ fn a_checkpoint_in_a_full_turn_commits_no_replaced_entry() {
     };
     let mut follower = copy(&[1, 2, 3]);
     follower.receive(NodeId(1), append(1, 2, 1)).expect("it is taken");
-    follower.collect(LogSeq(1), &mut None, PlantedBug::None, &mut Effects::new());
+    follower.take_ready(LogSeq(1), &mut None, &mut Effects::new());
     follower.receive(NodeId(2), append(2, 3, 2)).expect("it is taken");
     assert_eq!(follower.committed(), 2);
     let write = follower.unapplied().expect("entry 2 is not applied");

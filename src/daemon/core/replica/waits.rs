@@ -1,7 +1,6 @@
 //! Why a replica does not go on.
 use super::{Replica, Waiting};
 use crate::knobs;
-use crate::slips::{Slip, slips};
 use crate::waits::{Reason, Reasons};
 use isx_protocol::id::NodeId;
 use isx_protocol::units::span_text;
@@ -140,7 +139,7 @@ impl Replica {
     }
 
     fn held_requests(&self) -> impl Iterator<Item = &Waiting> {
-        let in_round = self.round.iter().filter(|_| !slips(Slip::RoundsWaitUnlisted));
+        let in_round = self.round.iter();
         let reads = self
             .reads
             .iter()

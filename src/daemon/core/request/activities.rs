@@ -11,7 +11,6 @@ use crate::entity::message::{
     Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
     rejections_row, source_row, split_parked_rest, tally_row,
 };
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use isx_protocol::activity::{
     ActivityFilter, ActivityItem, ActivityView, MessageView, ParkedView, PartnerView, SendView,
@@ -97,11 +96,7 @@ impl Reader<'_> {
         };
         Ok(ActivityView {
             outstanding: tally.outstanding,
-            sessions: if slips(Slip::ActivitiesSwapCounts) {
-                head.closed
-            } else {
-                head.sessions
-            },
+            sessions: head.sessions,
             closed: head.closed,
             pairs,
             next,

@@ -3,7 +3,6 @@
 use crate::changes::check_ranges;
 use crate::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::node::NodeConfig;
-use crate::slips::{Slip, slips};
 use isx_protocol::activity::{self, Body};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
 use isx_protocol::error::{Code, WireError};
@@ -20,7 +19,7 @@ pub(crate) fn allowed(principal: &Principal, request: &Request) -> Result<(), Wi
     let needs = request.role();
     // A node's rights are above an operator's only for the steps that operations are made of.
     let is_fit = match principal.role {
-        Role::Node => request.is_made_by_nodes() || slips(Slip::NodesMayAskAll),
+        Role::Node => request.is_made_by_nodes(),
         role => role >= needs,
     };
     if is_fit {

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::event::Event;
 use crate::input::SessionId;
 use crate::replica::Waiter;
-use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::about::about;
@@ -124,8 +123,7 @@ impl Trail {
     /// The directory has answered a report that ended with this entry.
     pub(crate) fn reported(&mut self, number: u64, response: &Response) {
         if !matches!(response, Response::Error(_)) {
-            self.pending
-                .retain(|entry| entry.number > number && !slips(Slip::AuditForgetsUnreported));
+            self.pending.retain(|entry| entry.number > number);
         }
     }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Asked, Requests};
 use crate::replica::Waiting;
 use crate::shares::Held;
-use crate::slips::{Slip, slips};
 use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
@@ -43,7 +42,7 @@ impl Forwards {
     /// The requests without an answer, oldest first.
     pub(super) fn by_node(&self) -> BTreeMap<NodeId, Vec<&Waiting>> {
         let mut by_node: BTreeMap<NodeId, Vec<&Waiting>> = BTreeMap::new();
-        for forwarded in self.open.values().filter(|_| !slips(Slip::ForwardsWaitUnlisted)) {
+        for forwarded in self.open.values() {
             by_node.entry(forwarded.to).or_default().push(&forwarded.waiting);
         }
         by_node
@@ -124,7 +123,7 @@ impl Requests {
 
     /// Whether a peer hands this request on for the first time.
     pub(crate) fn is_new_from(&mut self, peer: NodeId, id: u64) -> bool {
-        self.forwards.seen.entry(peer).or_default().is_new(id) || slips(Slip::DoubledForwardsAreServed)
+        self.forwards.seen.entry(peer).or_default().is_new(id)
     }
 }
 

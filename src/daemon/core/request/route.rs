@@ -3,7 +3,6 @@ use crate::effect::Answer;
 use crate::node::Shards;
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::time::Time;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
@@ -25,7 +24,6 @@ pub(crate) enum Route {
 /// What this node looks at to find a shard and its leader.
 pub(crate) struct Router<'a> {
     pub(crate) me: NodeId,
-    pub(crate) now: Time,
     pub(crate) map: &'a ShardMap,
     pub(crate) shards: &'a Shards,
     pub(crate) peers: &'a Peers,
@@ -73,9 +71,6 @@ impl Router<'_> {
 
     /// The initialized replica on this node whose range holds `position`.
     pub(crate) fn local_shard(&self, position: &Position) -> Option<ShardId> {
-        if let Some(parent) = self.shards.lingering_parent(position, self.now) {
-            return Some(parent);
-        }
         let id = isx_protocol::key::last_at(&self.shards.by_start, position)?;
         let replica = self.shards.replicas.get(id)?;
         replica.shard.range.contains(position).then_some(*id)
@@ -144,10 +139,10 @@ impl Router<'_> {
     }
 
     /// The answer where this shard does not hold a position: the shard that does may know of the request, so that this speaks of
-    /// the attempt alone. `may_linger`: what a split has taken away may be asked for as long as the child has no leader.
-    pub(crate) fn strange(&self, replica: &Replica, position: &Position, may_linger: bool) -> Option<Answer> {
+    /// the attempt alone.
+    pub(crate) fn strange(&self, replica: &Replica, position: &Position) -> Option<Answer> {
         let shard = &replica.shard;
-        if shard.range.contains(position) || may_linger && self.shards.lingers(shard.id, position, self.now) {
+        if shard.range.contains(position) {
             return None;
         }
         let text = format!("{} no longer holds {position}", shard.id);

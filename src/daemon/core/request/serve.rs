@@ -6,12 +6,11 @@ use crate::entity::machine::{self, Context, Delta};
 use crate::entity::{pair, pool, schema, tentative, traces};
 use crate::marks::{Mark, reached};
 use crate::messages::Messages;
-use crate::node::{NodeConfig, PlantedBug};
+use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
 use crate::schemas::judge_to_read;
 use crate::shards::seal;
 use crate::sketch::Sketch;
-use crate::slips::{Slip, slips};
 use crate::state::{State, StateError};
 use crate::time::Clock;
 use isx_protocol::change::History;
@@ -144,13 +143,7 @@ impl Reader<'_> {
             attached: row.attached,
             feeds: row.feeds,
         };
-        Ok(Response::Children(
-            children
-                .into_iter()
-                .skip(slips(Slip::ChildrenLackOne).into())
-                .map(of)
-                .collect(),
-        ))
+        Ok(Response::Children(children.into_iter().map(of).collect()))
     }
 
     fn history(&self, position: &Position) -> Result<Response, StateError> {
@@ -204,11 +197,7 @@ impl Reader<'_> {
                 return ControlFlow::Continue(());
             };
             if items.len() == limit as usize || bytes >= LIST_BYTES_MAX {
-                next = Some(if slips(Slip::PageSkipsAnEntity) {
-                    position.successor()
-                } else {
-                    position.clone()
-                });
+                next = Some(position.clone());
                 return ControlFlow::Break(());
             }
             let size = entity.document.len() as u32;
@@ -247,12 +236,8 @@ pub(crate) fn known_or(
     write: &Write,
     replica: &Replica,
     clock: Clock,
-    planted: PlantedBug,
     state: &dyn State,
 ) -> Result<Response, StateError> {
-    if planted == PlantedBug::RefusesBeforeMemory {
-        return Ok(Response::Error(refusal));
-    }
     let context = context_of(replica, &Position::new(&write.service, &write.key), clock);
     let known = machine::recall(write, context, state)?;
     Ok(match known.unwrap_or(Err(refusal)) {

@@ -7,7 +7,6 @@ use crate::effect::Effect;
 use crate::event::Event;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
-use crate::slips::{Slip, slips};
 use crate::state::{Install, ReplicaMeta};
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
@@ -71,7 +70,6 @@ impl Shards {
                 .get(&meta.shard.id)
                 .and_then(|orphan| orphan.hard_state.as_ref())
                 && promised.term > meta.hard_state.term
-                && !slips(Slip::BirthForgetsTerm)
             {
                 (meta.hard_state.term, meta.hard_state.vote) = (promised.term, promised.vote);
             }

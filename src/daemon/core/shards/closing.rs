@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 
 use crate::entity::machine;
-use crate::planted::PlantedBug;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
 use isx_protocol::error::{Code, WireError};
@@ -14,17 +13,13 @@ use isx_protocol::shard_map::ShardDescriptor;
 pub(crate) const DROPPED: &str = "its service was dropped";
 
 /// Why this copy does not let its shard be closed.
-pub(crate) fn refusal(
-    replica: &Replica,
-    state: &dyn State,
-    planted: PlantedBug,
-) -> Result<Option<WireError>, StateError> {
+pub(crate) fn refusal(replica: &Replica, state: &dyn State) -> Result<Option<WireError>, StateError> {
     // Rows that stopped at some entry may look empty where the others' are not: it must not say that it is closed.
     if replica.is_written_off() {
         let text = format!("whether {} is empty can't be seen in damaged rows", replica.shard.id);
         return Ok(Some(WireError::new(Code::UnsafeOp, text)));
     }
-    if replica.shard.sealed.is_some() || planted == PlantedBug::ClosesUnseen {
+    if replica.shard.sealed.is_some() {
         return Ok(None);
     }
     what_is_left(&replica.shard, state)

@@ -7,7 +7,6 @@ use super::refusals::busy;
 use super::seal;
 use crate::event::Event;
 use crate::replica::Replica;
-use crate::slips::{Slip, slips};
 use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
@@ -78,10 +77,7 @@ pub(crate) fn apply(
         return Err(error);
     }
     let frozen = (for_ms > 0).then(|| Frozen {
-        until_ms: replica
-            .clock
-            .now_ms()
-            .saturating_add(for_ms >> u8::from(slips(Slip::FreezeEndsEarly))),
+        until_ms: replica.clock.now_ms().saturating_add(for_ms),
         ends_ms: wall_ms.saturating_add(for_ms),
     });
     if replica.shard.frozen == frozen {

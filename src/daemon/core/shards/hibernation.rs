@@ -12,10 +12,8 @@ use crate::marks::{Mark, reached};
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
-use crate::planted::PlantedBug;
 use crate::registry::Registry;
 use crate::replica::Replica;
-use crate::slips::{Slip, slips};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
@@ -176,15 +174,14 @@ impl Shards {
     ///
     /// It asks for votes at once only if no lease can rest on it. A leader stays awake, with its lease, when another follower has not agreed
     /// to sleep; a broken connection says nothing about that lease.
-    pub(crate) fn rouse_for(&mut self, shard: ShardId, peers: &Peers, config: &NodeConfig, now: Time) {
+    pub(crate) fn rouse_for(&mut self, shard: ShardId, peers: &Peers, now: Time) {
         let replica = self.replicas.get_mut(&shard);
-        let Some(replica) = replica.filter(|replica| replica.is_asleep() && !replica.is_leader() && !is_deaf(config))
-        else {
+        let Some(replica) = replica.filter(|replica| replica.is_asleep() && !replica.is_leader()) else {
             return;
         };
         let heard = replica.leader().and_then(|leader| peers.heard_at(leader));
         let is_bound = heard.is_some_and(|heard| now.since(heard).0 < TICK.0 * ELECTION_TICKS as u64);
-        if is_bound && !slips(Slip::SleeperCampaignsAtOnce) {
+        if is_bound {
             reached(Mark::SleeperKeepsPromise);
             replica.wake(false);
             self.touched.insert(shard);
@@ -195,9 +192,6 @@ impl Shards {
 
     /// A peer went silent: what it leads needs another leader.
     pub(crate) fn wake_followers_of(&mut self, peer: NodeId, peers: &Peers, turn: &Turn) {
-        if is_deaf(turn.config) {
-            return;
-        }
         let alive = peers.alive(turn.now());
         for (&shard, replica) in self.replicas.iter() {
             if replica.is_asleep() && replica.leader() == Some(peer) {
@@ -271,11 +265,6 @@ fn may_sleep(shard: ShardId, messages: &Messages, config: &NodeConfig) -> bool {
     // The directory is asked all the time, and its messages keep the nodes in sight of each other.
     let is_on = config.hibernation.after_ticks.is_some();
     is_on && shard != DIRECTORY_SHARD && !messages.are_pending(shard)
-}
-
-/// A planted bug: nothing but its leader wakes a sleeper.
-pub(crate) fn is_deaf(config: &NodeConfig) -> bool {
-    config.planted == PlantedBug::DeafAsleep
 }
 
 /// Replicas that are awake at the same time because their turn came.

@@ -19,9 +19,7 @@ use crate::knobs;
 use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::peers::Peers;
-use crate::planted::PlantedBug;
 use crate::replica::{self, Committed, Replica, Waiter, Waiting};
-use crate::slips::{Slip, slips};
 use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
@@ -93,7 +91,7 @@ impl Seen<'_> {
         if let Some(error) = busy(shard) {
             return Err(error);
         }
-        if shard.epoch != epoch && !slips(Slip::ChangeIgnoresEpoch) {
+        if shard.epoch != epoch {
             return Err(stale_epoch(shard, epoch));
         }
         if replica.has_pending_change() {
@@ -103,9 +101,6 @@ impl Seen<'_> {
 
         let alive = self.peers.alive(self.now);
         let health = |id: ReplicaId, node: NodeId| -> Result<(), String> {
-            if self.config.planted == PlantedBug::CountsTheLost {
-                return Ok(());
-            }
             if shard.is_quarantined(id) {
                 return Err(format!("{id} on {node} is quarantined"));
             }
@@ -197,7 +192,7 @@ pub(crate) fn apply(
             if let Some(error) = busy(&shard) {
                 return Err(error);
             }
-            if shard.epoch != *epoch && !slips(Slip::ChangeIgnoresEpoch) {
+            if shard.epoch != *epoch {
                 return Err(stale_epoch(&shard, *epoch));
             }
             well_formed(&shard, changes)?;
@@ -235,7 +230,7 @@ pub(crate) fn apply(
 
 /// Ends a step that goes through a joint configuration, if this is the leader and the time has come.
 pub(crate) fn leave_joint(replica: &mut Replica, now: Time) {
-    if !replica.should_leave_joint() || slips(Slip::JointNeverEnds) {
+    if !replica.should_leave_joint() {
         return;
     }
     let waiting = Waiting {

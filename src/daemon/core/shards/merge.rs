@@ -16,9 +16,7 @@ use super::seal::is_sealed_for;
 use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::peers::Peers;
-use crate::planted::PlantedBug;
 use crate::replica::Replica;
-use crate::slips::{Slip, slips};
 use crate::state::ReplicaMeta;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, ShardId};
@@ -57,7 +55,7 @@ pub(crate) fn check_proposal(
         .filter(|node| !has_applied(node))
         .map(|node| node.to_string())
         .collect();
-    if missing.is_empty() || config.planted == PlantedBug::MergesEarly {
+    if missing.is_empty() {
         return Ok(());
     }
     let text = format!(
@@ -115,12 +113,7 @@ pub(crate) fn widen(left: &mut Replica, right: &ShardDescriptor) {
     );
     left.shard.range.end = right.range.end.clone();
     left.shard.frozen = None;
-    let right_epoch = if slips(Slip::MergeForgetsEpoch) {
-        Epoch(0)
-    } else {
-        right.epoch
-    };
-    left.enter_epoch(Epoch(left.shard.epoch.max(right_epoch).0 + 1));
+    left.enter_epoch(Epoch(left.shard.epoch.max(right.epoch).0 + 1));
     let absorbed = &mut left.shard.absorbed;
     absorbed.extend(right.absorbed.iter().copied().chain([right.id]));
     absorbed.drain(..absorbed.len().saturating_sub(ABSORBED_KEPT));

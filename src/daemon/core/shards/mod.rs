@@ -43,11 +43,10 @@ use self::hibernation::SleepQueue;
 use self::watch::Watch;
 use crate::command::Command;
 use crate::replica::Waiting;
-use crate::slips::{Slip, slips};
 use crate::state::ReplicaMeta;
 use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
-use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::key::Position;
 use isx_protocol::message::RaftMessage;
 
 pub use self::hibernation::Hibernation;
@@ -93,10 +92,6 @@ pub(crate) struct Shards {
     births: Births,
     /// Seals that copies here have applied, and what was done to end them.
     pub(crate) seals: unseal::Seals,
-    /// A planted bug: shards that have left out a write.
-    pub(crate) skipped: BTreeSet<ShardId>,
-    /// A planted bug: parents that go on serving.
-    pub(crate) lingering: Vec<(ShardId, KeyRange, Time)>,
 }
 
 impl Shards {
@@ -107,7 +102,7 @@ impl Shards {
 
     /// Whether what is left to apply must wait for the next turn.
     pub(crate) fn is_turn_over(&self, turn_bytes: usize) -> bool {
-        self.applied_bytes >= turn_bytes && !slips(Slip::TurnsNeverEnd)
+        self.applied_bytes >= turn_bytes
     }
 
     /// Whether the replica here stands still for a merge.

@@ -9,26 +9,20 @@
 //! need this copy's vote to elect a leader who finds out.
 use super::{Shards, closing};
 use crate::effect::Effect;
-use crate::planted::PlantedBug;
 use crate::replica::{self, Replica};
-use crate::slips::{Slip, slips};
 use crate::state::{Install, LogSeq, ReplicaMeta};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{Epoch, ReplicaId, ShardId};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 impl Shards {
-    /// Looks for copies that the map proves not to be needed. `told`: shards as the directory told them; `started`: when this
-    /// node did.
-    pub(crate) fn find_condemned(&mut self, told: &ShardMap, map: &ShardMap, started: Time, turn: &Turn) {
+    /// Looks for copies that the map proves not to be needed. `told`: shards as the directory told them.
+    pub(crate) fn find_condemned(&mut self, told: &ShardMap, map: &ShardMap) {
         // A copy is proven superfluous by what the map, the directory and the copies beside it say: the same says the same.
         let seen = (told.changes(), map.changes(), self.watch.changes);
-        let is_planted = turn.config.planted == PlantedBug::DestroysUnheard;
-        if std::mem::replace(&mut self.condemned_at, seen) == seen && !is_planted {
+        if std::mem::replace(&mut self.condemned_at, seen) == seen {
             return;
         }
-        let is_warm = turn.now().since(started) > Span::secs(3);
         let mut found = Vec::new();
         for (&shard, replica) in self.replicas.iter() {
             if self.condemned.contains_key(&shard) {
@@ -39,10 +33,7 @@ impl Shards {
                 self.condemned_at = (0, 0, 0);
                 continue;
             }
-            let is_unheard = replica.is_initialized() && replica.leader().is_none();
-            if is_planted && is_warm && is_unheard {
-                found.push((shard, "nobody is heard from"));
-            } else if let Some(why) = self.proof_against(replica, told) {
+            if let Some(why) = self.proof_against(replica, told) {
                 found.push((shard, why));
             }
         }
@@ -81,7 +72,7 @@ impl Shards {
             return Some(closing::DROPPED);
         }
         if let Some(known) = told.shard(shard.id) {
-            let removed = (known.epoch >= since || slips(Slip::BuriesByOldNews)) && known.replica(replica.id).is_none();
+            let removed = known.epoch >= since && known.replica(replica.id).is_none();
             return removed.then_some("a newer descriptor does not name it");
         }
         if !replica.is_initialized() {

@@ -7,11 +7,8 @@ use super::refusals::{bad_split, busy, old_child, stale_epoch};
 use crate::changes::Changes;
 use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
-use crate::planted::PlantedBug;
 use crate::replica::{self, Replica};
-use crate::slips::{Slip, slips};
 use crate::state::ReplicaMeta;
-use crate::time::{Span, Time};
 use isx_protocol::error::WireError;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
@@ -35,7 +32,7 @@ pub(crate) fn check(
     at: &Position,
     child: ShardId,
 ) -> Result<(KeyRange, KeyRange), WireError> {
-    if shard.epoch != epoch && !slips(Slip::SplitIgnoresEpoch) {
+    if shard.epoch != epoch {
         return Err(stale_epoch(shard, epoch));
     }
     if let Some(error) = busy(shard) {
@@ -71,7 +68,7 @@ pub(crate) fn cut(
         epoch,
         replicas: parent.shard.replicas.clone(),
         sealed: None,
-        frozen: parent.shard.frozen.filter(|_| !slips(Slip::SplitForgetsFreeze)),
+        frozen: parent.shard.frozen,
         newest_replica: parent.shard.newest_replica,
         absorbed: Vec::new(),
         // It begins with their rows.
@@ -83,13 +80,9 @@ pub(crate) fn cut(
     let changes = parent.changes.split_off(at);
     let mut meta = replica::first_meta(right, parent.clock.split_off(at));
     meta.entities = entities;
-    if !slips(Slip::SplitForgetsSchema) {
-        meta.schema = parent.schema.clone();
-    }
+    meta.schema = parent.schema.clone();
     meta.bytes = bytes;
-    if !slips(Slip::SplitForgetsClients) {
-        meta.clients = parent.clients.clone();
-    }
+    meta.clients = parent.clients.clone();
     meta.written_off = parent.is_written_off();
     meta.history = parent.history;
     (meta, changes)
@@ -123,9 +116,7 @@ impl Shards {
         }
         self.add_replica(meta, id, orphan, config);
         self.unsaved_births.insert(child);
-        if config.planted != PlantedBug::SplitIsNotPinned {
-            parent.pin_commit();
-        }
+        parent.pin_commit();
         let here = self.replicas.get_mut(&child)?;
         if let Some(known) = known {
             here.keep_promises_of(&known);
@@ -140,31 +131,5 @@ impl Shards {
         let (mine, others): (Vec<_>, Vec<_>) = self.stash.drain(..).partition(|(_, _, raft)| raft.shard == shard);
         self.stash = others.into();
         mine.into_iter().map(|(_, from, raft)| (from, raft)).collect()
-    }
-
-    // --- a planted bug -----------------------------------------------------------------------------------------
-
-    /// A planted bug: a split's parent goes on serving what it has lost.
-    pub(crate) fn let_linger(&mut self, parent: ShardId, right: &KeyRange, now: Time) {
-        let until = now + Span::millis(500);
-        self.lingering.push((parent, right.clone(), until));
-    }
-
-    /// Whether a parent still serves this position.
-    pub(crate) fn lingers(&self, parent: ShardId, position: &Position, now: Time) -> bool {
-        self.lingering
-            .iter()
-            .any(|(shard, range, until)| *shard == parent && *until > now && range.contains(position))
-    }
-
-    /// The parent on this node that still serves this position.
-    pub(crate) fn lingering_parent(&self, position: &Position, now: Time) -> Option<ShardId> {
-        let found = self
-            .lingering
-            .iter()
-            .find(|(_, range, until)| *until > now && range.contains(position));
-        found
-            .map(|(shard, _, _)| *shard)
-            .filter(|shard| self.replicas.contains_key(shard))
     }
 }

@@ -9,7 +9,6 @@ use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::replica::Replica;
 use crate::replica::log_view::LogView;
-use crate::slips::{Slip, slips};
 use crate::state::{LogSeq, Recovered, ReplicaMeta, ShardWrite, StateError};
 use crate::turn::Turn;
 use isx_protocol::id::{Epoch, ReplicaId, ShardId};
@@ -39,7 +38,6 @@ impl Shards {
                 match logs.get_mut(&write.shard) {
                     Some((meta, _)) if seq <= meta.log_from => {}
                     Some((_, log)) => go_on(log, write, seq)?,
-                    None if slips(Slip::OrphanLogsAreDropped) => {}
                     None => self.keep_orphan(write),
                 }
             }
@@ -180,9 +178,6 @@ fn check_terms(shard: ShardId, log: &mut LogView) -> Result<(), StateError> {
 fn go_on(log: &mut LogView, write: ShardWrite, seq: LogSeq) -> Result<(), StateError> {
     if let Some(hard_state) = write.hard_state {
         log.hard_state = hard_state;
-    }
-    if slips(Slip::VotesAreNotRecovered) {
-        log.hard_state.vote = 0;
     }
     if write.complete {
         log.truncate_from(log.first());

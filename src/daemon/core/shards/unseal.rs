@@ -23,7 +23,6 @@ use crate::conductor::step_id;
 use crate::directory::dropping::closed_for;
 use crate::event::Event;
 use crate::node::NodeConfig;
-use crate::planted::PlantedBug;
 use crate::replica::{self, Replica, Waiter, Waiting};
 use crate::time::{Span, Time};
 use crate::turn::Turn;
@@ -237,7 +236,7 @@ impl Seals {
                 seal.asked = None;
                 Err(unanswered(right))
             }
-            (None, _) if due => first_step(right, map, config).map(Some),
+            (None, _) if due => first_step(right, map).map(Some),
             _ => Ok(None),
         };
         let so_far = |waiting| {
@@ -372,14 +371,11 @@ impl Shards {
 }
 
 /// How to begin.
-fn first_step(right: &ShardDescriptor, map: &ShardMap, config: &NodeConfig) -> Result<(Step, Request), WireError> {
+fn first_step(right: &ShardDescriptor, map: &ShardMap) -> Result<(Step, Request), WireError> {
     let Some(sealed) = right.sealed else {
         return Err(unanswered(right));
     };
     let id = step_id(OpId(0), right.id, right.epoch);
-    if config.planted == PlantedBug::UnsealsUnproven {
-        return Ok(unseal(right, never_was(right, sealed)));
-    }
     let mut left = sealed.into;
     while let Some(absorber) = map.absorber(left) {
         left = absorber;

@@ -1,16 +1,15 @@
 //! An entry that can't be applied stops one copy of one shard, and an operator gets all copies past it together.
 use super::*;
-use crate::node::PlantedBug;
 use isx_protocol::operator::{Order, SkippedEntry};
 
 impl Cluster {
-    fn plant(&mut self, bug: PlantedBug) {
-        for (node, _) in self.nodes.values_mut() {
-            node.config.planted = bug.into();
+    fn panic_at_poison(&mut self, nodes: &[u64]) {
+        for (id, (_, rows)) in &mut self.nodes {
+            rows.4 = nodes.contains(&id.0);
         }
     }
 
-    /// A write that can't be applied where the bug is planted. It gets no answer in time, or none that says what became of it.
+    /// A write that can't be applied on nodes that panic at it. It gets no answer in time, or none that says what became of it.
     fn poison(&mut self, id: u128) {
         let write = Write {
             service: "campaign".into(),
@@ -78,7 +77,7 @@ fn all_copies_get_past_an_entry_that_none_can_apply() {
     let mut cluster = Cluster::with(3, true);
     cluster.run(60);
     assert_eq!(cluster.write(1, "a"), Ok(1));
-    cluster.plant(PlantedBug::MeetsPoison);
+    cluster.panic_at_poison(&[1, 2, 3]);
     cluster.poison(2);
     cluster.run(60);
     let blocked = cluster.blocked();
@@ -125,7 +124,7 @@ fn an_entry_that_some_copy_has_applied_is_not_skipped() {
     let mut cluster = Cluster::with(3, true);
     cluster.run(60);
     assert_eq!(cluster.write(1, "a"), Ok(1));
-    cluster.plant(PlantedBug::MeetsPoisonAlone);
+    cluster.panic_at_poison(&[2]);
     cluster.poison(2);
     // After a while, the leader is a replica that can apply it.
     cluster.run(300);
@@ -142,7 +141,7 @@ fn a_copy_that_has_applied_a_skipped_entry_is_written_off() {
     let mut cluster = Cluster::with(3, true);
     cluster.run(60);
     assert_eq!(cluster.write(1, "a"), Ok(1));
-    cluster.plant(PlantedBug::MeetsPoisonAlone);
+    cluster.panic_at_poison(&[2]);
     cluster.poison(2);
     cluster.run(300);
     let entry = cluster.blocked()[0].1;

@@ -84,7 +84,7 @@ impl Cluster {
             log: batches,
             ..Recovered::default()
         };
-        let mut rows = Rows(BTreeMap::new(), Some(bad), Undo::default(), 0);
+        let mut rows = Rows(BTreeMap::new(), Some(bad), Undo::default(), 0, false);
         let mut effects = Effects::new();
         let node = Node::new(before.config.clone(), recovered, self.clock(), &mut rows, &mut effects);
         self.nodes.insert(N3, (node.expect("a sound log"), rows));

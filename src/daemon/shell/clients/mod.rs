@@ -18,7 +18,6 @@ use super::Shared;
 use super::inbox::Report;
 use super::net::end::End;
 use super::net::wire::{FrameReader, Wire};
-use super::planted::{self, Bug};
 use super::telemetry::count;
 use isx_core::input::SessionId;
 use isx_core::shares::{Held, share_of};
@@ -195,7 +194,7 @@ pub(super) fn hand_in(
             requests,
         });
     }
-    if !refused.is_empty() && !planted::has(Bug::ShedsSilently) {
+    if !refused.is_empty() {
         for (tag, error) in refused {
             count(&shared.counters.requests_refused_busy);
             let response = Response::Error(error);

@@ -9,7 +9,6 @@ use super::accounts::Account;
 use crate::shell::net::unread::Unread;
 use crate::shell::net::wire::Close;
 use crate::shell::peers::link::response_bytes;
-use crate::shell::planted::{self, Bug};
 use crate::shell::sync::{AtomicUsize, Mutex, MutexGuard, Notify};
 use crate::shell::telemetry::{Counters, count, limited};
 use isx_core::input::SessionId;
@@ -253,7 +252,7 @@ impl Session {
         answers.closed = true;
         answers.buffer = BytesMut::new();
         self.read_on(&mut answers, usize::MAX);
-        std::mem::take(&mut answers.stalled) && !planted::has(Bug::StaysStalled)
+        std::mem::take(&mut answers.stalled)
     }
 
     /// No request comes any more: the writer sends what has gathered, and ends.

@@ -25,7 +25,6 @@ use super::inbox::Report;
 use super::net::admission::{Standing, check_versions, judge_member};
 use super::net::wire::{Close, GREETING_TIMEOUT, Wire};
 use super::pki::credentials;
-use super::planted::{self, Bug};
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Code, WireError};
@@ -477,7 +476,7 @@ async fn write(shared: Arc<Shared>, link: Arc<Link>, mut send: quinn::SendStream
         }
         let mut frame = BytesMut::new();
         // Read behind the messages: what they acknowledge was synced before they were made.
-        let persisted = shared.persisted.load(Ordering::Acquire) + u64::from(planted::has(Bug::ClaimsNextWrite));
+        let persisted = shared.persisted.load(Ordering::Acquire);
         if let Err(error) = encode(PeerFrame { persisted, messages }, &mut frame) {
             // The core's limits keep messages below a frame; one that is not is lost, as any message may be.
             if !too_long.swap(true, Ordering::Relaxed) {

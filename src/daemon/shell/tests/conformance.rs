@@ -11,7 +11,6 @@ use crate::shell::StopReason;
 use crate::shell::clients::queue::IN_CORE_ALONE;
 use crate::shell::inbox::Report;
 use crate::shell::peers::link::Link;
-use crate::shell::planted::{Bug, assert_found};
 use crate::shell::telemetry::Counters;
 use isx_core::limits::{CHECKPOINT_EVERY, LEASE};
 use isx_core::shares::Held;
@@ -216,42 +215,6 @@ fn requests_that_wait_for_read_ahead_are_answered() {
         assert_eq!(threads.available_permits(), count);
         assert_nothing_is_held(&rig);
     });
-}
-
-#[test]
-fn finds_a_report_before_its_sync() {
-    assert_found(
-        Bug::ReportsBeforeSync,
-        a_write_is_answered_only_after_its_sync,
-        "before its sync",
-    );
-}
-
-#[test]
-fn finds_a_frame_that_claims_too_much() {
-    assert_found(
-        Bug::ClaimsNextWrite,
-        a_write_is_answered_only_after_a_majority_has_synced,
-        "a frame claims",
-    );
-}
-
-#[test]
-fn finds_an_answer_after_its_lease() {
-    assert_found(
-        Bug::KeepsLateAnswer,
-        an_answer_that_outlasts_its_lease_is_withdrawn,
-        "after its lease",
-    );
-}
-
-#[test]
-fn finds_requests_that_are_shed_silently() {
-    assert_found(
-        Bug::ShedsSilently,
-        a_full_node_refuses_its_own_callers_and_says_so,
-        "has no answer",
-    );
 }
 
 /// Sends the leader a write that every disk holds, and returns its tag.

@@ -16,7 +16,6 @@ use crate::shell::clients::session::{Appended, Line, Session};
 use crate::shell::inbox::{DiskReport, Inbox, Report};
 use crate::shell::net::unread::Unread;
 use crate::shell::peers::link::Link;
-use crate::shell::planted::{Bug, assert_found};
 use crate::shell::telemetry::Counters;
 use isx_core::input::SessionId;
 use isx_core::shares::Held;
@@ -182,24 +181,6 @@ fn messages_and_the_close_wake_the_writer_of_a_link() {
             }
         });
     });
-}
-
-#[test]
-fn finds_a_lost_wake_up() {
-    assert_found(
-        Bug::CountsAfterUnlock,
-        every_report_wakes_the_driver_and_keeps_its_order,
-        "a wake-up is lost",
-    );
-}
-
-#[test]
-fn finds_requests_that_stay_stalled() {
-    assert_found(
-        Bug::StaysStalled,
-        stalled_requests_resume_when_the_writer_fails,
-        "a wake-up is lost",
-    );
 }
 
 /// A session with two requests in hand.

@@ -1,8 +1,8 @@
 //! Commands about a shard's shape, judged from log writes and frames.
 //!
-//! S11 CMD: a command changes its shard only at the epoch that it names (slip `SplitIgnoresEpoch`). S12 REPL: only a learner that has
+//! S11 CMD: a command changes its shard only at the epoch that it names (mutant `SplitIgnoresEpoch`). S12 REPL: only a learner that has
 //! acknowledged nearly the whole log gets a vote (`PromotesLaggards`). S19 TOLD: the directory hears of new replicas only when their commit
-//! is on disk (`NewsLeaveUnsynced`), and so it is before a split's right half acknowledges an entry (planted `SplitIsNotPinned`).
+//! is on disk (`NewsLeaveUnsynced`), and so it is before a split's right half acknowledges an entry (mutant `SplitIsNotPinned`).
 use std::collections::BTreeMap;
 
 use raft::eraftpb::{EntryType, MessageType};

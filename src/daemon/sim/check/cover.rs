@@ -1,5 +1,5 @@
 //! S5 COVER: at every epoch the shards partition the key space. It breaks if two replicas apply a split, a merge or a drop differently,
-//! or if one of these leaves a gap (planted `MergesEarly`).
+//! or if one of these leaves a gap (mutant `MergesEarly`).
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Property, Replica, Violation};

@@ -1,5 +1,5 @@
 //! L3 DONE: after the last fault every replica catches up, and no operation is left half done. It breaks if no node continues an operation
-//! whose conductor died, or if a sleeping replica ignores vote requests (planted `DeafAsleep`).
+//! whose conductor died, or if a sleeping replica ignores vote requests (mutant `DeafAsleep`).
 use std::collections::BTreeMap;
 
 use super::{Cover, replicas};

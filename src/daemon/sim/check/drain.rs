@@ -1,5 +1,5 @@
 //! L2 DRAIN: after the last fault every message is applied, and finished pairs leave no rows. It breaks if a receiver acknowledges
-//! messages that it has not applied (planted `AcknowledgesEarly`), or if timers do not follow a split (`SplitForgetsTimers`).
+//! messages that it has not applied (mutant `AcknowledgesEarly`), or if timers do not follow a split (`SplitForgetsTimers`).
 //! `mail.rs` lists the missing messages.
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! S4 WHOLE for combined objects: parent and children change together. It breaks if a child is counted twice (planted `FeedsTwice`), or
+//! S4 WHOLE for combined objects: parent and children change together. It breaks if a child is counted twice (mutant `FeedsTwice`), or
 //! if a split forgets children (`SplitForgetsChildren`).
 //!
 //! What is promised of combined objects and what follows from them, judged by the messages that replicas say that they record and

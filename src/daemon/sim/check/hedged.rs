@@ -1,5 +1,5 @@
 //! S2 NOFAIL and S1 LIN for writes that clients sent several times: at the end the documents agree with the answers. They break if a node
-//! answers for attempts that it has not seen (planted `ForgetsForwards`).
+//! answers for attempts that it has not seen (mutant `ForgetsForwards`).
 use bytes::Bytes;
 
 use super::{Property, Violation};

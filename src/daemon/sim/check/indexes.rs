@@ -1,5 +1,5 @@
 //! S4 WHOLE for indexes: at the end the index entries equal a scan of the entities. It breaks if a changed entity keeps its old entry
-//! (planted `KeepsEntries`).
+//! (mutant `KeepsEntries`).
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 

@@ -1,4 +1,4 @@
-//! S6 LEAD: a shard has at most one leader per term. It breaks if a node forgets its vote in a crash (planted `AckBeforeSync`).
+//! S6 LEAD: a shard has at most one leader per term. It breaks if a node forgets its vote in a crash (mutant `AckBeforeSync`).
 use std::collections::BTreeMap;
 
 use super::{Property, Replica, Violation};

@@ -1,5 +1,5 @@
 //! S18 LEASE: while a leader may answer reads by its lease, no replica leads its shard in a later term. It breaks if a leader keeps its
-//! lease when it asks another copy to take over (planted `TransfersUnderLease`), whether or not any client reads in that moment.
+//! lease when it asks another copy to take over (mutant `TransfersUnderLease`), whether or not any client reads in that moment.
 use std::collections::BTreeMap;
 
 use raft::eraftpb::MessageType;
@@ -58,7 +58,7 @@ pub fn judge_answer(id: NodeId, valid_until: Option<Time>, now: Time) -> Result<
 }
 
 /// A replica that answers a heartbeat promises not to help another leader for as long as a lease lasts, whether or not it sleeps or restarts
-/// meanwhile (slips `SleeperCampaignsAtOnce`, `VotesAtOnce`). No election has to succeed for this to break.
+/// meanwhile (mutants `SleeperCampaignsAtOnce`, `VotesAtOnce`). No election has to succeed for this to break.
 #[derive(Debug, Default)]
 pub struct Promises {
     /// Shards whose heartbeats have arrived in this round.

@@ -1,5 +1,5 @@
 //! S3 LEDGER: a holder never gives more than it has, and both sides agree on each operation. It breaks if a holder confirms what it has
-//! already returned (planted `ConfirmsExpired`), or if a merge sets its clock forward (`MergeForgetsClock`).
+//! already returned (mutant `ConfirmsExpired`), or if a merge sets its clock forward (`MergeForgetsClock`).
 //!
 //! What is promised of tentative operations, judged by the messages that replicas say that they record and by their rows: a
 //! holder decides each operation once, in the order of the protocol, and never gives more than it has; the rows say the

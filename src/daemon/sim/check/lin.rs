@@ -1,4 +1,4 @@
-//! S1 LIN: every entity is linearizable. It breaks if a former leader answers a read (planted `ReadsWithoutQuorum`), or if a write is lost.
+//! S1 LIN: every entity is linearizable. It breaks if a former leader answers a read (mutant `ReadsWithoutQuorum`), or if a write is lost.
 //!
 //! Is there one order of everything that happened to an entity that explains every answer, and in which
 //! nothing comes before something that had ended before it began?

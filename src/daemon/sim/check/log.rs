@@ -1,5 +1,5 @@
 //! S7 LOG: nothing durable is forgotten, nothing committed is replaced, and a new leader has every committed entry. It breaks if an
-//! acknowledgement leaves before its sync (planted `AckBeforeSync`), or if peers accept a node that lost its disk (`AdmitsTheWiped`).
+//! acknowledgement leaves before its sync (mutant `AckBeforeSync`), or if peers accept a node that lost its disk (`AdmitsTheWiped`).
 use std::collections::BTreeMap;
 
 use raft::eraftpb::Entry;

@@ -1,5 +1,5 @@
 //! S3 ONCE and S4 WHOLE for messages: each message takes effect once, and exists exactly if its write does. They break if a message and
-//! its mark are separate entries (planted `MarksLater`), or if a ticket is not checked (`TakesAnyTicket`).
+//! its mark are separate entries (mutant `MarksLater`), or if a ticket is not checked (`TakesAnyTicket`).
 //!
 //! What is promised of messages between entities, judged by what replicas say that they apply: each message once, by whom
 //! it is for, as it was sent, in order per pair; and in the end every one.

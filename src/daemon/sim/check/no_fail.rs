@@ -1,5 +1,5 @@
 //! S2 NOFAIL: no read returns a write that was answered as failed, or that no client made. It breaks if a node reports "not done" for a
-//! request that it forwarded (planted `ForgetsForwards`), or whose entry a snapshot replaced (`SnapshotsForgetWaiters`).
+//! request that it forwarded (mutant `ForgetsForwards`), or whose entry a snapshot replaced (`SnapshotsForgetWaiters`).
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

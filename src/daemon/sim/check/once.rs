@@ -1,4 +1,4 @@
-//! S3 ONCE: a request id has one effect and one answer. It breaks if a leader refuses a request before it looks for the id (planted
+//! S3 ONCE: a request id has one effect and one answer. It breaks if a leader refuses a request before it looks for the id (mutant
 //! `RefusesBeforeMemory`), or applies it twice (`ApplyTwice`).
 use std::collections::BTreeMap;
 

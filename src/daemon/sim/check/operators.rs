@@ -1,7 +1,7 @@
 //! What operators are told, judged from requests and answers alone.
 //!
 //! S21 FRESH: an answer of the directory shows all that was acknowledged before its request arrived. It breaks if a leader answers that is
-//! deposed or behind (slip `OperatorsAskUnconfirmed`), or proposes from what it has not applied (`RegistersOverOrders`).
+//! deposed or behind (mutant `OperatorsAskUnconfirmed`), or proposes from what it has not applied (`RegistersOverOrders`).
 //!
 //! S11 CMD: no write is acknowledged during a freeze (`FreezeEndsEarly`), a plan begins only at its configuration (`StalePlansBegin`),
 //! and of two operations in conflict one is refused (`OperationsNeverConflict`).

@@ -1,4 +1,4 @@
-//! S4 WHOLE for refused messages: each is parked once and leaves once. It breaks if a split forgets parked messages (planted
+//! S4 WHOLE for refused messages: each is parked once and leaves once. It breaks if a split forgets parked messages (mutant
 //! `SplitForgetsParked`).
 //!
 //! What is promised of messages that are refused and parked, judged by what replicas say that they apply: each is parked once,

@@ -1,4 +1,4 @@
-//! S14 TRUE: damaged rows are never returned, and are repaired. It breaks if rows are read without their checksums (planted
+//! S14 TRUE: damaged rows are never returned, and are repaired. It breaks if rows are read without their checksums (mutant
 //! `TrustsTheDisk`), or if the comparison of replicas misses a difference.
 use std::ops::ControlFlow;
 

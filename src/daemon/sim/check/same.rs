@@ -1,5 +1,5 @@
 //! S8 SAME: replicas of a shard at one applied index hold the same rows. It breaks if applying an entry depends on the machine, or if a
-//! replica applies an entry twice (planted `ApplyTwice`).
+//! replica applies an entry twice (mutant `ApplyTwice`).
 use std::collections::BTreeMap;
 
 use super::{Property, Violation};

@@ -1,5 +1,5 @@
 //! L4 SERVE: while a machine is half broken, or all are far apart, every shard answers reads and writes within a bound. It breaks if a
-//! leader with a slow or full disk stays (planted `KeepsLeading`), if reads wait for a disk (`ReadsWaitForDisk`), or if timeouts ignore
+//! leader with a slow or full disk stays (mutant `KeepsLeading`), if reads wait for a disk (`ReadsWaitForDisk`), or if timeouts ignore
 //! the distance (`GivesUpRounds`, `KeepsItsPace`).
 use super::{Property, Violation};
 use crate::client::Served;

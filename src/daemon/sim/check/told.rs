@@ -1,5 +1,5 @@
 //! S19 TOLD: what a frame says of its sender's disk is true when it leaves: the term, the vote, and how far the log goes. It breaks if a
-//! vote or an acknowledgement leaves before its sync (planted `VotesBeforeSync`, `AcksBeforeSync`), whether or not the node dies in
+//! vote or an acknowledgement leaves before its sync (mutant `VotesBeforeSync`, `AcksBeforeSync`), whether or not the node dies in
 //! that moment.
 use raft::eraftpb::MessageType;
 

@@ -1,5 +1,5 @@
 //! L6 TURN: a node applies a bounded part of its logs in one round, so that it answers its peers in between, also right after a start. It
-//! breaks if a turn has no end (slip `TurnsNeverEnd`). A merge of shards is exempt: the right shard must reach its seal first.
+//! breaks if a turn has no end (mutant `TurnsNeverEnd`). A merge of shards is exempt: the right shard must reach its seal first.
 use std::collections::BTreeMap;
 
 use super::{Property, Violation};

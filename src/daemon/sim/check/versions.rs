@@ -1,4 +1,4 @@
-//! S9 VER: a version of an entity names one state and is never used again. It breaks if two shards serve one key (planted
+//! S9 VER: a version of an entity names one state and is never used again. It breaks if two shards serve one key (mutant
 //! `ParentLingers`).
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! S12 REPL: each new set of voters has a live, caught-up majority, and no member's replica is destroyed. It breaks if lost replicas
-//! count as healthy (planted `CountsTheLost`), or if a node destroys a replica without proof from the directory (`DestroysUnheard`).
+//! count as healthy (mutant `CountsTheLost`), or if a node destroys a replica without proof from the directory (`DestroysUnheard`).
 use std::collections::BTreeMap;
 
 use super::{Property, Replica, Violation};

@@ -1,4 +1,4 @@
-//! S17 WATCH: a reader that follows changes misses none without notice. It breaks if a split forgets its latest changes (planted
+//! S17 WATCH: a reader that follows changes misses none without notice. It breaks if a split forgets its latest changes (mutant
 //! `SplitForgetsChanges`).
 //!
 //! Readers that follow every change of a service, through everything that goes wrong: nothing may be missed without a word, and

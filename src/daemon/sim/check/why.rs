@@ -1,5 +1,5 @@
 //! L8 WHY: whatever waits has a registered reason. The checker keeps its own list of the requests that a node has taken and not
-//! answered, and its own view of each replica. It breaks if a place holds a request without listing it (slips `RoundsWaitUnlisted`,
+//! answered, and its own view of each replica. It breaks if a place holds a request without listing it (mutants `RoundsWaitUnlisted`,
 //! `ForwardsWaitUnlisted`), or if a request is lost without an answer.
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -23,7 +23,6 @@ use self::hedge::Hedger;
 use self::task::{Attempt, FamilyKind, Kind, Step, Task, position_of};
 use self::visits::Visits;
 use crate::check::{Moment, Once, Property, Record, Violation, Watcher};
-use isx_core::slips::{Slip, slips};
 use isx_core::time::{Span, Time};
 use isx_protocol::activity::Sent;
 use isx_protocol::client_record::RequestIds;
@@ -266,7 +265,7 @@ impl Client {
 
     /// The program starts again. What it has left open stays open, and its requests count from 1 under a new client number.
     fn restart_ids(&mut self) {
-        self.ids_of = self.ids_of.wrapping_add(u64::from(!slips(Slip::NumbersAreUsedAgain)));
+        self.ids_of = self.ids_of.wrapping_add(1);
         self.ids = RequestIds::new(self.ids_of);
     }
 

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use super::{Event, World};
 use crate::check::{Property, Violation};
 use isx_core::input::Input;
-use isx_core::planted::PlantedBug;
 use isx_core::state::StateError;
 use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ShardId};
@@ -220,9 +219,8 @@ impl World {
         let marks = marks.map_err(|error| told(&error))?;
         copy.stage = Some(stage);
         let rows = copy.rows.take().unwrap_or_default();
-        let trusts = self.bug == PlantedBug::KeepsStaleChunks;
         let outgoing = Outgoing::new(rows, copy.ranges.clone(), marks.into_iter(), CHUNK_BYTES);
-        copy.outgoing = Some(outgoing.trusting_bounds(trusts));
+        copy.outgoing = Some(outgoing);
         Ok(())
     }
 

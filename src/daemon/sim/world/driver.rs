@@ -10,7 +10,6 @@ use crate::window::Phase;
 use isx_core::effect::{Effect, Effects};
 use isx_core::event::Event as CoreEvent;
 use isx_core::input::Input;
-use isx_core::planted::PlantedBug;
 use isx_core::time::{Clock, Span, Time};
 use isx_protocol::codec;
 use isx_protocol::id::{NodeId, ShardId};
@@ -178,10 +177,7 @@ impl World {
                     valid_until,
                     ..
                 } => {
-                    // That bug is left to S1 LIN, to show that clients notice a stale read.
-                    if self.bug != PlantedBug::ReadsWithoutQuorum {
-                        judge_answer(id, valid_until, clock.now)?;
-                    }
+                    judge_answer(id, valid_until, clock.now)?;
                     let boot = self.machines[machine].boot;
                     let pause = if self.is_manual {
                         Span(0)

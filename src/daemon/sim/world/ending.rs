@@ -9,8 +9,6 @@ use crate::check::{
 use crate::client::{Mode, VISITED};
 use crate::fault::Fault;
 use crate::trace::Trace;
-use isx_core::planted::PlantedBug;
-use isx_core::slips;
 use isx_core::time::{Span, Time};
 
 /// Longest time from the end of all faults to every shard serving.
@@ -22,8 +20,6 @@ const HEALED: Span = Span::secs(120);
 
 /// Runs a seed to its end: faults, then none, then every promise is looked at.
 pub fn run(options: &Options) -> Result<Report, Failure> {
-    slips::make(options.slip);
-    isx_client_machine::slips::make(options.client_slip);
     let mut world = World::new(options);
     world.run_whole(options.span).map_err(|violation| Failure {
         seed: options.seed,
@@ -34,8 +30,6 @@ pub fn run(options: &Options) -> Result<Report, Failure> {
 
 /// Runs a seed and returns its faults, in order, up to where it fails or panics.
 pub fn story(options: &Options) -> Vec<String> {
-    slips::make(options.slip);
-    isx_client_machine::slips::make(options.client_slip);
     let mut world = World::new(options);
     world.trace = Trace::kept();
     _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run_whole(options.span)));
@@ -146,11 +140,7 @@ impl World {
         })?;
         self.mend_parked(prober)?;
         self.drain_mail()?;
-        if self.bug == PlantedBug::SkipsAWrite {
-            // What was left out last is found by the next comparison.
-            self.run_to(self.schedule.now() + COMPARED)?;
-        }
-        if self.plan.kinds.contains(&Fault::Rot) || self.bug == PlantedBug::SkipsAWrite {
+        if self.plan.kinds.contains(&Fault::Rot) {
             self.run_until(Property::True, Span::secs(60), |world| ailing(world.living()))?;
         }
         self.tell(janitor, Mode::Quiet);

@@ -1,6 +1,6 @@
 //! S15 AUTH: a request that its sender may not make is refused at once and has no other effect, whatever state the node is in. Requests
 //! come from the list of all of them, in any role, from a client or handed on any number of times, by a member or by a node that has left.
-//! It breaks if a node trusts the one before it (slip `TrustsLaterHops`).
+//! It breaks if a node trusts the one before it (mutant `TrustsLaterHops`).
 use super::World;
 use crate::check::{Property, Violation};
 use isx_core::effect::{Effect, Effects};

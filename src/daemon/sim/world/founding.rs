@@ -16,7 +16,6 @@ use crate::trace::Trace;
 use isx_core::limits::PENDING_REQUESTS_MAX;
 use isx_core::memory::Memory;
 use isx_core::node::{Hibernation, NodeConfig, ServiceConfig};
-use isx_core::planted::{Planted, PlantedBug};
 use isx_core::state::StoreIdentity;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::{ClusterId, NodeId};
@@ -30,11 +29,6 @@ impl World {
     /// A cluster whose nodes have just been started for the first time.
     pub fn new(options: &Options) -> Self {
         isx_core::marks::take();
-        let planted = Planted::from(options.bug);
-        assert!(
-            planted == options.bug,
-            "isx-core is built without its feature `planted`"
-        );
         let mut rng = fastrand::Rng::with_seed(stream(options.seed, 0));
         let nodes = match options.nodes {
             0 => [3, 5, 5][rng.usize(..3)],
@@ -68,9 +62,7 @@ impl World {
         };
         let services: Vec<&str> = HOT_KEYS.iter().map(|(service, _)| *service).collect();
         let quiet = client_count..client_count + 3;
-        // What other planted bugs do, those who follow changes see first; each is to be found by its own property.
-        let follows = matches!(options.bug, PlantedBug::None | PlantedBug::SplitForgetsChanges);
-        let watchers = quiet.end..quiet.end + if follows { services.len() } else { 0 };
+        let watchers = quiet.end..quiet.end + if options.follows { services.len() } else { 0 };
         let visitors = watchers.end..watchers.end + if options.visits { VISITORS } else { 0 };
         let hedgers = visitors.end..visitors.end + if options.hedges { HEDGERS } else { 0 };
         let mut world = Self::bare(options, nodes, plan, hedgers.end, trace);
@@ -180,7 +172,8 @@ impl World {
             .collect();
         Self {
             seed: options.seed,
-            bug: options.bug,
+            compares: options.compares,
+            allows_damage: options.allows_damage,
             schedule: Schedule::new(),
             network: Network::new(nodes + clients, stream(options.seed, 2), plan.weather),
             machines: Vec::new(),
@@ -227,15 +220,6 @@ impl World {
             audited: BTreeMap::new(),
             looked: (0, None),
         }
-    }
-
-    /// Whether copies are compared all the time; a planted bug that is not about that may need groups that sleep.
-    fn compares_often(&self) -> bool {
-        let is_about_rows = matches!(
-            self.bug,
-            PlantedBug::None | PlantedBug::SkipsAWrite | PlantedBug::TrustsTheDisk
-        );
-        !self.is_manual && is_about_rows
     }
 
     pub(super) fn make_machines(
@@ -344,18 +328,18 @@ impl World {
             tells_messages: true,
             key: None,
             signs: false,
-            verify_every: if self.compares_often() {
+            verify_every: if self.compares {
                 Span::secs(3)
             } else {
                 Span::secs(3_600)
             },
-            scrub_every: if self.compares_often() {
+            scrub_every: if self.compares {
                 Span::secs(6)
             } else {
                 Span::secs(3_600)
             },
             skips: Default::default(),
-            planted: self.bug.into(),
+            planted: Default::default(),
         }
     }
 

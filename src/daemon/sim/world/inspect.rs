@@ -7,7 +7,6 @@ use bytes::Bytes;
 use super::{HOUSEKEEPING, World};
 use crate::check::{Property, Violation, Voters, judge_leases, replicas};
 use isx_core::limits::CAUGHT_UP_WITHIN;
-use isx_core::planted::PlantedBug;
 use isx_core::state::{State, StateError};
 use isx_protocol::id::{NodeId, ShardId};
 
@@ -87,18 +86,14 @@ impl World {
                 self.judges.why.judge(machine.id, &process.node)?;
             }
         }
-        if self.bug != PlantedBug::SkipsAWrite {
-            // That one the cluster is to find by itself, in time for the last look.
-            self.compare_rows()?;
-        }
+        self.compare_rows()?;
         self.compare_logs()
     }
 
     /// S14 TRUE: a cluster replaces a replica that is damaged or differs, and so hides the bug that made it so. Only a run that damages
     /// rows on purpose may have one.
     pub(super) fn judge_damage(&self, node: NodeId, what: &dyn std::fmt::Display) -> Result<(), Violation> {
-        // A planted bug is left to the property that its test names.
-        if self.stage.rots || self.is_manual || self.bug != PlantedBug::None {
+        if self.stage.rots || self.is_manual || self.allows_damage {
             return Ok(());
         }
         Err(Violation::new(

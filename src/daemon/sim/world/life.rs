@@ -8,7 +8,6 @@ use crate::machine::{Process, StateJob};
 use isx_core::effect::Effects;
 use isx_core::input::Input;
 use isx_core::node::Node;
-use isx_core::planted::PlantedBug;
 use isx_core::time::{Span, Time};
 use isx_protocol::hello::NodeHello;
 use isx_store::Merged;
@@ -30,9 +29,6 @@ impl World {
         let bad = |what: &str, error: &dyn fmt::Display| {
             Violation::new(Property::Log, format!("{id} does not start again: {what}: {error}"))
         };
-        if self.bug == PlantedBug::TrustsTheDisk {
-            owner.media.trust();
-        }
         let mut opened = owner.media.open().map_err(|error| bad("its store", &error))?;
         // The operator knows that a voter will not return.
         if self.lost.is_some() || self.tails.is_loss_accepted {
@@ -103,7 +99,8 @@ impl World {
     /// The process is gone, with all that was not synced. With `power` the machine was off, too.
     pub(super) fn crash(&mut self, machine: usize, power: bool) {
         let now = self.schedule.now();
-        let chance = self.fault_rng.u64(..);
+        let chance = self.disk_chance();
+        let good_syncs = (chance >> 63) as u32;
         let owner = &mut self.machines[machine];
         let id = owner.id;
         let Some(mut process) = owner.process.take() else {
@@ -115,22 +112,18 @@ impl World {
             owner.media.power_off_log();
             let _ = process.log.append(&process.log_writing);
         }
-        // Where the commit ends, its last sync covers what the one before it left out: only this one can show it.
-        if self.bug == PlantedBug::SkipsASync {
-            owner.media.skip_state_syncs();
-        }
         match process.state_jobs.pop_front() {
             Some(StateJob::Checkpoint { job, .. }) => {
-                owner.media.power_off_state(self.fault_rng.u32(..2));
+                owner.media.power_off_state(good_syncs);
                 let _ = process.writer.checkpoint(job);
             }
             Some(StateJob::Install { mut job, meta, .. }) => {
-                owner.media.power_off_state(self.fault_rng.u32(..2));
+                owner.media.power_off_state(good_syncs);
                 let _ = process.writer.install(&mut job);
                 self.judges.log.may_be_installed(id, &meta);
             }
             Some(StateJob::Merge) => {
-                owner.media.power_off_state(self.fault_rng.u32(..2));
+                owner.media.power_off_state(good_syncs);
                 while process
                     .writer
                     .merge()

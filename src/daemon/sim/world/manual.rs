@@ -20,6 +20,7 @@ impl World {
     pub fn manual(nodes: usize, service: &str, cuts: &[&str]) -> Self {
         let options = Options {
             nodes,
+            compares: false,
             ..Options::new(1)
         };
         let mut world = Self::bare(&options, nodes, Plan::none(), 1, Trace::kept());

@@ -25,7 +25,6 @@ use crate::network::Network;
 use crate::schedule::Schedule;
 use crate::trace::{BriefResponse, Trace};
 use isx_core::input::{Input, SessionId};
-use isx_core::planted::PlantedBug;
 use isx_core::state::LogSeq;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::{NodeId, ShardId};
@@ -65,7 +64,8 @@ pub use options::{Failure, Options, Report};
 /// A cluster with its clients and everything that goes wrong.
 pub struct World {
     seed: u64,
-    bug: PlantedBug,
+    compares: bool,
+    allows_damage: bool,
     plan: Plan,
     schedule: Schedule<Event>,
     network: Network,
@@ -168,8 +168,6 @@ enum Event {
     ClientWake { client: usize, token: u64 },
     /// The log thread is done.
     LogDone { machine: usize, boot: u64 },
-    /// The log thread lies (a planted bug).
-    LogLie { machine: usize, boot: u64, seq: LogSeq },
     /// The state thread is done.
     StateDone { machine: usize, boot: u64 },
     /// The next part of a snapshot arrives.
@@ -404,11 +402,6 @@ impl World {
             Event::LogDone { machine, boot } => {
                 if self.process_of(machine, boot).is_some() {
                     self.log_done(machine)?;
-                }
-            }
-            Event::LogLie { machine, boot, seq } => {
-                if self.process_of(machine, boot).is_some() {
-                    self.input(machine, Input::Persisted { seq });
                 }
             }
             Event::StateDone { machine, boot } => {

@@ -7,8 +7,6 @@ use crate::disk::Engine;
 use crate::fault::{Fault, Plan};
 use crate::window::{Step, Window};
 use isx_core::marks::Reached;
-use isx_core::planted::PlantedBug;
-use isx_core::slips::Slip;
 use isx_core::time::{Span, Time};
 use isx_protocol::id::{ReplicaId, ShardId};
 
@@ -27,12 +25,12 @@ pub struct Options {
     pub plan: Option<Plan>,
     /// How long things go wrong.
     pub span: Span,
-    /// A bug to be found.
-    pub bug: PlantedBug,
-    /// A slip to be found.
-    pub slip: Option<Slip>,
-    /// The same in the client library.
-    pub client_slip: Option<isx_client_machine::slips::Slip>,
+    /// Two clients follow all changes.
+    pub follows: bool,
+    /// Nodes compare and scrub their replicas every few seconds, which keeps shards awake.
+    pub compares: bool,
+    /// A damaged or diverged replica does not fail the run by itself.
+    pub allows_damage: bool,
     /// Entities have schemas, and clients put combined objects.
     pub families: bool,
     /// What is refused in them is parked, and clients do something about it.
@@ -64,9 +62,9 @@ impl Options {
             engine: None,
             plan: None,
             span: Span::secs(60),
-            bug: PlantedBug::None,
-            slip: None,
-            client_slip: None,
+            follows: true,
+            compares: true,
+            allows_damage: false,
             families: false,
             parks: false,
             indexes: false,

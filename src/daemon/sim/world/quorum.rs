@@ -1,5 +1,5 @@
 //! L7 CORE: when a bare majority of the nodes is well, every shard takes reads and writes within 10 s, although the others stay dead
-//! (after TigerBeetle's liveness mode). It breaks if a shard waits for a node that it does not need (planted `DeafAsleep`).
+//! (after TigerBeetle's liveness mode). It breaks if a shard waits for a node that it does not need (mutant `DeafAsleep`).
 use super::World;
 use super::ending::BACK;
 use crate::check::{Property, Violation};

@@ -7,7 +7,6 @@ use crate::check::{Property, Violation};
 use crate::fault::Fault;
 use crate::machine::StateJob;
 use isx_core::input::Input;
-use isx_core::planted::PlantedBug;
 use isx_core::time::{Span, Time};
 use isx_store::Merged;
 
@@ -21,11 +20,16 @@ impl World {
             return;
         }
         process.log_writing = std::mem::take(&mut process.log_queue);
-        let last = process.log_writing.last().map(|(seq, _)| *seq);
         let at = self.disk_time(machine);
         self.schedule.at(at, Event::LogDone { machine, boot });
-        if let (PlantedBug::AckBeforeSync, Some(seq)) = (self.bug, last) {
-            self.schedule.after(Span(0), Event::LogLie { machine, boot, seq });
+    }
+
+    /// Decides what a crash or damage leaves on a disk. It is fixed in scenarios, whose output must not depend on earlier draws.
+    pub(super) fn disk_chance(&mut self) -> u64 {
+        if self.is_manual {
+            u64::MAX
+        } else {
+            self.fault_rng.u64(..)
         }
     }
 
@@ -79,9 +83,7 @@ impl World {
         if self.dies_with_write(machine, false) {
             return Ok(());
         }
-        if self.bug != PlantedBug::AckBeforeSync {
-            self.input(machine, Input::Persisted { seq });
-        }
+        self.input(machine, Input::Persisted { seq });
         self.write_log(machine);
         Ok(())
     }

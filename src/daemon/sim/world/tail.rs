@@ -69,8 +69,9 @@ impl World {
     /// Returns false if a checkpoint proves that the last record was synced: the node would not start, or would be refused.
     pub(super) fn damage_log(&mut self, victim: usize) -> bool {
         let witnessed = self.tails.witnessed.get(&victim).copied().unwrap_or_default();
+        let chance = self.disk_chance();
         let machine = &self.machines[victim];
-        let is_damaged = machine.media.damage_tail(self.fault_rng.u64(..), witnessed);
+        let is_damaged = machine.media.damage_tail(chance, witnessed);
         if is_damaged {
             self.tails.victim = Some(victim);
             self.judges.log.damaged(machine.id);

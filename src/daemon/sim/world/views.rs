@@ -1,5 +1,5 @@
 //! S22 SHOWN: at the end of a run each view of the product is asked for, and compared with what the checkers have recorded. It breaks if a
-//! view leaves something out (slips `HistoryLosesAVersion`, `AuditForgetsUnreported`) or shows something else (`LedgerHidesWhatWasTaken`).
+//! view leaves something out (mutants `HistoryLosesAVersion`, `AuditForgetsUnreported`) or shows something else (`LedgerHidesWhatWasTaken`).
 //! This file has the views of entities, `cluster_views.rs` the others.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;

@@ -355,9 +355,7 @@ impl View {
             View::Model { table, map, model } => {
                 model.check().map_err(ReadFault::Failed)?;
                 let Some(sealed) = map.get(key) else { return Ok(None) };
-                if !model.is_trusting {
-                    checked(*table, key, sealed)?;
-                }
+                checked(*table, key, sealed)?;
                 Ok(Some(read(&sealed[CHECKSUM_BYTES..])))
             }
         }
@@ -421,9 +419,7 @@ impl View {
                 let Some((key, sealed)) = range.next_back() else {
                     return Ok(None);
                 };
-                if !model.is_trusting {
-                    checked(*table, key, sealed)?;
-                }
+                checked(*table, key, sealed)?;
                 read(key, &sealed[CHECKSUM_BYTES..]).map(Some)
             }
         }
@@ -484,7 +480,6 @@ impl View {
                 model.check().map_err(ReadFault::Failed)?;
                 Rows::Model {
                     table: *table,
-                    is_trusting: model.is_trusting,
                     range: SharedRange::new(map.clone(), start, end),
                 }
             }
@@ -501,7 +496,6 @@ pub(crate) enum Rows {
     },
     Model {
         table: Table,
-        is_trusting: bool,
         range: SharedRange<Bytes>,
     },
 }
@@ -526,14 +520,8 @@ impl Iterator for Rows {
                 ReadFault::Failed,
             )
             .transpose(),
-            Rows::Model {
-                table,
-                is_trusting,
-                range,
-            } => range.next().map(|(key, sealed)| {
-                if !*is_trusting {
-                    checked(*table, &key, &sealed)?;
-                }
+            Rows::Model { table, range } => range.next().map(|(key, sealed)| {
+                checked(*table, &key, &sealed)?;
                 let value = sealed.slice(CHECKSUM_BYTES..);
                 Ok((key, value))
             }),

@@ -19,7 +19,6 @@ use redb::{StorageBackend, TableHandle};
 
 use super::page::{self, HEADER_BYTES, Header, Link, Widths};
 use crate::layout::Table;
-use isx_core::slips::{Slip, slips};
 
 /// What a page must hold.
 #[derive(Debug, Clone, Copy)]
@@ -86,9 +85,7 @@ impl Verifier {
             (Some(Expected::Branch(..)), _) => false,
             (None, header) => offset == 0 || header.is_none() || page::is_sound_leaf(page),
         };
-        (is_right || slips(Slip::PagesAreNotChecked))
-            .then_some(())
-            .ok_or_else(|| damaged(offset))
+        is_right.then_some(()).ok_or_else(|| damaged(offset))
     }
 
     /// Refuses a write that could not be verified later.

@@ -27,7 +27,6 @@ use damage::{Damage, Kind, Targets};
 use history::{Disk, History};
 use image::PAGE;
 use isx_core::memory::Memory;
-use isx_core::slips::{self, Slip};
 use judge::{Outcome, Verdict};
 
 mod damage;
@@ -68,19 +67,6 @@ fn damaged_files_never_give_a_wrong_answer() {
         let is_reached = tally.counts.values().any(|counts| counts[outcome as usize] > 0);
         assert!(is_reached, "no trial ended as {outcome:?}");
     }
-}
-
-#[test]
-fn finds_pages_that_are_not_checked() {
-    slips::make(Some(Slip::PagesAreNotChecked));
-    let mut tally = Tally::default();
-    let is_found = (0..10).any(|seed| {
-        Trials::new(seed, 400, 8 * PAGE as u64).reads(&mut tally);
-        !tally.failures.is_empty()
-    });
-    slips::make(None);
-    tally.print();
-    assert!(is_found);
 }
 
 /// Damages one history again and again.

@@ -9,7 +9,6 @@ use super::levels::Levels;
 use crate::layout::{Cause, LEVELS_KEY, ReadFault, Table};
 use crate::pages::tables::{File, Tables};
 use crate::runs::{LAST, MergedRows, RunWriter, Sizes, block_key};
-use isx_core::slips::{Slip, slips};
 
 /// A base gets Bloom filters while it is smaller than so many times the memory for them.
 const FILTERED_BASE: u64 = 8;
@@ -72,7 +71,7 @@ impl Merge {
             self.reading(levels, MergedRows::step)?;
             let Some(row) = self.rows.row() else { break };
             bytes += row.key.len() + row.value.map_or(0, <[u8]>::len);
-            if row.value.is_some() || !(self.is_base || slips(Slip::MergeDropsRemovals)) {
+            if row.value.is_some() || !self.is_base {
                 self.writer.copy(row);
             }
         }
@@ -83,9 +82,6 @@ impl Merge {
             let next = self.reading(levels, MergedRows::next_key)?;
             self.writer.cut(&next.unwrap_or(LAST));
             self.writer.stretch();
-        }
-        if slips(Slip::RunGoesBeforeItsMerge) {
-            remove(levels.merged().0[0].number, tables)?;
         }
         let merging = levels.merging().expect("a merge is under way");
         for (place, bytes) in self.rows.take_passed(self.writer.start()) {

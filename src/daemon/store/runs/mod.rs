@@ -28,7 +28,6 @@ use super::direct_read::sections::{self, Section, SectionWriter, shared_bytes};
 use super::layout::{CHECKSUM_BYTES, Cause, ReadFault, Table};
 use super::pages::tables::{Checked, Tables, View};
 use isx_core::memory::Memory;
-use isx_core::slips::{Slip, slips};
 
 /// How large the parts of a run are. The simulator's are small, so that it sees many.
 #[derive(Debug, Clone, Copy)]
@@ -217,7 +216,7 @@ impl RunWriter {
         self.last.clear();
         self.last.extend_from_slice(key);
         write(&mut self.block, self.run);
-        if self.has_filter && !(slips(Slip::FilterHidesARow) && hash(key).is_multiple_of(64)) {
+        if self.has_filter {
             self.hashes.push(hash(key));
         }
     }

@@ -19,7 +19,6 @@ use crate::pages::tables::{File, Tables};
 use crate::runs::{RunWriter, Sizes, block_key};
 use crate::snapshot::staging::Staging;
 use crate::{FileKind, Trim, WriteError};
-use isx_core::slips::{Slip, slips};
 use isx_core::state::{LogSeq, StagedCopy};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
@@ -434,7 +433,7 @@ impl StateWriter {
         let body = |tables: &mut Tables<'_>| {
             if run.is_some() || clears.is_some() {
                 let mut new = Run {
-                    clears: clears.filter(|_| !slips(Slip::InstallKeepsOldRows)).unwrap_or_default(),
+                    clears: clears.unwrap_or_default(),
                     cleared_bytes,
                     ..Run::default()
                 };
@@ -459,11 +458,8 @@ impl StateWriter {
             tables.put(Table::About, &GENERATION_KEY, &self.generation.to_le_bytes())?;
             tables.put(Table::About, &CHECKPOINT_KEY, &postcard::to_stdvec(&checkpointed)?)
         };
-        let written = match slips(Slip::LogIsCutBeforeSync) {
-            true => self.file.write_piece(body),
-            // With quick-repair: opening the file after a kill must not depend on its size.
-            false => self.file.write(true, body),
-        };
+        // With quick-repair: opening the file after a kill must not depend on its size.
+        let written = self.file.write(true, body);
         self.levels = levels;
         self.unsynced = 0;
         written.map_err(|source| self.failed(step, source))?;

@@ -10,14 +10,11 @@ pub(crate) struct Switch {
     power_off_at_sync: Option<u32>,
     fail_write: bool,
     fail_sync: bool,
-    skip_syncs: bool,
 }
 
 /// How a sync went.
 pub(crate) enum SyncOutcome {
     Synced,
-    /// It was left out: no caller is told, and what was written is as unsynced as before.
-    Skipped,
     /// What was written since the last sync may or may not be on the disk.
     Failed(io::Error),
 }
@@ -48,11 +45,6 @@ impl Switch {
     /// The next sync fails.
     pub(crate) fn fail_sync(&mut self) {
         self.fail_sync = true;
-    }
-
-    /// A planted bug: no sync is made before the next crash.
-    pub(crate) fn skip_syncs(&mut self) {
-        self.skip_syncs = true;
     }
 
     /// Whether a handle may do anything.
@@ -87,10 +79,6 @@ impl Switch {
             self.broken = true;
             return SyncOutcome::Failed(io::Error::other("simulated sync error"));
         }
-        let done = match self.skip_syncs {
-            true => SyncOutcome::Skipped,
-            false => SyncOutcome::Synced,
-        };
         match self.power_off_at_sync.as_mut().filter(|_| is_counted) {
             Some(0) => {
                 self.broken = true;
@@ -98,9 +86,9 @@ impl Switch {
             }
             Some(left) => {
                 *left -= 1;
-                done
+                SyncOutcome::Synced
             }
-            None => done,
+            None => SyncOutcome::Synced,
         }
     }
 }

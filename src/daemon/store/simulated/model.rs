@@ -34,7 +34,6 @@ struct Content {
     /// Written, not synced: the power went off in between.
     unsynced: Option<State>,
     switch: Switch,
-    is_trusting: bool,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -48,8 +47,6 @@ struct State {
 pub(crate) struct ModelHandle {
     file: Arc<ModelFile>,
     generation: u64,
-    /// A planted bug: values are believed without their checksum.
-    pub(crate) is_trusting: bool,
 }
 
 impl ModelFile {
@@ -59,13 +56,7 @@ impl ModelFile {
         ModelHandle {
             file: self.clone(),
             generation: content.switch.generation(),
-            is_trusting: content.is_trusting,
         }
-    }
-
-    /// A planted bug: see `ModelHandle::is_trusting`.
-    pub(crate) fn trust(&self) {
-        self.lock().is_trusting = true;
     }
 
     /// Unit: bytes.
@@ -193,8 +184,7 @@ impl ModelHandle {
         content.switch.write(self.generation)?;
         content.live.apply(operations);
         match content.switch.sync(self.generation, true) {
-            // Its commits have one sync: one that is left out is a commit that is lost, which is another bug.
-            SyncOutcome::Synced | SyncOutcome::Skipped => {
+            SyncOutcome::Synced => {
                 content.synced = content.live.clone();
                 Ok(())
             }

@@ -156,10 +156,9 @@ impl SimDisk {
         self.switch(file, Switch::fail_sync);
     }
 
-    /// A planted bug: `file` is not synced before the next crash, although redb is told so. Not of a modelled disk.
-    pub fn skip_syncs(&self, file: SimFile) {
-        self.switch(file, Switch::skip_syncs);
-    }
+    /// Does nothing. Released builds export it.
+    #[doc(hidden)]
+    pub fn skip_syncs(&self, _: SimFile) {}
 
     /// Flips one bit, chosen by `chance`, of what `file` holds; says which. In the model it is a bit of a value.
     pub fn flip_bit(&self, file: SimFile, chance: u64) -> Option<String> {
@@ -190,16 +189,9 @@ impl SimDisk {
         }
     }
 
-    /// A planted bug: from the next time they are opened, the files' values are believed without their checksums. Of a
-    /// modelled disk only.
-    pub fn trust(&self) {
-        let files = self.lock();
-        for file in [SimFile::Log, SimFile::State] {
-            if let Some(Medium::Modelled(file)) = files.as_ref().map(|pair| pair.medium(file)) {
-                file.trust();
-            }
-        }
-    }
+    /// Does nothing. Released builds export it.
+    #[doc(hidden)]
+    pub fn trust(&self) {}
 
     /// An independent disk with what is synced on this one: to be put in its place later, as operators do with backups,
     /// or run beside it, as they do with cloned machines.
@@ -502,7 +494,6 @@ impl StorageBackend for Backend {
                 bytes.synced_length = bytes.length;
                 Ok(())
             }
-            SyncOutcome::Skipped => Ok(()),
             SyncOutcome::Failed(error) => Err(error),
         }
     }

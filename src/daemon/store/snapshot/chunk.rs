@@ -63,7 +63,6 @@ pub struct Outgoing<R: Iterator, M: Iterator> {
     chunks: u64,
     count: u64,
     is_over: bool,
-    trusts_bounds: bool,
 }
 
 impl<R, M> Outgoing<R, M>
@@ -84,14 +83,12 @@ where
             chunks: 0,
             count: 0,
             is_over: false,
-            trusts_bounds: false,
         }
     }
 
-    /// A planted bug: a chunk with the right bounds is taken to have the right rows.
+    /// Does nothing. Released builds export it.
     #[doc(hidden)]
-    pub fn trusting_bounds(mut self, trusts: bool) -> Self {
-        self.trusts_bounds = trusts;
+    pub fn trusting_bounds(self, _: bool) -> Self {
         self
     }
 
@@ -142,11 +139,7 @@ where
         self.count += rows.len() as u64;
         let hash = hash_of(&from, &to, &rows);
         let mark = mark.filter(|mark| mark.to == to);
-        if mark
-            .as_ref()
-            .is_some_and(|mark| mark.hash == hash || self.trusts_bounds)
-        {
-            let hash = mark.map_or(hash, |mark| mark.hash);
+        if mark.as_ref().is_some_and(|mark| mark.hash == hash) {
             let rows = Vec::new();
             return Ok(OutgoingPart {
                 part: SnapshotPart::Kept(ChunkMark { from, to, hash, rows }),

@@ -24,7 +24,6 @@ use raft::eraftpb::HardState;
 use super::segments::{Floors, Record, Segments};
 use crate::layout::{Files, StoredReplica};
 use crate::{Durable, FileKind, OpenError, Trim, WriteError};
-use isx_core::slips::{Slip, slips};
 use isx_core::state::{LogBatch, LogSeq, ShardWrite};
 use isx_protocol::id::ShardId;
 
@@ -318,9 +317,7 @@ struct Part {
 
 impl Part {
     fn counts(&self, durable: Durable) -> bool {
-        let entries = self
-            .entries
-            .is_some_and(|(_, last)| last > durable.applied + 20 * u64::from(slips(Slip::LogIsCutTooFar)));
+        let entries = self.entries.is_some_and(|(_, last)| last > durable.applied);
         let hard_state = self.hard_state && self.seq > durable.covered;
         self.seq > durable.log_from && (entries || hard_state)
     }

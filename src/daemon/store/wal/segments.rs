@@ -20,7 +20,6 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::Cause;
-use isx_core::slips::{Slip, slips};
 use isx_core::state::{LogSeq, StoreIdentity};
 use isx_protocol::id::{ClusterId, NodeId, ShardId};
 
@@ -513,7 +512,7 @@ struct Head {
 impl Head {
     fn of(block: &[u8], segment: u64) -> Option<Self> {
         let number = |at: usize| u32::from_le_bytes(block[at..at + 4].try_into().expect("four bytes"));
-        (segment != 0 && (segment_in(block) == segment || slips(Slip::RecordsAreNotBound))).then(|| Self {
+        (segment != 0 && segment_in(block) == segment).then(|| Self {
             checksum: number(0),
             length: number(4) as usize,
         })
@@ -526,11 +525,6 @@ fn segment_in(block: &[u8]) -> u64 {
 
 /// Checksum of a record where it lies.
 fn checksum(salt: u64, position: u64, segment: u64, content: &[u8]) -> u32 {
-    let (position, segment) = if slips(Slip::RecordsAreNotBound) {
-        (0, 0)
-    } else {
-        (position, segment)
-    };
     let mut place = [0; 32];
     for (field, number) in place
         .chunks_exact_mut(8)
