@@ -33,11 +33,6 @@
 //! copies                        one line for each copy of the shard
 //! quiet COMMAND                 do it without telling
 //! ```
-#![allow(
-    clippy::disallowed_methods,
-    clippy::disallowed_types,
-    reason = "a test stands in the real world, around the simulated one"
-)]
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -430,7 +425,8 @@ fn scenarios_go_as_they_are_told() {
         .collect();
     files.sort();
     assert!(!files.is_empty(), "no scenarios in {}", folder.display());
-    let update = std::env::var("ISX_UPDATE").is_ok_and(|value| value == "1");
+    let update = std::env::var("ISX_UPDATE").is_ok_and(|value| value == "1")
+        || std::env::var("ISX_GOLDEN").is_ok_and(|value| value == "write");
     let mut failures = Vec::new();
     for path in files {
         let name = path.file_name().expect("a file").to_string_lossy().into_owned();
@@ -456,7 +452,7 @@ fn scenarios_go_as_they_are_told() {
     }
     assert!(
         failures.is_empty(),
-        "{}\nreview and accept with: ISX_UPDATE=1 cargo test --test scenario",
+        "{}\nreview and accept with: ISX_UPDATE=1 cargo test --test sim scenarios",
         failures.join("\n")
     );
 }

@@ -1,0 +1,279 @@
+//! The kinds of runs. All properties must hold in each kind, for every seed.
+use crate::runner::{options, variable};
+use crate::windows;
+use isx_core::node::Hibernation;
+use isx_core::time::Span;
+use isx_sim::fault::{Fault, Plan, Sickness};
+use isx_sim::{Engine, Options};
+
+/// Shards sleep after three idle ticks.
+pub const EAGER: Hibernation = Hibernation {
+    after_ticks: Some(3),
+    wakes_per_tick: 3,
+};
+
+macro_rules! kinds {
+    ($($(#[$doc:meta])+ $name:ident: $seeds:expr, $secs:expr;)+) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Kind { $($(#[$doc])+ $name,)+ }
+
+        impl Kind {
+            pub const ALL: &[Kind] = &[$(Kind::$name,)+];
+
+            /// How many seeds the slow tier runs.
+            pub fn seeds(self) -> u64 {
+                match self { $(Kind::$name => $seeds,)+ }
+            }
+
+            /// The run of a seed, at its full length.
+            pub fn of(self, seed: u64) -> Options {
+                let secs = match self { $(Kind::$name => $secs,)+ };
+                self.run(options(seed, variable("ISX_SIM_SECS", secs)))
+            }
+        }
+    };
+}
+
+// Name: seeds in the slow tier, virtual seconds of faults.
+kinds! {
+    /// All faults, as they are drawn.
+    Faults: 16, 60;
+    /// Each kind of fault by itself.
+    OneFault: Fault::ALL.len() as u64, 8;
+    /// Writes that are sent several times.
+    Hedging: 16, 60;
+    /// Faults with weights, and tiny or huge bounds.
+    Swarm: 24, 20;
+    /// Many shards sleep eagerly, and connections break.
+    Sleepers: 6, 20;
+    /// Combined objects, actions, aggregates and deletes.
+    Families: 12, 30;
+    /// Families whose refused messages are parked.
+    Parking: 10, 30;
+    /// Families with indexes.
+    Indexes: 8, 30;
+    /// Processes die in one moment of one step.
+    Windows: 16, 15;
+    /// Months pass, and old messages arrive.
+    Years: 12, 30;
+    /// Quick restarts while two nodes are cut off from each other.
+    Blinks: 6, 20;
+    /// Many checkpoints and merges, and the power goes off in them.
+    Store: 6, 20;
+    /// Writes arrive seconds or months late, and twice.
+    Stragglers: 12, 20;
+    /// A service is created and dropped over and over.
+    Visits: 20, 30;
+    /// A machine is lost for good.
+    Loss: 24, 20;
+    /// Leaders of the directory are left behind while operators order and ask, and requests are forged.
+    Laggards: 6, 20;
+    /// The conductor dies behind a seal.
+    Forsaken: 20, 40;
+    /// Rows of one disk go bad all the time.
+    Rot: 6, 40;
+    /// The keys of both services are hashed.
+    Hashed: 12, 20;
+    /// The last log record is damaged or torn while other nodes lag or crash.
+    Tails: 12, 20;
+    /// Nodes and clients are 100 to 150 ms apart, and one frame in twenty is lost or delayed.
+    Far: 4, 45;
+    /// One disk takes 0.7 to 5 s per sync.
+    SlowDisk: 6, 25;
+    /// All disks take 1 or 3 s per sync.
+    SlowDisks: 3, 45;
+    /// One or two disks are nearly full, and later have free space again.
+    FullDisks: 4, 30;
+}
+
+impl Kind {
+    /// The usual run of a seed, made one of this kind.
+    pub fn run(self, usual: Options) -> Options {
+        let seed = usual.seed;
+        match self {
+            Kind::Visits => Options { visits: true, ..usual },
+            Kind::Loss => Options {
+                nodes: 4 + (seed % 2) as usize,
+                plan: Some(with_a_loss(seed)),
+                ..usual
+            },
+            Kind::Sleepers => {
+                let mut plan = Plan {
+                    hibernation: EAGER,
+                    ends_with_quorum: true,
+                    ..Plan::only(&[Fault::Pair, Fault::OneWay, Fault::Flap, Fault::Crash])
+                };
+                plan.weather.loss = 100;
+                Options {
+                    nodes: 3,
+                    shards: 5,
+                    plan: Some(plan),
+                    ..usual
+                }
+            }
+            Kind::Laggards => Options {
+                nodes: 4,
+                orders: true,
+                hurries: true,
+                plan: Some(Plan {
+                    slow_disks: true,
+                    gap_max: Span::secs(3),
+                    ..Plan::only(&[Fault::Laggard, Fault::StalledDisk, Fault::Restart, Fault::Forgery])
+                }),
+                ..usual
+            },
+            Kind::Forsaken => Options {
+                hurries: seed % 2 == 1,
+                plan: Some(Plan {
+                    conducts: true,
+                    forsaken: 500,
+                    ..Plan::drawn(seed)
+                }),
+                ..usual
+            },
+            Kind::Rot => Options {
+                engine: Some(Engine::Model),
+                plan: Some(Plan {
+                    aimed: 300,
+                    checkpoint_every: Span::secs([5, 1][seed as usize % 2]),
+                    ..Plan::only(&[Fault::Rot, Fault::Rot, Fault::Rot, Fault::Crash, Fault::Isolate])
+                }),
+                ..usual
+            },
+            Kind::Far => {
+                let [loss, held_up] = [[50, 0], [0, 50]][seed as usize / 2 % 2];
+                let way = Span::millis([150, 100, 150][seed as usize % 3]);
+                // Even seeds have operators, and a node that replicas can move to.
+                sick(4 - seed % 2, Sickness::Far { way, loss, held_up }, usual)
+            }
+            Kind::SlowDisk => sick(
+                3 + 2 * (seed % 2),
+                slow_disk([1_000, 5_000, 2_000, 700][seed as usize % 4], false),
+                usual,
+            ),
+            Kind::SlowDisks => sick(3, slow_disk([1_000, 3_000][seed as usize % 2], true), usual),
+            Kind::FullDisks => {
+                let machines = 1 + seed as usize / 3 % 2;
+                sick(3 + seed % 3, Sickness::NearlyFull { machines }, usual)
+            }
+            Kind::OneFault => Options {
+                nodes: 4,
+                plan: Some(Plan::only(&[Fault::ALL[seed as usize % Fault::ALL.len()]])),
+                ..usual
+            },
+            Kind::Tails => Options {
+                nodes: [3, 3, 4, 5][seed as usize % 4],
+                hurries: seed.is_multiple_of(3),
+                plan: Some(Plan {
+                    gap_max: Span::secs(3),
+                    length_max: Span::millis(1_500),
+                    kinds: [
+                        [Fault::DamagedTail; 4],
+                        [Fault::PowerCut, Fault::Crash, Fault::Isolate, Fault::SlowDisk],
+                    ]
+                    .concat(),
+                    ..Plan::drawn(seed)
+                }),
+                ..usual
+            },
+            Kind::Faults => usual,
+            Kind::Hashed => Options {
+                hashed: true,
+                hurries: true,
+                families: seed % 2 == 1,
+                parks: seed % 2 == 1,
+                indexes: seed % 2 == 1,
+                ..usual
+            },
+            Kind::Hedging => Options { hedges: true, ..usual },
+            Kind::Families | Kind::Parking | Kind::Indexes => Options {
+                families: true,
+                parks: self == Kind::Parking || self == Kind::Indexes && seed % 2 == 1,
+                indexes: self == Kind::Indexes,
+                ..usual
+            },
+            Kind::Windows => windows::dying_in(windows::of_two_steps(seed), usual),
+            Kind::Swarm => {
+                let mut rng = fastrand::Rng::with_seed(seed.rotate_left(32));
+                Options {
+                    nodes: rng.usize(1..=7),
+                    shards: [1, 1, 2, 2, 3, 3, 8, 30][rng.usize(..8)],
+                    orders: rng.u32(..4) == 0,
+                    families: rng.u32(..4) == 0,
+                    hurries: rng.bool(),
+                    plan: Some(Plan::swarm(seed)),
+                    ..usual
+                }
+            }
+            Kind::Blinks => Options {
+                nodes: 3,
+                plan: Some(Plan::only(&[Fault::Blink])),
+                ..usual
+            },
+            Kind::Stragglers => straggling(usual),
+            Kind::Store => Options {
+                engine: seed.is_multiple_of(3).then_some(Engine::Redb),
+                nodes: 3,
+                plan: Some(Plan {
+                    checkpoint_every: Span::millis(300),
+                    slow_disks: true,
+                    log_tail: 60,
+                    length_max: Span::secs(1),
+                    ..Plan::only(&[Fault::Crash, Fault::ReorderedWrites, Fault::Isolate])
+                }),
+                ..usual
+            },
+            Kind::Years => Options {
+                plan: Some(Plan {
+                    late_copies: [1, 300][seed as usize % 2],
+                    close_sessions_after: Span::millis([200, 2_000][seed as usize / 2 % 2]),
+                    ..Plan::only(&[Fault::Leap, Fault::Leap, Fault::Crash, Fault::Isolate])
+                }),
+                families: seed.is_multiple_of(3),
+                ..usual
+            },
+        }
+    }
+}
+
+pub fn slow_disk(sync_ms: u64, everywhere: bool) -> Sickness {
+    let sync = Span::millis(sync_ms);
+    Sickness::SlowDisk { sync, everywhere }
+}
+
+fn sick(nodes: u64, sickness: Sickness, usual: Options) -> Options {
+    Options {
+        nodes: nodes as usize,
+        engine: Some(Engine::Model),
+        // The cluster has some seconds to adapt before it is judged.
+        span: usual.span.max(Span::secs(25)),
+        plan: Some(Plan::sick(sickness)),
+        ..usual
+    }
+}
+
+/// Writes are held up for seconds, and answered ones come again; with every third seed after months. Clients restart meanwhile.
+fn straggling(usual: Options) -> Options {
+    let mut plan = Plan {
+        late_requests: 700,
+        gap_max: Span::secs(4),
+        log_tail: 60,
+        ..Plan::only(&[Fault::Crash, Fault::Isolate, Fault::ClientCut])
+    };
+    plan.kinds.extend(usual.seed.is_multiple_of(3).then_some(Fault::Leap));
+    Options {
+        plan: Some(plan),
+        ..usual
+    }
+}
+
+/// The faults of a seed, and one machine that is lost for good.
+fn with_a_loss(seed: u64) -> Plan {
+    let mut plan = Plan::drawn(seed);
+    plan.kinds.retain(|&kind| kind != Fault::Rot);
+    // Now and then it would have to be a machine that others can't do without: so it is tried more often than once.
+    let more = plan.kinds.len() / 3 + 1;
+    plan.kinds.extend(std::iter::repeat_n(Fault::Wipe, more));
+    plan.conducts = true;
+    plan
+}

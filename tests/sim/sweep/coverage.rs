@@ -1,0 +1,77 @@
+//! Checks that each kind of run reaches the situations that it exists for.
+use crate::kinds::Kind;
+use crate::runner::{assert_all_pass, seeds};
+use isx_core::marks::Mark;
+use isx_sim::Report;
+use isx_sim::fault::Fault;
+
+/// What is counted, its sum over the runs, and the number that the sum must exceed.
+fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
+    let runs = reports.len() as u64;
+    let sum = |count: fn(&Report) -> u64| reports.iter().map(count).sum::<u64>();
+    let merges = sum(|run| run.operations[2] as u64);
+    match kind {
+        Kind::OneFault => vec![("runs with a fault", sum(|run| run.faults.min(1)), runs - 1)],
+        Kind::Hedging => vec![
+            ("writes done", sum(|run| run.hedged[0]), 0),
+            ("writes not done", sum(|run| run.hedged[1]), 0),
+            ("unknown outcomes", sum(|run| run.hedged[2]), 0),
+        ],
+        Kind::Hashed => vec![("merges", merges, 0)],
+        Kind::Stragglers => {
+            let complete = sum(|run| {
+                let [moves, _, merges, ..] = run.operations;
+                u64::from(run.marks.contains_key(&Mark::LateCopy) && moves > 0 && merges > 0 && run.snapshots > 0)
+            });
+            vec![("runs with late requests, moves, merges and snapshots", complete, 0)]
+        }
+        Kind::Tails => {
+            let damaged = sum(|run| run.struck.contains_key(&Fault::DamagedTail).into());
+            vec![("runs with a damaged record", damaged, 0)]
+        }
+        Kind::Years => vec![
+            ("years", sum(|run| run.leapt.as_millis() / (365 * 86_400_000)), runs),
+            ("messages", sum(|run| run.messages), 20 * runs),
+            ("ended reservations", sum(|run| run.tentative.iter().sum()), runs),
+        ],
+        Kind::Visits => vec![("dropped services", sum(|run| run.dropped), runs)],
+        Kind::Rot => vec![("quarantined replicas", sum(|run| run.quarantined as u64), 0)],
+        Kind::Loss => vec![
+            ("lost machines", sum(|run| run.lost.into()), runs / 2),
+            ("rejected empty disks", sum(|run| run.turned_away), 0),
+        ],
+        Kind::Families => vec![("combined objects", sum(|run| run.combined), 20 * runs)],
+        Kind::Parking => vec![
+            ("parked messages", sum(|run| run.parked[0]), 5 * runs),
+            ("resent messages", sum(|run| run.parked[1]), runs),
+        ],
+        Kind::Indexes => vec![("index entries", sum(|run| run.entries), 4 * runs)],
+        Kind::Forsaken => vec![
+            ("merges", merges, 0),
+            ("unseals", sum(|run| run.operations[3] as u64), merges / 4),
+        ],
+        // Only even seeds have operators.
+        Kind::Far => vec![
+            ("moves", sum(|run| run.operations[0] as u64 * (1 - run.seed % 2)), 0),
+            ("merges", sum(|run| run.operations[2] as u64 * (1 - run.seed % 2)), 0),
+        ],
+        _ => Vec::new(),
+    }
+}
+
+#[test]
+#[ignore = "sweep"]
+fn each_kind_reaches_its_subject() {
+    let mut rare = Vec::new();
+    for &kind in Kind::ALL {
+        let reports = assert_all_pass(seeds(3 * kind.seeds()).map(|seed| (kind, kind.of(seed))));
+        for (what, count, bound) in counts(kind, &reports) {
+            println!(
+                "{kind:?}: {count} {what} in {} runs (must exceed {bound})",
+                reports.len()
+            );
+            rare.extend((count <= bound).then_some((kind, what)));
+        }
+    }
+    assert!(rare.is_empty(), "too rare: {rare:?}");
+}
