@@ -1,0 +1,51 @@
+//! Calls cargo and other programs.
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::Result;
+
+/// Selects the optimized simulator.
+pub const SIM: &str = "--profile sweep -p isx-sim --test sim";
+/// Makes the simulator print one line per run: `outcome KIND SEED: RESULT`.
+pub const OUTCOMES: [&str; 3] = ["--ignored", "--nocapture", "sweep::outcomes"];
+
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("xtask is in crates/")
+}
+
+/// A command that runs in the repository.
+pub fn command(program: &str, arguments: &str) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments.split_whitespace()).current_dir(repository());
+    command
+}
+
+pub fn cargo(arguments: &str) -> Command {
+    command(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), arguments)
+}
+
+/// Returns the standard output of a command that must succeed.
+pub fn output(command: &mut Command) -> Result<String> {
+    match command.stderr(Stdio::inherit()).output() {
+        Ok(output) if output.status.success() => Ok(String::from_utf8(output.stdout)?),
+        Ok(output) => Err(format!("{command:?} failed: {}", output.status).into()),
+        Err(error) => Err(format!("cannot start {:?}: {error}", command.get_program()).into()),
+    }
+}
+
+pub fn execute(command: &mut Command) -> Result {
+    output(command.stdout(Stdio::inherit())).map(drop)
+}
+
+/// Builds test programs and returns their paths. Each tree has its own target folder, because cargo would confuse their crates.
+pub fn build_tests(tree: &Path, selection: &str) -> Result<Vec<PathBuf>> {
+    let mut build = cargo(&format!(
+        "test --no-run --message-format json-render-diagnostics {selection}"
+    ));
+    let messages = output(build.current_dir(tree).env("CARGO_TARGET_DIR", tree.join("target")))?;
+    let path = |line: &str| Some(line.split_once(r#""executable":""#)?.1.split_once('"')?.0.into());
+    Ok(messages.lines().filter_map(path).collect())
+}

@@ -1,0 +1,86 @@
+//! Runs the tests that are marked `#[ignore = "sweep"]`, and the other long searches.
+use std::process::Command;
+
+use crate::cargo::{SIM, cargo, command, execute, output, repository};
+use crate::{Result, mutants};
+
+/// A name, and a search that takes the minutes of `--hours`.
+type Area = (&'static str, fn(Option<u64>) -> Result);
+
+const AREAS: [Area; 6] = [
+    ("sim", sim),
+    ("windows", |_| execute(&mut ignored(SIM, "sweep::windows"))),
+    ("mutants", |_| mutants::run(None)),
+    ("cluster", |_| execute(&mut of_isx("cluster"))),
+    ("fuzz", fuzz),
+    ("http", http),
+];
+
+const HTTP_SCRIPTS: &str = "tests/cluster/http/outside";
+
+pub fn run(only: Option<&str>, hours: Option<&str>) -> Result {
+    let minutes = hours.map(minutes).transpose()?;
+    let names = AREAS.map(|(name, _)| name);
+    if let Some(area) = only.filter(|area| !names.contains(area)) {
+        return Err(format!("`{area}` is not an area; choose from {}", names.join(", ")).into());
+    }
+    let mut failures = Vec::new();
+    for (name, search) in AREAS.iter().filter(|(name, _)| only.is_none_or(|area| area == *name)) {
+        println!("== {name}");
+        failures.extend(search(minutes).err().map(|error| format!("{name}: {error}")));
+    }
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(failures.join("\n").into()),
+    }
+}
+
+fn minutes(hours: &str) -> Result<u64> {
+    match hours.parse::<f64>() {
+        Ok(hours) if hours > 0.0 && hours <= 1_000.0 => Ok((hours * 60.0).ceil() as u64),
+        _ => Err(format!("--hours takes a positive number up to 1000, not `{hours}`").into()),
+    }
+}
+
+/// One test runs at a time: each uses all cores, or measures latency.
+fn ignored(selection: &str, filter: &str) -> Command {
+    cargo(&format!(
+        "test {selection} -- --ignored --nocapture --test-threads 1 {filter}"
+    ))
+}
+
+fn of_isx(program: &str) -> Command {
+    ignored(&format!("--profile sweep -p isx --test {program}"), "sweep::")
+}
+
+fn sim(minutes: Option<u64>) -> Result {
+    let mut store = cargo("test --profile sweep -p isx-store --lib -- --include-ignored");
+    let sizes = [("ISX_FLIPS", "50000"), ("ISX_POWER_CUTS", "2000")];
+    let store = execute(store.envs(sizes.into_iter().filter(|(name, _)| std::env::var_os(name).is_none())));
+    let mut runs = ignored(SIM, "sweep::coverage sweep::search");
+    execute(runs.env("ISX_SWEEP_MINUTES", minutes.unwrap_or(0).to_string())).and(store)
+}
+
+fn fuzz(minutes: Option<u64>) -> Result {
+    execute(of_isx("offline").envs(minutes.map(|minutes| ("ISX_FUZZ_SECS", (60 * minutes).to_string()))))
+}
+
+fn http(minutes: Option<u64>) -> Result {
+    let path = format!(
+        "{}/target/clients/bin:{}",
+        repository().display(),
+        std::env::var("PATH")?
+    );
+    let variables = [
+        ("PATH", path.as_str()),
+        ("PYTHONDONTWRITEBYTECODE", "1"),
+        ("ISX_BIN", "target/sweep"),
+    ];
+    for tool in ["python3", "schemathesis", "playwright", "chromium"] {
+        output(command(tool, "--version").envs(variables))
+            .map_err(|error| format!("{error}; docs/internals/testing.md says how to install {tool}"))?;
+    }
+    execute(&mut cargo("build --profile sweep -p isx --bins --target-dir target"))?;
+    let script = |line: &str| execute(command("python3", &format!("{HTTP_SCRIPTS}/{line}")).envs(variables));
+    script(&format!("api.py {}", 60 * minutes.unwrap_or(1))).and(script("console.py"))
+}
