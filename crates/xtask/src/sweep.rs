@@ -1,5 +1,6 @@
 //! Runs the tests that are marked `#[ignore = "sweep"]`, and the other long searches.
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use crate::cargo::{SIM, cargo, command, execute, output, repository};
 use crate::{Result, mutants};
@@ -55,14 +56,22 @@ fn of_isx(program: &str) -> Command {
 
 fn sim(minutes: Option<u64>) -> Result {
     let mut store = cargo("test --profile sweep -p isx-store --lib -- --include-ignored");
-    let sizes = [("ISX_FLIPS", "50000"), ("ISX_POWER_CUTS", "2000")];
+    let sizes = [("ISX_FLIPS", "50000"), ("ISX_POWER_CUTS", "5000")];
     let store = execute(store.envs(sizes.into_iter().filter(|(name, _)| std::env::var_os(name).is_none())));
     let mut runs = ignored(SIM, "sweep::coverage sweep::search");
     execute(runs.env("ISX_SWEEP_MINUTES", minutes.unwrap_or(0).to_string())).and(store)
 }
 
 fn fuzz(minutes: Option<u64>) -> Result {
-    execute(of_isx("offline").envs(minutes.map(|minutes| ("ISX_FUZZ_SECS", (60 * minutes).to_string()))))
+    let end = Instant::now() + Duration::from_secs(60 * minutes.unwrap_or(0));
+    let mut seed: u64 = std::env::var("ISX_FUZZ_SEED").map_or(Ok(1), |seed| seed.parse())?;
+    loop {
+        execute(of_isx("offline").env("ISX_FUZZ_SEED", seed.to_string()))?;
+        if Instant::now() >= end {
+            return Ok(());
+        }
+        seed += 1;
+    }
 }
 
 fn http(minutes: Option<u64>) -> Result {
