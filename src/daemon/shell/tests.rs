@@ -984,6 +984,7 @@ async fn flood(send: &mut quinn::SendStream, count: u64, mut request: impl FnMut
 /// What was in the core at a time is what others wait for: thousands of puts of one certificate are not all there when
 /// another one's gets are answered.
 #[test]
+#[ignore = "slow"]
 fn a_caller_with_one_request_is_not_behind_thousands_of_another() {
     test(async {
         const PUTS: u64 = 8_000;

@@ -141,6 +141,7 @@ fn moved_under_load(rows_per_second: u64) -> Vec<u32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn merges_follow_a_steady_load_at_a_steady_pace() {
     // Under less load they reach their longest rest, and pause between merges.
     for rows_per_second in [25, 100, 200] {

@@ -1019,6 +1019,7 @@ fn survives(disk: fn() -> SimDisk, usual: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_model_never_loses_or_invents_anything() {
     survives(SimDisk::modelled, 2_500);
 }

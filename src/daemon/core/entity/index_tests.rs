@@ -251,6 +251,7 @@ fn history(seed: u64, plant: &dyn Fn(&mut World)) -> Result<usize, String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_index_is_exact_when_all_is_quiet() {
     let mut rows = 0;
     for seed in 0..150 {

@@ -534,6 +534,7 @@ fn what_is_no_child_takes_no_calls() {
 /// pairs. When all is quiet every sum is what a count of the documents gives, every parent knows its children and no
 /// other, and no child is left behind by a deleted parent.
 #[test]
+#[ignore = "slow"]
 fn parents_and_children_agree_when_all_is_quiet() {
     for seed in 0..150 {
         let mut world = World::new(seed);

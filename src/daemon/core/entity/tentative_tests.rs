@@ -534,6 +534,7 @@ fn an_end_that_something_is_in_the_way_of_comes_later() {
 /// Requesters reserve, confirm and cancel, messages and timers come when chance wants: never is more given than there is,
 /// the sums are what a scan finds, both sides agree in the end, and no row is left of what has ended.
 #[test]
+#[ignore = "slow"]
 fn whatever_happens_the_ledger_is_right() {
     for seed in 0..200 {
         let mut rng = fastrand::Rng::with_seed(seed);

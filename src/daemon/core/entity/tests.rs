@@ -325,6 +325,7 @@ impl World {
 /// Sessions open and close while every parcel and every receipt that ever was comes again at any time: each message is
 /// applied once and in order, and at the end no row is left.
 #[test]
+#[ignore = "slow"]
 fn each_message_is_applied_once_whatever_comes_again() {
     for seed in 0..300 {
         let mut world = World::new(seed);

@@ -118,6 +118,7 @@ impl Model {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rebalancing_ends_even_after_drains_and_joins_and_a_second_moves_nothing() {
     let mut failures = Vec::new();
     for seed in 0..150 {

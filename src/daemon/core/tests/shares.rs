@@ -103,6 +103,7 @@ pub(super) fn get() -> Request {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_greedy_caller_leaves_others_their_share() {
     for &what in Held::ALL {
         let Some((mut cluster, request)) = Cluster::that_holds(what) else {

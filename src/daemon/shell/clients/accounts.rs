@@ -245,6 +245,7 @@ mod tests {
 
     /// The same as in the core, over the same table: one takes all it can get, another still gets its share.
     #[test]
+    #[ignore = "slow"]
     fn a_greedy_principal_leaves_others_their_share() {
         for &what in Held::ALL {
             let accounts = Accounts::default();

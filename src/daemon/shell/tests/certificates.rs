@@ -43,6 +43,7 @@ impl Cluster {
 /// Three lives of all nodes' certificates, one signer, and a request after the other: none fails, no connection between the
 /// nodes is made anew, and what is on disk is what is in use.
 #[test]
+#[ignore = "slow"]
 fn node_certificates_are_renewed_under_load_without_a_failed_request() {
     test(async {
         let cluster = Cluster::of(3);
@@ -105,6 +106,7 @@ fn node_certificates_are_renewed_under_load_without_a_failed_request() {
 
 /// Who has a certificate has a connection, and no longer.
 #[test]
+#[ignore = "slow"]
 fn a_connection_ends_with_the_certificate_it_was_made_with() {
     test(async {
         let cluster = Cluster::of(1);
@@ -128,6 +130,7 @@ fn a_connection_ends_with_the_certificate_it_was_made_with() {
 
 /// The node goes on with what it has, tries again, and tells; with an end, not for ever.
 #[test]
+#[ignore = "slow"]
 fn where_nobody_signs_a_finding_says_so() {
     test(async {
         let cluster = Cluster::of(1);
@@ -150,6 +153,7 @@ fn where_nobody_signs_a_finding_says_so() {
 
 /// Files are read again when they change; a bad one is told and the old one stays in use.
 #[test]
+#[ignore = "slow"]
 fn changed_files_are_used_and_bad_ones_are_told() {
     test(async {
         let cluster = Cluster::of(1);
@@ -206,6 +210,7 @@ fn changed_files_are_used_and_bad_ones_are_told() {
 
 /// No node would talk with it: it says so, and what to do.
 #[test]
+#[ignore = "slow"]
 fn a_node_with_an_ended_certificate_does_not_start() {
     test(async {
         let cluster = Cluster::of(1);

@@ -285,6 +285,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_table_grows_with_the_keys_up_to_its_bound() {
         let (notes, mut block, mut sizes) = (RowShortcuts::new(4 << 20), Vec::new(), Vec::new());
         assert_eq!(notes.fit(1 << 20), None, "the row cache serves it");

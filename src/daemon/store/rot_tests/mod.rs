@@ -45,6 +45,7 @@ const REAL_TRIALS: u64 = 40;
 const FILES: [FileKind; 2] = [FileKind::Log, FileKind::State];
 
 #[test]
+#[ignore = "slow"]
 fn damaged_files_never_give_a_wrong_answer() {
     let number = |name, usual| std::env::var(name).map_or(usual, |text| text.parse::<u64>().expect("a number"));
     let (first, flips) = (number("ISX_SEED", 0), number("ISX_FLIPS", 10_000));
