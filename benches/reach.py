@@ -15,7 +15,7 @@ import threading
 import time
 
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/http/outside"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/cluster/http/outside"))
 import cluster
 
 what, pairs, seconds = sys.argv[1:] + ["9", "3"][len(sys.argv) - 2:]

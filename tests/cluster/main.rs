@@ -1,0 +1,15 @@
+//! Tests that run `isxd` and `isxctl` as processes on loopback. `docs/internals/testing.md` describes the tiers.
+#[path = "../support/mod.rs"]
+mod support;
+
+mod activities;
+mod cli;
+mod configs;
+mod docs;
+mod exits;
+mod http;
+mod inspect;
+mod places;
+mod process;
+mod sight;
+mod sweep;
