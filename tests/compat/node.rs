@@ -1,6 +1,5 @@
 //! A one-node cluster of real processes in a temporary folder.
 use std::fs::{self, File};
-use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
@@ -15,18 +14,17 @@ use super::release::{Release, output, read, repository};
 pub struct Node {
     pub home: TempDir,
     programs: PathBuf,
-    address: String,
+    port: crate::ports::Port,
     process: Option<Child>,
 }
 
 impl Node {
     /// `programs` is the folder of `isxd` and `isxctl`.
     pub fn new(programs: &Path) -> Self {
-        let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
         Self {
             home: tempfile::tempdir().expect("a folder"),
             programs: programs.to_owned(),
-            address: socket.local_addr().expect("bound").to_string(),
+            port: crate::ports::Port::reserve(),
             process: None,
         }
     }
@@ -76,7 +74,7 @@ impl Node {
             .env("HOME", self.home.path())
             .env("REPO", repository(""))
             .env("ISX_CONFIG", self.path("contexts.toml"))
-            .env("ISX_ENDPOINT", &self.address)
+            .env("ISX_ENDPOINT", self.port.address.to_string())
             .env("ISX_OUTPUT", "json");
         command
     }

@@ -5,6 +5,8 @@ mod commands;
 mod compat;
 mod fuzz;
 mod notices;
+#[path = "../support/ports.rs"]
+mod ports;
 mod reference;
 
 /// Compares a generated file of the repository with its expected text, or rewrites it on request.

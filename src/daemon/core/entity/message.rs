@@ -1,4 +1,4 @@
-//! What entities keep of the messages between them. The protocol is in docs/messages.md.
+//! What entities keep of the messages between them. The protocol is in docs/internals/message-protocol.md.
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 //!
 //! What is to be sent is in the rows. [`Messages`] is only a list of it, made anew by each leader and kept up by what it applies.
 //! Losing it, or any message it leads to, loses nothing. One parcel of a pair is under way at a time, so that a pair's
-//! messages stay in order by themselves; many pairs share a batch. The protocol is in docs/messages.md.
+//! messages stay in order by themselves; many pairs share a batch. The protocol is in docs/internals/message-protocol.md.
 //!
 //! * [`sender`]: one shard's list. [`pair`]: how a sender stands with a receiver. [`read`]: the list from the rows.
 //! * [`batch`]: parcels under way. [`deliver`]: what they do at their receivers.
