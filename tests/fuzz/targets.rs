@@ -1,5 +1,5 @@
 //! What is fuzzed: everything that turns bytes from outside into a value, and the application of a write. Used by
-//! `tests/fuzz.rs`, which needs a stable toolchain only, and by the libFuzzer targets in `fuzz/`.
+//! `tests/offline/fuzz.rs`, which needs a stable toolchain only, and by the libFuzzer targets in `fuzz/`.
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;

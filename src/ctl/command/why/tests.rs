@@ -1,4 +1,4 @@
-//! Chains over a made-up cluster. `tests/sight` causes real faults.
+//! Chains over a made-up cluster. `tests/cluster/sight` causes real faults.
 use super::*;
 use crate::link::sample;
 use isx_protocol::waits::{Object, Wait};
