@@ -108,10 +108,10 @@ mod tests {
     fn a_subcommand_shows_its_own_options_and_refers_to_the_global_ones() {
         for line in [
             "isxctl campaign put --help",
-            "isxctl entity box put -h",
+            "isxctl entity SERVICE put -h",
             "isxctl help profile put",
         ] {
-            let text = help(line);
+            let text = help(&line.replace("SERVICE", "box"));
             assert!(
                 text.contains("--if-version") && text.contains("For global options"),
                 "{text}"
