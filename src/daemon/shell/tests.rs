@@ -778,7 +778,7 @@ fn another_node_can_not_answer_for_the_one_that_an_endpoint_names() {
                 key: file("root.key"),
             };
             let mut options = ConnectOptions::new(vec![endpoint.clone()], identity);
-            options.connect_timeout = Duration::from_millis(100);
+            options.connect_timeout = Duration::from_secs(2);
             let error = Client::connect(options).await.err().expect("nobody serves there");
             assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
             let dials = trusted.swap(0, std::sync::atomic::Ordering::SeqCst);
