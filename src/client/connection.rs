@@ -1,4 +1,5 @@
 //! One QUIC connection to one node: a writer task, a reader task, and the pipeline between them.
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use isx_protocol::codec;
 use isx_protocol::error::WireError;
 use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::request::ResponseFrame;
+use isx_protocol::request::{Request, ResponseFrame};
 use isx_security::tls::{CLUSTER_NAME, node_name};
 
 /// How long a replaced connection waits for its last answers. A request that waits longer is sent to the
@@ -54,6 +55,8 @@ pub(super) struct Connection {
     pub(super) cluster: ClusterId,
     /// Its program and version.
     pub(super) software: String,
+    /// The highest feature level that it can decode.
+    level: u32,
     /// The address that was dialled.
     pub(super) address: String,
     /// Requests and answers.
@@ -137,6 +140,7 @@ impl Connection {
             cluster,
             node,
             software,
+            feature_level,
             ..
         } = reply
         else {
@@ -155,6 +159,7 @@ impl Connection {
             node: node.node,
             cluster,
             software,
+            level: feature_level,
             address: address.to_owned(),
             pipeline: Pipeline::new(Instant::now()),
             is_silent: AtomicBool::new(false),
@@ -186,6 +191,14 @@ impl Connection {
             if !self.pipeline.sweep(now).any || now >= until || self.is_over(now) {
                 return self.close("replaced by a newer connection to the node");
             }
+        }
+    }
+
+    /// The request in a form that this node can decode.
+    pub(super) fn adapt<'r>(&self, request: &'r Request) -> Result<Cow<'r, Request>, WireError> {
+        match request.level() <= self.level {
+            true => Ok(Cow::Borrowed(request)),
+            false => request.clone().for_level(self.level).map(Cow::Owned),
         }
     }
 

@@ -224,10 +224,7 @@ impl Client {
     /// Changes one entity. The write's id makes it safe to repeat, here or later. An id that was sent before belongs into
     /// [`Client::repeat`].
     pub async fn write(&self, write: Write) -> Result<Written, ClientError> {
-        match self.request(Request::write(write, self.trace)).await? {
-            Response::Written(written) => Ok(written),
-            _ => Err(unexpected("write")),
-        }
+        written(self.request(Request::write(write, self.trace)).await?)
     }
 
     /// Like [`Client::write`], for a write that was sent before, by whomever, and whose outcome is not known: a refusal that
@@ -238,13 +235,8 @@ impl Client {
     /// no refusal rules out that the write was done, and each ends as unknown.
     pub async fn repeat(&self, write: Write, first_sent: Option<SystemTime>) -> Result<Written, ClientError> {
         let earlier = Earlier::Sent(first_sent);
-        match self
-            .ask_after(Request::write(write, self.trace), earlier, self.timeout())
-            .await?
-        {
-            Response::Written(written) => Ok(written),
-            _ => Err(unexpected("write")),
-        }
+        let request = Request::write(write, self.trace).with_chosen_id();
+        written(self.ask_after(request, earlier, self.timeout()).await?)
     }
 
     /// Replaces the document, or creates the entity.
@@ -278,7 +270,11 @@ impl Client {
             condition: Condition::Always,
             change,
         };
-        let result = self.write(write).await;
+        let request = Request::write(write, self.trace);
+        let result = self
+            .ask_after(request, Earlier::Never, self.timeout())
+            .await
+            .and_then(written);
         if !result.as_ref().is_err_and(ClientError::is_unknown) {
             asked.end();
         }
@@ -385,7 +381,7 @@ impl Client {
 
     /// Asks one node and no other. It may still hand the request on.
     pub async fn ask(&self, node: NodeId, request: Request) -> Result<Response, ClientError> {
-        let request = self.as_meant(request)?;
+        let request = self.as_meant(request.with_chosen_id())?;
         self.begins(&request);
         let answer = self.ask_until(node, &request, Instant::now() + self.timeout()).await;
         self.ends(&request, &answer);
@@ -446,7 +442,7 @@ impl Client {
 
     /// Like [`Client::request`], with a time limit of its own.
     pub async fn request_within(&self, request: Request, limit: Duration) -> Result<Response, ClientError> {
-        self.ask_after(request, Earlier::Never, limit).await
+        self.ask_after(request.with_chosen_id(), Earlier::Never, limit).await
     }
 
     /// Asks for something that may have been sent before.
@@ -489,6 +485,13 @@ impl Client {
 /// An id that is never used has no effect.
 fn may_change_for_others(request: &Request) -> bool {
     request.may_change() && !matches!(request, Request::AllocateIds { .. })
+}
+
+fn written(response: Response) -> Result<Written, ClientError> {
+    match response {
+        Response::Written(written) => Ok(written),
+        _ => Err(unexpected("write")),
+    }
 }
 
 fn unexpected(asked: &'static str) -> ClientError {

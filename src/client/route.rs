@@ -72,9 +72,10 @@ impl Driver<'_> {
     /// Queues an attempt. Returns an input if it did not leave.
     fn send(&mut self, connection: Arc<Connection>, attempt: u32, cause: Cause) -> Result<Option<Input>, ClientError> {
         let shared = &self.client.shared;
+        let request = connection.adapt(self.request)?;
         match connection
             .pipeline
-            .begin(Instant::now(), self.began + self.limit, self.request)
+            .begin(Instant::now(), self.began + self.limit, &request)
         {
             Ok(ticket) => {
                 shared.watch_over();
@@ -226,7 +227,8 @@ impl Client {
                 last,
             },
         };
-        let ticket = match connection.pipeline.begin(started, deadline, request) {
+        let adapted = connection.adapt(request)?;
+        let ticket = match connection.pipeline.begin(started, deadline, &adapted) {
             Ok(ticket) => ticket,
             Err(BeginError::Codec(error)) => return Err(error.into()),
             Err(BeginError::Full) => return Err(failed(format!("{name} does not take requests fast enough"))),
@@ -277,12 +279,14 @@ fn clock(monotonic: Duration) -> Clock {
 /// The error of a request that may have been done.
 fn unknown(request: &Request, last: String) -> ClientError {
     match request {
-        Request::Write(write) | Request::TracedWrite(write, _) => ClientError::Unknown {
-            id: write.id,
-            service: write.service.clone(),
-            key: write.entity_key(),
-            last,
-        },
+        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+            ClientError::Unknown {
+                id: write.id,
+                service: write.service.clone(),
+                key: write.entity_key(),
+                last,
+            }
+        }
         other => ClientError::Undecided {
             what: other.call().name,
             id: other.id(),

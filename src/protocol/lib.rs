@@ -19,7 +19,7 @@ pub mod units;
 
 use self::access::principal;
 pub use self::access::{about, audit, token, user};
-pub use self::cluster::{faults, member, op, operator, settings, shard_clock, shard_map};
+pub use self::cluster::{extension, faults, level, member, op, operator, settings, shard_clock, shard_map};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]
 #[doc(hidden)]

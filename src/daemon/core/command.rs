@@ -122,6 +122,10 @@ pub enum Command {
     Due(Vec<Timer>),
     /// A `Write` that is part of a trace.
     TracedWrite(Write, TraceParent),
+    /// Raises the shard's feature level for all later entries.
+    Level(u32),
+    /// A `Write` whose id says nothing about other requests, although it looks numbered.
+    ChosenIdWrite(Write, Option<TraceParent>),
 }
 
 impl Payload {
@@ -142,9 +146,11 @@ impl Command {
         match self {
             Command::Write(_)
             | Command::TracedWrite(..)
+            | Command::ChosenIdWrite(..)
             | Command::Deliver(_)
             | Command::Acknowledge(_)
             | Command::Due(_)
+            | Command::Level(_)
             | Command::Verify { .. } => true,
             Command::Split { .. }
             | Command::ChangeReplicas { .. }
@@ -207,9 +213,11 @@ impl Command {
             | Command::Freeze { .. }
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
+            | Command::Level(_)
             | Command::Schema(_) => true,
             Command::Write(_)
             | Command::TracedWrite(..)
+            | Command::ChosenIdWrite(..)
             | Command::Verify { .. }
             | Command::Directory(_)
             | Command::Deliver(_)
@@ -222,8 +230,11 @@ impl Command {
     pub fn size(&self) -> usize {
         match self {
             Command::Write(write) => write.change.size() + write.key.len() + write.service.len() + 40,
-            Command::TracedWrite(write, _) => write.change.size() + write.key.len() + write.service.len() + 70,
+            Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => {
+                write.change.size() + write.key.len() + write.service.len() + 70
+            }
             Command::Split { .. } => 600,
+            Command::Level(_) => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {
                 100

@@ -138,4 +138,11 @@ pub enum Input {
     },
     /// The operator wants the node to stop: hand over leaderships, then `Effect::Stopped`.
     StopAsked,
+    /// The highest feature level of a peer's binary. Follows `Greeted`.
+    PeerLevel {
+        /// The peer.
+        peer: NodeId,
+        /// From its hello.
+        level: u32,
+    },
 }

@@ -20,6 +20,7 @@ pub mod input;
 pub mod integrity;
 pub mod knobs;
 pub mod latency;
+pub mod levels;
 mod life;
 pub mod limits;
 pub mod marks;

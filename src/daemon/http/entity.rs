@@ -98,7 +98,7 @@ pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &s
         condition,
         change,
     };
-    let written = match call.ask(Request::write(write, call.span())).await? {
+    let written = match call.ask(Request::write(write, call.span()).with_chosen_id()).await? {
         Response::Written(written) => written,
         other => return Err(unexpected(&other).may_be_done()),
     };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use super::text::{Format, Text, seconds};
 use super::{Histogram, OUTCOMES, Requests, process};
 use isx_protocol::hello::PROTOCOL_NEWEST;
+use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
 
 /// The status has them among its counters.
@@ -36,6 +37,17 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         "isx_protocol_version",
         "The newest protocol that it speaks.",
         PROTOCOL_NEWEST,
+    );
+    let levels = NodeLevels::of(status);
+    text.gauge(
+        "isx_feature_level",
+        "The cluster's feature level, as this node knows it.",
+        levels.active,
+    );
+    text.gauge(
+        "isx_feature_level_supported",
+        "The highest feature level of this isxd.",
+        levels.supported,
     );
     text.counter(
         "isx_snapshot_sent_bytes_total",
@@ -248,6 +260,7 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && event != "shell.tasks"
             && !MESSAGES.iter().any(|row| row.0 == event)
             && event != "messages_per_s"
+            && !NodeLevels::owns_counter(event)
     };
     for (event, count) in status.counters.iter().filter(|(event, _)| counts(event)) {
         text.sample(name, &[("event", event)], count);

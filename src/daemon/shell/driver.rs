@@ -226,6 +226,7 @@ impl Driver {
             self.serve(clock);
             self.node.settle(clock, &mut self.store, &mut self.effects);
             self.shared.copy_pace.set(self.node.copy_rate());
+            self.refuse_old_peers();
             self.drain();
             replay.take_if(|replay| replay.ends_with(now.elapsed(), &mut self.node, &self.notifier));
             // Until the log is replayed, the map may have tokens that were revoked.
@@ -319,10 +320,14 @@ impl Driver {
             }
             Report::SessionClosed(id) => self.closed(id),
             Report::PeerUp(link) => {
-                let peer = link.node;
+                if let Err(error) = self.shared.check_level(link.level) {
+                    return link.refuse(&error);
+                }
+                let (peer, level) = (link.node, link.level);
                 let hello = link.hello.clone();
                 let is_replaced = self.links.insert(peer, link).is_some();
                 self.step(clock, Input::Greeted { hello });
+                self.step(clock, Input::PeerLevel { peer, level });
                 if is_replaced {
                     // What was on its way over the old connection is lost.
                     self.step(clock, Input::Connected { peer, up: false });

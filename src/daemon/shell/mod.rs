@@ -306,6 +306,8 @@ pub(crate) struct Shared {
     started_at: u64,
     /// Where it is synced to by now.
     persisted: std::sync::atomic::AtomicU64,
+    /// See [`Node::required_level`].
+    required_level: std::sync::atomic::AtomicU32,
     config: Config,
     credentials: Credentials,
     /// Where this node holds the authority's key.
@@ -513,6 +515,7 @@ fn start(
         boot: random() as u64,
         started_at,
         persisted: started_at.into(),
+        required_level: isx_protocol::level::BASE.into(),
         config: config.clone(),
         credentials,
         signs_joins: authority.is_some(),

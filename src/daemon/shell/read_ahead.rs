@@ -148,7 +148,9 @@ fn row_of_request(request: &Request) -> Option<Position> {
     match request {
         Request::Get { service, key } => Some(Position::new(service, key)),
         // A leader reads the document to estimate what a patch will write.
-        Request::Write(write) | Request::TracedWrite(write, _) if matches!(write.change, Change::Patch(_)) => {
+        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
+            if matches!(write.change, Change::Patch(_)) =>
+        {
             Some(Position::new(&write.service, &write.key))
         }
         _ => None,
@@ -164,7 +166,7 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Position> {
     let mut rows = Vec::new();
     for command in payloads.flat_map(|payload| payload.commands) {
         match command {
-            Command::Write(write) | Command::TracedWrite(write, _) => {
+            Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => {
                 rows.push(Position::new(&write.service, &write.key))
             }
             Command::Deliver(parcels) => rows.extend(parcels.iter().map(|parcel| parcel.to.clone())),

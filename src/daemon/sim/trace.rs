@@ -242,6 +242,7 @@ impl fmt::Display for BriefMessage<'_> {
             Message::Map(view) => write!(f, "map v{}: {} shards", view.version, view.shards.len()),
             Message::Sleep(offer) => write!(f, "{} t{} sleep at {}?", offer.shard, offer.term, offer.index),
             Message::Ping { at } => write!(f, "ping {at}"),
+            Message::Level(progress) => write!(f, "level {progress:?}"),
             Message::Pong { at } => write!(f, "pong {at}"),
             Message::SleepAccepted(offer) => write!(f, "{} t{} asleep at {}", offer.shard, offer.term, offer.index),
         }

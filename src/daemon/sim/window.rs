@@ -112,7 +112,7 @@ pub(crate) fn counts(effect: &Effect) -> bool {
             MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse
         ),
         Effect::Send {
-            message: Message::Report(_) | Message::Ping { .. } | Message::Pong { .. },
+            message: Message::Report(_) | Message::Ping { .. } | Message::Pong { .. } | Message::Level(_),
             ..
         }
         | Effect::Event(_) => false,

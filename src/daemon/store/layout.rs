@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Durable, FileKind, OpenError};
 use isx_core::state::{LogSeq, ReplicaMeta};
-use isx_protocol::codec;
+use isx_protocol::extension::ShardExtension;
+use isx_protocol::level;
 
 /// Where the files are, and what keeps others away from them.
 #[derive(Clone)]
@@ -100,13 +101,18 @@ pub(super) struct StoredReplica {
 }
 
 impl StoredReplica {
-    pub(super) fn encode(&self) -> Result<Vec<u8>, postcard::Error> {
-        postcard::to_extend(self, vec![REPLICA_VERSION])
+    pub(super) fn encode(&self) -> Vec<u8> {
+        [&[REPLICA_VERSION][..], &self.meta.clients.extension.encode_after(self)].concat()
     }
 
     pub(super) fn decode(value: &[u8]) -> Result<Self, String> {
         match value.split_first() {
-            Some((&REPLICA_VERSION, content)) => codec::decode(content).map_err(|error| error.to_string()),
+            Some((&REPLICA_VERSION, content)) => {
+                let (mut replica, extension): (Self, _) =
+                    ShardExtension::decode_after(content).map_err(|error| error.to_string())?;
+                replica.meta.clients.extension = extension;
+                Ok(replica)
+            }
             Some((version, _)) => Err(format!("its version is {version}; this isxd reads {REPLICA_VERSION}")),
             None => Err("it is empty".to_owned()),
         }
@@ -157,10 +163,10 @@ pub(super) fn number_key(number: u64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-/// The format this build writes.
-pub(super) const FORMAT: u32 = 5;
-/// The oldest format it reads.
-pub(super) const FORMAT_OLDEST: u32 = 5;
+/// The newest format that this build reads and writes.
+pub(super) const FORMAT: u32 = level::STATE_FORMAT;
+/// The format of a store that is not fenced. A new store has it, because its node may join a cluster at level 1.
+pub(super) const FORMAT_OLDEST: u32 = level::state_format(level::BASE);
 pub(super) const FORMAT_KEY: Bytes = Bytes::from_static(b"format");
 pub(super) const LEVELS_KEY: Bytes = Bytes::from_static(b"levels");
 pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(b"checkpoint");

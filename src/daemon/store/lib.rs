@@ -36,6 +36,7 @@ mod cost_tests;
 #[cfg(test)]
 mod damage_tests;
 mod direct_read;
+mod fence;
 mod files;
 mod layout;
 #[cfg(test)]

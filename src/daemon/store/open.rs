@@ -95,7 +95,7 @@ pub(super) fn format(file: &File, kind: FileKind, identity: &StoreIdentity) -> R
         for table in Table::OF_STATE {
             tables.create(table)?;
         }
-        tables.put(Table::About, &FORMAT_KEY, &FORMAT.to_le_bytes())?;
+        tables.put(Table::About, &FORMAT_KEY, &FORMAT_OLDEST.to_le_bytes())?;
         tables.put(Table::About, &OWNER_KEY, &postcard::to_stdvec(&owner)?)
     });
     result.map_err(|source| OpenError::Create {

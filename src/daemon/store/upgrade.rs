@@ -23,7 +23,7 @@ pub(super) fn refuse_old_log(dir: &Path, log: &Path) -> Result<(), OpenError> {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::layout::{FORMAT, FORMAT_KEY, Table};
+    use super::super::layout::{FORMAT, FORMAT_KEY, FORMAT_OLDEST, Table};
     use super::super::pages::tables::File;
     use super::super::tests::CHECK;
     use super::super::{FileKind, open};
@@ -49,8 +49,8 @@ mod tests {
             });
             written.expect("written");
             let expected = match (format, open(dir, CHECK).map(drop)) {
-                (..FORMAT, Err(OpenError::Earlier { .. })) => format,
-                (FORMAT, Ok(())) => FORMAT,
+                (..FORMAT_OLDEST, Err(OpenError::Earlier { .. })) => format,
+                (FORMAT_OLDEST..=FORMAT, Ok(())) => format,
                 (_, Err(OpenError::Format { .. })) if format > FORMAT => format,
                 other => panic!("{other:?}"),
             };

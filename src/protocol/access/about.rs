@@ -8,7 +8,9 @@ use crate::token::NewToken;
 /// What a request is about, for a reader of the trail. Requests that carry a secret or a document give nothing away here.
 pub fn about(request: &Request) -> String {
     match request {
-        Request::Write(write) | Request::TracedWrite(write, _) => format!("{}/{}", write.service, write.key),
+        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+            format!("{}/{}", write.service, write.key)
+        }
         Request::TryWrite(write) => format!("{}/{}{}", write.service, write.key, dry(true)),
         Request::TryChange(trial) => format!("{}{}", about(&trial.clone().request()), dry(true)),
         Request::StartOp { goal, because, .. } => match because.is_empty() {
@@ -94,6 +96,7 @@ fn order_text(order: &Order) -> String {
             hash.id(),
             format!("{role:?}").to_lowercase()
         ),
+        Order::Finalize { level } => format!("Finalize feature level {level}"),
         Order::Mute { code, for_ms } => format!("Mute {code} for {}", crate::units::span_text(*for_ms)),
         Order::RevokeToken(token) => format!("RevokeToken {token}"),
         Order::IndexBuilt { index } => format!("IndexBuilt {index}"),
@@ -147,6 +150,7 @@ mod tests {
                         vec![hash.id().to_string(), format!("{role:?}").to_lowercase()]
                     }
                     Order::Mute { code, .. } => vec![code.clone()],
+                    Order::Finalize { level } => vec![level.to_string()],
                     Order::RevokeToken(token) => vec![token.to_string()],
                     Order::IndexBuilt { index } => vec![index.clone()],
                 };

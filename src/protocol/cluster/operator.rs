@@ -130,6 +130,11 @@ pub enum Order {
         /// For how long; 0 ends it. Unit: ms.
         for_ms: u64,
     },
+    /// Starts to raise the cluster's feature level. The nodes finish by themselves: see [`crate::level::NodeLevels`].
+    Finalize {
+        /// The new level.
+        level: u32,
+    },
 }
 
 /// A rule against the cluster.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use crate::activity::ActivityAction;
+use crate::client_record::looks_numbered;
 use crate::error::REQUEST_MEMORY;
 use crate::id::{DIRECTORY_SHARD, RequestId};
 use crate::key::Position;
@@ -138,6 +139,7 @@ calls! {
     MetricsProtobuf { .. }: Local, Viewer, Target::Any, None, "metrics";
     StatusOf(_): Local, Viewer, Target::Any, None, "status";
     Inspect(_): Local, Viewer, Target::Any, None, "status";
+    ChosenIdWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
 }
 
 impl Request {
@@ -146,6 +148,18 @@ impl Request {
         match trace {
             Some(parent) => Request::TracedWrite(write, parent),
             None => Request::Write(write),
+        }
+    }
+
+    /// Declares that the caller chose this write's id, so that no shard reads a client number and an acknowledgement from it. Other
+    /// requests, and writes whose ids cannot be mistaken, stay as they are.
+    pub fn with_chosen_id(self) -> Self {
+        match self {
+            Request::Write(write) if looks_numbered(write.id) => Request::ChosenIdWrite(write, None),
+            Request::TracedWrite(write, trace) if looks_numbered(write.id) => {
+                Request::ChosenIdWrite(write, Some(trace))
+            }
+            other => other,
         }
     }
 
@@ -186,7 +200,7 @@ impl Request {
     pub fn is_traffic(&self) -> bool {
         match self {
             Request::Get { .. } | Request::List { .. } | Request::Children { .. } | Request::History { .. } => true,
-            Request::Write(write) | Request::TracedWrite(write, _) => {
+            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
                 !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. })
             }
             _ => false,

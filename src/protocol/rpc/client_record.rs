@@ -7,11 +7,13 @@
 //! ```text
 //! id   client: 64 bits | number: 32 | numbers before it that may still be asked for: 24 | 0xc1
 //! ```
-//! Ids that are chosen otherwise, by one-shot commands or HTTP callers, are remembered for their time.
+//! Ids that are chosen otherwise, by one-shot commands or HTTP callers, are remembered for their time. If such an id has this form
+//! by chance, its write says so: see [`crate::request::Request::with_chosen_id`].
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::extension::ShardExtension;
 use crate::id::{NUMBERED, RequestId};
 
 /// Gives a program's requests their ids.
@@ -64,6 +66,11 @@ impl RequestIds {
     }
 }
 
+/// Whether the id has the form of a numbered one.
+pub fn looks_numbered(id: RequestId) -> bool {
+    Numbered::of(id).is_some()
+}
+
 /// What an id says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Numbered {
@@ -74,7 +81,7 @@ struct Numbered {
 }
 
 impl Numbered {
-    /// `None` for an id that was chosen otherwise. Another program may choose an id that looks numbered. That does no harm: no client has its number.
+    /// `None` for an id that was chosen otherwise.
     fn of(RequestId(id): RequestId) -> Option<Self> {
         let (number, open) = ((id >> 32) as u32, (id >> 8) as u32 & OPEN_MAX);
         (id as u8 == NUMBERED && number > open).then(|| Self {
@@ -89,6 +96,10 @@ impl Numbered {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRecords {
     clients: BTreeMap<u64, ClientRecord>,
+    /// The shard's state from feature level 2 on. It is kept here because programs build metas and manifests from their released
+    /// fields, so those cannot gain one. [`ShardExtension::encode_after`] serializes it.
+    #[serde(skip)]
+    pub extension: ShardExtension,
 }
 
 /// What is known of one client.

@@ -10,8 +10,8 @@ pub const ALPN: &[u8] = b"isx/1";
 pub const PROTOCOL_OLDEST: u32 = 3;
 /// Newest protocol version this build speaks.
 pub const PROTOCOL_NEWEST: u32 = 3;
-/// What log entries and messages this build may produce; raised by an operator's command only.
-pub const FEATURE_LEVEL: u32 = 1;
+/// The highest [feature level](crate::level) that this build supports.
+pub const FEATURE_LEVEL: u32 = crate::level::NEWEST;
 
 /// What the dialling side says first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

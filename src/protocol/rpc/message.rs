@@ -111,6 +111,8 @@ pub enum Message {
         /// As in the `Ping`.
         at: u64,
     },
+    /// How far the sender is in finalizing an upgrade.
+    Level(crate::level::Progress),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

@@ -469,6 +469,8 @@ pub enum Request {
     StatusOf(NodeId),
     /// What a node knows of its traffic, its host or its configuration. Answered by any node without a quorum.
     Inspect(crate::inspection::Topic),
+    /// A write whose id looks numbered, but was chosen by its caller. See [`Request::with_chosen_id`].
+    ChosenIdWrite(Write, Option<TraceParent>),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.

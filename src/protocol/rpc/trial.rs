@@ -149,7 +149,9 @@ impl Request {
             _ => {}
         }
         Some(match self {
-            Request::Write(write) | Request::TracedWrite(write, _) => Request::TryWrite(write),
+            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+                Request::TryWrite(write)
+            }
             Request::StartOp {
                 goal,
                 pace,

@@ -86,7 +86,7 @@ impl Conductor {
             Order::CreateToken(new) => new.check().or_else(bad),
             Order::Mark { .. } | Order::RemoveRule(_) | Order::Admit { .. } | Order::RevokeToken(_) => Ok(()),
             // The node has checked that before: it knows where each replica stands.
-            Order::SkipEntry(_) => Ok(()),
+            Order::SkipEntry(_) | Order::Finalize { .. } => Ok(()),
             // The cluster's first admins are in no list. With an entry for a lesser role, their next certificate would have that role.
             Order::CreateUser { name, role }
                 if name == by && *role != Role::Admin && see.directory.users(Some(name)).is_empty() =>

@@ -117,6 +117,13 @@ pub enum DirectoryCommand {
         /// Who: the name in a certificate.
         by: String,
     },
+    /// Records the cluster's feature level, if all members are fenced.
+    Level {
+        /// The level.
+        level: u32,
+        /// The nodes that are fenced.
+        fenced: Vec<NodeId>,
+    },
 }
 
 impl DirectoryCommand {
@@ -149,6 +156,7 @@ impl DirectoryCommand {
             | DirectoryCommand::FinishDrop { .. }
             | DirectoryCommand::CancelDrop { .. }
             | DirectoryCommand::ExpireMarks
+            | DirectoryCommand::Level { .. }
             | DirectoryCommand::LearnLeaders(_) => false,
         }
     }

@@ -111,6 +111,10 @@ impl Directory {
             };
             self.ledger.apply(&turn, &mut self.next_id, state);
         }
+        if self.level() >= isx_protocol::level::MONOTONIC_REVISIONS {
+            // The newest revision may be this service's own.
+            self.catalog.dropped_at = self.catalog.revision();
+        }
         for old in self.catalog.forget(name) {
             remove(state, b'h', &version_row(name, old.schema.version));
         }

@@ -12,6 +12,7 @@ pub mod history;
 mod http_tokens;
 mod journal;
 pub mod ledger;
+mod level;
 mod nodes;
 mod operations;
 mod past;
@@ -80,6 +81,8 @@ pub struct Directory {
     /// Join tokens, by the hashes of their secrets.
     tokens: BTreeMap<TokenHash, TokenView>,
     next_id: u64,
+    /// The feature level, once one was recorded.
+    level: Option<u32>,
     /// Shards that were learnt since the rows were read, and the version that brought each.
     learnt: BTreeMap<ShardId, u64>,
     /// The version as of which the rows were read.
@@ -116,6 +119,7 @@ impl Directory {
         let mut view = MapView::default();
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
+        let mut level = None;
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -136,6 +140,7 @@ impl Directory {
                 Some(b'h') => codec::decode(value).map(|record| catalog.load(record)),
                 Some(b'd') => codec::decode(value).map(|dropped| view.dropped.push(dropped)),
                 Some(b'v') => codec::decode(value).map(|service| view.services.push(service)),
+                Some(b'f') => codec::decode(value).map(|stored| level = Some(stored)),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
@@ -187,6 +192,7 @@ impl Directory {
             audit,
             tokens,
             next_id,
+            level,
             wall_ms: 0,
             learnt: BTreeMap::new(),
         })
@@ -313,6 +319,7 @@ impl Directory {
                 self.changed(state);
                 Response::Ids { first }
             }
+            DirectoryCommand::Level { level, fenced } => self.raise_level(*level, fenced, state),
             DirectoryCommand::Register(node) => self.register(node, state),
             DirectoryCommand::Join { node, token } => self.join(node, *token, state),
             DirectoryCommand::Ledger(command) => self.change_ledger(command, state),

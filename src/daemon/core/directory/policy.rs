@@ -114,6 +114,8 @@ impl Directory {
             Order::RemoveUser { name } => self.remove_user(name, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),
             Order::CreateHttpToken { hash, role, ttl_s } => self.create_http_token(*hash, *role, *ttl_s, by, state),
+            // The leader acts on it without a log entry, which older replicas could not decode.
+            Order::Finalize { .. } => Response::Asked,
             Order::Mute { code, for_ms } => self.mute(code, *for_ms, by, state),
             Order::RevokeToken(id) => self.revoke_token(*id, state),
             Order::IndexBuilt { index } => {

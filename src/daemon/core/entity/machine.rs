@@ -54,6 +54,19 @@ pub fn apply_among(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Result<Written, WireError>, StateError> {
+    apply_pinning(write, false, context, rules, is_answered, state, delta)
+}
+
+/// The same. A pinned request gets its own row at once, so it is remembered for the full time whatever `is_answered` says later.
+pub(crate) fn apply_pinning(
+    write: &Write,
+    is_pinned: bool,
+    context: Context,
+    rules: &dyn Rules,
+    is_answered: &dyn Fn(RequestId) -> bool,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<Result<Written, WireError>, StateError> {
     let mut subject = Subject::load(context.order.position(&write.service, &write.key), state)?;
     let digest = digest(write);
     if let Some(known) = remembered(&subject.head, &subject.position, write.id, context, state)? {
@@ -97,7 +110,15 @@ pub fn apply_among(
         shard_time_ms: context.shard_time_ms,
     };
     let position = subject.position.clone();
-    remember(subject.head_mut(), known, sent, &position, is_answered, state)?;
+    remember(
+        subject.head_mut(),
+        known,
+        is_pinned,
+        sent,
+        &position,
+        is_answered,
+        state,
+    )?;
     subject.store(state, delta);
     Ok(outcome.map(|sent| Written {
         key: write.key.clone(),
@@ -369,6 +390,7 @@ fn remembered(
 fn remember(
     head: &mut Head,
     known: Remembered,
+    is_pinned: bool,
     sent: &[Sent],
     position: &Position,
     is_answered: &dyn Fn(RequestId) -> bool,
@@ -380,6 +402,13 @@ fn remember(
         let (first, last) = head.overflow.unwrap_or((bucket, bucket));
         head.overflow = Some((first.min(bucket), last.max(bucket)));
     };
+    if is_pinned {
+        state.put(
+            request_row(position, now / BUCKET_MS, known.id),
+            Some(codec::encode(&known)),
+        );
+        widen(head, now / BUCKET_MS);
+    }
     if known.sent {
         state.put(sent_row(position, &known), Some(codec::encode(&sent)));
         widen(head, known.shard_time_ms / BUCKET_MS);

@@ -70,7 +70,10 @@ impl Integrity {
             index,
             ranges: ranges_from(&shard.range, from),
             rows: rows.clamp(1, SLICE_ROWS),
-            seed: mix(0, &codec::encode(&bookkeeping)),
+            seed: mix(
+                u64::from(replica.level() - isx_protocol::level::BASE),
+                &codec::encode(&bookkeeping),
+            ),
         });
         self.summing.insert((shard.id, index), (replica.id, by));
         while self.summing.len() > SUMMING_MAX {

@@ -16,6 +16,7 @@ use crate::turn::turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::level;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardDescriptor;
@@ -78,11 +79,12 @@ impl Node {
             Ok(None) => Ok(()),
             Ok(Some(payload)) => {
                 let (waiters, answers) = (&waiters, &mut answers);
-                let mut apply =
-                    || self.apply_payload(replica, entry, &payload, waiters, answers, seq, batch, state, effects);
+                let mut apply = |replica: &mut Replica, state: &mut dyn State| {
+                    self.apply_payload(replica, entry, &payload, waiters, answers, seq, batch, state, effects)
+                };
                 match is_shape {
-                    true => apply(),
-                    false => blocked::guarded(apply),
+                    true => apply(replica, state),
+                    false => blocked::guarded(|| replica.counting(state, apply)),
                 }
             }
             Err(error) => Err(StateError::Malformed(format!("it can't be read: {error}"))),
@@ -189,9 +191,25 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<Answer, StateError> {
         let response = match command {
-            Command::Write(write) => return self.apply_write(replica, entry, (write, None), wall_ms, state, effects),
+            Command::Write(write) => {
+                return self.apply_write(replica, entry, (write, None, false), wall_ms, state, effects);
+            }
             Command::TracedWrite(write, parent) => {
-                return self.apply_write(replica, entry, (write, Some(*parent)), wall_ms, state, effects);
+                return self.apply_write(replica, entry, (write, Some(*parent), false), wall_ms, state, effects);
+            }
+            Command::ChosenIdWrite(write, trace) => {
+                let has_chosen_id = replica.level() >= level::CHOSEN_IDS;
+                return self.apply_write(replica, entry, (write, *trace, has_chosen_id), wall_ms, state, effects);
+            }
+            Command::Level(level) if *level > level::NEWEST => {
+                return Err(StateError::Malformed(format!(
+                    "feature level {level} needs a newer isxd"
+                )));
+            }
+            Command::Level(level) => {
+                replica.raise_level(*level);
+                self.learn_level(*level);
+                Response::Asked
             }
             Command::Split { .. }
             | Command::Seal { .. }
@@ -229,7 +247,7 @@ impl Node {
         &mut self,
         replica: &mut Replica,
         entry: &Committed,
-        (write, trace): (&Write, Option<TraceParent>),
+        (write, trace, has_chosen_id): (&Write, Option<TraceParent>, bool),
         wall_ms: u64,
         state: &mut dyn State,
         effects: &mut Effects,
@@ -255,7 +273,7 @@ impl Node {
             return Ok((known, None));
         }
         let context = replica.context(&position, wall_ms);
-        if replica.clients.has_answer(write.id) {
+        if !has_chosen_id && replica.clients.has_answer(write.id) {
             reached(Mark::LateCopy);
             // A late copy. The caller has the answer, and the entity may have forgotten the request.
             let Response::Error(late) = outcome_unknown(write.id) else {
@@ -263,12 +281,14 @@ impl Node {
             };
             return Ok((known_or(late, write, replica, self.clock, state)?, None));
         }
-        replica.note_client(write.id);
+        if !has_chosen_id {
+            replica.note_client(write.id);
+        }
         let mut delta = Delta::default();
         let rules = self.schemas.judge(replica, &self.config)?;
         let is_answered = |id| replica.clients.has_answer(id);
         delta.spans.begin_write(trace, write, wall_ms);
-        let outcome = machine::apply_among(write, context, &rules, &is_answered, state, &mut delta)?;
+        let outcome = machine::apply_pinning(write, has_chosen_id, context, &rules, &is_answered, state, &mut delta)?;
         delta.spans.end(outcome.is_ok());
         self.take_delta(replica, entry, delta, effects);
         Ok((outcome.map_or_else(Response::Error, Response::Written), None))
@@ -489,6 +509,7 @@ impl Node {
             self.integrity.suspect(shard);
         }
         left.add_totals(&taken);
+        left.merge_level(&taken);
         self.watchers.joined(left, std::mem::take(&mut taken.changes), boundary);
         self.messages.take_clock(left, &taken.clock, boundary);
         left.clients.take_over(&taken.clients, left.clock.now_ms());

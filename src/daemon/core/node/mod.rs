@@ -40,9 +40,11 @@ mod config;
 mod damage;
 mod delivery;
 mod inbound;
+mod levels;
 mod operations;
 mod peer_messages;
 mod reads;
+mod recount;
 mod replication;
 mod reports;
 mod requests;
@@ -72,6 +74,7 @@ pub struct Node {
     pub(super) requests: Requests,
     pub(super) integrity: Integrity,
     recovery: Recovery,
+    levels: crate::levels::Levels,
     pub(super) watchers: Watchers,
     clockwork: Clockwork,
     pub(super) checkpoint: Checkpoint,
@@ -113,6 +116,7 @@ impl Node {
             requests: Requests::new(next_forward),
             integrity: Integrity::new(now),
             recovery: Recovery::load(names.u64(..), state)?,
+            levels: crate::levels::Levels::load(state)?,
             watchers: Watchers::default(),
             clockwork: Clockwork::new(now),
             checkpoint: Checkpoint::new(recovered.last_seq, now),
@@ -145,6 +149,9 @@ impl Node {
             node.registry.remember(&directory);
         }
         node.load_directory(state, effects)?;
+        if let Some(level) = node.replicas().map(Replica::level).max() {
+            node.learn_level(level);
+        }
         for (&shard, replica) in node.shards.replicas.iter() {
             if replica.is_quarantined() {
                 node.integrity.suspect(shard);
@@ -173,6 +180,9 @@ impl Node {
         self.clock = clock;
         match input {
             Input::Ticked => {
+                if clock.now >= self.clockwork.next_tick() {
+                    self.recount(state, effects);
+                }
                 self.ticked(effects);
                 self.conduct(state, effects);
                 self.tend_seals(state, effects);
@@ -184,6 +194,7 @@ impl Node {
                     self.checkpoint.hurry();
                 }
             }
+            Input::PeerLevel { peer, level } => self.levels.greeted(peer, level),
             Input::PeerPersisted { peer, seq } => self.peers.standings.persisted(peer, seq),
             Input::Received { from, .. } | Input::SnapshotReceived { from, .. }
                 if let Some(why) = self.peers.standings.turned_away(from, &self.map) =>
@@ -215,6 +226,9 @@ impl Node {
             Input::Checkpointed => {
                 self.shards.checkpointed(self.checkpoint.ended());
                 self.peers.standings.checkpointed();
+                if self.levels.checkpointed() {
+                    self.clockwork.report_with_tick();
+                }
             }
             Input::Installed { shard } => {
                 self.shards.installed(shard, &mut turn!(self, effects));
@@ -575,6 +589,7 @@ impl Node {
         }
         if replica.is_leader() {
             self.schemas.check(replica.shard.id);
+            self.levels.leads(replica.shard.id);
         } else {
             self.watchers
                 .dismiss(replica, &self.map, &mut self.requests, &mut turn!(self, effects));
@@ -783,6 +798,7 @@ impl Node {
         if self.clockwork.begins_report(now) {
             self.tend_with_report(effects);
         }
+        self.tend_levels();
         self.shards.tend_births(&self.map, &mut turn!(self, effects));
         self.messages.tick(&mut self.shards, &mut self.map, now);
         let (shards, requests) = (&mut self.shards, &mut self.requests);
@@ -835,6 +851,10 @@ impl Node {
             let (persisted, turn) = (self.checkpoint.persisted(), &mut turn!(self, effects));
             return self.registry.report_own(directory, persisted, &mut self.shards, turn);
         }
+        // A directory that is replaying its log also looks empty, and its cluster must keep its level.
+        if self.levels.for_new_cluster() > isx_protocol::level::BASE && !self.knows_whole_directory() {
+            return self.clockwork.report_with_tick();
+        }
         let (services, shards) = self.config.founding();
         let found = DirectoryCommand::Found {
             nodes: self.config.founders.clone(),
@@ -842,6 +862,7 @@ impl Node {
             shards,
         };
         self.registry.propose(0, found, &mut self.shards, self.clock.now);
+        self.propose_first_level();
     }
 
     /// Looks at this node's disk, and hands over what others can lead better.
@@ -900,12 +921,14 @@ impl Node {
     /// Begins a checkpoint if one is due. What is kept of the other nodes goes with it.
     pub(super) fn maybe_checkpoint(&mut self, state: &mut dyn State, effects: &mut Effects) {
         let turn = &mut turn!(self, effects);
-        if self.recovery.is_unsaved() {
+        if self.recovery.is_unsaved() || self.levels.is_unsaved() {
             self.checkpoint.hurry();
         }
         if self.checkpoint.begins(turn) {
             let directory = self.registry.directory_shard(&self.shards).cloned();
-            let has_kept = self.peers.standings.keep(&self.map, directory, state) | self.recovery.save(state);
+            let has_kept = self.peers.standings.keep(&self.map, directory, state)
+                | self.recovery.save(state)
+                | self.levels.save(state);
             self.checkpoint.run(has_kept, &mut self.shards, &mut self.disks, turn);
             // In release builds too: a checkpoint looks at every replica anyway, and must not save a state that is broken.
             assert_eq!(self.check(), Ok(()), "on {}", self.config.node);

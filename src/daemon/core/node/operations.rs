@@ -200,6 +200,17 @@ impl Node {
         {
             blocked::check_skip(*entry, map, shards, peers, self.config.node, self.clock.now)?;
         }
+        if let Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) = &request
+            && let Order::Finalize { level } = *order
+        {
+            self.levels
+                .check_finalize(level, directory, peers, (self.config.node, self.clock.now))?;
+            if !request.is_dry_run() {
+                self.levels.fence(level);
+                self.clockwork.report_at_once();
+            }
+            return Ok(Some(Verdict::Answer(Response::Asked)));
+        }
         let see = Seen::new(self.clock, &self.config, map, directory, shards, peers, &self.disks);
         self.conductor.operator_asked(&see, waiting, by, request)
     }

@@ -111,6 +111,7 @@ impl Node {
                 let (started, now) = (self.life.started(), self.clock.now);
                 self.peers.distances.ponged(from, Time(at), started, now);
             }
+            Message::Level(progress) => self.levels.reported(from, progress, &self.shards),
             Message::Map(view) => self.map_heard(from, &view, effects),
         }
     }

@@ -39,6 +39,10 @@ impl Node {
                 report.map_version = 0;
             }
             let mut turn = turn!(self, effects);
+            let progress = self.levels.progress();
+            if progress.target.min(self.levels.of_peer(node)) > isx_protocol::level::BASE {
+                turn.send(node, Message::Level(progress));
+            }
             turn.send(node, Message::Report(report));
             turn.send(node, Message::Ping { at: turn.now().0 });
         }
@@ -124,6 +128,7 @@ impl Node {
 
     /// Learns what the directory's rows say, where they are here.
     pub(super) fn learn_directory(&mut self, directory: &Directory) {
+        self.learn_level(directory.level());
         let news = self.registry.read(directory, &mut self.map);
         self.note_births(&news);
     }

@@ -8,13 +8,16 @@ use crate::integrity::quarantine;
 use crate::marks::{Mark, reached};
 use crate::replica::{Replica, Waiting};
 use crate::request::route::{Route, Router};
+use crate::request::serve::known_or;
 use crate::request::{Asked, admit, intake};
 use crate::shards::{freeze, membership, merge, seal, split, unseal};
 use crate::state::State;
 use crate::turn::turn;
 use isx_protocol::calls::Kind;
+use isx_protocol::client_record::looks_numbered;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::level;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
@@ -39,7 +42,7 @@ impl Node {
         if let Some(id) = request.id() {
             waiting.id = id;
         }
-        if let Request::Write(write) | Request::TracedWrite(write, _) = &mut request
+        if let Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) = &mut request
             && let Change::Activity { by, .. } = &mut write.change
             && hops == 0
         {
@@ -105,7 +108,10 @@ impl Node {
             },
             Route::There(node) => {
                 let router = self.map.policy.router;
-                self.requests.hand_on(node, asked, router, &mut turn!(self, effects))
+                asked.request.for_level(self.levels.of_peer(node)).and_then(|request| {
+                    let asked = Asked { request, ..asked };
+                    self.requests.hand_on(node, asked, router, &mut turn!(self, effects))
+                })
             }
             Route::Nowhere(error) => {
                 self.rouse_for(&asked.request);
@@ -192,8 +198,13 @@ impl Node {
             intake::note_sample(replica, &request);
         }
         match request {
-            Request::Write(write) => self.write_here(shard, waiting, write, None, state, effects),
-            Request::TracedWrite(write, parent) => self.write_here(shard, waiting, write, Some(parent), state, effects),
+            Request::Write(write) => self.write_here(shard, waiting, (write, None), false, state, effects),
+            Request::TracedWrite(write, parent) => {
+                self.write_here(shard, waiting, (write, Some(parent)), false, state, effects)
+            }
+            Request::ChosenIdWrite(write, trace) => {
+                self.write_here(shard, waiting, (write, trace), true, state, effects)
+            }
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::VerifyShard { .. } => self.integrity.verify(shard, waiting, &self.shards, self.clock.now),
             Request::TransferLeader { to, .. } => self.transfer_here(shard, to, waiting, effects),
@@ -324,8 +335,8 @@ impl Node {
         &mut self,
         shard: ShardId,
         waiting: Waiting,
-        write: Write,
-        trace: Option<TraceParent>,
+        (write, trace): (Write, Option<TraceParent>),
+        has_chosen_id: bool,
         state: &mut dyn State,
         effects: &mut Effects,
     ) {
@@ -333,6 +344,19 @@ impl Node {
         if replica.is_some_and(|replica| self.takes_no(&write, replica).is_some()) {
             // It may be the repeat of a write that was done: as a read it finds out.
             return self.read_here(shard, waiting, Request::Write(write), state, effects);
+        }
+        // Level 1 clients cannot declare a chosen id. But their own client numbers are random, and an id made from 64 bits has none.
+        let has_chosen_id = has_chosen_id || write.id.0 >> 64 == 0 && looks_numbered(write.id);
+        let active = self.levels.progress().active;
+        let is_declared = has_chosen_id && active >= level::CHOSEN_IDS;
+        if is_declared {
+            self.shards.propose_level(shard, active, self.clock.now);
+        } else if let Some(replica) = replica.filter(|replica| has_chosen_id && replica.clients.has_answer(write.id)) {
+            // The entity may also have applied this write and forgotten it, so the outcome is unknown.
+            let refusal = level::refusal(Code::OutcomeUnknown, "this request id", level::CHOSEN_IDS);
+            if let Ok(response) = known_or(refusal, &write, replica, self.clock, state) {
+                return self.reply(waiting, response, None, None, effects);
+            }
         }
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
@@ -346,6 +370,7 @@ impl Node {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         let command = match trace {
+            _ if is_declared => Command::ChosenIdWrite(write, trace),
             Some(parent) => Command::TracedWrite(write, parent),
             None => Command::Write(write),
         };

@@ -53,6 +53,9 @@ impl Node {
             counters: &self.counters,
         };
         let mut status = overview.status(ailments);
+        let recounting = self.replicas().filter(|replica| replica.needs_recount());
+        self.levels()
+            .add_to(&mut status, recounting.map(|replica| replica.shard.id));
         for replica in &mut status.replicas {
             if let Some(state) = self.recovery.state_of(replica.shard.id) {
                 state.clone_into(&mut replica.state);

@@ -18,6 +18,7 @@ mod check;
 mod election;
 mod expiry;
 pub mod hibernate;
+mod level;
 mod load;
 pub mod log_view;
 mod members;
@@ -27,6 +28,7 @@ mod position;
 mod propose;
 mod read;
 mod ready;
+pub(crate) mod recount;
 mod samples;
 mod snapshot;
 mod standing;
@@ -100,6 +102,8 @@ pub struct Replica {
     pub entities: u64,
     /// Bytes of keys and documents in the shard.
     pub bytes: u64,
+    /// The scan that corrects these totals, once it has begun.
+    recount: Option<recount::Recount>,
     /// The shard's place in history, counted on over splits and merges, see `next_place`.
     pub history: u64,
     /// The latest changes of its entities.
@@ -259,6 +263,7 @@ impl Replica {
             rules: None,
             entities: meta.entities,
             bytes: meta.bytes,
+            recount: None,
             history: meta.history,
             changes: Changes::behind(meta.history),
             log_from: meta.log_from,
@@ -383,6 +388,7 @@ impl Replica {
         let half = (self.entities / 2, self.bytes / 2);
         self.entities -= half.0;
         self.bytes -= half.1;
+        self.start_recount();
         half
     }
 

@@ -76,7 +76,7 @@ impl Replica {
             };
             let log = self.log();
             let snapshot = Snapshot {
-                data: isx_protocol::codec::encode(&manifest),
+                data: manifest.encode(),
                 ..log.applied_snapshot()
             };
             let index = log.applied.0;
@@ -224,6 +224,7 @@ impl Replica {
         self.clients = incoming.manifest.clients;
         self.entities = incoming.manifest.entities;
         self.bytes = incoming.manifest.bytes;
+        self.recount = None;
         self.take_schema(incoming.manifest.schema);
         self.history = incoming.manifest.history;
         self.changes = Changes::behind(self.history);

@@ -106,9 +106,10 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             *limit = (*limit).clamp(1, ACTIVITY_ITEMS_MAX);
             services.check_range(from, to)
         }
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::TryWrite(write) => {
-            check_write(write, services)
-        }
+        Request::Write(write)
+        | Request::TracedWrite(write, _)
+        | Request::ChosenIdWrite(write, _)
+        | Request::TryWrite(write) => check_write(write, services),
         Request::List { limit: 0, .. } | Request::Ledger { limit: 0, .. } => Err(empty_range()),
         Request::List { from, to, limit, .. } => {
             *limit = (*limit).min(LIST_ITEMS_MAX);

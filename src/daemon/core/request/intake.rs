@@ -56,7 +56,7 @@ pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
     if replica.wants_sample()
         && matches!(
             request,
-            Request::Get { .. } | Request::Write(_) | Request::TracedWrite(..)
+            Request::Get { .. } | Request::Write(_) | Request::TracedWrite(..) | Request::ChosenIdWrite(..)
         )
         && let Target::Position(position) = request.target()
     {

@@ -67,6 +67,8 @@ pub(crate) struct Shards {
     replays: replay::Replays,
     pub(crate) watch: Watch,
     sleep_queue: SleepQueue,
+    /// Replicas whose totals are to be recounted.
+    pub(crate) recounts: BTreeSet<ShardId>,
     /// Log writes found at start for shards that have no meta yet.
     pub(crate) orphans: BTreeMap<ShardId, Orphan>,
     /// Raft messages for replicas that may be about to come about.

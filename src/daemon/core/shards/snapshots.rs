@@ -8,7 +8,7 @@ use crate::marks::{Mark, reached};
 use crate::registry::Registry;
 use crate::replica::{Incoming, Replica};
 use crate::turn::Turn;
-use isx_protocol::codec;
+
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{RaftMessage, SnapshotManifest};
@@ -33,7 +33,7 @@ pub(crate) fn manifest_of(raft: &RaftMessage, node: NodeId) -> Result<SnapshotMa
     if raft.message.msg_type != raft::eraftpb::MessageType::MsgSnapshot {
         return Err("another message on a snapshot's stream");
     }
-    let Ok(manifest) = codec::decode::<SnapshotManifest>(&raft.message.get_snapshot().data) else {
+    let Ok(manifest) = SnapshotManifest::decode(&raft.message.get_snapshot().data) else {
         return Err("a snapshot without a manifest");
     };
     let receiver = manifest.shard.replica(raft.to);

@@ -176,6 +176,7 @@ impl Shards {
     pub(crate) fn put_back(&mut self, mut replica: Box<Replica>, registry: &Registry) {
         let shard = replica.shard.id;
         self.watch.note(&mut replica);
+        self.recounts.extend(replica.needs_recount().then_some(shard));
         if replica.is_leader() && registry.is_untold(&replica.shard) {
             self.watch.untold.insert(shard);
         }

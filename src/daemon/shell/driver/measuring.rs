@@ -283,7 +283,10 @@ fn micros(from: Time, to: Time) -> u64 {
 fn service_of(request: &Request) -> &str {
     match request {
         Request::Get { service, .. } | Request::Children { service, .. } | Request::History { service, .. } => service,
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::TryWrite(write) => &write.service,
+        Request::Write(write)
+        | Request::TracedWrite(write, _)
+        | Request::ChosenIdWrite(write, _)
+        | Request::TryWrite(write) => &write.service,
         Request::List { from, .. } => from.parts().0,
         Request::Changes { ranges, .. } => ranges.first().map_or("", |first| first.range.service()),
         _ => "",

@@ -45,4 +45,21 @@ impl Driver {
             self.step(clock, Input::Damaged { shard, row });
         }
     }
+
+    /// When the core raises its fence, closes the connections of binaries that are below it.
+    pub(super) fn refuse_old_peers(&self) {
+        let level = self.node.required_level();
+        if self
+            .shared
+            .required_level
+            .swap(level, std::sync::atomic::Ordering::Relaxed)
+            < level
+        {
+            for link in self.links.values() {
+                if let Err(error) = self.shared.check_level(link.level) {
+                    link.refuse(&error);
+                }
+            }
+        }
+    }
 }

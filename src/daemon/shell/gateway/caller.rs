@@ -113,7 +113,9 @@ impl Node for Arc<Caller> {
         self.lock().insert(tag, sender);
         let _waits = Waits { caller: self, tag };
         let bytes = match &request {
-            Request::Write(write) | Request::TracedWrite(write, _) => write.change.size() + REQUEST_BYTES,
+            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+                write.change.size() + REQUEST_BYTES
+            }
             _ => REQUEST_BYTES,
         };
         let frame = RequestFrame {

@@ -130,6 +130,10 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             let standing = |node| shared.peers.standing(node);
             admission::judge(shared.here(), &hello, &who, standing)
                 .and_then(|admitted| {
+                    // A caller without a certificate can only join.
+                    if matches!(who.principal.role, Role::Node | Role::Nobody) {
+                        shared.check_level(hello.feature_level)?;
+                    }
                     place_of_client = take_place(&shared, &admitted)?;
                     Ok((admitted, key))
                 })
@@ -163,7 +167,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
         Admitted::Peer(it) => {
             wire.frames.allow(FRAME_BYTES_MAX, u32::MAX);
             admit(&wire.connection);
-            peers::converse(&shared, wire, it, key).await;
+            peers::converse(&shared, wire, it, hello.feature_level, key).await;
         }
         Admitted::Client(principal) if principal.role == Role::Nobody => {
             let place = shared.places.stranger(from.ip(), Transport::Quic);
@@ -217,6 +221,18 @@ impl Shared {
             cluster: self.cluster,
             node: self.node,
         }
+    }
+
+    /// Refuses an isxd whose highest feature level is below this node's fence.
+    pub(in crate::shell) fn check_level(&self, level: u32) -> Result<(), WireError> {
+        let required = self.required_level.load(std::sync::atomic::Ordering::Relaxed);
+        if level >= required {
+            return Ok(());
+        }
+        let text = format!(
+            "the cluster needs feature level {required}, and this isxd supports only {level}: install a newer isxd"
+        );
+        Err(WireError::new(Code::ProtocolVersion, text))
     }
 
     /// What this node says of itself when it dials another.

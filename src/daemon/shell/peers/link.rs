@@ -34,6 +34,8 @@ pub(in crate::shell) struct Link {
     pub(in crate::shell) unread: Unread,
     /// What it said of itself.
     pub(in crate::shell) hello: NodeHello,
+    /// The highest feature level of its binary.
+    pub(in crate::shell) level: u32,
     /// The key of its certificate.
     pub(in crate::shell) key: Option<KeyHash>,
     /// The certificate that it proved itself by.
@@ -51,13 +53,19 @@ struct Outbox {
 
 impl Link {
     /// To the node that says `hello`, over a connection on which the key was proven.
-    pub(in crate::shell) fn new(hello: NodeHello, key: Option<KeyHash>, connection: quinn::Connection) -> Self {
+    pub(in crate::shell) fn new(
+        hello: NodeHello,
+        level: u32,
+        key: Option<KeyHash>,
+        connection: quinn::Connection,
+    ) -> Self {
         Self {
             node: hello.node,
             end: End::of(&connection),
             connection,
             unread: Unread::new(UNREAD_BYTES_MAX),
             hello,
+            level,
             key,
             outbox: Mutex::default(),
             wake: Notify::new(),
@@ -165,7 +173,11 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             Message::Damaged { why, .. } => why.len(),
             Message::Certificate(message) => message.size(),
             Message::Report(report) => (report.leads.len() + 8 * report.news.len()) * 16,
-            Message::Sleep(_) | Message::SleepAccepted(_) | Message::Ping { .. } | Message::Pong { .. } => 0,
+            Message::Sleep(_)
+            | Message::SleepAccepted(_)
+            | Message::Ping { .. }
+            | Message::Pong { .. }
+            | Message::Level(_) => 0,
             Message::Map(view) => (view.shards.len() * 8 + view.leaders.len() + view.nodes.len() * 8) * 16,
         }
 }
@@ -173,7 +185,9 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
 fn request_bytes(request: &isx_protocol::request::Request) -> usize {
     use isx_protocol::request::Request;
     match request {
-        Request::Write(write) | Request::TracedWrite(write, _) => write.change.size(),
+        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+            write.change.size()
+        }
         _ => 0,
     }
 }

@@ -242,10 +242,10 @@ async fn dial(shared: Arc<Shared>, node: NodeId) {
             }
         }
         match connect(&shared, node, &address).await {
-            Ok((wire, hello, key)) => {
+            Ok((wire, hello, level, key)) => {
                 backoff = BACKOFF_MIN;
                 told.clear();
-                converse(&shared, wire, hello, key).await;
+                converse(&shared, wire, hello, level, key).await;
             }
             Err(error) => {
                 // Once per reason: a peer may be down for days.
@@ -296,7 +296,7 @@ async fn connect(
     shared: &Shared,
     node: NodeId,
     address: &str,
-) -> Result<(Wire, NodeHello, Option<KeyHash>), DialError> {
+) -> Result<(Wire, NodeHello, u32, Option<KeyHash>), DialError> {
     let addresses = isx_dial::resolve(address)
         .await
         .map_err(|error| DialError::Resolve(address.to_owned(), error.to_string()))?;
@@ -321,7 +321,7 @@ async fn connect(
         let loaded = shared.credentials.current();
         let key = loaded.names.identify(&wire.connection).ok().and_then(|who| who.key);
         match judge(shared, node, reply, key.as_ref()) {
-            Ok(hello) => Ok((wire, hello, key)),
+            Ok((hello, level)) => Ok((wire, hello, level, key)),
             Err(error) => {
                 // So that it can tell its operator, too.
                 let close = match &error {
@@ -346,7 +346,12 @@ fn dial_with(shared: &Shared, to: SocketAddr, node: NodeId) -> Result<quinn::Con
 }
 
 /// Whether the one that answered is the peer that was dialled, with the store that it registered with.
-fn judge(shared: &Shared, node: NodeId, reply: HelloReply, key: Option<&KeyHash>) -> Result<NodeHello, DialError> {
+fn judge(
+    shared: &Shared,
+    node: NodeId,
+    reply: HelloReply,
+    key: Option<&KeyHash>,
+) -> Result<(NodeHello, u32), DialError> {
     let not_it = |code, text| Err(DialError::NotIt(WireError::new(code, text)));
     match reply {
         HelloReply::Refused(error) => {
@@ -370,18 +375,24 @@ fn judge(shared: &Shared, node: NodeId, reply: HelloReply, key: Option<&KeyHash>
             Code::NotProven,
             format!("you say you are {}, your certificate says {node}", it.node),
         ),
-        HelloReply::Welcome { protocol, node: it, .. } => {
+        HelloReply::Welcome {
+            protocol,
+            node: it,
+            feature_level,
+            ..
+        } => {
+            shared.check_level(feature_level).map_err(DialError::NotIt)?;
             check_versions((protocol, protocol)).map_err(DialError::NotIt)?;
             shared.peers.check(&it, key).map_err(DialError::NotIt)?;
-            Ok(it)
+            Ok((it, feature_level))
         }
     }
 }
 
 /// Exchanges messages with a greeted peer until the connection ends.
-pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello, key: Option<KeyHash>) {
+pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello, level: u32, key: Option<KeyHash>) {
     let node = hello.node;
-    let link = Arc::new(Link::new(hello, key, wire.connection));
+    let link = Arc::new(Link::new(hello, level, key, wire.connection));
     if let Err(error) = shared.peers.attach(&link) {
         return link.refuse(&error);
     }

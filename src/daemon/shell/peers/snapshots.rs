@@ -335,7 +335,7 @@ async fn receive(shared: &Arc<Shared>, link: &Link, wire: &mut Wire) -> Result<(
 /// Opens the staging area for it; says "wait" while what is there is read.
 async fn begin(shared: &Arc<Shared>, wire: &mut Wire, header: &SnapshotHeader) -> Result<Stage, SnapshotError> {
     let raft = &header.raft;
-    let manifest: SnapshotManifest = codec::decode(&raft.message.get_snapshot().data)
+    let manifest = SnapshotManifest::decode(&raft.message.get_snapshot().data)
         .map_err(|_| SnapshotError::Header("a snapshot that does not say of what"))?;
     if manifest.shard.id != raft.shard {
         return Err(SnapshotError::Header("a snapshot under another shard's name"));

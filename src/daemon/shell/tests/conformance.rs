@@ -163,7 +163,7 @@ fn a_request_that_times_out_in_the_queue_is_refused_and_not_done() {
 fn a_full_link_sheds_the_oldest_raft_messages_and_counts_them() {
     let real = run(async || Rig::start(3).await.link(0, 1));
     // No writer empties this link.
-    let link = Link::new(real.hello.clone(), None, real.connection.clone());
+    let link = Link::new(real.hello.clone(), real.level, None, real.connection.clone());
     let entry = raft::eraftpb::Entry {
         data: vec![0; 1 << 20].into(),
         ..Default::default()

@@ -157,7 +157,7 @@ fn stalled_requests_resume_when_the_writer_fails() {
 fn messages_and_the_close_wake_the_writer_of_a_link() {
     let real = rig::run(async || Rig::start(3).await.link(0, 1));
     model(move || {
-        let link = Arc::new(Link::new(real.hello.clone(), None, real.connection.clone()));
+        let link = Arc::new(Link::new(real.hello.clone(), real.level, None, real.connection.clone()));
         let pings = [1, 2].map(|at| Message::Ping { at });
         let driver = spawn(&(link.clone(), pings.clone()), |(link, pings)| {
             for ping in pings {

@@ -28,7 +28,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
             ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect")
                 || matches!(request, Request::SignCertificate { user: None, .. })
         }
-        Role::Writer => is_among("Write TryWrite TracedWrite") || may_ask(Role::Viewer, request),
+        Role::Writer => is_among("Write TryWrite TracedWrite ChosenIdWrite") || may_ask(Role::Viewer, request),
         Role::Admin => !is_step,
         Role::Node => is_step || is_among("List Samples TransferLeader"),
     }

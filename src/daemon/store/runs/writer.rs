@@ -18,7 +18,7 @@ use crate::memory::memtable::Memtable;
 use crate::pages::tables::{File, Tables};
 use crate::runs::{RunWriter, Sizes, block_key};
 use crate::snapshot::staging::Staging;
-use crate::{FileKind, Trim, WriteError};
+use crate::{FileKind, Trim, WriteError, fence};
 use isx_core::state::{LogSeq, StagedCopy};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
@@ -149,6 +149,7 @@ impl StateWriter {
     pub fn checkpoint(&mut self, job: CheckpointJob) -> Result<Trim, WriteError> {
         self.retired = None;
         let step = "write a checkpoint";
+        self.fence(fence::level_of(&job.replicas, Some(&job.rows)))?;
         let mut run = None;
         let piece = self.sizes.piece;
         let mut rows = job.rows.rows().peekable();
@@ -205,6 +206,7 @@ impl StateWriter {
                 return Ok(None);
             }
         }
+        self.fence(fence::level_of(&job.replicas, None))?;
         let trim = self.finish(
             step,
             &job.replicas,
@@ -215,6 +217,11 @@ impl StateWriter {
             self.staging.remove(replica.meta.shard.id, replica.meta.replica);
         }
         Ok(Some(trim))
+    }
+
+    fn fence(&mut self, level: u32) -> Result<(), WriteError> {
+        self.alive()?;
+        fence::raise(&self.file, level).map_err(|fault| self.failed("raise the format", fault))
     }
 
     /// Does a piece of what keeps the file small and quick to read: some milliseconds of work.
@@ -453,7 +460,7 @@ impl StateWriter {
             }
             for replica in replicas {
                 let key = number_key(replica.meta.shard.id.0);
-                tables.put(Table::Replicas, &key, &replica.encode()?)?;
+                tables.put(Table::Replicas, &key, &replica.encode())?;
             }
             tables.put(Table::About, &GENERATION_KEY, &self.generation.to_le_bytes())?;
             tables.put(Table::About, &CHECKPOINT_KEY, &postcard::to_stdvec(&checkpointed)?)

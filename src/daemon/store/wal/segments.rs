@@ -575,7 +575,7 @@ pub(crate) const BLOCK: u64 = 4_096;
 /// Checksum, length and segment. Unit: bytes.
 const HEAD: usize = 16;
 /// The format that is written and read.
-pub(crate) const FORMAT: u32 = 1;
+pub(crate) const FORMAT: u32 = isx_protocol::level::LOG_FORMAT;
 /// Of first blocks: they say whose the log is.
 const NO_SALT: u64 = 0;
 /// More than a group commit holds. It keeps stale bytes from passing for a record. Unit: log writes.

@@ -1,0 +1,32 @@
+//! Shares each tick's budget for [recounts](crate::replica::recount) among the node's replicas.
+use super::Node;
+use crate::effect::Effects;
+use crate::replica::recount::ROW_COST;
+use crate::state::{State, StateError};
+
+/// A tick scans this many times the bytes that a turn may apply: about 700 entities of 300 bytes.
+const TURNS: usize = 4;
+
+impl Node {
+    pub(super) fn recount(&mut self, state: &dyn State, effects: &mut Effects) {
+        let mut budget = self.config.turn_bytes.saturating_mul(TURNS);
+        // A replica that is passed over joins the list again when it has next settled.
+        while budget > 0
+            && let Some(shard) = self.shards.recounts.pop_first()
+        {
+            let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+                continue;
+            };
+            let is_readable = !replica.is_installing() && !replica.is_written_off() && replica.damage().is_none();
+            if !is_readable || !replica.needs_recount() {
+                continue;
+            }
+            match replica.recount_some(&mut budget, state) {
+                Ok(()) => self.shards.recounts.extend(replica.needs_recount().then_some(shard)),
+                Err(StateError::Checksum { key }) => self.row_damaged(shard, &key, effects),
+                Err(error) => return self.halt(format!("recounting {shard}: {error}"), effects),
+            }
+            budget = budget.saturating_sub(ROW_COST);
+        }
+    }
+}

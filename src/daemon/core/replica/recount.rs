@@ -1,0 +1,151 @@
+//! Makes a replica's totals exact after a split has halved them.
+//!
+//! Each replica scans its own rows, a few per tick, so no log entry is needed and a sleeping shard stays asleep. Writes to rows that the
+//! scan has passed correct its sums. A restart, a snapshot or a new range starts it again.
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::entity::machine::decode_current;
+use crate::integrity::slice::Slice;
+use crate::state::{State, StateError};
+use isx_protocol::key::{RowKind, split_row_key};
+use isx_protocol::level;
+
+/// What visiting a row costs beyond its value. Unit: bytes.
+pub(crate) const ROW_COST: usize = 256;
+
+/// The sums of all rows before `next`.
+#[derive(Debug)]
+pub(crate) struct Recount {
+    next: Bytes,
+    entities: u64,
+    bytes: u64,
+}
+
+impl Recount {
+    /// Adds a row to the sums, or subtracts it if `sign` is -1. Only the head of an existing entity counts.
+    fn add(&mut self, sign: i64, row: &Bytes, value: &Bytes) {
+        if let Some((position, kind, _)) = split_row_key(row)
+            && kind == RowKind::Head as u8
+            && let Ok(head) = decode_current(row, value)
+            && head.exists
+        {
+            let bytes = position.parts().1.map_or(0, str::len) + head.document.len();
+            self.entities = self.entities.saturating_add_signed(sign);
+            self.bytes = self.bytes.saturating_add_signed(sign * bytes as i64);
+        }
+    }
+}
+
+impl Replica {
+    /// Whether the totals are estimates that this replica will correct.
+    pub fn needs_recount(&self) -> bool {
+        self.clients.extension.needs_recount
+    }
+
+    pub(crate) fn start_recount(&mut self) {
+        self.clients.extension.needs_recount = self.level() >= level::EXACT_TOTALS;
+        self.recount = None;
+    }
+
+    /// Scans rows until the range or the budget ends. Unit: bytes.
+    pub(crate) fn recount_some(&mut self, budget: &mut usize, state: &dyn State) -> Result<(), StateError> {
+        let range = &self.shard.range;
+        let mut recount = self.recount.take().unwrap_or_else(|| Recount {
+            next: range.start.0.clone(),
+            entities: 0,
+            bytes: 0,
+        });
+        let mut next = None;
+        state.scan(&recount.next.clone(), &range.end.0, &mut |row, value| {
+            if *budget == 0 {
+                next = Some(Bytes::copy_from_slice(row));
+                return ControlFlow::Break(());
+            }
+            *budget = budget.saturating_sub(ROW_COST + value.len());
+            recount.add(1, row, value);
+            ControlFlow::Continue(())
+        })?;
+        match next {
+            Some(next) => self.recount = Some(Recount { next, ..recount }),
+            None => {
+                (self.entities, self.bytes) = (recount.entities, recount.bytes);
+                self.clients.extension.needs_recount = false;
+                self.mark_changed();
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs `apply`, which must keep the shard's range, and corrects a running recount for the rows that it writes.
+    pub(crate) fn counting(
+        &mut self,
+        state: &mut dyn State,
+        apply: impl FnOnce(&mut Self, &mut dyn State) -> Result<(), StateError>,
+    ) -> Result<(), StateError> {
+        let Some(recount) = self.recount.take() else {
+            return apply(self, state);
+        };
+        let recount = Some(recount);
+        let mut counting = Counting { state, recount };
+        apply(self, &mut counting)?;
+        self.recount = counting.recount;
+        Ok(())
+    }
+}
+
+/// Rows that report their changes to a recount.
+struct Counting<'a> {
+    state: &'a mut dyn State,
+    /// `None` once a change could not be followed.
+    recount: Option<Recount>,
+}
+
+impl State for Counting<'_> {
+    fn put(&mut self, key: Bytes, value: Option<Bytes>) {
+        if let Some(recount) = self.recount.as_mut().filter(|recount| key < recount.next) {
+            value.iter().for_each(|value| recount.add(1, &key, value));
+            match self.state.get(&key) {
+                Ok(old) => old.iter().for_each(|old| recount.add(-1, &key, old)),
+                Err(_) => self.recount = None,
+            }
+        }
+        self.state.put(key, value);
+    }
+
+    fn undo(&mut self) {
+        self.recount = None;
+        self.state.undo();
+    }
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.state.get(key)
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), StateError> {
+        self.state.scan(start, end, visit)
+    }
+
+    fn begin(&mut self) {
+        self.state.begin();
+    }
+
+    fn made(&self) -> usize {
+        self.state.made()
+    }
+
+    fn commit(&mut self) {
+        self.state.commit();
+    }
+
+    fn keep(&mut self, slice: Slice) {
+        self.state.keep(slice);
+    }
+}

@@ -1,0 +1,192 @@
+//! Feature levels. A level names everything that nodes send, store and compute. A new binary keeps to the cluster's level until an
+//! operator finalizes the upgrade.
+//!
+//! | level | adds |
+//! |---|---|
+//! | 1 | the formats of release bbddf4b |
+//! | 2 | writes whose ids the caller chose; exact totals after a split; schema revisions that survive a dropped service |
+use std::sync::LazyLock;
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::{Code, WireError};
+use crate::hello::PROTOCOL_NEWEST;
+use crate::id::{DIRECTORY_SHARD, Epoch, ShardId};
+use crate::key::Position;
+use crate::operator::Order;
+use crate::request::{NodeStatus, ReplicaStatus, Request};
+use crate::shard::ShardDescriptor;
+use crate::trial::Trial;
+
+/// The lowest level.
+pub const BASE: u32 = 1;
+/// The highest level that this build supports.
+pub const NEWEST: u32 = 2;
+
+/// A write can declare that its caller chose its id.
+pub const CHOSEN_IDS: u32 = 2;
+/// Replicas recount their entities and bytes after a split.
+pub const EXACT_TOTALS: u32 = 2;
+/// Dropping a service never lowers the revision of the schemas.
+pub const MONOTONIC_REVISIONS: u32 = 2;
+
+/// The newest format of `state.redb`.
+pub const STATE_FORMAT: u32 = state_format(NEWEST);
+/// The format of `log.wal`.
+pub const LOG_FORMAT: u32 = 1;
+
+/// The format of a state file that is fenced at this level. A binary refuses formats above its own.
+pub const fn state_format(level: u32) -> u32 {
+    level + 4
+}
+
+/// What `--version` prints after the program's name.
+pub fn version_text() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        format!(
+            "{}\nfeature levels: {BASE} to {NEWEST}\nprotocol: {PROTOCOL_NEWEST} (serves clients of 1)\n\
+             state formats: {} to {STATE_FORMAT} (converts 2)\nlog format: {LOG_FORMAT}",
+            env!("CARGO_PKG_VERSION"),
+            state_format(BASE),
+        )
+    });
+    &TEXT
+}
+
+/// The error for a feature that the cluster's level does not include.
+pub fn refusal(code: Code, feature: &str, needed: u32) -> WireError {
+    let text = format!("{feature} needs feature level {needed}: upgrade all nodes, then run `isxctl upgrade finalize`");
+    WireError::new(code, text)
+}
+
+impl Request {
+    /// The level that a node must support to decode this request.
+    pub fn level(&self) -> u32 {
+        match self {
+            Request::ChosenIdWrite(..) => CHOSEN_IDS,
+            Request::Order {
+                order: Order::Finalize { .. },
+                ..
+            }
+            | Request::TryChange(Trial::Order(Order::Finalize { .. })) => BASE + 1,
+            _ => BASE,
+        }
+    }
+
+    /// This request in a form that a node of this level can decode.
+    ///
+    /// # Errors
+    /// If there is no such form.
+    pub fn for_level(self, level: u32) -> Result<Self, WireError> {
+        match self {
+            _ if self.level() <= level.max(BASE) => Ok(self),
+            Request::ChosenIdWrite(write, trace) => Ok(Request::write(write, trace)),
+            _ => Err(refusal(Code::ProtocolVersion, "this request", self.level())),
+        }
+    }
+}
+
+/// How far a node is in finalizing. Nodes exchange this with their reports, once finalizing has begun.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Progress {
+    /// The level at which every node is to fence its store.
+    pub target: u32,
+    /// The level at which the sender's store is durably fenced.
+    pub fenced: u32,
+    /// The level that the directory has recorded.
+    pub active: u32,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        Self {
+            target: BASE,
+            fenced: BASE,
+            active: BASE,
+        }
+    }
+}
+
+/// The levels of one node. They travel as named counters, because released clients cannot decode a new field of [`NodeStatus`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeLevels {
+    /// The highest level that its binary supports.
+    pub supported: u32,
+    /// Binaries below this level refuse its store.
+    pub fenced: u32,
+    /// The cluster's level, as far as the node knows.
+    pub active: u32,
+    /// The lowest level of its replicas.
+    pub shards: u32,
+    /// How many of its replicas are below `active`.
+    pub shards_behind: u64,
+}
+
+const LEVEL: &str = "feature_level.";
+const RECOUNTING: &str = "recounting.";
+
+impl NodeLevels {
+    /// The levels of a node whose replicas have the given levels.
+    pub fn new(supported: u32, progress: Progress, replicas: impl Iterator<Item = u32>) -> Self {
+        let behind: Vec<u32> = replicas.filter(|&level| level < progress.active).collect();
+        Self {
+            supported,
+            fenced: progress.fenced,
+            active: progress.active,
+            shards: behind.iter().copied().min().unwrap_or(progress.active),
+            shards_behind: behind.len() as u64,
+        }
+    }
+
+    /// Reads them from a status. A node that reports none is at level 1.
+    pub fn of(status: &NodeStatus) -> Self {
+        let read = |name| counter(status, LEVEL, name);
+        let level = |name| read(name).and_then(|level| level.try_into().ok()).unwrap_or(BASE);
+        Self {
+            supported: level("supported"),
+            fenced: level("fenced"),
+            active: level("active"),
+            shards: level("shards"),
+            shards_behind: read("shards_behind").unwrap_or(0),
+        }
+    }
+
+    /// Adds them to a status, with the shards that the node is recounting.
+    pub fn add_to(self, status: &mut NodeStatus, recounting: impl Iterator<Item = ShardId>) {
+        let levels = [
+            ("supported", self.supported.into()),
+            ("fenced", self.fenced.into()),
+            ("active", self.active.into()),
+            ("shards", self.shards.into()),
+            ("shards_behind", self.shards_behind),
+        ];
+        let counters = &mut status.counters;
+        counters.extend(levels.map(|(name, value)| (format!("{LEVEL}{name}"), value)));
+        counters.extend(recounting.map(|shard| (format!("{RECOUNTING}{shard}"), 1)));
+    }
+
+    /// Whether [`NodeLevels::add_to`] writes this counter. Those are gauges, and count no events.
+    pub fn owns_counter(name: &str) -> bool {
+        name.starts_with(LEVEL) || name.starts_with(RECOUNTING)
+    }
+}
+
+fn counter(status: &NodeStatus, prefix: &str, name: &str) -> Option<u64> {
+    let mut counters = status.counters.iter();
+    counters.find_map(|(full, value)| (full.strip_prefix(prefix) == Some(name)).then_some(*value))
+}
+
+/// Whether the entities and bytes of this replica are estimates.
+pub fn is_estimate(status: &NodeStatus, replica: &ReplicaStatus) -> bool {
+    let is_uncounted = NodeLevels::of(status).shards < EXACT_TOTALS && may_have_been_split(&replica.shard);
+    is_uncounted || counter(status, RECOUNTING, &replica.shard.id.to_string()).is_some()
+}
+
+/// False only if the shard's totals were never halved. Level 1 keeps no record of that, so a move can look like a split.
+pub fn may_have_been_split(shard: &ShardDescriptor) -> bool {
+    let service = shard.range.service();
+    let is_whole = shard.range.start == Position::new(service, "") && shard.range.end == Position::end_of(service);
+    shard.id != DIRECTORY_SHARD && shard.epoch > Epoch(1) && !(is_whole && shard.absorbed.is_empty())
+}
