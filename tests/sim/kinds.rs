@@ -74,6 +74,8 @@ kinds! {
     Rot: 6, 40;
     /// The keys of both services are hashed.
     Hashed: 12, 20;
+    /// Nodes are upgraded and rolled back, and the upgrade is finalized during splits, merges, snapshots and crashes.
+    Upgrade: 12, 20;
     /// The last log record is damaged or torn while other nodes lag or crash.
     Tails: 12, 20;
     /// Nodes and clients are 100 to 150 ms apart, and one frame in twenty is lost or delayed.
@@ -177,6 +179,7 @@ impl Kind {
                 ..usual
             },
             Kind::Faults => usual,
+            Kind::Upgrade => upgrading(usual),
             Kind::Hashed => Options {
                 hashed: true,
                 hurries: true,
@@ -233,6 +236,24 @@ impl Kind {
                 ..usual
             },
         }
+    }
+}
+
+fn upgrading(usual: Options) -> Options {
+    let mut plan = Plan {
+        conducts: true,
+        log_tail: 60,
+        ..Plan::drawn(usual.seed)
+    };
+    // A lost member blocks finalizing, and a damaged row can be the fence.
+    plan.kinds.retain(|kind| !matches!(kind, Fault::Wipe | Fault::Rot));
+    plan.kinds.push(Fault::Crash);
+    Options {
+        upgrades: true,
+        hurries: true,
+        families: usual.seed.is_multiple_of(4),
+        plan: Some(plan),
+        ..usual
     }
 }
 

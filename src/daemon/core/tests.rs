@@ -125,6 +125,7 @@ mod forgetting;
 mod handing;
 mod indexes;
 mod joining;
+mod levels;
 mod operator;
 mod reads;
 mod rebalancing;

@@ -28,3 +28,36 @@ pub(crate) fn raise(file: &File, level: u32) -> Result<(), Cause> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{CHECK, meta};
+    use crate::{FileKind, open};
+    use isx_core::state::State;
+    use isx_protocol::id::ShardId;
+
+    #[test]
+    fn the_format_rises_with_a_fence_or_a_replica_and_never_falls() {
+        for (fence, shard, format) in [(None, 1, 5u32), (Some(2), 1, 6), (None, 2, 6)] {
+            let dir = tempfile::tempdir().unwrap();
+            isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+            let mut opened = open(dir.path(), CHECK).unwrap();
+            if let Some((key, value)) = fence.map(fence_row) {
+                opened.store.put(key, Some(value));
+            }
+            let mut metas = [meta(ShardId(1), 1), meta(ShardId(2), 1)];
+            metas[0].clients.extension.level = shard;
+            for meta in metas.clone() {
+                opened.writer.checkpoint(opened.store.checkpoint(vec![meta])).unwrap();
+                opened.store.checkpointed();
+            }
+            drop(opened);
+            assert_eq!(open(dir.path(), CHECK).unwrap().recovered.replicas, metas);
+            let database = redb::Database::open(dir.path().join(FileKind::State.name())).unwrap();
+            let file = File::Redb(std::sync::Arc::new(database.into()));
+            let stored = file.view(Table::About).unwrap().get(&FORMAT_KEY).unwrap();
+            assert_eq!(stored.unwrap()[..], format.to_le_bytes());
+        }
+    }
+}

@@ -75,3 +75,17 @@ fn each_kind_reaches_its_subject() {
     }
     assert!(rare.is_empty(), "too rare: {rare:?}");
 }
+
+#[test]
+#[ignore = "sweep"]
+fn finalizing_overlaps_splits_merges_snapshots_and_crashes() {
+    let reports = assert_all_pass(seeds(1_000).map(|seed| (Kind::Upgrade, Kind::Upgrade.of(seed))));
+    let counts = ["split", "merge", "snapshot", "crash"].map(|what| {
+        (
+            what,
+            reports.iter().filter(|run| run.while_finalizing.contains(what)).count(),
+        )
+    });
+    println!("of {} runs, while finalizing: {counts:?}", reports.len());
+    assert!(counts.iter().all(|&(_, count)| count > reports.len() / 20));
+}

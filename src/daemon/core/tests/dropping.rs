@@ -443,3 +443,20 @@ impl Cluster {
         self.map_at(1).leader(shard).expect("a leader").1
     }
 }
+
+#[test]
+fn a_service_that_is_created_again_has_no_schema() {
+    let mut cluster = settled();
+    cluster.create(1, &[]);
+    for (version, field) in [(0, "a"), (1, "b"), (2, "c")] {
+        let text = format!("service = \"click\"\n[fields]\n{field} = {{ type = \"string\", required = true }}\n");
+        let response = cluster.schemas(10 + u128::from(version), &[("click", &text, version)]);
+        assert!(matches!(response, Response::Schemas(_)), "{response:?}");
+    }
+    cluster.run(40);
+    assert_eq!(cluster.drop_service(&cluster.service("click"), false), Ok(()));
+    cluster.run(400);
+    cluster.create(2, &[]);
+    let response = cluster.change(3, "a", put());
+    assert!(matches!(response, Response::Written(_)), "{response:?}");
+}

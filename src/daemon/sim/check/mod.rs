@@ -147,6 +147,8 @@ pub enum Property {
     Rights,
     /// Each view of the product shows what the checkers have recorded.
     Shown,
+    /// Nothing of a higher feature level is used before it is safe.
+    Level,
     /// A bare majority of the nodes serves within a bound, while the others stay dead.
     Core,
     /// Every shard serves within a bound once the faults end.
@@ -174,6 +176,7 @@ impl fmt::Display for Property {
             Property::Cover => "S5 COVER",
             Property::Lead => "S6 LEAD",
             Property::Log => "S7 LOG",
+            Property::Level => "S23 LEVEL",
             Property::Same => "S8 SAME",
             Property::Ver => "S9 VER",
             Property::Repl => "S12 REPL",

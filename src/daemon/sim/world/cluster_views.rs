@@ -9,6 +9,7 @@ use crate::check::{Property, Violation};
 use isx_core::time::Span;
 use isx_protocol::audit::AUDIT_KEPT;
 use isx_protocol::id::NodeId;
+use isx_protocol::level::{self, NodeLevels};
 use isx_protocol::op::Goal;
 use isx_protocol::operator::{Question, ShardEventKind, Told};
 use isx_protocol::request::{Request, Response};
@@ -105,8 +106,14 @@ impl World {
             let (shard, service) = (&replica.shard, replica.shard.range.service());
             let leader = self.judges.lead.newest(shard.id).map(|(_, leader)| leader);
             shows(&(id, shard.id, "leads"), replica.state == "leader", leader == Some(id))?;
-            // A split halves the count, and a status says that it is an estimate then.
-            if let Some(listing) = listings.get(service).filter(|_| !self.counts.split.contains(service)) {
+            let (levels, is_estimate) = (NodeLevels::of(&status), level::is_estimate(&status, replica));
+            shows(&(id, "level"), levels.shards, levels.active)?;
+            shows(
+                &(id, shard.id, "recounts"),
+                is_estimate && levels.active >= level::EXACT_TOTALS,
+                false,
+            )?;
+            if let Some(listing) = listings.get(service).filter(|_| !is_estimate) {
                 let own = listing
                     .iter()
                     .filter(|(key, ..)| shard.range.contains(&isx_protocol::key::Position::new(service, key)));

@@ -115,10 +115,7 @@ impl World {
             CoreEvent::Merged { left, .. } => (2, (left.id, left.epoch.0)),
             CoreEvent::Unsealed { shard } => (3, (*shard, self.epoch_of(*shard))),
             CoreEvent::Destroyed { shard, replica, .. } => (4, (*shard, replica.0)),
-            CoreEvent::Split { left, .. } => {
-                self.counts.split.insert(left.range.service().to_owned());
-                return;
-            }
+
             CoreEvent::Quarantined { shard, replica } => {
                 self.counts.quarantined.insert((*shard, *replica));
                 return;
@@ -141,6 +138,7 @@ impl World {
     pub(super) fn carry_out(&mut self, machine: usize, clock: Clock, effects: Effects) -> Result<(), Violation> {
         let now = self.schedule.now();
         let id = self.machines[machine].id;
+        self.watch_upgrade(machine, &effects)?;
         let mut frames: BTreeMap<NodeId, Vec<Message>> = BTreeMap::new();
         for effect in effects {
             // What callers did stands in the trace as their requests.

@@ -49,6 +49,7 @@ impl World {
         }
         let last = self.heal();
         self.run_to(last)?;
+        self.complete_upgrade()?;
         self.serve_again()?;
         self.end_what_is_left()?;
         self.read_everything()?;
@@ -252,6 +253,11 @@ impl World {
             struck: self.counts.struck.clone(),
             marks: isx_core::marks::take(),
             frames: self.frames,
+            while_finalizing: self
+                .upgrade
+                .iter()
+                .flat_map(|upgrade| upgrade.overlaps.clone())
+                .collect(),
             quorums: self.counts.quorums,
         }
     }

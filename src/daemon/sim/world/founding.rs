@@ -214,6 +214,7 @@ impl World {
             counts: Counts::default(),
             losing: false,
             tails: Default::default(),
+            upgrade: options.upgrades.then(Default::default),
             lost: None,
             sick: Sick::default(),
             stragglers: Default::default(),

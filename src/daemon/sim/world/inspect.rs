@@ -116,10 +116,10 @@ impl World {
                 .filter(|replica| replica.is_initialized() && !replica.is_installing() && !replica.is_quarantined());
             let seen: Vec<_> = whole
                 .filter(|replica| process.compared.get(&replica.shard.id) != Some(&replica.applied()))
-                .map(|replica| (replica.shard.clone(), replica.applied()))
+                .map(|replica| (replica.shard.clone(), replica.applied(), replica.level()))
                 .collect();
-            for &(ref shard, applied) in &seen {
-                let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+            for &(ref shard, applied, level) in &seen {
+                let mut hash = 0xcbf2_9ce4_8422_2325 ^ u64::from(level);
                 let mut eat = |bytes: &[u8]| {
                     hash = (hash ^ bytes.len() as u64).wrapping_mul(0x0000_0100_0000_01b3);
                     hash ^= u64::from(crc32c::crc32c(bytes)) << 16;
@@ -153,7 +153,7 @@ impl World {
             if let Some(process) = &mut self.machines[machine].process {
                 process
                     .compared
-                    .extend(seen.iter().map(|(shard, applied)| (shard.id, *applied)));
+                    .extend(seen.iter().map(|(shard, applied, _)| (shard.id, *applied)));
             }
         }
         Ok(())

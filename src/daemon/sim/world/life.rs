@@ -52,8 +52,14 @@ impl World {
         let persisted = opened.recovered.last_seq;
         self.judges.log.found(id, &opened.recovered.log);
         self.judges.restarted(id);
-        let node = Node::new(config, opened.recovered, clock, &mut opened.store, &mut effects)
+        let mut node = Node::new(config, opened.recovered, clock, &mut opened.store, &mut effects)
             .map_err(|error| bad("its rows", &error))?;
+        match &mut self.upgrade {
+            Some(upgrade) => upgrade.start(machine, &mut node)?,
+            // Scenarios name log indexes, which must not shift with each new level.
+            None if self.is_manual => node.limit_level(isx_protocol::level::BASE),
+            None => {}
+        }
         owner.process = Some(Process {
             node,
             store: opened.store,
@@ -107,6 +113,9 @@ impl World {
             return;
         };
         owner.boot += 1;
+        if let Some(upgrade) = &mut self.upgrade {
+            upgrade.note("crash");
+        }
         // The write that was under way: the sync never came back, the data may have made it.
         if !process.log_writing.is_empty() {
             owner.media.power_off_log();
@@ -215,8 +224,12 @@ impl World {
 
     /// A machine hears what another one says of itself, once for each of its lives.
     pub(super) fn greet(&mut self, machine: usize, other: usize) {
-        let (boot, hello) = match &self.machines[other].process {
-            Some(process) => (self.machines[other].boot, process.hello.clone()),
+        let (boot, hello, level) = match &self.machines[other].process {
+            Some(process) => (
+                self.machines[other].boot,
+                process.hello.clone(),
+                process.node.levels().supported,
+            ),
             None => return,
         };
         let Some(process) = &mut self.machines[machine].process else {
@@ -225,7 +238,9 @@ impl World {
         let known = process.greeted.entry(other).or_default();
         if *known < boot {
             *known = boot;
+            let peer = hello.node;
             self.input(machine, Input::Greeted { hello });
+            self.input(machine, Input::PeerLevel { peer, level });
         }
     }
 }

@@ -9,6 +9,7 @@
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
+//! | `upgrade.rs` | a rolling upgrade |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -54,6 +55,7 @@ mod storage;
 mod stragglers;
 mod tail;
 mod trouble;
+mod upgrade;
 mod views;
 mod visits;
 mod windows;
@@ -114,6 +116,7 @@ pub struct World {
     /// The machine that was lost for good.
     lost: Option<Loss>,
     sick: Sick,
+    upgrade: Option<upgrade::Upgrade>,
     stragglers: stragglers::Stragglers,
     /// By client and tag.
     audited: BTreeMap<(usize, u64), cluster_views::Audited>,
@@ -357,6 +360,10 @@ impl World {
                 }
                 let session = SessionId(client as u64 + 1);
                 self.judges.operators.asked((session.0, tag), &request, now);
+                let request = match &mut self.upgrade {
+                    Some(upgrade) => upgrade.declare(*request),
+                    None => *request,
+                };
                 self.input(
                     machine,
                     Input::Asked {
@@ -364,7 +371,7 @@ impl World {
                         tag,
                         timeout_ms,
                         principal,
-                        request: *request,
+                        request,
                         bytes: 0,
                     },
                 );
@@ -442,6 +449,7 @@ impl World {
             }
             Event::Housekeeping => {
                 self.housekeeping()?;
+                self.advance_upgrade();
                 self.schedule.after(HOUSEKEEPING, Event::Housekeeping);
             }
             Event::Late(_) if self.is_healed => {}

@@ -48,6 +48,8 @@ pub struct Options {
     pub hurries: bool,
     /// The services that the cluster begins with are hashed.
     pub hashed: bool,
+    /// The cluster starts at feature level 1 and is upgraded.
+    pub upgrades: bool,
     /// Print every line to standard error.
     pub print: bool,
 }
@@ -73,6 +75,7 @@ impl Options {
             orders: false,
             hurries: false,
             hashed: false,
+            upgrades: false,
             print: false,
         }
     }
@@ -146,6 +149,8 @@ pub struct Report {
     pub marks: Reached,
     /// Frames that nodes sent each other.
     pub frames: u64,
+    /// What happened while an upgrade was being finalized.
+    pub while_finalizing: BTreeSet<&'static str>,
     /// How often a process died in each crash window.
     pub windows: BTreeMap<Window, u64>,
     /// Steps in which two processes died, the second while the first was down.
@@ -193,8 +198,7 @@ pub(super) struct Counts {
     /// Changes of replicas, seals, merges, unseals, destroyed copies.
     pub operations: [BTreeSet<(ShardId, u64)>; 5],
     pub quarantined: BTreeSet<(ShardId, ReplicaId)>,
-    /// Services of which a shard was split.
-    pub split: BTreeSet<String>,
+
     /// How often one with an empty disk was turned away.
     pub turned_away: u64,
     /// How often a bare majority served while the other nodes were dead.

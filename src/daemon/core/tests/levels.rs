@@ -1,0 +1,217 @@
+//! Finalizing, and what level 2 changes.
+use super::*;
+use crate::directory::{Directory, DirectoryCommand};
+use crate::limits::HEAD_REQUESTS_MAX;
+use isx_protocol::level::{BASE, NEWEST, is_estimate};
+use isx_protocol::operator::Order;
+
+impl Cluster {
+    /// Three nodes, of which the last has a level 1 binary.
+    fn mixed() -> Self {
+        let mut cluster = Self::with(3, true);
+        for (node, level) in [(1, NEWEST), (2, NEWEST), (3, BASE)] {
+            cluster.install(node, level);
+        }
+        cluster.run(200);
+        cluster
+    }
+
+    fn install(&mut self, node: u64, level: u32) {
+        let peer = NodeId(node);
+        self.nodes.get_mut(&peer).unwrap().0.limit_level(level);
+        let others = self.nodes.keys().filter(|&&other| other != peer);
+        self.inbox
+            .extend(others.map(|&other| (other, Input::PeerLevel { peer, level })));
+    }
+
+    fn finalize(&mut self) -> Response {
+        let response = self.ask(1, finalize());
+        self.run(40);
+        response
+    }
+
+    fn upgrade(&mut self) {
+        self.install(3, NEWEST);
+        assert_eq!(self.finalize(), Response::Asked);
+        self.assert_levels(NEWEST);
+    }
+
+    #[track_caller]
+    fn assert_levels(&self, level: u32) {
+        for (node, _) in self.nodes.values() {
+            let levels = node.levels();
+            assert_eq!([levels.fenced, levels.active, levels.shards], [level; 3]);
+        }
+    }
+
+    fn put_chosen(&mut self, node: u64, id: u128, key: &str) -> Response {
+        self.ask(node, write(id, key, Change::Put("{}".into())).with_chosen_id())
+    }
+
+    /// Entities and bytes of the shard of `key`, and whether they are estimates. All replicas must agree.
+    fn totals(&mut self, key: &str) -> (u64, u64, bool) {
+        let shard = self.holder(key).id;
+        let all = [1, 2, 3].map(|node| {
+            let Response::Status(status) = self.ask(node, Request::Status) else {
+                panic!("no status")
+            };
+            let replica = status
+                .replicas
+                .iter()
+                .find(|replica| replica.shard.id == shard)
+                .unwrap();
+            (replica.entities, replica.bytes, is_estimate(&status, replica))
+        });
+        assert_eq!(all, [all[0]; 3]);
+        all[0]
+    }
+}
+
+fn finalize() -> Request {
+    let (order, id) = (Order::Finalize { level: NEWEST }, RequestId(1));
+    Request::Order { order, id }
+}
+
+fn write(id: u128, key: &str, change: Change) -> Request {
+    Request::Write(Write {
+        service: "campaign".into(),
+        key: key.into(),
+        id: RequestId(id),
+        condition: Condition::Always,
+        change,
+    })
+}
+
+#[track_caller]
+fn refusal(response: Response) -> String {
+    match response {
+        Response::Error(error) => error.text,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn is_repeat(response: Response) -> bool {
+    match response {
+        Response::Written(written) => written.repeated,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_new_cluster_starts_at_the_newest_level() {
+    for nodes in [1, 3, 7] {
+        let mut cluster = Cluster::new(nodes);
+        cluster.run(80);
+        cluster.assert_levels(NEWEST);
+    }
+}
+
+#[test]
+fn only_an_order_that_every_member_can_follow_raises_the_level() {
+    let mut cluster = Cluster::mixed();
+    assert!(refusal(cluster.finalize()).contains("upgrade"));
+    cluster.install(3, NEWEST);
+    assert_eq!(cluster.ask(1, finalize().to_dry_run().unwrap()), Response::Asked);
+    let away = cluster.nodes.remove(&NodeId(3)).unwrap();
+    cluster.run(200);
+    assert!(refusal(cluster.finalize()).contains("n3 is down"));
+    cluster.nodes.insert(NodeId(3), away);
+    cluster.run(200);
+    cluster.assert_levels(BASE);
+    cluster.upgrade();
+    assert_eq!(cluster.finalize(), Response::Asked);
+}
+
+#[test]
+fn the_level_waits_for_durable_fences() {
+    let mut cluster = Cluster::mixed();
+    cluster.install(3, NEWEST);
+    cluster.holds_checkpoints = true;
+    assert_eq!(cluster.finalize(), Response::Asked);
+    for node in 1..=3 {
+        assert!(cluster.nodes.values().all(|(node, _)| node.levels().active == BASE));
+        cluster.inbox.push_back((NodeId(node), Input::Checkpointed));
+        cluster.run(40);
+    }
+    cluster.assert_levels(NEWEST);
+}
+
+#[test]
+fn a_member_that_joined_after_the_fences_keeps_the_level_down() {
+    let (_, mut rows) = Cluster::mixed().nodes.remove(&NodeId(1)).unwrap();
+    for (fenced, expected) in [(2, BASE), (3, NEWEST)] {
+        let (level, fenced) = (NEWEST, (1..=fenced).map(NodeId).collect());
+        let command = DirectoryCommand::Level { level, fenced };
+        Directory::load(&rows).unwrap().apply(&command, 0, &mut rows);
+        assert_eq!(Directory::load(&rows).unwrap().level(), expected);
+    }
+}
+
+#[test]
+fn chosen_ids_are_written_once_at_level_two() {
+    for prefix in [0, 7 << 64] {
+        let id = |number: u128| prefix | number << 32 | 0xc1;
+        let mut cluster = Cluster::mixed();
+        assert!(!is_repeat(cluster.put_chosen(1, id(900), "a")));
+        let refusals = [1, 2, 3].map(|node| refusal(cluster.put_chosen(node, id(1), "b")));
+        assert!(refusals.concat().contains("isxctl upgrade finalize"), "{refusals:?}");
+        cluster.upgrade();
+        assert!(is_repeat(cluster.put_chosen(1, id(900), "a")));
+        for repeated in [false, true] {
+            for number in 1..=2 * HEAD_REQUESTS_MAX as u64 {
+                let response = cluster.put_chosen(1 + number % 3, id(number.into()), "b");
+                assert_eq!(is_repeat(response), repeated);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_level_one_client_can_choose_ids_of_64_bits() {
+    let mut cluster = Cluster::new(3);
+    cluster.run(80);
+    assert!(!is_repeat(cluster.put(1, 0x9000_0000_0000_00c1, "a")));
+    assert!(!is_repeat(cluster.put(1, 0x1000_0000_0000_00c1, "b")));
+}
+
+#[test]
+fn totals_are_estimates_after_a_split_until_level_two() {
+    let mut cluster = Cluster::mixed();
+    for key in ["a", "b", "c", "z"] {
+        cluster.put_chosen(1, 1, key);
+    }
+    cluster.run(5);
+    assert_eq!(cluster.totals("a"), (4, 12, false));
+    cluster.split("m", 1_000);
+    assert_eq!([cluster.totals("a"), cluster.totals("z")], [(2, 6, true); 2]);
+    cluster.upgrade();
+    assert_eq!(
+        [cluster.totals("a"), cluster.totals("z")],
+        [(3, 9, false), (1, 3, false)]
+    );
+}
+
+#[test]
+fn a_recount_follows_writes_on_both_sides_of_its_scan() {
+    let mut cluster = Cluster::configured(3, |config| config.turn_bytes = 50);
+    cluster.run(200);
+    for number in 100..500 {
+        cluster.put_chosen(1, 1, &number.to_string());
+    }
+    cluster.split("490", 1_000);
+    assert!(cluster.totals("100").2);
+    for (key, change) in [
+        ("100", Change::Delete),
+        ("489", Change::Delete),
+        ("101", Change::Put(r#"{"a":1}"#.into())),
+        ("000", Change::Put("{}".into())),
+    ] {
+        assert!(!is_repeat(cluster.ask(1, write(2, key, change))));
+    }
+    cluster.run(5);
+    assert!(cluster.totals("100").2);
+    cluster.run(500);
+    assert_eq!(cluster.totals("100"), (389, 389 * 5 + 5, false));
+    assert_eq!(cluster.totals("499"), (10, 50, false));
+}
