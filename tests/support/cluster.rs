@@ -3,7 +3,7 @@ use std::net::SocketAddr;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use isx::client::context::Context;
+use isx::client::context::{Context, Contexts};
 use isx::client::{Client, ConnectOptions};
 use isx::ctl::dev::{NewNode, init};
 use isx::protocol::endpoint::Endpoint;
@@ -16,7 +16,7 @@ use isx::security::ca::{JoinLine, Pin};
 use isx::security::token::{new_token, token_hash};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{PATIENCE, Sandbox, Wait};
+use super::{PATIENCE, Release, Sandbox, Wait};
 
 /// Node `n` has the name `n{n + 1}` and its files in the sandbox's folder `c`. Dropping the cluster kills the nodes.
 pub struct Cluster {
@@ -53,6 +53,18 @@ impl Cluster {
         Self { home, context, nodes }
     }
 
+    /// The files of nodes as an earlier release's `cluster init` writes them. None of the nodes runs.
+    pub fn prepare_release(release: &Release, count: usize) -> Self {
+        let home = Sandbox::empty();
+        let nodes = Vec::from_iter((1..=count).map(|n| format!("n{n}={}@z{n}", home.address()))).join(",");
+        home.sh(&release.script(&format!("isxctl cluster init --name test --nodes {nodes} --out c")));
+        let path = home.path("contexts.toml");
+        let contexts = Contexts::read(&path).expect("a contexts file");
+        let (_, context) = contexts.find(None, &path).expect("a current context");
+        let nodes = (0..count).map(|_| None).collect();
+        Self { home, context, nodes }
+    }
+
     /// Gives each node an HTTP gateway when it starts, and says where.
     pub fn open_gateways(&self) -> Vec<SocketAddr> {
         (1..=self.nodes.len())
@@ -78,6 +90,14 @@ impl Cluster {
     }
 
     pub fn run(&mut self, n: usize) {
+        self.run_program(n, "isxd");
+    }
+
+    pub fn run_release(&mut self, n: usize, release: &Release) {
+        self.run_program(n, &release.path("isxd").to_string_lossy());
+    }
+
+    fn run_program(&mut self, n: usize, isxd: &str) {
         let home = self.home.path(format!("c/n{}", n + 1));
         let log = std::fs::OpenOptions::new()
             .create(true)
@@ -85,7 +105,7 @@ impl Cluster {
             .open(home.join("log"));
         let child = self
             .home
-            .command("", "isxd")
+            .command("", isxd)
             .arg("run")
             .arg("--config")
             .arg(home.join("isxd.toml"))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 mod cluster;
 mod operations;
 mod ports;
+mod release;
 mod sandbox;
 mod slots;
 mod wait;
@@ -13,6 +14,7 @@ pub mod wire;
 
 pub use cluster::Cluster;
 pub use operations::{caught_up, operate};
+pub use release::Release;
 pub use sandbox::{Ran, Sandbox, items};
 pub use wait::{PATIENCE, Wait, until};
 

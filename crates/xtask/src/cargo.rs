@@ -1,4 +1,5 @@
 //! Calls cargo and other programs.
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -48,4 +49,23 @@ pub fn build_tests(tree: &Path, selection: &str) -> Result<Vec<PathBuf>> {
     let messages = output(build.current_dir(tree).env("CARGO_TARGET_DIR", tree.join("target")))?;
     let path = |line: &str| Some(line.split_once(r#""executable":""#)?.1.split_once('"')?.0.into());
     Ok(messages.lines().filter_map(path).collect())
+}
+
+/// Checks out a commit in `tree`, replacing everything except its built dependencies.
+pub fn export(revision: &str, tree: &Path) -> Result {
+    fs::create_dir_all(tree)?;
+    for entry in fs::read_dir(tree)? {
+        match entry?.path() {
+            path if path.ends_with("target") => {}
+            path if path.is_dir() => fs::remove_dir_all(path)?,
+            path => fs::remove_file(path)?,
+        }
+    }
+    execute(
+        command("git", "archive --output")
+            .arg(tree.join("tree.tar"))
+            .arg(revision),
+    )?;
+    // With the commit's timestamps, cargo could take the last build for current.
+    execute(command("tar", "-xmf tree.tar").current_dir(tree))
 }

@@ -3,20 +3,24 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::cargo::{SIM, cargo, command, execute, output, repository};
-use crate::{Result, mutants};
+use crate::{Result, mutants, releases};
 
 /// A name, and a search that takes the minutes of `--hours`.
 type Area = (&'static str, fn(Option<u64>) -> Result);
 
-const AREAS: [Area; 6] = [
+const AREAS: [Area; 7] = [
     ("sim", sim),
     ("windows", |_| execute(&mut ignored(SIM, "sweep::windows"))),
     ("mutants", |_| mutants::run(None)),
-    ("cluster", |_| execute(&mut of_isx("cluster"))),
+    ("cluster", |_| {
+        execute(of_isx("cluster").args(["--skip", UPGRADE_TESTS]))
+    }),
+    ("upgrade", |_| upgrade()),
     ("fuzz", fuzz),
     ("http", http),
 ];
 
+const UPGRADE_TESTS: &str = "sweep::upgrade::";
 const HTTP_SCRIPTS: &str = "tests/cluster/http/outside";
 
 pub fn run(only: Option<&str>, hours: Option<&str>) -> Result {
@@ -60,6 +64,11 @@ fn sim(minutes: Option<u64>) -> Result {
     let store = execute(store.envs(sizes.into_iter().filter(|(name, _)| std::env::var_os(name).is_none())));
     let mut runs = ignored(SIM, "sweep::coverage sweep::search");
     execute(runs.env("ISX_SWEEP_MINUTES", minutes.unwrap_or(0).to_string())).and(store)
+}
+
+fn upgrade() -> Result {
+    let mut tests = ignored("--profile sweep -p isx --test cluster", UPGRADE_TESTS);
+    execute(tests.env("ISX_RELEASES", releases::build_all()?))
 }
 
 fn fuzz(minutes: Option<u64>) -> Result {

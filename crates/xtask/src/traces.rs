@@ -1,11 +1,10 @@
 //! Compares the simulator's traces in two trees. A refactoring leaves them all unchanged.
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use crate::Result;
-use crate::cargo::{OUTCOMES, SIM, build_tests, command, execute, repository};
+use crate::cargo::{OUTCOMES, SIM, build_tests, export, repository};
 
 pub fn compare(revision: &str) -> Result {
     let tree = repository().join("target/same-traces");
@@ -21,25 +20,6 @@ pub fn compare(revision: &str) -> Result {
     }
     println!("all {} traces equal those of {revision}", ours.len());
     Ok(())
-}
-
-/// Replaces everything in `tree` except its built dependencies.
-fn export(revision: &str, tree: &Path) -> Result {
-    fs::create_dir_all(tree)?;
-    for entry in fs::read_dir(tree)? {
-        match entry?.path() {
-            path if path.ends_with("target") => {}
-            path if path.is_dir() => fs::remove_dir_all(path)?,
-            path => fs::remove_file(path)?,
-        }
-    }
-    execute(
-        command("git", "archive --output")
-            .arg(tree.join("tree.tar"))
-            .arg(revision),
-    )?;
-    // With the commit's timestamps, cargo could take the last build for current.
-    execute(command("tar", "-xmf tree.tar").current_dir(tree))
 }
 
 fn traces(tree: &Path) -> Result<BTreeSet<String>> {

@@ -4,3 +4,4 @@ mod distance;
 mod fuzz_live;
 mod kills;
 mod truth;
+mod upgrade;

@@ -1,0 +1,42 @@
+//! Builds the earlier releases from the repository's history, for the upgrade tests.
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::Result;
+use crate::cargo::{cargo, execute, export, repository};
+
+/// The commit of each release.
+const RELEASES: [&str; 2] = ["be0e491", "bbddf4b"];
+
+/// `isxd` is installed last, so its presence marks a complete release.
+const PROGRAMS: [&str; 4] = ["examples/quickstart", "examples/typed", "isxctl", "isxd"];
+
+/// Builds the releases that are missing, and returns the folder that holds them all.
+pub fn build_all() -> Result<PathBuf> {
+    let root = match std::env::var_os("ISX_RELEASES") {
+        Some(root) => std::path::absolute(root)?,
+        None => repository().join("target/releases"),
+    };
+    for name in RELEASES {
+        if !root.join(name).join("isxd").exists() {
+            build(name, &root.join(name))?;
+        }
+    }
+    Ok(root)
+}
+
+fn build(name: &str, folder: &Path) -> Result {
+    let source = folder.join("source");
+    export(name, &source).map_err(|error| format!("{error}; a shallow clone needs `git fetch --unshallow`"))?;
+    let mut build = cargo("build --release --locked -p isx --bins --examples --target-dir target");
+    let faster = [
+        ("CARGO_PROFILE_RELEASE_LTO", "off"),
+        ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
+    ];
+    execute(build.current_dir(&source).envs(faster))?;
+    fs::create_dir_all(folder.join("examples"))?;
+    for program in PROGRAMS {
+        fs::rename(source.join("target/release").join(program), folder.join(program))?;
+    }
+    Ok(fs::remove_dir_all(source.join("target"))?)
+}

@@ -1,0 +1,1 @@
+//! Upgrades from the real programs of earlier releases: `cargo xtask sweep upgrade`.
