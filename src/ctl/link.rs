@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::{Value, json};
 
-pub(crate) use self::amount::Amount;
+pub(crate) use self::amount::{Amount, marked};
 pub(crate) use self::shard::ShardHealth;
 use crate::environment::Environment;
 use crate::error::CtlError;
@@ -23,6 +23,7 @@ use crate::screen::waiting;
 use isx_client::{Client, ClientError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::level::NodeLevels;
 use isx_protocol::op::Intent;
 use isx_protocol::operator::Policy;
 use isx_protocol::request::{NodeStatus, Request, Response};
@@ -92,10 +93,26 @@ impl Cluster {
         let began = Instant::now();
         let client = env.connect().await?;
         let limit = NODE_LIMIT.max(began.elapsed() * 4).min(env.global.timeout);
+        let cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
+        client.close().await;
+        cluster
+    }
+
+    /// Asks over an open connection, and gives each node the full timeout. For commands that act on the answer.
+    pub(crate) async fn poll(env: &Environment, client: &Client) -> Result<Self, CtlError> {
+        client.map().await?;
+        Self::gather(env, client, client.statuses_within(env.global.timeout)).await
+    }
+
+    async fn gather(
+        env: &Environment,
+        client: &Client,
+        statuses: impl Future<Output = Vec<(NodeInfo, Result<NodeStatus, ClientError>)>>,
+    ) -> Result<Self, CtlError> {
         let (mut nodes, mut answered, mut silent) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let mut shards: BTreeMap<ShardId, ShardDescriptor> = BTreeMap::new();
         let asked = Instant::now();
-        for (node, status) in statuses(env, &client, limit).await {
+        for (node, status) in statuses.await {
             match status {
                 Ok(status) => {
                     answered.insert(node.id, status);
@@ -130,7 +147,6 @@ impl Cluster {
         let name = context
             .or_else(current_context)
             .unwrap_or_else(|| client.cluster().to_string());
-        client.close().await;
         let as_of_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
@@ -189,7 +205,25 @@ impl Cluster {
 
     /// How many members there are.
     pub(crate) fn members(&self) -> usize {
-        self.nodes.iter().filter(|node| node.membership.is_member()).count()
+        self.member_nodes().count()
+    }
+
+    pub(crate) fn member_nodes(&self) -> impl Iterator<Item = &NodeInfo> {
+        self.nodes.iter().filter(|node| node.membership.is_member())
+    }
+
+    /// The version that a node runs or, if it is down, the one that it last registered.
+    pub(crate) fn version_of<'a>(&'a self, node: &'a NodeInfo) -> Option<&'a str> {
+        let version = self
+            .answered
+            .get(&node.id)
+            .map_or(&node.version, |status| &status.version);
+        (!version.is_empty()).then_some(version)
+    }
+
+    /// The feature levels of the nodes that answered.
+    pub(crate) fn levels(&self) -> impl Iterator<Item = NodeLevels> {
+        self.answered.values().map(NodeLevels::of)
     }
 
     /// Members that should answer and do not, with the reason. One that has only just been let in need not run yet.

@@ -7,6 +7,7 @@ use crate::link::{Cluster, Services, sample};
 use crate::render::shell::Typed;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::level::{NodeLevels, Progress};
 use isx_protocol::shard_map::Membership;
 
 /// Everything that is put together from nodes' answers. A new summary belongs here.
@@ -317,4 +318,29 @@ fn what_a_finding_names_next_can_be_run() {
         }
     }
     assert!(codes.len() > 14, "{codes:?}");
+}
+
+#[test]
+fn totals_are_marked_as_estimates_until_the_recount_ends() {
+    for (level, recounting, is_estimate) in [(1, None, true), (2, Some(ShardId(1)), true), (2, None, false)] {
+        let (mut cluster, mut progress) = (sample::cluster(), Progress::default());
+        progress.active = level;
+        for status in cluster.answered.values_mut() {
+            NodeLevels::new(2, progress, [].into_iter()).add_to(status, recounting.into_iter());
+        }
+        let (shards, services, status) = (
+            shard::view::of(&cluster),
+            service::view::of(&cluster),
+            status::of(&cluster),
+        );
+        for (item, text) in [
+            (&shards.0[1], &shards.1),
+            (&services.0[0], &services.1),
+            (&status.0["data"], &status.1),
+        ] {
+            assert_eq!(item["estimated"], is_estimate, "{item}");
+            assert_eq!(text.contains('~'), is_estimate, "{text}");
+        }
+        assert_eq!(status.0["data"]["complete"], true);
+    }
 }

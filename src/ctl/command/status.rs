@@ -7,7 +7,7 @@ use crate::command::health::findings::{self, Finding, Severity};
 use crate::command::node::view::disk_used;
 use crate::environment::{Ended, Environment};
 use crate::exit;
-use crate::link::{Amount, Cluster, Messages, ShardHealth, membership};
+use crate::link::{Amount, Cluster, Messages, ShardHealth, marked, membership};
 use crate::operation::view::{in_short, view_json};
 use crate::operation::watch::under_way;
 use crate::render::shell::{Typed, command};
@@ -87,6 +87,10 @@ impl<'a> Screen<'a> {
         self.findings.iter().map(|finding| finding.severity).max()
     }
 
+    fn is_estimate(&self) -> bool {
+        self.shards.iter().any(|shard| shard.is_estimate)
+    }
+
     fn in_state(&self, state: &str) -> usize {
         self.shards.iter().filter(|shard| shard.state() == state).count()
     }
@@ -122,7 +126,8 @@ impl<'a> Screen<'a> {
                        "underReplicated": self.in_state("under-replicated"), "catchingUp": self.in_state("catching up")},
             // Numbers are null where no node could say them, and too small where `complete` is false.
             "data": {"entities": self.entities, "bytes": self.bytes, "storeBytes": self.store_bytes,
-                     "complete": self.entities.is_exact() && self.bytes.is_exact() && self.store_bytes.is_exact()},
+                     "complete": self.entities.is_exact() && self.bytes.is_exact() && self.store_bytes.is_exact(),
+                     "estimated": self.is_estimate()},
             "traffic": {"perSecond": self.requests_per_s, "complete": self.requests_per_s.is_exact()},
             "messages": messages_json(&self.messages),
             "work": self.work.map(|work| work.iter().map(view_json).collect::<Vec<_>>()),
@@ -204,8 +209,8 @@ impl<'a> Screen<'a> {
             Amount::Unknown => "unknown: no shard has a leader that answers".to_owned(),
             entities => format!(
                 "{} entities, {}",
-                entities.text(|n| n.to_string()),
-                self.bytes.text(size)
+                entities.text(|n| marked(n, self.is_estimate())),
+                self.bytes.text(|n| marked(size(n), self.is_estimate()))
             ),
         };
         let files = size(self.store_bytes.known().unwrap_or_default());

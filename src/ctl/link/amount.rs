@@ -73,6 +73,11 @@ impl Amount {
     }
 }
 
+/// A size or count for people, with `~` in front if it is an estimate.
+pub(crate) fn marked(figure: impl std::fmt::Display, is_estimate: bool) -> String {
+    format!("{}{figure}", if is_estimate { "~" } else { "" })
+}
+
 /// For programs: null where nothing is known.
 impl From<Amount> for Value {
     fn from(amount: Amount) -> Self {

@@ -75,7 +75,7 @@ impl Cluster {
 const WALL_MS: u64 = 1_795_420_800_000;
 
 /// A value whose numbers are all from 7 to 1,006.
-fn counted<T: Serialize + DeserializeOwned>() -> T {
+pub(crate) fn counted<T: Serialize + DeserializeOwned>() -> T {
     fn count(value: &mut Value) {
         match value {
             Value::Number(number) => *value = (number.as_u64().unwrap_or(0) % 1_000 + 7).into(),

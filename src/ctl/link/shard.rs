@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use super::Cluster;
 use super::amount::Part;
 use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::level::is_estimate;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
 
@@ -23,6 +24,8 @@ pub(crate) struct ShardHealth<'a> {
     untold: usize,
     /// The copy with the most entries applied, of those that answered.
     furthest: Option<&'a ReplicaStatus>,
+    /// Its size and entity count are estimates, because it has not been recounted since a split.
+    pub(crate) is_estimate: bool,
     /// It speaks for the shard also without a majority.
     takes_stale: bool,
     /// Its service is being dropped.
@@ -178,6 +181,7 @@ impl Cluster {
         });
         let services = &self.services;
         let is_closing = |name: &str| services.iter().any(|info| info.name == name && info.dropping.is_some());
+        let furthest = copies().max_by_key(|(_, status)| status.applied);
         ShardHealth {
             shard,
             leader,
@@ -185,7 +189,10 @@ impl Cluster {
             up,
             absent,
             untold,
-            furthest: copies().map(|(_, status)| status).max_by_key(|status| status.applied),
+            furthest: furthest.map(|(_, status)| status),
+            is_estimate: leader
+                .or(furthest)
+                .is_some_and(|(node, status)| is_estimate(&self.answered[&node], status)),
             takes_stale: self.takes_stale,
             is_closing: is_closing(shard.range.service()),
             lag: leader.map(|(_, leader)| self.lag(shard, leader)),

@@ -564,7 +564,9 @@ impl<'a, T> Listing<'a, T> {
         for (at, column) in table.column_iter_mut().enumerate() {
             column.set_padding((0, 2));
             let cells = || order.iter().map(|&row| self.rows[row][shown[at]].text.as_str());
-            let is_number = |cell: &str| cell.starts_with(|c: char| c.is_ascii_digit()) && !cell.contains([':', '-']);
+            let is_number = |cell: &str| {
+                cell.trim_start_matches('~').starts_with(|c: char| c.is_ascii_digit()) && !cell.contains([':', '-'])
+            };
             let numeric = cells().all(|cell| cell.is_empty() || cell == "-" || is_number(cell));
             if at > 0 && numeric && cells().any(is_number) {
                 column.set_cell_alignment(CellAlignment::Right);

@@ -181,7 +181,7 @@ fn shards(text: &mut Text, status: &NodeStatus) {
     let sum = |of: fn(&ReplicaStatus) -> u64| led().map(of).sum::<u64>();
     text.gauge(
         "isx_entities",
-        "Entities in the shards that this node leads.",
+        "Entities in the shards that this node leads; an estimate until a split shard is recounted.",
         sum(|replica| replica.entities),
     );
     text.gauge(

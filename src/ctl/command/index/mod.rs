@@ -12,7 +12,7 @@ use crate::command::schema;
 use crate::command::service::drop;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::{Amount, Cluster};
+use crate::link::{Amount, Cluster, marked};
 use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text;
@@ -112,6 +112,7 @@ struct Listed {
     /// `None`: no schema wants it.
     lag: Option<IndexLag>,
     rows: Amount,
+    is_estimate: bool,
     /// When it was last verified from here, and how that ended.
     verified: Option<(u64, String)>,
 }
@@ -145,15 +146,18 @@ async fn list(env: &Environment) -> Ended {
     let (asked, cluster) = (asked.await, client.cluster());
     client.close().await;
     let wanted = asked?;
+    let shards = held.in_order();
     let rows = |name: &str| {
-        let shards = held.in_order().into_iter();
-        let own = shards.filter(|health| health.shard.range.service() == name);
+        let own = shards.iter().filter(|health| health.shard.range.service() == name);
         Amount::sum(own.map(|health| health.held(|status| status.entities)))
     };
     let listed = wanted.into_iter().filter(|(name, _)| index::parts(name).is_some());
     let listed: Vec<Listed> = listed
         .map(|(name, lag)| Listed {
             rows: rows(&name),
+            is_estimate: shards
+                .iter()
+                .any(|health| health.is_estimate && health.shard.range.service() == name),
             verified: last_verify(cluster, &name),
             name,
             lag,
@@ -170,7 +174,7 @@ async fn list(env: &Environment) -> Ended {
             (text, listed.lag.as_ref().map(lag_json))
         })
         .column("ROWS", "rows", |listed| {
-            (listed.rows.text(|n| n.to_string()), listed.rows)
+            (listed.rows.text(|n| marked(n, listed.is_estimate)), listed.rows)
         })
         .column("LAST VERIFY", "lastVerify", |listed| {
             let (at, how) = listed.verified.as_ref()?;
@@ -178,6 +182,7 @@ async fn list(env: &Environment) -> Ended {
             Some((format!("{at} {how}"), json!({"at": at, "result": how})))
         })
         .json("wanted", |listed| listed.lag.is_some())
+        .json("estimated", |listed| listed.is_estimate)
         .json_order(&["index", "service", "field", "wanted", "rows", "lag", "lastVerify"])
         .with(&listed);
     let unwanted = listed

@@ -8,12 +8,13 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::amount::Part;
-use crate::link::{Amount, Cluster, find_node, membership};
+use crate::link::{Amount, Cluster, find_node, marked, membership};
 use crate::render::json::camel;
 use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text::{millis, size, span, summary, timestamp};
 use isx_protocol::id::NodeId;
+use isx_protocol::level::is_estimate;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
@@ -249,7 +250,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             .map(|replica| {
                 json!({"shard": replica.shard.id.to_string(), "state": replica.state, "term": replica.term,
                        "applied": replica.applied, "committed": replica.committed, "lastIndex": replica.last_index,
-                       "entities": replica.entities, "bytes": replica.bytes})
+                       "entities": replica.entities, "bytes": replica.bytes, "estimated": is_estimate(status, replica)})
             })
             .collect();
         let mut object = json!({
@@ -305,8 +306,12 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
         .column("TERM", "", |replica| replica.term)
         .column("APPLIED", "", |replica| replica.applied)
         .column("COMMITTED", "", |replica| replica.committed)
-        .column("ENTITIES", "", |replica| replica.entities)
-        .column("SIZE", "", |replica| size(replica.bytes))
+        .column("ENTITIES", "", |replica| {
+            (marked(replica.entities, is_estimate(status, replica)), replica.entities)
+        })
+        .column("SIZE", "", |replica| {
+            marked(size(replica.bytes), is_estimate(status, replica))
+        })
         .column("REQ/S", "", |replica| replica.requests_per_s)
         .with(&status.replicas);
     env.print_above(&text, &listing)

@@ -5,7 +5,7 @@ use crate::command::schema;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::link::{Amount, Cluster, ShardHealth};
+use crate::link::{Amount, Cluster, ShardHealth, marked};
 use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use crate::render::text::size;
@@ -27,6 +27,10 @@ impl Known<'_> {
     /// What its shards hold together.
     fn sum(&self, of: fn(&ReplicaStatus) -> u64) -> Amount {
         Amount::sum(self.shards.iter().map(|shard| shard.held(of)))
+    }
+
+    fn is_estimate(&self) -> bool {
+        self.shards.iter().any(|shard| shard.is_estimate)
     }
 
     fn relations(&self, of: fn(&Schema) -> Vec<(&str, &str)>) -> Vec<(&str, &str)> {
@@ -77,7 +81,7 @@ fn listing<'a>() -> Listing<'a, Known<'a>> {
         })
         .column("ENTITIES", "entities", |known| {
             let entities = known.sum(|r| r.entities);
-            (entities.text(|n| n.to_string()), entities)
+            (entities.text(|n| marked(n, known.is_estimate())), entities)
         })
         .column("SHARDS", "shards", |known| known.shards.len())
         .column("REPLICAS", "replicas", |known| known.info.replicas)
@@ -90,12 +94,13 @@ fn listing<'a>() -> Listing<'a, Known<'a>> {
         .wide("PRESPLIT", "presplit", |known| known.info.presplit)
         .wide("BYTES", "bytes", |known| {
             let bytes = known.sum(|r| r.bytes);
-            (bytes.text(size), bytes)
+            (bytes.text(|n| marked(size(n), known.is_estimate())), bytes)
         })
         .json("complete", |known| known.sum(|r| r.entities).is_exact())
         .json("splitLoad", |known| known.info.sizes.split_load)
         .json("mergeBytes", |known| known.info.sizes.merge_bytes)
         .json("minShards", |known| known.info.sizes.min_shards)
+        .json("estimated", |known| known.is_estimate())
         .json_order(&[
             "service",
             "schema",
@@ -222,8 +227,8 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     }
     text += &format!(
         "data      {} entities, {}\n",
-        known.sum(|r| r.entities).text(|n| n.to_string()),
-        known.sum(|r| r.bytes).text(size)
+        known.sum(|r| r.entities).text(|n| marked(n, known.is_estimate())),
+        known.sum(|r| r.bytes).text(|n| marked(size(n), known.is_estimate()))
     );
     let merged = match sizes.merge_bytes {
         0 => "never merged by themselves".to_owned(),

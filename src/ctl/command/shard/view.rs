@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use crate::args::Limit;
 use crate::command::reserved::DIRECTORY;
 use crate::environment::{Ended, Environment};
-use crate::link::{Cluster, ShardHealth, find_node};
+use crate::link::{Cluster, ShardHealth, find_node, marked};
 use crate::render::table::{Format, Listing};
 use crate::render::text::{dash, size, span, summary};
 use isx_protocol::id::DIRECTORY_SHARD;
@@ -91,9 +91,15 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
         })
         .column("REPLICAS", "replicas", copies)
         .column("SIZE", "bytes", |health| {
-            health.speaker().map(|s| (size(s.bytes), s.bytes))
+            health
+                .speaker()
+                .map(|s| (marked(size(s.bytes), health.is_estimate), s.bytes))
         })
-        .column("ENTITIES", "entities", |health| health.speaker().map(|s| s.entities))
+        .column("ENTITIES", "entities", |health| {
+            health
+                .speaker()
+                .map(|s| (marked(s.entities, health.is_estimate), s.entities))
+        })
         .column("REQ/S", "requestsPerSecond", |health| led(health, |s| s.requests_per_s))
         .column("LAG", "lag", |health| health.lag)
         .column("EPOCH", "epoch", |health| {
@@ -106,6 +112,7 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
         })
         .wide("TERM", "term", |health| led(health, |s| s.term))
         .wide("COMMITTED", "committed", |health| led(health, |s| s.committed))
+        .json("estimated", |health| health.is_estimate)
         .json_order(&[
             "shard",
             "service",
@@ -192,8 +199,8 @@ pub(crate) fn show_shard(env: &Environment, cluster: &Cluster, health: &ShardHea
     if let Some((_, status)) = health.leader {
         text += &format!(
             "{} entities   {}   {} req/s   term {}   committed {}\n",
-            status.entities,
-            size(status.bytes),
+            marked(status.entities, health.is_estimate),
+            marked(size(status.bytes), health.is_estimate),
             status.requests_per_s,
             status.term,
             status.committed

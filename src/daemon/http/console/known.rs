@@ -9,6 +9,7 @@ use crate::http::call::name_of;
 use isx_protocol::activity::ActivityItem;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::KeyRange;
+use isx_protocol::level;
 use isx_protocol::op::OpView;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
 use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ShardDescriptor};
@@ -125,11 +126,22 @@ impl Known {
         });
         shown.truncate(SHARDS_MAX);
         shown.sort_by(|one, other| one.0.range.cmp(&other.0.range));
-        shown.into_iter().map(shard).collect()
+        shown
+            .into_iter()
+            .map(|row| shard(row, row.1.is_some_and(|seen| self.is_estimate(seen))))
+            .collect()
+    }
+
+    fn is_estimate(&self, replica: &ReplicaStatus) -> bool {
+        let status = self.statuses.get(&replica.replica.node);
+        status.is_some_and(|(_, status)| level::is_estimate(status, replica))
     }
 }
 
-fn shard((shard, seen, leader): (&ShardDescriptor, Option<&ReplicaStatus>, Option<NodeId>)) -> Value {
+fn shard(
+    (shard, seen, leader): (&ShardDescriptor, Option<&ReplicaStatus>, Option<NodeId>),
+    is_estimate: bool,
+) -> Value {
     let voters = shard.replicas.iter().filter(|replica| replica.role.votes());
     json!({
         "id": shard.id.to_string(),
@@ -141,6 +153,7 @@ fn shard((shard, seen, leader): (&ShardDescriptor, Option<&ReplicaStatus>, Optio
         "reported": seen.is_some(),
         "bytes": seen.map_or(0, |seen| seen.bytes),
         "entities": seen.map_or(0, |seen| seen.entities),
+        "estimated": is_estimate,
         "rate": leader.and(seen).map_or(0, |seen| seen.requests_per_s),
     })
 }

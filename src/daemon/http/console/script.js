@@ -21,7 +21,8 @@ const nodeOf = (id) => overview.nodes.find((node) => node.id === id) ?? { name: 
 const names = (ids) => ids.map((id) => nodeOf(id).name).join(", ");
 const silentVoters = (shard) => shard.voters.filter((id) => !nodeOf(id).answers);
 const total = (figure) => sum(overview.nodes, (node) => (node.answers ? node.status[figure] : 0));
-const sizeOf = (shard) => (shard.reported ? size(shard.bytes) : "size unknown");
+const estimateMark = (shards) => (shards.some((shard) => shard.estimated) ? "~" : "");
+const sizeOf = (shard) => (shard.reported ? estimateMark([shard]) + size(shard.bytes) : "size unknown");
 const rateOf = (shard) => (shard.leader === null ? "?" : number(shard.rate));
 const link = (name) => Object.assign(element("a", name), { href: `#${encodeURIComponent(name)}` });
 
@@ -105,8 +106,8 @@ function drawSummary() {
   const figures = {
     "nodes up": `${nodes.filter((node) => node.answers).length} of ${nodes.length}`,
     shards: number(shardCount),
-    entities: part + number(entities),
-    data: part + size(sum(shards, (shard) => shard.bytes)),
+    entities: part + estimateMark(shards) + number(entities),
+    data: part + estimateMark(shards) + size(sum(shards, (shard) => shard.bytes)),
     "requests/s": part + number(sum(shards, (shard) => shard.rate)),
     operations: overview.opsAt === overview.at ? number(overview.ops.length) : "?",
   };
