@@ -70,6 +70,8 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("status", Read, true),
     ("token create", Mild, true), ("token list", Read, true), ("token revoke", Mild, true),
     ("top", Read, true),
+    ("upgrade finalize", Severe, true), ("upgrade plan", Read, true), ("upgrade run", Moderate, true),
+    ("upgrade status", Read, true),
     ("user create", Mild, true), ("user list", Read, true), ("user remove", Severe, true),
     ("version", Read, true),
     ("why", Read, true),

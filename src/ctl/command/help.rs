@@ -24,6 +24,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
             "router",
             "op",
             "plan",
+            "upgrade",
         ],
     ),
     ("Security", &["user", "cert", "token", "audit"]),

@@ -42,6 +42,7 @@ mod status;
 mod token;
 mod top;
 pub(crate) mod topics;
+mod upgrade;
 mod user;
 mod version;
 mod why;
@@ -84,6 +85,7 @@ use service::ServiceCommand;
 use shard::ShardCommand;
 use simulate::SimulateArgs;
 use token::TokenCommand;
+use upgrade::UpgradeCommand;
 use user::UserCommand;
 
 use isx_protocol::id::RequestId;
@@ -92,7 +94,7 @@ use isx_protocol::id::RequestId;
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "isxctl",
-    version,
+    version = isx_protocol::level::version_text(),
     max_term_width = 100,
     before_help = "Examples:\n  isxctl dev up\n  \
                    isxctl campaign put c-1 --data '{\"name\":\"spring\"}'\n  isxctl status",
@@ -319,6 +321,12 @@ pub enum Command {
         before_help = "Examples:\n  isxctl node drain n3 --for leave --plan-out drain.plan\n  isxctl plan apply drain.plan"
     )]
     Plan(PlanCommand),
+    /// Upgrade the nodes one at a time, then enable new features
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl upgrade status\n  isxctl upgrade run --restart-with ./restart.sh\n  isxctl upgrade finalize"
+    )]
+    Upgrade(UpgradeCommand),
     /// Manage placement rules for replicas and leaders
     #[command(
         subcommand,
@@ -472,6 +480,7 @@ impl Command {
                     | Command::Shard(ShardCommand::List { .. } | ShardCommand::Show { .. } | ShardCommand::Hot { .. })
                     | Command::Service(ServiceCommand::List | ServiceCommand::Show { .. })
                     | Command::Index(IndexCommand::List)
+                    | Command::Upgrade(UpgradeCommand::Status)
                     | Command::Activity(
                         ActivityCommand::Tentative(
                             TentativeCommand::Ledger { .. } | TentativeCommand::Operations { .. }
@@ -483,7 +492,7 @@ impl Command {
 
 /// The error for `watch` on anything that it does not support.
 pub(crate) const WATCHABLE: &str = "--watch goes with status, health, why, top, heat, slow, node list, node show, shard list, shard show, shard hot, \
-                       service list, service show, index list, activity list, activity show, activity ledger and activity operations";
+                       service list, service show, index list, upgrade status, activity list, activity show, activity ledger and activity operations";
 
 /// The same for `stale`.
 pub(crate) const STALE: &str =
@@ -521,6 +530,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Schema(command) => schema::run(env, command).await,
         Command::Index(command) => index::run(env, command).await,
         Command::Plan(command) => plan::run(env, command).await,
+        Command::Upgrade(command) => upgrade::run(env, command).await,
         Command::Rule(command) => rule::run(env, command).await,
         Command::Router(command) => router::run(env, command).await,
         Command::Service(command) => service::run(env, command).await,

@@ -4,15 +4,21 @@ use serde_json::json;
 use crate::environment::{Ended, Environment};
 use crate::link::Cluster;
 use crate::render::table::Listing;
+use isx_protocol::hello::PROTOCOL_NEWEST;
+use isx_protocol::level;
 use isx_protocol::shard_map::NodeInfo;
 
 pub(crate) async fn run(env: &Environment, all: bool) -> Ended {
     let own = env!("CARGO_PKG_VERSION");
     if !all && env.wants_document() {
-        return env.print_json(&json!({"schema": "isx.version/1", "isxctl": own}));
+        return env.print_json(&json!({
+            "schema": "isx.version/1", "isxctl": own,
+            "featureLevels": {"oldest": level::BASE, "newest": level::NEWEST}, "protocol": PROTOCOL_NEWEST,
+            "stateFormat": level::STATE_FORMAT, "logFormat": level::LOG_FORMAT,
+        }));
     }
     if !all {
-        return env.print(&format!("isxctl {own}\n"));
+        return env.print(&format!("isxctl {}\n", level::version_text()));
     }
     let cluster = Cluster::ask(env).await?;
     let told = |node: &NodeInfo| {

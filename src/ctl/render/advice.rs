@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 38] = [
+pub(crate) const CODES: [(&str, &str); 39] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -196,8 +196,13 @@ pub(crate) const CODES: [(&str, &str); 38] = [
     ),
     (
         "VERSION_SKEW",
-        "Nodes run different versions, which is expected only during an upgrade. Finish the upgrade; `isxctl version \
-         --all` lists the versions.",
+        "Nodes run different versions, which is expected only during an upgrade. Finish the upgrade; `isxctl upgrade \
+         status` lists the versions.",
+    ),
+    (
+        "UPGRADE_NOT_FINALIZED",
+        "Every node runs a version that supports a higher feature level than the cluster uses. The features and fixes of that \
+         level are off, and you can still go back to the previous version. Run `isxctl upgrade finalize` when you no longer need to.",
     ),
     (
         "NODE_LEADERLESS",

@@ -219,6 +219,7 @@ fn every_command_prints_documents_of_its_schema() {
         "schemas",
         "activities",
         "documents",
+        "upgrade",
     ];
     let scripts = scripts.map(|name| format!("{name}.txt"));
     let printed: Vec<Printed> = scripts

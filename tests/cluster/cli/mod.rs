@@ -114,3 +114,8 @@ fn rebalancing_and_manual_placement() {
 fn a_cluster_in_trouble() {
     check("trouble.txt");
 }
+
+#[test]
+fn upgrades_and_the_features_of_level_2() {
+    check("upgrade.txt");
+}

@@ -98,6 +98,7 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
     signers(cluster, &mut found);
     messages(cluster, &mut found);
     versions(cluster, &mut found);
+    unfinalized(cluster, &mut found);
     operations(cluster, work, &mut found);
     let Found(mut findings) = found;
     for finding in &mut findings {
@@ -304,7 +305,27 @@ fn versions(cluster: &Cluster, found: &mut Found) {
     if versions.len() > 1 {
         let list: Vec<&str> = versions.into_iter().collect();
         let what = format!("nodes run different versions: {}", list.join(", "));
-        found.add("VERSION_SKEW", Severity::Warn, None, what, "isxctl version --all");
+        found.add("VERSION_SKEW", Severity::Warn, None, what, "isxctl upgrade status");
+    }
+}
+
+/// Reported only while `upgrade finalize` can succeed. A new cluster records its level before its founders register their stores.
+fn unfinalized(cluster: &Cluster, found: &mut Found) {
+    let is_ready = cluster.silent.is_empty() && cluster.member_nodes().all(|node| node.store_id != 0);
+    let reached = cluster.levels().map(|node| node.active.max(node.fenced)).max();
+    let supported = cluster.levels().map(|node| node.supported).min();
+    if let Some((reached, supported)) = reached.zip(supported)
+        && is_ready
+        && reached < supported
+    {
+        let what = format!("all nodes support feature level {supported}, but the cluster is at level {reached}");
+        found.add(
+            "UPGRADE_NOT_FINALIZED",
+            Severity::Warn,
+            None,
+            what,
+            "isxctl upgrade finalize",
+        );
     }
 }
 

@@ -1,0 +1,179 @@
+//! Chooses the nodes to restart and their order, and refuses an upgrade that is unsafe.
+use super::baseline::problems;
+use super::survey::{DrainedBy, Survey};
+use super::version::Version;
+use super::{Selection, blocker, node_down, refuse};
+use crate::command::health::findings::Severity;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::link::{Cluster, find_node};
+use crate::render::shell::command;
+use crate::render::table::Listing;
+use crate::{exit, operation};
+use isx_client::Client;
+use isx_protocol::id::NodeId;
+use isx_protocol::level::{NEWEST, NodeLevels};
+use isx_protocol::op::Goal;
+use isx_protocol::shard_map::{NodeInfo, ShardDescriptor};
+
+pub(super) struct Plan {
+    pub(super) target: Version,
+    pub(super) steps: Vec<Step>,
+}
+
+pub(super) struct Step {
+    pub(super) node: NodeInfo,
+    pub(super) drained_by: DrainedBy,
+    pub(super) needs_restart: bool,
+    /// Shards that have no quorum without this node. The directory refuses to drain such a node.
+    pub(super) unavailable: usize,
+}
+
+impl Step {
+    pub(super) fn needs_drain(&self) -> bool {
+        self.drained_by == DrainedBy::Nobody && self.unavailable == 0
+    }
+
+    pub(super) fn drain_goal(&self) -> Goal {
+        Goal::Drain {
+            node: self.node.id,
+            everything: false,
+        }
+    }
+
+    pub(super) fn actions(&self) -> Vec<&'static str> {
+        let all = [
+            self.needs_drain().then_some("drain"),
+            self.needs_restart.then_some("restart"),
+            Some("check"),
+            (self.needs_drain() || self.drained_by == DrainedBy::Upgrade).then_some("undrain"),
+        ];
+        all.into_iter().flatten().collect()
+    }
+}
+
+impl Plan {
+    pub(super) fn new(survey: &Survey, selection: &Selection) -> Result<Self, CtlError> {
+        let (cluster, target) = (&survey.cluster, selection.to.unwrap_or_else(Version::own));
+        let named = selection
+            .nodes
+            .iter()
+            .map(|name| find_node(cluster, name).map(|node| node.id));
+        let named: Vec<NodeId> = named.collect::<Result<_, _>>()?;
+        check_target(cluster, target, selection.to.is_some())?;
+        let mut steps: Vec<Step> = cluster
+            .member_nodes()
+            .filter(|node| named.is_empty() || named.contains(&node.id))
+            .map(|node| Step {
+                node: node.clone(),
+                drained_by: survey.drained_by(node.id),
+                needs_restart: cluster.answered.get(&node.id).and_then(Version::of) != Some(target),
+                unavailable: cluster
+                    .shards
+                    .values()
+                    .filter(|shard| depends_on(shard, node.id))
+                    .count(),
+            })
+            .filter(|step| step.needs_restart || step.drained_by == DrainedBy::Upgrade)
+            .collect();
+        // The directory's leader is last, so that the directory changes its leader only once.
+        let leader = cluster.leads_directory();
+        steps.sort_by_key(|step| (step.drained_by, Some(step.node.id) == leader, step.node.zone.clone()));
+        let plan = Self { target, steps };
+        if !plan.steps.is_empty() {
+            plan.check_health(cluster)?;
+        }
+        Ok(plan)
+    }
+
+    /// The node at which an earlier run stopped.
+    pub(super) fn resumed(&self) -> Option<NodeId> {
+        let first = self.steps.first()?;
+        (first.drained_by == DrainedBy::Upgrade).then_some(first.node.id)
+    }
+
+    /// A resumed node may be down or unhealthy: another restart is the way to repair it.
+    fn check_health(&self, cluster: &Cluster) -> Result<(), CtlError> {
+        let resumed = self.resumed();
+        let is_down = |node: &&NodeInfo| cluster.silent.contains_key(&node.id) && Some(node.id) != resumed;
+        let critical = problems(cluster)
+            .into_iter()
+            .filter(|finding| finding.severity == Severity::Critical && resumed.is_none())
+            .map(|finding| {
+                blocker(
+                    finding.code,
+                    "",
+                    finding.what,
+                    command!("isxctl health {}", finding.code),
+                )
+            });
+        let blockers = cluster.member_nodes().filter(is_down).map(node_down).chain(critical);
+        refuse(
+            exit::REFUSED,
+            "the cluster is not healthy enough to restart a node",
+            blockers,
+        )
+    }
+
+    /// The directory counts a drained node as stopped, so one that stays drained can block the other drains for ever.
+    pub(super) async fn check_drains(&self, client: &Client, survey: &Survey) -> Result<(), CtlError> {
+        let is_drained = |node: &NodeInfo| survey.drained_by(node.id) != DrainedBy::Nobody;
+        if self.resumed().is_none() && survey.cluster.member_nodes().any(is_drained) {
+            for step in self.steps.iter().filter(|step| step.needs_drain()) {
+                operation::plan::make(client, step.drain_goal(), None, None).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn print(&self, env: &Environment, cluster: &Cluster) -> Ended {
+        let mut listing = Listing::new("isx.upgrade.plan/1")
+            .column("NODE", "node", |step: &Step| step.node.name.clone())
+            .column("ZONE", "zone", |step| step.node.zone.clone())
+            .column("FROM", "from", |step| cluster.version_of(&step.node).map(str::to_owned))
+            .column("TO", "to", |_| self.target.to_string())
+            .column("STEPS", "steps", |step| (step.actions().join(","), step.actions()))
+            .column("UNAVAILABLE", "shardsUnavailable", |step| step.unavailable)
+            .with(&self.steps);
+        listing.about = cluster.envelope();
+        if self.steps.is_empty() && env.format().is_table() {
+            return env.print(&format!(
+                "nothing to change: no node needs a restart to run {}\n",
+                self.target
+            ));
+        }
+        env.print_listing(&listing)
+    }
+}
+
+fn depends_on(shard: &ShardDescriptor, node: NodeId) -> bool {
+    let voters = || shard.replicas.iter().filter(|replica| replica.role.votes());
+    voters().count() < 3 && voters().any(|voter| voter.node == node)
+}
+
+fn check_target(cluster: &Cluster, target: Version, is_explicit: bool) -> Result<(), CtlError> {
+    for (&node, status) in &cluster.answered {
+        let (name, levels) = (cluster.node_name(node), NodeLevels::of(status));
+        let required = levels.fenced.max(levels.active);
+        let message = if required > NEWEST || !is_explicit && Version::of(status) > Some(target) {
+            format!(
+                "{name} runs the newer version {}: use that release's isxctl",
+                status.version
+            )
+        } else if required > target.level() {
+            format!("cannot go back to {target}: the store of {name} needs feature level {required}")
+        } else {
+            continue;
+        };
+        return Err(CtlError::new(exit::SKEW, message).next("isxctl upgrade status"));
+    }
+    Ok(())
+}
+
+pub(super) async fn run(env: &Environment, selection: &Selection) -> Ended {
+    let client = env.connect().await?;
+    let survey = Survey::take(env, &client).await?;
+    let plan = Plan::new(&survey, selection)?;
+    plan.check_drains(&client, &survey).await?;
+    plan.print(env, &survey.cluster)
+}
