@@ -25,7 +25,7 @@ const LOOK: Duration = Duration::from_millis(25);
 
 /// Each put of a campaign puts all its profiles, and has each of them told the number once more by an action: version 2n - 1 of a profile
 /// is its n-th put, version 2n has heard of it by the action. So the version says what the document must be.
-const CAMPAIGN: &str = r#"
+pub const CAMPAIGN: &str = r#"
 service = "campaign"
 
 [fields]
@@ -53,7 +53,7 @@ call = "hear"
 copy = { round = "round" }
 "#;
 
-const PROFILE: &str = r#"
+pub const PROFILE: &str = r#"
 service = "profile"
 
 [fields]
@@ -69,7 +69,7 @@ copy = { heard = "round" }
 "#;
 
 /// Has the cluster judge by these schemas, and waits until every copy of every shard does.
-async fn apply(client: &Client, texts: &[(&str, &str)]) {
+pub async fn apply(client: &Client, texts: &[(&str, &str)]) {
     let new = |&(service, text): &(&str, &str)| NewSchema {
         service: service.to_owned(),
         text: text.to_owned(),
