@@ -9,6 +9,8 @@ mod encoding;
 mod entity;
 pub mod error;
 pub mod id;
+#[doc(hidden)]
+pub mod legacy;
 mod monitoring;
 mod rpc;
 pub mod schema;

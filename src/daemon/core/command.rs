@@ -126,6 +126,8 @@ pub enum Command {
     Level(u32),
     /// A `Write` whose id says nothing about other requests, although it looks numbered.
     ChosenIdWrite(Write, Option<TraceParent>),
+    /// First in each entry that release be0e491 wrote. The other commands of the entry follow the rules of that release.
+    Legacy,
 }
 
 impl Payload {
@@ -150,6 +152,7 @@ impl Command {
             | Command::Deliver(_)
             | Command::Acknowledge(_)
             | Command::Due(_)
+            | Command::Legacy
             | Command::Level(_)
             | Command::Verify { .. } => true,
             Command::Split { .. }
@@ -217,6 +220,7 @@ impl Command {
             | Command::Schema(_) => true,
             Command::Write(_)
             | Command::TracedWrite(..)
+            | Command::Legacy
             | Command::ChosenIdWrite(..)
             | Command::Verify { .. }
             | Command::Directory(_)
@@ -234,7 +238,7 @@ impl Command {
                 write.change.size() + write.key.len() + write.service.len() + 70
             }
             Command::Split { .. } => 600,
-            Command::Level(_) => 10,
+            Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {
                 100

@@ -16,6 +16,7 @@ use crate::time::{Span, Time};
 use isx_protocol::activity::Body;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::legacy;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
 use isx_protocol::shard_map::ShardMap;
@@ -23,8 +24,8 @@ use isx_protocol::shard_map::ShardMap;
 /// What this node has made of schemas.
 #[derive(Debug, Default)]
 pub(crate) struct Schemas {
-    /// Rules by service and revision, shared by all of its shards here.
-    read: BTreeMap<(String, u64), Arc<Ruleset>>,
+    /// Rules by service, revision and whether the legacy rules parsed them, shared by all of its shards here.
+    read: BTreeMap<(String, u64, bool), Arc<Ruleset>>,
     /// Bundles of the newest schemas, by service, made when the map's revision was this.
     newest: (u64, BTreeMap<String, Bundle>),
     /// Shards led here that may have an older one, and when a newer one was last proposed.
@@ -99,6 +100,13 @@ pub(crate) fn judge_to_read(replica: &Replica, config: &NodeConfig) -> Result<Ju
 impl Schemas {
     /// What judges a shard's writes as of its applied index.
     pub(crate) fn judge(&mut self, replica: &mut Replica, config: &NodeConfig) -> Result<Judge, StateError> {
+        if legacy::is_active() {
+            // The legacy rules spell a schema's constants differently, so the replica must not keep this result.
+            return Ok(Judge::new(
+                self.read(replica.shard.range.service(), &replica.schema)?,
+                config,
+            ));
+        }
         if replica.rules.is_none() && !replica.schema.is_empty() {
             replica.rules = self.read(replica.shard.range.service(), &replica.schema)?;
         }
@@ -109,7 +117,7 @@ impl Schemas {
         if schema.is_empty() {
             return Ok(None);
         }
-        let name = (service.to_owned(), schema.revision);
+        let name = (service.to_owned(), schema.revision, legacy::is_active());
         if let Some(known) = self.read.get(&name) {
             return Ok(Some(known.clone()));
         }

@@ -7,6 +7,7 @@ use super::{Accept, FIELDS_MAX, Schema, Taken};
 use crate::activity::Body;
 use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::json;
+use crate::legacy;
 
 /// What becomes of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,6 +94,15 @@ impl Schema {
     }
 
     fn merge(&self, patch: &Bytes, before: &Document) -> Verdict {
+        // The legacy rules respell the values only if the patch is nested.
+        if legacy::is_active()
+            && let Ok(patch) = Document::parse(patch)
+            && !patch.fields().any(|(_, value)| value.starts_with('{'))
+        {
+            let mut after = before.clone();
+            patch.fields().for_each(|(name, value)| set(&mut after, name, value));
+            return self.judged(after, Some(before));
+        }
         let merged = json::merge_patch(&before.encode(), patch);
         let judged = merged.as_deref().map_err(Clone::clone).and_then(Document::parse);
         judged.map_or_else(Verdict::Refused, |after| self.judged(after, Some(before)))
@@ -131,7 +141,7 @@ impl Schema {
     /// What a changed document comes to. One that is as it was changes nothing, so that no action follows from it.
     fn judged(&self, after: Document, before: Option<&Document>) -> Verdict {
         let length = after.encoded_len();
-        if length > DOCUMENT_BYTES_MAX + 4 * FIELDS_MAX {
+        if legacy::exceeds(length, DOCUMENT_BYTES_MAX + 4 * FIELDS_MAX) {
             // One parameter may have been copied into many fields.
             return Verdict::Refused(format!("the document would have about {length} bytes"));
         }

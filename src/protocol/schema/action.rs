@@ -7,6 +7,7 @@ use super::document::{self, Document, Raw};
 use super::{Action, BODIES_BYTES_MAX, ChangeKind, ChildRelation, Does, OnDelete, SENDS_MAX, Schema, When, number};
 use crate::activity::Body;
 use crate::codec::DOCUMENT_BYTES_MAX;
+use crate::legacy;
 
 /// Something to be sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,7 +153,7 @@ impl Does {
                 object.set(name, value);
             }
             match object.encoded_len() {
-                length if length > DOCUMENT_BYTES_MAX => Err(length),
+                length if legacy::exceeds(length, DOCUMENT_BYTES_MAX) => Err(length),
                 _ => Ok(object.encode()),
             }
         };
@@ -223,7 +224,7 @@ impl Ruleset {
                     bytes,
                 };
                 match body {
-                    Ok(body) if bytes <= BODIES_BYTES_MAX => Ok(Arc::new(body)),
+                    Ok(body) if !legacy::exceeds(bytes, BODIES_BYTES_MAX) => Ok(Arc::new(body)),
                     _ => Err(too_large(bytes)),
                 }
             };
@@ -248,7 +249,7 @@ impl Ruleset {
                     }
                 }
             }
-            if sends.len() > SENDS_MAX {
+            if legacy::exceeds(sends.len(), SENDS_MAX) {
                 return Ok(Ok(sends));
             }
         }
@@ -269,7 +270,7 @@ impl Ruleset {
                     key,
                     body: body.clone(),
                 }));
-                if sends.len() > SENDS_MAX {
+                if legacy::exceeds(sends.len(), SENDS_MAX) {
                     return Ok(Ok(sends));
                 }
             }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::parse::SchemaError;
 use super::{Schema, Versioned};
+use crate::legacy;
 
 /// A schema as it is kept and sent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,17 @@ pub struct SchemaText {
     pub revision: u64,
     /// TOML.
     pub text: String,
+}
+
+impl SchemaText {
+    /// Parses a schema that a cluster has stored. Unlike [`Schema::parse`], it accepts everything that an earlier release accepted.
+    pub fn parse(&self) -> Result<Schema, SchemaError> {
+        Schema::parse(&self.text).or_else(|error| {
+            let mut schema = legacy::scope(true, || Schema::parse(&self.text)).map_err(|_| error)?;
+            schema.fields.sort_by(|one, other| one.name.cmp(&other.name));
+            Ok(schema)
+        })
+    }
 }
 
 /// A requested schema.
@@ -68,7 +80,7 @@ impl Bundle {
     /// What `service` needs of all schemas; `None` where it has none itself.
     pub fn of(service: &str, all: &BTreeMap<String, SchemaText>) -> Option<Self> {
         let own = all.get(service)?;
-        let schema = Schema::parse(&own.text).ok()?;
+        let schema = own.parse().ok()?;
         let mut texts = vec![own.clone()];
         texts.extend(schema.related().into_iter().filter_map(|name| all.get(name)).cloned());
         let revision = texts.iter().map(|text| text.revision).max().unwrap_or(0);
@@ -79,7 +91,7 @@ impl Bundle {
     pub fn read(&self) -> Result<Ruleset, SchemaError> {
         let mut read = Vec::new();
         for text in &self.texts {
-            let schema = Schema::parse(&text.text).map_err(|mut error| {
+            let schema = text.parse().map_err(|mut error| {
                 for problem in &mut error.problems {
                     *problem = format!("schema of {}, version {}: {problem}", text.service, text.version);
                 }

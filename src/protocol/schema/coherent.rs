@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use super::{CHILDREN_PER_UPDATE_MAX, Does, FieldType, PARTS_MAX, Schema, Taken, When, number, validate};
 use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::key::check_service;
+use crate::legacy;
 
 /// What must hold between the parts of one schema.
 pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
@@ -37,7 +38,7 @@ pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
         check_bounds(&place, &field.kind, &mut say);
     }
     let indexes = schema.indexes().count();
-    if indexes > PARTS_MAX {
+    if legacy::exceeds(indexes, PARTS_MAX) {
         let text = format!(
             "{indexes} fields have `index = true`; at most {PARTS_MAX} may, each index is a service of its own"
         );

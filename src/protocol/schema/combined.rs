@@ -10,6 +10,7 @@ use super::validate::Violation;
 use super::{CHILDREN_BYTES_MAX, ChildRelation, PROBLEMS_MAX};
 use crate::id::RequestId;
 use crate::key::check_entity_key;
+use crate::legacy;
 
 /// What a combined object says of one child.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +64,7 @@ impl Ruleset {
                 match self.child(relation, &path, item, parent_key, child_id(id, nth, at)) {
                     Ok(child) => {
                         bytes += child.key.len() + child.document.len();
-                        if bytes > CHILDREN_BYTES_MAX {
+                        if legacy::exceeds(bytes, CHILDREN_BYTES_MAX) {
                             let text = format!(
                                 "the children come to {bytes} bytes, with defaults filled in; at most {CHILDREN_BYTES_MAX} are allowed"
                             );

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::number;
 use crate::json::DEPTH_MAX;
+use crate::legacy;
 pub use crate::scan::kind_of;
 use crate::scan::{self, Next, ObjectWriter, Scanner, Tree};
 
@@ -247,14 +248,15 @@ impl<'a> Document<'a> {
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.encoded_len());
         let mut object = ObjectWriter::begin(&mut out);
+        let keeps_spelling = !legacy::is_active();
         for field in &self.fields {
             let value = match field.before {
-                (_, "") => object.member(&Raw::text(&field.name).0),
-                (comma, lead) => object.kept(comma, lead),
+                (comma, lead) if !lead.is_empty() && keeps_spelling => object.kept(comma, lead),
+                _ => object.member(&Raw::text(&field.name).0),
             };
             value.extend_from_slice(field.value.as_bytes());
         }
-        object.end(self.space);
+        object.end(if keeps_spelling { self.space } else { "" });
         out.into()
     }
 }

@@ -340,6 +340,9 @@ impl Schema {
     /// Where the field of this name is in `fields`.
     fn field_place(&self, name: &str) -> Option<usize> {
         document::steps::count(8);
+        if crate::legacy::is_active() {
+            return self.fields.iter().position(|field| field.name == name);
+        }
         self.fields.binary_search_by(|field| field.name.as_str().cmp(name)).ok()
     }
 

@@ -9,6 +9,7 @@ use super::{
     When,
 };
 use crate::codec::DOCUMENT_BYTES_MAX;
+use crate::legacy;
 use crate::units::parse_size;
 
 /// Why a text is not a schema, or why schemas do not fit together: each problem begins with the place.
@@ -281,7 +282,9 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
         }
     }
     // `Schema::field` looks them up by name.
-    fields.sort_by(|one, other| one.name.cmp(&other.name));
+    if !legacy::is_active() {
+        fields.sort_by(|one, other| one.name.cmp(&other.name));
+    }
     let aggregates = top.named("aggregate", |name, inner| {
         let (sum, count) = (inner.text("sum"), inner.flag("count"));
         if sum.is_some() == count {

@@ -8,6 +8,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::Raw;
 use crate::json;
+use crate::legacy;
 
 /// A TOML table.
 pub(super) type Table = BTreeMap<String, Value>;
@@ -57,6 +58,11 @@ fn read_value(value: Spanned<DeValue<'_>>) -> Result<Value, Unread> {
             let written = text.strip_prefix('+').unwrap_or(text);
             // TOML has infinity and NaN, documents have not.
             match json::value(written) {
+                _ if legacy::is_active()
+                    && let Ok(number) = written.parse::<f64>() =>
+                {
+                    Value::Float(format!("{number:?}"))
+                }
                 Ok(_) if written.parse().is_ok_and(f64::is_finite) => Value::Float(written.to_owned()),
                 _ => return Err((at, format!("{text} is no number that a document may hold"))),
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::document::{self, Document, Raw};
 use super::{Field, FieldType, PROBLEMS_MAX, Schema, number};
+use crate::legacy;
 
 /// One thing that is wrong with a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -256,11 +257,15 @@ impl<'s> Check<'s> {
     }
 
     fn bounds(&mut self, path: &Path<'_>, value: &str, min: Option<&Raw>, max: Option<&Raw>) {
+        let shown = || match legacy::is_active() {
+            true => value.to_owned(),
+            false => short(value),
+        };
         if let Some(min) = min.filter(|min| number::compare(value, &min.0).is_lt()) {
-            self.say(path, format!("{} is below the minimum {min}", short(value)));
+            self.say(path, format!("{} is below the minimum {min}", shown()));
         }
         if let Some(max) = max.filter(|max| number::compare(value, &max.0).is_gt()) {
-            self.say(path, format!("{} is above the maximum {max}", short(value)));
+            self.say(path, format!("{} is above the maximum {max}", shown()));
         }
     }
 }

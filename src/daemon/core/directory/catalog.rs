@@ -13,6 +13,7 @@ use super::rows::{put, remove};
 use crate::limits::ENTRY_BYTES_MAX;
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::legacy;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord, SchemaText};
 use isx_protocol::schema::check::{Schemas, check_all};
@@ -103,7 +104,7 @@ impl Catalog {
         }
         let mut all = Schemas::new();
         for text in self.newest() {
-            let read = Schema::parse(&text.text);
+            let read = text.parse();
             let schema = read.map_err(|error| WireError::new(Code::BadSchema, error.to_string()))?;
             all.insert(text.service.clone(), Arc::new(schema));
         }
@@ -208,11 +209,11 @@ impl Directory {
         let (mut wanted, mut copies_on) = (Vec::new(), copies_by_node(map));
         for record in &command.records {
             let service = &record.schema.service;
-            let (Ok(schema), Some(over)) = (Schema::parse(&record.schema.text), self.map.services.get(service)) else {
+            let (Ok(schema), Some(over)) = (record.schema.parse(), self.map.services.get(service)) else {
                 continue;
             };
             let before = self.catalog.versions(service).last();
-            let before = before.and_then(|record| Schema::parse(&record.schema.text).ok());
+            let before = before.and_then(|record| record.schema.parse().ok());
             for field in schema.indexes() {
                 let name = index::service_of(service, &field.name);
                 let was_kept = before.as_ref().and_then(|before| before.field(&field.name));
@@ -283,7 +284,9 @@ impl Directory {
                 // A node that left meanwhile: the schema stands, and the next one that is applied finds the index missing.
                 let _ = self.create_service(index, state);
             }
-            self.index_begins(&index.name, state);
+            if !legacy::is_active() {
+                self.index_begins(&index.name, state);
+            }
         }
         self.changed(state);
         Response::Schemas(command.records.clone())

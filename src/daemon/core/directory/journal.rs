@@ -7,6 +7,7 @@ use crate::state::State;
 use isx_protocol::audit::{AuditEntry, Outcome};
 use isx_protocol::codec;
 use isx_protocol::events::{ClusterEvent, EVENTS_TOLD_MAX, EventFilter, EventKind};
+use isx_protocol::legacy;
 use isx_protocol::op::Op;
 use isx_protocol::operator::{ShardEvent, ShardEventKind};
 use isx_protocol::waits::some_of;
@@ -67,6 +68,9 @@ impl Journal {
     }
 
     fn note(&mut self, name: Name, event: ClusterEvent, state: &mut dyn State) {
+        if legacy::is_active() {
+            return;
+        }
         let kind = event.kind;
         put(state, b'y', &key(name), &(name, &event));
         self.events.insert(name, event);

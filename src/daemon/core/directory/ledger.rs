@@ -13,6 +13,7 @@ use crate::state::State;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{OpId, ReplicaId, RequestId, ShardId};
+use isx_protocol::legacy;
 use isx_protocol::message::CopyRules;
 use isx_protocol::op::*;
 
@@ -182,7 +183,7 @@ impl Ledger {
                 let Some(known) = self.ops.get_mut(op) else {
                     return no_op(*op);
                 };
-                if known.state.is_over() {
+                if known.state.is_over() && !legacy::is_active() {
                     return is_over(known);
                 }
                 known.pace = *pace;

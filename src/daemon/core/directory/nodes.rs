@@ -7,6 +7,7 @@ use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{NodeId, OpId};
+use isx_protocol::legacy;
 use isx_protocol::member::is_same_address;
 use isx_protocol::op::{Goal, Intent, NodeChange, OpState};
 use isx_protocol::request::Response;
@@ -30,7 +31,9 @@ impl Directory {
         node.name = known.name.clone();
         node.zone = known.zone.clone();
         // The leader proposed this from what it had applied. An operator's change may lie before it in the log.
-        node.overlay = known.overlay.clone();
+        if !legacy::is_active() {
+            node.overlay = known.overlay.clone();
+        }
         if known.membership == Membership::Pending {
             let text = format!("{} waits to be let in; nothing was changed", known.name);
             return Response::Error(WireError::new(Code::NodePending, text));
@@ -85,7 +88,9 @@ impl Directory {
             let text = format!("{node} is no member of this cluster; nothing was changed");
             return Response::Error(WireError::new(Code::NoSuchNode, text));
         };
-        if let Err(why) = change.check() {
+        if !legacy::is_active()
+            && let Err(why) = change.check()
+        {
             let text = format!("{why}; nothing was changed");
             return Response::Error(WireError::new(Code::BadRequest, text));
         }

@@ -1,9 +1,11 @@
 //! Shards in the directory: what their leaders report of them.
 use super::Directory;
+use super::legacy::describe_change;
 use super::past::{News, planned};
 use super::rows::{put, remove};
 use crate::state::State;
 use isx_protocol::id::Epoch;
+use isx_protocol::legacy;
 use isx_protocol::operator::ShardMarks;
 use isx_protocol::shard_map::ShardDescriptor;
 
@@ -18,7 +20,7 @@ impl Directory {
     pub(super) fn learn_shards(&mut self, shards: &[ShardDescriptor], state: &mut dyn State) -> bool {
         let mut sorted: Vec<&ShardDescriptor> = shards.iter().collect();
         // What was split before what came of it: a part that comes first pushes the whole out of the map.
-        sorted.sort_by_key(|shard| (shard.epoch, self.map.shard(shard.id).is_none()));
+        sorted.sort_by_key(|shard| (shard.epoch, self.map.shard(shard.id).is_none() && !legacy::is_active()));
         let mut news = false;
         for shard in sorted {
             let mut others = self.map.overlapping(shard);
@@ -36,10 +38,16 @@ impl Directory {
             // Remembered even where it overlaps with an older view of a neighbour: that view is out of date and its
             // leader will report.
             if self.map.learn_shard(shard) {
-                if let Some(told) = planned(&heard, self.wall_ms) {
+                let change = match legacy::is_active() {
+                    true => describe_change(heard.before, shard),
+                    false => planned(&heard, self.wall_ms),
+                };
+                if let Some(told) = change {
                     self.history.add(told, self.wall_ms, state);
                 }
-                self.past.learn_shard(&heard, &self.ledger, self.wall_ms, state);
+                if !legacy::is_active() {
+                    self.past.learn_shard(&heard, &self.ledger, self.wall_ms, state);
+                }
                 self.inherit_marks(parent.as_ref(), shard, state);
                 put(state, b's', &shard.id.0.to_be_bytes(), shard);
                 self.learnt.insert(shard.id, self.map.version + 1);
@@ -58,7 +66,7 @@ impl Directory {
     /// The shard that a new one is a part of: the one that still has its keys, or, where that one's news came first, its
     /// left neighbour of the same epoch, which a split gives to both. What a service began with is no part.
     fn parent_of(&self, part: &ShardDescriptor) -> Option<ShardDescriptor> {
-        if part.epoch <= self.map.first_epoch(part.range.service()) {
+        if part.epoch <= self.map.first_epoch(part.range.service()) && !legacy::is_active() {
             return None;
         }
         let is_left = |left: &&ShardDescriptor| left.range.end == part.range.start && left.epoch == part.epoch;

@@ -15,6 +15,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::json;
 use isx_protocol::key::{Position, RowKind, row_key};
+use isx_protocol::legacy;
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_protocol::schema::ChangeKind;
 
@@ -218,6 +219,13 @@ impl From<WireError> for Stop {
 
 /// A refusal with its words.
 pub fn refuse<T>(code: Code, text: impl Into<String>) -> Result<T, Stop> {
+    if legacy::is_active() {
+        // `WireError::new` removes some phrases, and a schema's reason may contain them.
+        return Err(Stop::Refused(WireError {
+            text: text.into(),
+            ..WireError::new(code, "")
+        }));
+    }
     Err(Stop::Refused(WireError::new(code, text)))
 }
 

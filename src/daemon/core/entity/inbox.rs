@@ -15,6 +15,7 @@ use isx_protocol::activity::{Body, REASON_BYTES_MAX, REJECTIONS_KEPT, Rejection,
 use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::legacy;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 
 /// What a parcel's delivery led to.
@@ -97,7 +98,7 @@ pub fn deliver(
         let letter: Option<Letter> = codec::decode(letter).ok();
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
-        if state.made() > knobs::made_bytes_max()
+        if legacy::exceeds(state.made(), knobs::made_bytes_max())
             || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, state)?
         {
             break;

@@ -30,6 +30,7 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{Position, RowKind, row_key};
+use isx_protocol::legacy;
 use isx_protocol::request::{Change, Condition, Entity, Write, Written};
 use isx_protocol::schema::ChangeKind;
 use isx_protocol::units::{ENTITY_TTL, instant_text};
@@ -369,7 +370,8 @@ fn remembered(
     let now = context.shard_time_ms;
     // Whatever its age: as long as it is there, a late repeat need not take the effect of the first attempt for another's.
     if let Some(known) = head.requests.iter().find(|known| known.id == id) {
-        return Ok(Some(*known));
+        let has_expired = legacy::is_active() && !bucket_counts(known.shard_time_ms / BUCKET_MS, now);
+        return Ok((!has_expired).then_some(*known));
     }
     let Some((first, last)) = head.overflow else {
         return Ok(None);
@@ -643,6 +645,14 @@ mod tests {
         ];
         assert_eq!(told, expected);
         assert!(alone < 70, "a row that was written once has {alone} bytes");
+    }
+
+    #[test]
+    fn the_legacy_rules_forget_an_expired_request_in_the_head() {
+        let (mut rows, late) = (Rows::default(), 2 * REQUEST_DEDUP.as_millis());
+        assert_eq!(run(&mut rows, &put(1, "{}"), 0), Ok(1));
+        assert_eq!(run(&mut rows, &put(1, "{}"), late), Ok(1));
+        assert_eq!(legacy::scope(true, || run(&mut rows, &put(1, "{}"), late)), Ok(2));
     }
 
     #[test]

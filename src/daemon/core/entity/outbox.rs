@@ -16,6 +16,7 @@ use isx_protocol::activity::{ActivityAction, Body, SENT_AGAIN_MAX, Sent};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, partner_rest, row_key};
+use isx_protocol::legacy;
 use isx_protocol::schema::index;
 
 /// Refuses a change that would send too much, or at the end of too long a chain. What is sent learns what is to become of
@@ -29,7 +30,7 @@ pub(super) fn check(rules: &dyn Rules, draft: &mut Draft<'_>, state: &dyn State)
     }
     let from = draft.position;
     let (kept, made) = (kept_by(draft), made_by(draft));
-    if made > MADE_BYTES_MAX as u64 {
+    if legacy::exceeds(made, MADE_BYTES_MAX as u64) {
         let text = format!(
             "{from} would write {made} bytes with {} messages; one change may write {MADE_BYTES_MAX}",
             draft.sends.len()
@@ -52,7 +53,7 @@ pub(super) fn check(rules: &dyn Rules, draft: &mut Draft<'_>, state: &dyn State)
         ..
     } = tally;
     let more = draft.sends.len() as u64;
-    if bytes + kept > allowed_bytes {
+    if legacy::exceeds(bytes + kept, allowed_bytes) {
         let text = format!(
             "{from} has {bytes} bytes of messages outstanding or parked and would add {kept}; {allowed_bytes} are allowed"
         );
@@ -74,8 +75,10 @@ pub(super) fn check(rules: &dyn Rules, draft: &mut Draft<'_>, state: &dyn State)
 /// Whether an entity has so much on its way, refusals of others' messages included, that nothing may be added.
 pub(super) fn is_choked(entity: &Position, state: &dyn State) -> Result<bool, StateError> {
     let tally: Option<Tally> = read_row(&tally_row(entity), state)?;
-    Ok(tally
-        .is_some_and(|tally| tally.outstanding > 4 * OUTBOX_ENTITY_MAX || tally.bytes > 4 * OUTBOX_ENTITY_BYTES_MAX))
+    Ok(tally.is_some_and(|tally| {
+        legacy::exceeds(tally.outstanding, 4 * OUTBOX_ENTITY_MAX)
+            || legacy::exceeds(tally.bytes, 4 * OUTBOX_ENTITY_BYTES_MAX)
+    }))
 }
 
 /// What a draft's messages add to what the entity keeps of messages, and what all of it writes, at the most. Unit: bytes. It
@@ -131,7 +134,7 @@ impl Shared {
     /// The place of a body that is shared, in the order of the messages, and whether this message is the first that has it.
     fn take(&mut self, body: &Arc<Body>) -> Option<(usize, bool)> {
         let (count, place) = self.places.get_mut(&Arc::as_ptr(body).addr())?;
-        if *count < 2 || body.size() < SHARED_BODY_BYTES_MIN {
+        if *count < 2 || body.size() < SHARED_BODY_BYTES_MIN || legacy::is_active() {
             return None;
         }
         let is_first = place.is_none();
@@ -530,7 +533,10 @@ pub fn acknowledge(known: &Acknowledgement, state: &mut dyn State, delta: &mut D
     match known.what {
         Known::Applied(last) => {
             // What is beyond the bound is acknowledged again before long.
-            let last = last.min(partner.next - 1).min(partner.acked + ACKNOWLEDGED_AT_ONCE_MAX);
+            let mut last = last.min(partner.next - 1);
+            if !legacy::is_active() {
+                last = last.min(partner.acked + ACKNOWLEDGED_AT_ONCE_MAX);
+            }
             if last <= partner.acked {
                 return Ok(());
             }

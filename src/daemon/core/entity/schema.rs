@@ -24,6 +24,7 @@ use isx_protocol::activity::Body;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{Position, RowKind, row_key};
+use isx_protocol::legacy;
 use isx_protocol::schema::accept::{self, Verdict};
 use isx_protocol::schema::action::{Hindrance, Transition};
 use isx_protocol::schema::bundle::Ruleset;
@@ -295,9 +296,9 @@ fn child_keys(draft: &Draft<'_>, relation: &str) -> Result<Vec<String>, Stop> {
     let mut keys = Vec::new();
     draft.scan(RowKind::Relation, &prefix, &mut |rest, _| {
         keys.push(String::from_utf8_lossy(&rest[prefix.len()..]).into_owned());
-        match keys.len() {
-            0..=SENDS_MAX => ControlFlow::Continue(()),
-            _ => ControlFlow::Break(()),
+        match legacy::exceeds(keys.len(), SENDS_MAX) {
+            false => ControlFlow::Continue(()),
+            true => ControlFlow::Break(()),
         }
     })?;
     Ok(keys)

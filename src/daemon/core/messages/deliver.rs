@@ -11,6 +11,7 @@ use crate::state::{State, StateError};
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::legacy;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::RouteHint;
 use isx_protocol::shard_map::ShardMap;
@@ -93,7 +94,7 @@ pub(crate) fn deliver(
             receipts.push((parcel.slot, Receipt::Elsewhere(RouteHint::find(map, &parcel.to))));
             continue;
         }
-        if state.made() > knobs::made_bytes_max() {
+        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
             receipts.push((parcel.slot, Receipt::Crowded));
             continue;
         }
@@ -126,7 +127,7 @@ pub(crate) fn acknowledge(
 ) -> Result<Delta, StateError> {
     let mut delta = Delta::default();
     for known in all.iter().filter(|known| range.contains(&known.from)) {
-        if state.made() > knobs::made_bytes_max() {
+        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
             // The leader acknowledges the rest again before long.
             break;
         }

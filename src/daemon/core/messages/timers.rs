@@ -23,6 +23,7 @@ use crate::state::{State, StateError};
 use crate::time::{Span, Time};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::legacy;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::text::POSITION_BYTES_MAX;
 
@@ -196,7 +197,7 @@ pub(crate) fn fire(
         if !replica.shard.range.contains(&due.entity) {
             continue;
         }
-        if state.made() > knobs::made_bytes_max() {
+        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
             // The rest is still set, and due.
             break;
         }

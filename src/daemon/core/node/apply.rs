@@ -16,6 +16,7 @@ use crate::turn::turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::legacy;
 use isx_protocol::level;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Response, RouteHint, Write};
@@ -142,6 +143,7 @@ impl Node {
             entry.index
         );
         let mut waiters = waiters.iter().copied();
+        let is_legacy = matches!(payload.commands.first(), Some(Command::Legacy));
         for command in &payload.commands {
             let waiting = waiters.next();
             let applied = match (command, &entry.config) {
@@ -163,7 +165,9 @@ impl Node {
                     answers.extend(waiting.map(|waiting| (waiting, outcome_unknown(waiting.id), None)));
                     continue;
                 }
-                _ => match self.apply_command(replica, entry, command, payload.wall_ms, state, effects) {
+                _ => match legacy::scope(is_legacy, || {
+                    self.apply_command(replica, entry, command, payload.wall_ms, state, effects)
+                }) {
                     Err(StateError::Checksum { key }) => {
                         reached(Mark::DamageInApply);
                         self.write_off(replica, format!("row {key} fails its checksum"), effects);
@@ -201,6 +205,7 @@ impl Node {
                 let has_chosen_id = replica.level() >= level::CHOSEN_IDS;
                 return self.apply_write(replica, entry, (write, *trace, has_chosen_id), wall_ms, state, effects);
             }
+            Command::Legacy => Response::Asked,
             Command::Level(level) if *level > level::NEWEST => {
                 return Err(StateError::Malformed(format!(
                     "feature level {level} needs a newer isxd"
@@ -267,7 +272,7 @@ impl Node {
             return Ok((known, None));
         }
         // Counted from the entry and the rows alone, so that every copy stops at the same write.
-        if state.made() > knobs::made_bytes_max() {
+        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
             reached(Mark::EntryWritesTooMuch);
             let known = known_or(too_much_at_once(), write, replica, self.clock, state)?;
             return Ok((known, None));
@@ -281,7 +286,7 @@ impl Node {
             };
             return Ok((known_or(late, write, replica, self.clock, state)?, None));
         }
-        if !has_chosen_id {
+        if !has_chosen_id && !legacy::is_active() {
             replica.note_client(write.id);
         }
         let mut delta = Delta::default();
@@ -365,6 +370,7 @@ impl Node {
                 }
                 self.reshaped(replica, unsealed)
             }
+            Command::BumpEpoch { epoch, .. } if legacy::is_active() && *epoch != replica.shard.epoch => Response::Asked,
             Command::BumpEpoch { epoch, .. } => {
                 let is_news = unseal::leave_behind(replica, *epoch, &mut self.map);
                 self.reshaped(replica, Ok(is_news))
