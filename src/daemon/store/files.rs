@@ -14,7 +14,7 @@ use super::runs::Sizes;
 use super::snapshot::area::Area;
 use super::wal::log_file::LogFile;
 use super::wal::segments::Segments;
-use super::{FileKind, OpenError, upgrade};
+use super::{FileKind, OpenError, legacy};
 use isx_core::memory::Memory;
 use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
 
@@ -27,7 +27,7 @@ pub fn open(dir: &Path, expected: StoreIdentityCheck) -> Result<Opened, OpenErro
 }
 
 /// As [`open`]; tells which file redb repairs after a crash and how far it is, from 0 to 1. The service manager may want
-/// to know that a long start is making progress.
+/// to know that a long start is making progress. A conversion reports [`CONVERSION`](crate::CONVERSION) in place of a file.
 pub fn open_telling(
     dir: &Path,
     expected: StoreIdentityCheck,
@@ -40,7 +40,10 @@ pub fn open_telling(
         return Err(absent(dir, expected));
     }
     let lock = lock(dir)?;
-    upgrade::refuse_old_log(dir, &log)?;
+    legacy::finish_switch(dir)?;
+    if legacy::is_unconverted(dir)? {
+        legacy::convert(dir, expected, memory, &progress)?;
+    }
     match (exists(&log)?, exists(&state)?) {
         (true, true) => {
             remove_leftover(&fresh(&log))?;
@@ -88,14 +91,23 @@ pub fn open_telling(
 
 /// Opens the store in `dir`, whosever it is, to look into it: files are repaired as at a start,
 /// the start itself is not counted.
+///
+/// A store of release be0e491 stays unchanged: a copy of it is converted in the temporary directory.
 pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
+    open_uncounted(dir, Memory::USUAL)
+}
+
+pub(super) fn open_uncounted(dir: &Path, memory: Memory) -> Result<Opened, OpenError> {
     if !dir.is_dir() {
         return Err(OpenError::NoStore { path: dir.to_owned() });
     }
     let lock = lock(dir)?;
     let state = dir.join(FileKind::State.name());
     let log = dir.join(FileKind::Log.name());
-    upgrade::refuse_old_log(dir, &log)?;
+    legacy::finish_switch(dir)?;
+    if legacy::is_unconverted(dir)? {
+        return legacy::inspect(dir);
+    }
     match (exists(&log)?, exists(&state)?) {
         (true, true) => {}
         (false, false) => return Err(OpenError::NoStore { path: dir.to_owned() }),
@@ -103,7 +115,7 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
         (false, true) => return Err(half(dir, FileKind::State, FileKind::Log)),
     }
     let log_file = open_log(&log)?;
-    let state_file = open_file(&state, FileKind::State.name(), Memory::USUAL, |_, _| {})?;
+    let state_file = open_file(&state, FileKind::State.name(), memory, |_, _| {})?;
     let files = Files {
         log,
         state,
@@ -115,7 +127,7 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
         state_file,
         Area::Dir(dir.join(STAGING)),
         files,
-        Sizes::real(Memory::USUAL),
+        Sizes::real(memory),
         None,
     )
 }
@@ -126,7 +138,13 @@ pub fn inspect(dir: &Path) -> Result<Opened, OpenError> {
 /// Order: both files whole and synced under their temporary names, then the log gets its name, then the state. A crash
 /// in between leaves the log with its name and the state under its temporary one: `finish_creation`. A state file
 /// without a log can therefore never come from here.
-fn create(dir: &Path, log: &Path, state: &Path, expected: StoreIdentityCheck, store_id: u128) -> Result<(), OpenError> {
+pub(super) fn create(
+    dir: &Path,
+    log: &Path,
+    state: &Path,
+    expected: StoreIdentityCheck,
+    store_id: u128,
+) -> Result<(), OpenError> {
     let identity = expected.identity(store_id);
     // From a creation that a crash cut short: no peer was ever told of it.
     remove_leftover(&fresh(log))?;
@@ -195,7 +213,7 @@ fn absent(dir: &Path, expected: StoreIdentityCheck) -> OpenError {
     }
 }
 
-fn half(dir: &Path, present: FileKind, missing: FileKind) -> OpenError {
+pub(super) fn half(dir: &Path, present: FileKind, missing: FileKind) -> OpenError {
     OpenError::Half {
         path: dir.to_owned(),
         present: present.name(),
@@ -204,7 +222,7 @@ fn half(dir: &Path, present: FileKind, missing: FileKind) -> OpenError {
 }
 
 /// Directory of what is staged.
-const STAGING: &str = "staging";
+pub(super) const STAGING: &str = "staging";
 
 #[cfg(test)]
 mod tests {

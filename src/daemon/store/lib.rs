@@ -38,7 +38,10 @@ mod damage_tests;
 mod direct_read;
 mod fence;
 mod files;
+#[cfg(test)]
+mod format_tests;
 mod layout;
+mod legacy;
 #[cfg(test)]
 mod log_tests;
 mod memory;
@@ -55,12 +58,12 @@ mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
-mod upgrade;
 mod wal;
 
 pub use self::wal::log;
 pub use files::{inspect, open, open_telling};
 pub use isx_core::state::Recovered;
+pub use legacy::CONVERSION;
 pub use open::{Opened, StoreIdentityCheck};
 pub use pages::tables::is_guarded;
 pub use runs::writer::{CheckpointJob, InstallJob, Merged, StateWriter};
@@ -253,9 +256,8 @@ pub enum OpenError {
     },
     /// A format that this build no longer reads.
     #[error(
-        "`{path}` was written by an earlier isxd, in a format that this one does not read. Start the cluster with that isxd, copy the \
-         entities out with its `isxctl campaign export`, and load them into a new cluster with `isxctl campaign import`; the same \
-         for each other service"
+        "`{path}` has a format that this isxd cannot convert: an unreleased build wrote it, or the directory mixes the files of two \
+         releases. Restore all files from one moment, or use the isxd that wrote them"
     )]
     Earlier {
         /// The file.
@@ -329,25 +331,29 @@ pub enum WriteError {
 impl WriteError {
     /// Whether there was no room.
     pub fn is_full(&self) -> bool {
-        let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(self);
-        while let Some(error) = cause {
-            let io = error
-                .downcast_ref::<std::io::Error>()
-                .or_else(|| match error.downcast_ref::<redb::Error>() {
-                    Some(redb::Error::Io(io)) => Some(io),
-                    _ => None,
-                })
-                .or_else(|| match error.downcast_ref::<redb::StorageError>() {
-                    Some(redb::StorageError::Io(io)) => Some(io),
-                    _ => None,
-                });
-            if io.is_some_and(|io| matches!(io.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)) {
-                return true;
-            }
-            cause = error.source();
-        }
-        false
+        is_disk_full(self)
     }
+}
+
+fn is_disk_full(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut cause = Some(error);
+    while let Some(error) = cause {
+        let io = error
+            .downcast_ref::<std::io::Error>()
+            .or_else(|| match error.downcast_ref::<redb::Error>() {
+                Some(redb::Error::Io(io)) => Some(io),
+                _ => None,
+            })
+            .or_else(|| match error.downcast_ref::<redb::StorageError>() {
+                Some(redb::StorageError::Io(io)) => Some(io),
+                _ => None,
+            });
+        if io.is_some_and(|io| matches!(io.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)) {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
 }
 
 impl From<ReadFault> for StateError {

@@ -329,5 +329,5 @@ fn read_state(state: &File, files: &Files) -> Result<(Vec<StoredReplica>, Checkp
 
 /// Each start has its own range of run numbers. Unit: bits.
 const RUNS_PER_LIFE_BITS: u32 = 32;
-const LIFE_KEY: Bytes = Bytes::from_static(b"life");
+pub(super) const LIFE_KEY: Bytes = Bytes::from_static(b"life");
 const OWNER_KEY: Bytes = Bytes::from_static(b"owner");

@@ -66,7 +66,7 @@ pub(crate) struct OpenDatabase {
 }
 
 impl OpenDatabase {
-    fn get(&self) -> &Database {
+    pub(crate) fn get(&self) -> &Database {
         self.database.as_ref().expect("taken by drop only")
     }
 }
