@@ -1,5 +1,8 @@
 //! `node.tar.gz` has the files of a node that the release's own programs filled and then killed. `rows.txt` lists its rows.
 //! `answers.txt` has what those programs answered to `reads.txt` after a restart.
+mod contents;
+mod conversion;
+
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 

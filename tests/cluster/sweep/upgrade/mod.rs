@@ -3,3 +3,4 @@ mod hosts;
 mod load;
 mod resuming;
 mod rolling;
+mod conversion;
