@@ -67,7 +67,10 @@ pub fn assert_log_gives_checkpoint(stores: &Path, phase: &str) -> bool {
 fn rows(state: &dyn State) -> BTreeSet<String> {
     let mut rows = BTreeSet::new();
     let scanned = state.scan(&[], &[0xff], &mut |key, value| {
-        rows.insert(format!("{} = {}", key.escape_ascii(), value.escape_ascii()));
+        // A checkpoint adds the addresses of the peers, which belong to no shard.
+        if !key.starts_with(b"\x03\0peers") {
+            rows.insert(format!("{} = {}", key.escape_ascii(), value.escape_ascii()));
+        }
         ControlFlow::Continue(())
     });
     scanned.map(|()| rows).expect("all rows are readable")

@@ -77,7 +77,7 @@ read_all() {
     isxctl schema list
     isxctl activity list --state parked
     for n in 1 2 3; do isxctl activity ledger --of campaign/c-$n; isxctl activity operations profile/p-$n; done
-    for n in 1 2 3; do repeatable_put $n; repeatable_refusal $n > /dev/null || echo $?; done
+    for n in 1 2 3; do repeatable_put $n; repeatable_refusal $n 2>&1 | grep -c -m1 "version is not the one.*as answered before"; done
 }
 
 # Kills the given processes amid writes and messages. The file `acknowledged` lists keys that must survive.
