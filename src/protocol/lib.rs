@@ -31,4 +31,6 @@ pub use self::entity::{activity, change, export, json, key, listing, parcel, ten
 use self::entity::{scan, write};
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, trace, verify, waits};
+#[doc(hidden)]
+pub use self::rpc::v1;
 pub use self::rpc::{calls, client_record, endpoint, hello, message, request, stranger, target, trial};

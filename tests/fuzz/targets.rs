@@ -16,7 +16,7 @@ use isx::protocol::id::ShardId;
 use isx::protocol::message::{PeerFrame, SnapshotHeader, SnapshotManifest, SnapshotPart, SnapshotReply};
 use isx::protocol::request::{Request, RequestFrame, ResponseFrame};
 use isx::protocol::schema::Schema;
-use isx::protocol::{codec, hello, json, key, stranger};
+use isx::protocol::{codec, hello, json, key, stranger, v1};
 use isx::security::ca::JoinLine;
 
 /// One way from bytes to a value.
@@ -82,6 +82,7 @@ pub fn targets() -> Vec<Target> {
         ),
         with("configuration", configuration, 512),
         with("apply", apply, 256),
+        with("protocol 1", |bytes| drop(v1::read(bytes)), 3 * LISTS_PER_BYTE + 16),
     ]
 }
 

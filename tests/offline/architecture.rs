@@ -214,6 +214,10 @@ fn a_wall_that_is_broken_is_found() {
 /// Where else than in an entity's log codes are made that speak for all attempts at a write ([`Proof::Never`]), and why that is true.
 const NEVER: &[(&str, &str)] = &[
     ("protocol/entity/activity.rs", "judges the content of a message alone"),
+    (
+        "protocol/rpc/v1/response.rs",
+        "answers clients that derive no proof from a code",
+    ),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),
     ("core/directory/birth.rs", OPERATORS),

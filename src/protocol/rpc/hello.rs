@@ -6,7 +6,7 @@ use crate::id::{ClusterId, NodeId};
 
 /// ALPN of every isx connection.
 pub const ALPN: &[u8] = b"isx/1";
-/// Oldest protocol version this build speaks.
+/// Oldest protocol version that this build offers when it dials. A node also serves clients of version 1.
 pub const PROTOCOL_OLDEST: u32 = 3;
 /// Newest protocol version this build speaks.
 pub const PROTOCOL_NEWEST: u32 = 3;

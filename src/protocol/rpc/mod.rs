@@ -8,3 +8,5 @@ pub mod request;
 pub mod stranger;
 pub mod target;
 pub mod trial;
+#[doc(hidden)]
+pub mod v1;
