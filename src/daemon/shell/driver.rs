@@ -419,12 +419,17 @@ impl Driver {
         let RequestFrame {
             tag,
             timeout_ms,
-            request,
+            mut request,
         } = frame;
         if let Some(error) = forbids(&session.principal, &request) {
             count(&self.shared.counters.nobody_refused);
             self.answer(session.id, tag, Response::Error(error), None, bytes);
             return;
+        }
+        if let Some(translator) = &session.translator
+            && let Some(response) = translator.before_core(session.principal.role, tag, &mut request, self.node.map())
+        {
+            return self.answer(session.id, tag, response, None, bytes);
         }
         let call = request.call().name;
         let intercepted = match request {
@@ -662,6 +667,9 @@ impl Driver {
         self.complete_status(&mut response);
         if let Some(timed) = timed {
             self.ends(timed, &session, &mut response);
+        }
+        if let Some(translator) = &session.translator {
+            response = translator.after_core(tag, response, self.node.map());
         }
         let frame = ResponseFrame { tag, response, hint };
         if session.answer(&self.shared.counters, &frame) == Appended::First {

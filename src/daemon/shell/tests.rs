@@ -5,6 +5,7 @@ mod fake;
 mod interleavings;
 pub(super) mod observer;
 pub(super) mod primitives;
+mod protocol_1;
 mod rig;
 
 use std::net::UdpSocket;
@@ -187,11 +188,14 @@ impl Caller {
         let mut wire = Wire::new(connection, send, recv);
         wire.send(hello).await.map_err(|error| gone(&error))?;
         match wire.receive().await {
-            Ok(HelloReply::Welcome { .. }) => Ok(Self {
-                wire,
-                next_tag: 1,
-                _endpoint: endpoint,
-            }),
+            Ok(HelloReply::Welcome { protocol, .. }) => {
+                assert_eq!(protocol, hello.protocol.1.min(PROTOCOL_NEWEST));
+                Ok(Self {
+                    wire,
+                    next_tag: 1,
+                    _endpoint: endpoint,
+                })
+            }
             Ok(HelloReply::Refused(error)) => Err(CallError::Refused(error)),
             Err(error) => Err(match wire.connection.close_reason() {
                 Some(reason) => gone(&reason),

@@ -3,6 +3,7 @@
 //! A session is one stream of a connection. Its reader parses everything that one read brought and hands it to the
 //! driver in one piece; the driver appends answers to the session's buffer, and the writer sends whatever has gathered.
 pub(super) mod accounts;
+mod protocol_1;
 pub(super) mod queue;
 pub(super) mod session;
 pub(super) mod strain;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::accounts::{Account, Holding};
+use self::protocol_1::Translator;
 use self::session::{Line, Session};
 use super::Shared;
 use super::inbox::Report;
@@ -22,11 +24,11 @@ use super::telemetry::count;
 use isx_core::input::SessionId;
 use isx_core::shares::{Held, share_of};
 use isx_protocol::audit::CallerAddress;
-use isx_protocol::codec::{self, CodecError};
+use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{REQUEST_ITEMS_MAX, Request, RequestFrame, Response, ResponseFrame};
-use isx_protocol::stranger;
+use isx_protocol::{stranger, v1};
 use isx_security::tls::facts_of_peer;
 
 /// Most requests of one session that have no answer yet; more are not read. Unit: requests.
@@ -48,12 +50,12 @@ pub(super) fn address_of(from: SocketAddr) -> CallerAddress {
 }
 
 /// Serves a greeted caller until it leaves. Further streams it opens are sessions of their own.
-pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Principal) {
+pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Principal, protocol: u32) {
     principal.from = Some(address_of(wire.connection.remote_address()));
     let connection = wire.connection.clone();
     let account = shared.accounts.of(&share_of(&principal));
     let _window = (principal.role > Role::Nobody).then(|| open_window(&connection, &account));
-    spawn_session(shared, wire, principal.clone());
+    spawn_session(shared, wire, principal.clone(), protocol);
     let end = End::of(&connection);
     shared
         .credentials
@@ -63,7 +65,12 @@ pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Princ
             if principal.role == Role::Nobody {
                 break;
             }
-            spawn_session(shared, Wire::new(connection.clone(), send, recv), principal.clone());
+            spawn_session(
+                shared,
+                Wire::new(connection.clone(), send, recv),
+                principal.clone(),
+                protocol,
+            );
         }
     };
     // Both in this task: a caller that gives it up, as for a caller that has to make room, leaves nothing of the connection behind.
@@ -91,7 +98,7 @@ pub(super) fn next_session() -> SessionId {
     SessionId(NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-fn spawn_session(shared: &Arc<Shared>, wire: Wire, principal: Principal) {
+fn spawn_session(shared: &Arc<Shared>, wire: Wire, principal: Principal, protocol: u32) {
     let in_hand = if principal.role == Role::Nobody {
         IN_HAND_NOBODY_MAX
     } else {
@@ -106,20 +113,19 @@ fn spawn_session(shared: &Arc<Shared>, wire: Wire, principal: Principal) {
     }
     let mut wire = wire;
     wire.frames.count_for(&account);
-    let session = Arc::new(Session::new(
+    let mut session = Session::new(
         next_session(),
         principal,
         account,
         in_hand,
         Line::Quic(wire.connection.clone()),
-    ));
+    );
+    session.translator = (protocol == v1::VERSION).then(Translator::default);
+    let session = Arc::new(session);
     shared.inbox.push(Report::SessionOpened(session.clone()));
     tokio::spawn(write(shared.clone(), session.clone(), wire.send));
     tokio::spawn(read(shared.clone(), session, wire.connection, wire.frames));
 }
-
-/// Reads a request and says how many bytes it has.
-type Decode = fn(&[u8]) -> Result<(RequestFrame, u32), CodecError>;
 
 async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Connection, mut frames: FrameReader) {
     let end = loop {
@@ -127,9 +133,13 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Con
         session.unread.has_room().await;
         session.pause_for_refusals().await;
         let mut requests = Vec::new();
-        let decode: Decode = match session.principal.role {
-            Role::Nobody => |frame| Ok((stranger::read(frame)?, frame.len() as u32)),
-            _ => |frame| Ok((codec::decode_within(frame, REQUEST_ITEMS_MAX)?, frame.len() as u32)),
+        let decode = |content: &[u8]| {
+            let frame = match (session.principal.role, &session.translator) {
+                (Role::Nobody, _) => stranger::read(content)?,
+                (_, Some(translator)) => translator.read(content)?,
+                (_, None) => codec::decode_within(content, REQUEST_ITEMS_MAX)?,
+            };
+            Ok((frame, content.len() as u32))
         };
         let outcome = frames.batch_with(&mut requests, decode).await;
         let Ok(bytes) = outcome else {

@@ -6,6 +6,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 
 use super::accounts::Account;
+use super::protocol_1::Translator;
 use crate::shell::net::unread::Unread;
 use crate::shell::net::wire::Close;
 use crate::shell::peers::link::response_bytes;
@@ -44,6 +45,8 @@ pub(in crate::shell) struct Session {
     pub(in crate::shell) in_hand: Unread,
     /// Bytes of requests that wait for their turn; its principal's account has them until they are answered.
     pub(in crate::shell) unread: Unread,
+    /// Set if the client speaks protocol 1.
+    pub(in crate::shell) translator: Option<Translator>,
     /// Refusals for which it asked too much at a time, and that its reader has not paused for yet.
     refused: AtomicUsize,
     answers: Mutex<Answers>,
@@ -107,6 +110,7 @@ impl Session {
             id,
             principal,
             account,
+            translator: None,
             refused: AtomicUsize::new(0),
             in_hand: Unread::new(in_hand_max),
             unread: Unread::new(UNREAD_BYTES_MAX),
@@ -123,6 +127,7 @@ impl Session {
         if matches!(&frame.response, Response::Error(error) if error.code == Code::Busy) {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
+        let translated = self.translator.as_ref().map(|translator| translator.write(frame));
         let mut answers = self.lock();
         if answers.closed {
             return Appended::Dropped;
@@ -134,7 +139,12 @@ impl Session {
             // As large as it has to be: one that grows by doubling takes up to twice as much as is counted.
             answers.buffer = BytesMut::with_capacity(about + about / 16);
         }
-        if let Err(error) = codec::encode_frame(frame, &mut answers.buffer) {
+        // The errors that may replace the answer below have the same bytes in both protocols.
+        let encoded = match &translated {
+            Some(translated) => codec::encode_frame(translated, &mut answers.buffer),
+            None => codec::encode_frame(frame, &mut answers.buffer),
+        };
+        if let Err(error) = encoded {
             // The core bounds its answers; one that is over is its mistake, and the client must not wait for it.
             limited!(
                 error,

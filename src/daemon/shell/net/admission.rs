@@ -9,6 +9,7 @@ use isx_protocol::hello::{Hello, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::shard_map::Membership;
+use isx_protocol::v1;
 use isx_security::tls::PeerIdentity;
 
 /// The node that judges.
@@ -53,7 +54,7 @@ pub(in crate::shell) fn judge(
     who: &PeerIdentity,
     standing: impl FnOnce(NodeId) -> Standing,
 ) -> Result<Admitted, WireError> {
-    check_versions(hello.protocol)?;
+    negotiate(hello, who)?;
     if let Some(other) = hello.cluster.filter(|cluster| *cluster != here.cluster) {
         let text = format!("you speak of cluster {other}; this is {}", here.cluster);
         return Err(WireError::new(Code::OtherCluster, text));
@@ -144,6 +145,17 @@ fn describe(who: &PeerIdentity) -> String {
         (Some(node), _) => format!("node {node}"),
         (None, Role::Nobody) => "nothing: there is none".to_owned(),
         (None, role) => format!("{:?} `{}`", role, who.principal.name).to_lowercase(),
+    }
+}
+
+/// The protocol version of a caller's connection. Protocol 1 is only for clients with a certificate: any other caller is a node, or
+/// a host that would become one.
+pub(in crate::shell) fn negotiate(hello: &Hello, who: &PeerIdentity) -> Result<u32, WireError> {
+    let is_client = hello.node.is_none() && !matches!(who.principal.role, Role::Nobody | Role::Node);
+    let (oldest, newest) = hello.protocol;
+    match check_versions(hello.protocol) {
+        Err(_) if is_client && (oldest..=newest).contains(&v1::VERSION) => Ok(v1::VERSION),
+        checked => checked,
     }
 }
 

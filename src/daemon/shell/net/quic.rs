@@ -135,13 +135,13 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
                         shared.check_level(hello.feature_level)?;
                     }
                     place_of_client = take_place(&shared, &admitted)?;
-                    Ok((admitted, key))
+                    Ok((admitted, key, admission::negotiate(&hello, &who)?))
                 })
                 .inspect_err(|error| audit_hello(&shared, who.principal, error))
         }
         Err(error) => Err(WireError::new(Code::NotProven, crate::shell::telemetry::chain(&error))),
     };
-    let (admitted, key) = match judged {
+    let (admitted, key, protocol) = match judged {
         Ok(admitted) => admitted,
         Err(error) => {
             count(&shared.counters.hellos_refused);
@@ -154,7 +154,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             return;
         }
     };
-    if let Err(error) = wire.send(&shared.welcome()).await {
+    if let Err(error) = wire.send(&shared.welcome(protocol)).await {
         tracing::debug!(%from, "a caller left during its hello: {error}");
         return;
     }
@@ -174,7 +174,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             let connection = wire.connection.clone();
             wire.frames.allow(STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX);
             tokio::select! {
-                () = clients::serve(&shared, wire, principal) => {}
+                () = clients::serve(&shared, wire, principal, protocol) => {}
                 () = tokio::time::sleep(STRANGER_STAYS) => {}
                 () = place.lost() => count(&shared.counters.connections_shed),
             }
@@ -185,7 +185,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             admit(&wire.connection);
             // Held for as long as it is served.
             let _place = place_of_client;
-            clients::serve(&shared, wire, principal).await;
+            clients::serve(&shared, wire, principal, protocol).await;
         }
     }
 }
@@ -246,9 +246,9 @@ impl Shared {
         }
     }
 
-    fn welcome(&self) -> HelloReply {
+    fn welcome(&self, protocol: u32) -> HelloReply {
         HelloReply::Welcome {
-            protocol: PROTOCOL_NEWEST,
+            protocol,
             cluster: self.cluster,
             node: self.node_hello(),
             feature_level: FEATURE_LEVEL,

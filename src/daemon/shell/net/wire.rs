@@ -207,7 +207,7 @@ impl FrameReader {
     pub(in crate::shell) async fn batch_with<T>(
         &mut self,
         into: &mut Vec<T>,
-        decode: fn(&[u8]) -> Result<T, CodecError>,
+        decode: impl Fn(&[u8]) -> Result<T, CodecError>,
     ) -> Result<usize, WireReadError> {
         let mut bytes = 0;
         loop {
