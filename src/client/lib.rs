@@ -39,6 +39,7 @@ mod options;
 mod pipeline;
 mod route;
 mod sent;
+mod split;
 mod transport;
 pub mod typed;
 mod watch;
