@@ -14,10 +14,10 @@ use isx_core::memory::Memory;
 use isx_core::node::ServiceConfig;
 use isx_protocol::id::{ClusterId, NodeId, base32};
 use isx_protocol::key::{Position, check_entity_key, check_service};
-use isx_protocol::member::{self, Identity, PORT, ZONE};
+use isx_protocol::member::{self, Identity, ZONE};
 use isx_protocol::operator::SkippedEntry;
 use isx_protocol::settings::variable;
-use isx_protocol::shard_map::{Membership, NodeInfo, check_copies, check_first_copies, usual_copies};
+use isx_protocol::shard_map::{Membership, NodeInfo, usual_copies};
 use isx_protocol::spelling::nearest_field;
 use isx_protocol::units::{SpanRange, parse_size};
 use isx_security::lives::{LIFE, Lives};
@@ -27,13 +27,19 @@ mod http;
 mod log_filter;
 mod reference;
 mod resolver;
+mod rules;
 
 pub use self::http::PlainHttp;
 pub(crate) use log_filter::log_filter;
 pub use reference::reference;
+use rules::Rules;
 
 use file::{Raw, RawNode, RawService};
 use resolver::Resolver;
+
+#[doc(hidden)]
+#[deprecated(note = "use `protocol::member::PORT`")]
+pub const PORT: u16 = member::PORT;
 
 /// The checked configuration of one node.
 #[derive(Debug, Clone)]
@@ -191,6 +197,11 @@ fn origin(source: &Source) -> String {
 }
 
 impl Config {
+    /// Describes the settings that are accepted for compatibility, but not followed exactly.
+    pub fn warnings(&self) -> Vec<String> {
+        Vec::from_iter(log_filter::warning(&self.log_level))
+    }
+
     /// Reads and checks a file, with the overrides of this process' environment.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
@@ -216,14 +227,16 @@ impl Config {
         let node: NodeId = r.required("node.id", raw.node.id.map(|id| id.to_string()))?;
         r.checked("node.id", member::check_id(node))?;
         let name = r.optional("node.name", raw.node.name, node.to_string())?;
-        r.checked("node.name", member::check_name(&name, node))?;
         let zone = r.optional("node.zone", raw.node.zone, ZONE.to_owned())?;
-        r.checked("node.zone", member::check_label(&zone))?;
-        let listen = r.optional("node.listen", raw.node.listen, format!("0.0.0.0:{PORT}"))?;
+        let listen = r.optional("node.listen", raw.node.listen, format!("0.0.0.0:{}", member::PORT))?;
         let listen = r.checked("node.listen", member::check_listen(&listen))?;
         let advertise = r.optional("node.advertise", raw.node.advertise, listen.to_string())?;
-        r.checked("node.advertise", member::check_address(&advertise))?;
         let data_dir = r.optional("node.data_dir", raw.node.data_dir, "/var/lib/isx".to_owned())?;
+        let base = path.parent().unwrap_or(Path::new("."));
+        let rules = Rules::for_data_in(&base.join(&data_dir));
+        r.checked("node.name", rules.name(&name, node))?;
+        r.checked("node.zone", rules.zone(&zone))?;
+        r.checked("node.advertise", rules.address(&advertise))?;
         let ca = r.required::<String>("tls.ca", raw.tls.ca)?;
         let certificate = r.required::<String>("tls.certificate", raw.tls.certificate)?;
         let key = r.required::<String>("tls.key", raw.tls.key)?;
@@ -277,8 +290,7 @@ impl Config {
         let sampling = r.switch("telemetry.sampling", raw.telemetry.sampling, true)?;
         let faults = r.optional("dev.faults", raw.dev.faults, String::new())?;
 
-        let base = path.parent().unwrap_or(Path::new("."));
-        let founders = founders(&r, raw.bootstrap.nodes)?;
+        let founders = founders(&r, rules, raw.bootstrap.nodes)?;
         if let Some(me) = founders.iter().find(|founder| founder.id == node) {
             for (key, here, there) in [
                 ("node.name", &name, &me.name),
@@ -297,7 +309,7 @@ impl Config {
             Some(services) => services,
             None => vec![RawService::named("campaign"), RawService::named("profile")],
         };
-        let services = first_services(&r, services, founders.len())?;
+        let services = first_services(&r, rules, services, founders.len())?;
         Ok(Self {
             skip_entries: BTreeSet::new(),
             cluster,
@@ -423,7 +435,7 @@ fn memory_bytes(text: &str) -> Result<Option<u64>, String> {
     }
 }
 
-fn founders(r: &Resolver, raw: Vec<RawNode>) -> Result<Vec<NodeInfo>, ConfigError> {
+fn founders(r: &Resolver, rules: Rules, raw: Vec<RawNode>) -> Result<Vec<NodeInfo>, ConfigError> {
     let mut founders: Vec<NodeInfo> = Vec::new();
     for (index, node) in raw.into_iter().enumerate() {
         let key = |field: &str| format!("bootstrap.nodes[{index}].{field}");
@@ -440,9 +452,9 @@ fn founders(r: &Resolver, raw: Vec<RawNode>) -> Result<Vec<NodeInfo>, ConfigErro
             key: None,
             signs: false,
         };
-        r.checked(key("name"), member::check_name(&info.name, info.id))?;
-        r.checked(key("zone"), member::check_label(&info.zone))?;
-        r.checked(key("address"), member::check_address(&info.address))?;
+        r.checked(key("name"), rules.name(&info.name, info.id))?;
+        r.checked(key("zone"), rules.zone(&info.zone))?;
+        r.checked(key("address"), rules.address(&info.address))?;
         for other in &founders {
             if let Some(field) = Identity::of(&info).shared_with(&Identity::of(other)) {
                 return Err(r.wrong(key(field), format!("{} has the same", other.id)));
@@ -453,7 +465,12 @@ fn founders(r: &Resolver, raw: Vec<RawNode>) -> Result<Vec<NodeInfo>, ConfigErro
     Ok(founders)
 }
 
-fn first_services(r: &Resolver, raw: Vec<RawService>, founders: usize) -> Result<Vec<ServiceConfig>, ConfigError> {
+fn first_services(
+    r: &Resolver,
+    rules: Rules,
+    raw: Vec<RawService>,
+    founders: usize,
+) -> Result<Vec<ServiceConfig>, ConfigError> {
     let mut services: Vec<ServiceConfig> = Vec::new();
     for (index, service) in raw.into_iter().enumerate() {
         let key = |field: &str| format!("bootstrap.services[{index}].{field}");
@@ -462,11 +479,7 @@ fn first_services(r: &Resolver, raw: Vec<RawService>, founders: usize) -> Result
             return Err(r.wrong(key("name"), format!("`{}` is there twice", service.name)));
         }
         let replicas = service.replicas.unwrap_or(usual_copies(founders));
-        let checked = match founders {
-            0 => check_copies(replicas),
-            founders => check_first_copies(replicas, founders),
-        };
-        checked.map_err(|why| r.wrong(key("replicas"), why))?;
+        r.checked(key("replicas"), rules.replicas(replicas, founders))?;
         let cuts = match (service.presplit, service.cuts) {
             (Some(_), Some(_)) => {
                 return Err(r.wrong(key("cuts"), "give either `presplit` or `cuts`, not both"));

@@ -11,7 +11,18 @@ const GROUPED: [(&str, &str, &[&str]); 6] = [
     ("isx_store", "runs", &["merge"]),
 ];
 
+/// Modules of release be0e491 that are crates now. The first match counts.
+const CRATES: [(&str, &str); 3] = [
+    ("isx::daemon::store", "isx_store"),
+    ("isx::daemon::", "isx_daemon::"),
+    ("isx::daemon", "isx"),
+];
+
 fn full_path(module: &str) -> String {
+    let moved = CRATES
+        .iter()
+        .find_map(|(old, new)| Some(format!("{new}{}", module.strip_prefix(old)?)));
+    let module = moved.as_deref().unwrap_or(module);
     let (parent, name) = module.rsplit_once("::").unwrap_or_default();
     match GROUPED
         .iter()
@@ -22,12 +33,38 @@ fn full_path(module: &str) -> String {
     }
 }
 
+/// Removes span conditions, as in `isx[node{name=n1}]=debug`. A condition without a level selects every level.
+fn without_spans(mut text: &str) -> String {
+    let mut plain = String::new();
+    while let Some((before, rest)) = text.split_once('[')
+        && let Some((_, after)) = rest.split_once(']')
+    {
+        plain += before;
+        if !after.trim_start().starts_with('=') {
+            plain += "=trace";
+        }
+        text = after;
+    }
+    plain + text
+}
+
+pub(super) fn warning(text: &str) -> Option<String> {
+    let plain = without_spans(text);
+    (plain != text).then(|| format!("log.level: span conditions are ignored; using `{plain}`"))
+}
+
 /// Parses a level, or levels of modules: `info,isx_daemon::shell=debug`. A module without a level of its own writes errors only.
 pub(crate) fn log_filter(text: &str) -> Result<Targets, String> {
     let mut filter = Targets::new().with_default(LevelFilter::ERROR);
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+    for part in without_spans(text)
+        .split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+    {
         let (module, level) = match part.split_once('=') {
             Some((module, level)) => (Some(module.trim_end()), level.trim_start()),
+            // A module without a level selects every level. Any other single word may be a misspelt level.
+            None if part == "isx" || part.contains("::") => (Some(part), "trace"),
             None => (None, part),
         };
         let level: LevelFilter = level
@@ -78,6 +115,28 @@ mod tests {
             log_filter(example).expect("valid").would_enable(&shell, &Level::DEBUG),
             "{example}"
         );
+    }
+
+    #[test]
+    fn filters_of_the_first_release_select_the_same_modules() {
+        for text in [
+            "isx[node{name=n1}]=debug",
+            "warn,[node{name=n1,id=1}]",
+            "isx",
+            "isx::daemon=debug",
+            "isx::daemon::shell::quic",
+        ] {
+            let filter = log_filter(text).expect(text);
+            assert!(
+                filter.would_enable("isx_daemon::shell::net::quic", &Level::DEBUG),
+                "{text}"
+            );
+            assert_eq!(warning(text).is_some(), text.contains('['), "{text}");
+        }
+        let filter = log_filter("isx::daemon::store=debug").expect("valid");
+        assert!(filter.would_enable("isx_store::open", &Level::DEBUG));
+        assert!(!filter.would_enable("isx_daemon::shell", &Level::DEBUG));
+        assert!(log_filter("isx[node]=loud").is_err());
     }
 
     #[test]
