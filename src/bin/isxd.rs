@@ -22,7 +22,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Run and maintain one node of an isx cluster.
 #[derive(Debug, Parser)]
 #[command(
-    version,
+    version = isx::protocol::level::version_text(),
     arg_required_else_help = true,
     after_help = "\
 Examples:
@@ -160,6 +160,9 @@ struct ConfigFile {
 
 #[derive(Debug, Args)]
 struct Join {
+    /// Accepted for compatibility: the join token, or - for standard input
+    #[arg(hide = true, conflicts_with_all = ["token_file", "visible_token"])]
+    line: Option<String>,
     /// Read the join token from this file, or - for standard input
     #[arg(long, value_name = "FILE", default_value = "-", conflicts_with = "visible_token")]
     token_file: PathBuf,
@@ -234,13 +237,13 @@ fn main() -> ExitCode {
 fn run(command: Command) -> Result<(), RunError> {
     match command {
         Command::Run { file, skip_entry } => {
-            let mut config = Config::load(&file.config)?;
+            let mut config = load(&file.config)?;
             config.skip_entries.extend(skip_entry);
             defer_huge_pages(config.memory);
             isx::daemon::run(config)
         }
         Command::CheckConfig { file, settings_only } => {
-            let config = Config::load(&file.config)?;
+            let config = load(&file.config)?;
             if !settings_only {
                 check_files(&config).map_err(|source| RunError::Start {
                     node: config.name.clone(),
@@ -262,11 +265,9 @@ fn run(command: Command) -> Result<(), RunError> {
                 config.data_dir.display()
             ))
         }
-        Command::PrintConfig { file, effective: _ } => {
-            answer(&Config::load(&file.config)?.print_effective().to_string())
-        }
+        Command::PrintConfig { file, effective: _ } => answer(&load(&file.config)?.print_effective().to_string()),
         Command::InitData { file, never_started } => {
-            let config = Config::load(&file.config)?;
+            let config = load(&file.config)?;
             isx::daemon::init_data(&config, never_started)?;
             answer(&format!(
                 "{} may start for the first time with {}\nnext   isxd run --config {}\n",
@@ -276,7 +277,7 @@ fn run(command: Command) -> Result<(), RunError> {
             ))
         }
         Command::AcceptLoss { file, yes: _ } => {
-            let config = Config::load(&file.config)?;
+            let config = load(&file.config)?;
             let outcome = match isx::daemon::accept_loss(&config)? {
                 true => {
                     "will vote with its log as it is. Never start the missing voter again: replace it with `isxctl node replace`"
@@ -291,7 +292,13 @@ fn run(command: Command) -> Result<(), RunError> {
         }
         Command::Inspect(wanted) => inspect(&wanted),
         Command::Join(join) => {
-            let line = match join.visible_token {
+            let argument = join.line.filter(|line| line != "-");
+            if argument.is_some() {
+                tell!(
+                    "warning: other users can see a join token in the process list; use --token-file or standard input"
+                );
+            }
+            let line = match argument.or(join.visible_token) {
                 Some(line) => line,
                 None => read_line(&join.token_file).map_err(|source| {
                     RunError::Enroll(EnrollError::ReadLine {
@@ -320,6 +327,14 @@ fn run(command: Command) -> Result<(), RunError> {
             ))
         }
     }
+}
+
+fn load(path: &Path) -> Result<Config, RunError> {
+    let config = Config::load(path)?;
+    for warning in config.warnings() {
+        tell!("warning: {warning}");
+    }
+    Ok(config)
 }
 
 fn inspect(wanted: &Inspect) -> Result<(), RunError> {
