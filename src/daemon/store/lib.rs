@@ -118,7 +118,7 @@ pub enum OpenError {
     },
     /// No store, and none may be made.
     #[error(
-        "there is no data in `{path}`, and {node} has used up its first start, so its data was lost or data_dir is wrong. \
+        "there is no data in `{path}`, and no first-start marker: the data was lost, data_dir is wrong, or {node} has never run. \
          {node} must not come back without what it has acknowledged. If the data is lost: let this host join under a new id \
          (`isxctl token create`, then `isxd join` with an empty --dir), then `isxctl node replace {node} --with NEW`. Only a \
          founder that has never run: `isxd init-data --never-started --config FILE`"

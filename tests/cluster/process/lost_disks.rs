@@ -54,7 +54,7 @@ fn a_node_that_has_forgotten_is_turned_away() {
         std::fs::remove_dir_all(cluster.data(1)).expect("removed");
         cluster.run(1);
         assert_eq!(cluster.ended(1).await, Some(78), "{}", cluster.logs());
-        assert!(cluster.logs().contains("used up its first start"), "{}", cluster.logs());
+        assert!(cluster.logs().contains("no first-start marker"), "{}", cluster.logs());
         // Wiped, and all its files put there again as they were made: its peers know better.
         let id = cluster.context.cluster.expect("known");
         write_mark(&cluster.data(1), id, NodeId(2)).expect("a mark");
@@ -89,7 +89,7 @@ fn a_first_start_happens_once() {
         std::fs::remove_dir_all(cluster.data(2)).expect("removed");
         cluster.run(2);
         assert_eq!(cluster.ended(2).await, Some(78), "{}", cluster.logs());
-        assert!(cluster.logs().contains("used up its first start"), "{}", cluster.logs());
+        assert!(cluster.logs().contains("no first-start marker"), "{}", cluster.logs());
 
         // The two that are left serve. Then one of them is down, and the other is wiped like n3.
         let client = cluster.client().await;
