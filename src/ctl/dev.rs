@@ -207,9 +207,20 @@ pub fn default_directory(variable: impl Fn(&str) -> Option<String>) -> PathBuf {
 }
 
 /// Writes a context into the contexts file and makes it current.
-pub fn use_context(name: &str, context: Context) -> Result<PathBuf, DevError> {
+pub fn use_context(name: &str, mut context: Context) -> Result<PathBuf, DevError> {
     let path = Contexts::path(|variable| std::env::var(variable).ok())?;
     Contexts::update(&path, |contexts| {
+        // Programs of release be0e491 may share the file, and can only use endpoints without a node id.
+        let known = contexts.contexts.get(name).map_or(&[][..], |known| &known.endpoints);
+        for address in known {
+            if context
+                .endpoints
+                .iter()
+                .any(|new| new.ends_with(&format!("@{address}")))
+            {
+                context.endpoints.push(address.clone());
+            }
+        }
         contexts.contexts.insert(name.to_owned(), context);
         contexts.current = Some(name.to_owned());
     })?;
