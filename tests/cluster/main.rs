@@ -7,6 +7,7 @@ mod cli;
 mod configs;
 mod docs;
 mod exits;
+mod first_release;
 mod http;
 mod inspect;
 mod places;

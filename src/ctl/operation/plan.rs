@@ -144,7 +144,7 @@ pub(crate) fn instead(env: &Environment, client: &Client, plan: &PlanView, start
 fn plan_json(plan: &PlanView) -> Value {
     let mut value = json!({"schema": "isx.plan.show/1", "made": timestamp(plan.made_ms)});
     if let Ok(Value::Object(fields)) = serde_json::to_value(plan) {
-        for (name, field) in fields.into_iter().filter(|(name, _)| name != "madeMs") {
+        for (name, field) in fields {
             value[name] = field;
         }
     }

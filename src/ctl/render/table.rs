@@ -307,6 +307,11 @@ impl<'a, T> Listing<'a, T> {
         self.field(heading, name, true, of)
     }
 
+    /// A field of JSON that `--columns`, `--sort` and `--filter` accept, and that no format shows as a column by itself.
+    pub(crate) fn hidden<C: Into<Cell>>(self, name: &str, of: impl Fn(&T) -> C + 'a) -> Self {
+        self.field("", name, true, of)
+    }
+
     /// A field of JSON without a column.
     pub(crate) fn json<V: Into<Value>>(self, name: &str, of: impl Fn(&T) -> V + 'a) -> Self {
         self.field("", name, false, move |item| (String::new(), of(item)))
@@ -453,7 +458,9 @@ impl<'a, T> Listing<'a, T> {
     fn find(&self, wanted: &str) -> Result<usize, String> {
         let is_column = |field: &&Field<'a, T>| !field.heading.is_empty();
         let find = |is_same: &dyn Fn(&Field<'a, T>) -> bool| {
-            self.fields.iter().position(|field| is_column(&field) && is_same(field))
+            self.fields
+                .iter()
+                .position(|field| (is_column(&field) || field.is_wide) && is_same(field))
         };
         let found =
             find(&|field| field.name == wanted).or_else(|| find(&|field| field.heading.eq_ignore_ascii_case(wanted)));

@@ -171,7 +171,11 @@ fn against_the_rules(value: &Value, at: &str, found: &mut Vec<String>) {
                     continue;
                 }
                 let is_map = schema::MAPS.contains(&at.rsplit('/').nth(1).unwrap_or_default());
-                if !is_map && !name.chars().all(|c| c.is_ascii_alphanumeric()) {
+                // `simulate` repeats some members under the names that release be0e491 printed.
+                let is_alias = fields.iter().any(|(other, same)| {
+                    other.eq_ignore_ascii_case(&name.replace('_', "")) && other != name && same == value
+                });
+                if !is_map && !is_alias && !name.chars().all(|c| c.is_ascii_alphanumeric()) {
                     found.push(format!("{at}: names are written like `asOf`"));
                 }
                 // Alone, or at the end of a pipe.

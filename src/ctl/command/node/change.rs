@@ -113,6 +113,9 @@ pub enum NodeVerb {
         /// Admit the node without `isxctl node approve`
         #[arg(long)]
         no_approval: bool,
+        /// Accepted for compatibility; approval is the default
+        #[arg(long, hide = true, conflicts_with = "no_approval")]
+        approve: bool,
     },
     /// Approve a pending join request
     Approve {
@@ -206,6 +209,7 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             zone,
             name,
             no_approval,
+            approve: _,
         } => {
             let allowed = Allowed {
                 uses: 1,

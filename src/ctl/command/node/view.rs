@@ -138,6 +138,7 @@ fn listing(cluster: &Cluster) -> Listing<'_, Seen<'_>> {
         .wide("ADDRESS", "address", |seen| seen.node.address.clone())
         .wide("ID", "id", |seen| seen.node.id.to_string())
         .json("labels", |seen| json!(seen.node.overlay.labels))
+        .hidden("certificateEndsMs", |seen| seen.status.and_then(certificate_ends_ms))
         .json_order(&[
             "node",
             "id",
@@ -257,6 +258,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             "schema": "isx.node.show/1", "node": node.name, "id": node.id.to_string(), "address": node.address,
             "zone": node.zone, "version": status.version, "findings": status.findings, "counters": counters,
             "certificateEnds": certificate_ends_ms(status).map(timestamp), "replicas": replicas,
+            "certificateEndsMs": status.certificate_ends_ms,
         });
         for (name, of) in NodeStatus::FIGURES {
             object[camel(name)] = json!(of(status));
