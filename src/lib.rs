@@ -18,10 +18,17 @@
 #![forbid(unsafe_code)]
 
 pub use isx_client::{self as client, typed};
-#[cfg(feature = "server")]
-pub use isx_ctl as ctl;
 pub use isx_protocol as protocol;
 pub use isx_security as security;
+
+/// `isxctl`.
+#[cfg(feature = "server")]
+pub mod ctl {
+    #[doc(hidden)]
+    #[allow(deprecated)]
+    pub use isx_ctl::aliases::{args, bench, output, simulate};
+    pub use isx_ctl::*;
+}
 
 /// `isxd`: a deterministic [`core`](daemon::core) and a [`store`](daemon::store), and what drives them.
 #[cfg(feature = "server")]

@@ -28,6 +28,8 @@ use clap::ColorChoice;
 
 use args::Danger;
 pub use command::Cli;
+#[doc(hidden)]
+pub use command::aliases;
 use command::topics;
 use environment::{Ended, Environment};
 use error::{Committed, CtlError};

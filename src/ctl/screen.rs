@@ -115,7 +115,7 @@ fn write(text: &str) -> io::Result<bool> {
 
 /// The text with the terminal's controls to write it over what was there: home, each line to its end, the rest below. On
 /// a terminal that knows no controls it follows below.
-fn in_place(text: &str) -> String {
+pub fn in_place(text: &str) -> String {
     if std::env::var("TERM").is_ok_and(|term| term == "dumb") {
         return format!("\n{text}");
     }

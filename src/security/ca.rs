@@ -22,6 +22,10 @@ use super::token::token_hash;
 use isx_protocol::id::{KeyHash, NodeId, base32};
 use isx_protocol::message::Role;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::aliases::{Approval, CLIENT_VALIDITY, CLOCK_TOLERANCE, NODE_VALIDITY, TOKEN_TTL_MAX, TokenError};
+
 /// How long an authority is valid: much longer than anything it signs, so that the two never expire together.
 pub const AUTHORITY_VALIDITY: Duration = days(30 * 365);
 /// Longest name of a client. Unit: bytes.

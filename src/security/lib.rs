@@ -4,6 +4,8 @@
 //! be shown by both ends of a connection; a client's names its holder and role (`ada.admin.isx.internal`) and may only
 //! be shown by the dialling end. rustls verifies the chain before a byte of a request is read, `tls` then reads the
 //! name. There is no other way to authenticate: no passwords, no plaintext mode.
+#[doc(hidden)]
+mod aliases;
 pub mod ca;
 mod certificate;
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! The command line: nouns. Each has a file or a folder with its verbs, their arguments and what they do.
 mod activity;
+#[doc(hidden)]
+pub mod aliases;
 mod audit;
 mod batch;
 mod bench;

@@ -4,6 +4,8 @@
 //! file, socket or unseeded chance in here; rows are read through [`state::State`].
 //!
 //! `docs/glossary.md` defines the terms that this crate uses.
+#[doc(hidden)]
+mod aliases;
 mod broken;
 mod budget;
 pub mod changes;
@@ -49,3 +51,7 @@ mod turn;
 pub mod waits;
 
 pub use conductor::check_settings;
+
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use aliases::{birth, catalog, history, ledger, verify};

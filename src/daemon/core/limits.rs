@@ -5,6 +5,10 @@ use isx_protocol::codec::FRAME_BYTES_MAX;
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_protocol::schema::{BODIES_BYTES_MAX, CHILDREN_BYTES_MAX, SENDS_MAX};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::aliases::limits::{CERTIFICATE_WARNING, CHANGES_NODE_BYTES_MAX, PARK_FOR, RESYNC_ROWS_MAX};
+
 /// One tick of Raft's logical clock. Elections take 12 to 20 of them, so that a dead leader is replaced within half a
 /// second, and a stall of 250 ms on a busy machine does not yet start one.
 pub const TICK: Span = Span::millis(25);

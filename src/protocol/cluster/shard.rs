@@ -91,6 +91,12 @@ impl ShardDescriptor {
         self.frozen.is_some_and(|frozen| frozen.ends_ms > wall_ms)
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "use `is_frozen`")]
+    pub fn is_held(&self, wall_ms: u64) -> bool {
+        self.is_frozen(wall_ms)
+    }
+
     /// Whether the shard is between two configurations.
     pub fn is_joint(&self) -> bool {
         let between = |r: &ReplicaDescriptor| matches!(r.role, ReplicaRole::Incoming | ReplicaRole::Outgoing);

@@ -23,6 +23,10 @@ pub use crate::shard_map::RouteHint;
 pub use crate::status::{NodeStatus, PeerStatus, ReplicaStatus};
 pub use crate::write::{Change, Condition, STALE_ENTRIES_MAX, Write};
 
+#[doc(hidden)]
+#[deprecated(note = "use `units::FREEZE`")]
+pub const HOLD_MS_MAX: u64 = crate::units::FREEZE.most_ms;
+
 /// Most items in one answer to a listing.
 pub const LIST_ITEMS_MAX: u32 = 10_000;
 /// A listing's answer ends after this many bytes of documents. Unit: bytes.

@@ -39,7 +39,7 @@ impl When {
 
     /// Whether it holds for a change. A delete is judged by the document that goes. `same` keeps which fields the change
     /// left as they were: several conditions may ask, and a field may hold all of a document.
-    fn holds<'s>(&'s self, change: &Transition, same: &mut BTreeMap<&'s str, bool>) -> bool {
+    fn holds_cached<'s>(&'s self, change: &Transition, same: &mut BTreeMap<&'s str, bool>) -> bool {
         let now = change
             .after
             .or(change.before)
@@ -58,6 +58,12 @@ impl When {
         self.holds_value(now)
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "use `Schema::triggered`")]
+    pub fn holds(&self, change: &Transition) -> bool {
+        self.holds_cached(change, &mut BTreeMap::new())
+    }
+
     /// Whether a document fulfils it, as far as it speaks of one.
     pub fn holds_now(&self, document: Option<&Document>) -> bool {
         self.holds_value(document.and_then(|document| document.field(&self.field)))
@@ -74,7 +80,7 @@ impl Schema {
     pub fn triggered<'s>(&'s self, change: &Transition) -> Vec<&'s Action> {
         let mut same = BTreeMap::new();
         let is_on = |action: &&'s Action| {
-            let holds = |when: &'s When| when.holds(change, &mut same);
+            let holds = |when: &'s When| when.holds_cached(change, &mut same);
             action.on.contains(&change.kind) && action.when.as_ref().is_none_or(holds)
         };
         self.actions.iter().filter(is_on).collect()

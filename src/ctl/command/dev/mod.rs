@@ -1,5 +1,5 @@
 //! The cluster on this machine.
-mod data;
+pub(super) mod data;
 mod faults;
 pub(crate) mod place;
 

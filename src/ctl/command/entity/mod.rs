@@ -1,11 +1,11 @@
 //! Entities: verbs, and what they are given.
 mod children;
-mod document;
+pub(super) mod document;
 mod export;
 mod history;
 mod import;
 mod read;
-mod watch;
+pub(super) mod watch;
 pub(crate) mod write;
 
 use std::path::PathBuf;

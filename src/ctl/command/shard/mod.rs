@@ -51,6 +51,7 @@ pub enum ShardCommand {
         /// Show only unhealthy shards
         #[arg(long)]
         problem: bool,
+        /// How many shards to show.
         #[command(flatten)]
         limit: Limit,
     },

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use super::context::{Context, Delta};
-use super::draft::{self, Draft, Lasts, Stop, patched, refuse};
+use super::draft::{self, Draft, Lasts, Stop, refuse};
 use super::effects::Rules;
 use super::head::{Head, Remembered};
 use super::index;
@@ -513,6 +513,9 @@ fn digest(write: &Write) -> u32 {
     let condition = codec::encode(&write.condition);
     crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&[kind]), &condition), document)
 }
+
+#[doc(hidden)]
+pub use super::draft::patched;
 
 #[cfg(test)]
 mod tests {

@@ -35,3 +35,6 @@ mod tentative_tests;
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)]
+pub use pool as ledger;

@@ -61,3 +61,6 @@ pub(super) fn set(entity: &Position, what: Bytes, due_ms: Option<u64>, state: &m
 
 const ENTITY: u8 = 0;
 const OPERATION: u8 = 1;
+
+#[doc(hidden)]
+pub use super::due::fire;

@@ -29,9 +29,11 @@ mod propose;
 mod read;
 mod ready;
 pub(crate) mod recount;
-mod samples;
+#[doc(hidden)]
+pub mod samples;
 mod snapshot;
-mod standing;
+#[doc(hidden)]
+pub mod standing;
 #[cfg(test)]
 mod tests;
 mod waits;
