@@ -9,7 +9,7 @@ use isx::daemon::config;
 use isx::protocol::error::Code;
 use serde_json::Value;
 
-use super::release::{Release, output, read};
+use super::release::{Release, input, output, read};
 use super::source;
 
 fn files() -> [(&'static str, Vec<String>); 4] {
@@ -207,6 +207,9 @@ fn commands_json_codes_and_configuration_remain() {
     for (file, facts) in files() {
         for release in Release::all() {
             release.check(file, &facts);
+        }
+        if file == "commands.txt" {
+            Release::first().check(file, &[facts, input("be0e491-differences.txt")].concat());
         }
     }
 }

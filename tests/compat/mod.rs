@@ -8,9 +8,11 @@ mod apply_script;
 mod data;
 mod describe;
 mod encodings;
+mod examples;
 mod http;
 mod interfaces;
 mod node;
+pub mod protocol_1;
 mod release;
 mod replay;
 mod rust_api;
@@ -20,3 +22,6 @@ mod types;
 #[rustfmt::skip]
 #[path = "releases/bbddf4b/paths.rs"]
 mod bbddf4b;
+#[rustfmt::skip]
+#[path = "releases/be0e491/paths.rs"]
+mod be0e491;

@@ -8,9 +8,16 @@ use std::process::Command;
 pub struct Release(PathBuf);
 
 impl Release {
+    /// be0e491. Its stored and peer formats are not the current ones, so only its interfaces for programs are recorded.
+    pub fn first() -> Self {
+        Self(repository("tests/compat/releases/be0e491"))
+    }
+
+    /// The fully recorded releases: all but the first.
     pub fn all() -> Vec<Self> {
         let folders = fs::read_dir(repository("tests/compat/releases")).expect("the releases");
-        let all: Vec<Self> = folders.map(|entry| Self(entry.expect("a folder").path())).collect();
+        let mut all: Vec<Self> = folders.map(|entry| Self(entry.expect("a folder").path())).collect();
+        all.retain(|release| release.0 != Self::first().0);
         assert!(!all.is_empty(), "no release is recorded");
         all
     }

@@ -2,7 +2,7 @@
 //! the crates that applications use.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::release::{Release, read};
+use super::release::{Release, input, read};
 use super::source::{CRATES, Item, all_items, is_word, items, without_words_before};
 
 const FOR_APPLICATIONS: [&str; 3] = ["isx_client", "isx_protocol", "isx_security"];
@@ -98,6 +98,7 @@ fn released_signatures_remain() {
     for release in Release::all() {
         release.check("signatures.txt", &facts);
     }
+    Release::first().check("signatures.txt", &[facts, input("be0e491-differences.txt")].concat());
 }
 
 #[test]
