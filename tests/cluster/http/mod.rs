@@ -11,7 +11,7 @@ use isx::security::ca::{Authority, read_key, write_certificate, write_key};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-mod clients;
+pub mod clients;
 mod doors;
 mod families;
 mod host;

@@ -22,7 +22,7 @@ fn pipe(mut from: &TcpStream, mut to: &TcpStream, passes: impl Fn(usize) -> bool
 }
 
 /// While the file `cut` exists, a connection breaks when the answer to a large request arrives.
-fn proxy(gateway: SocketAddr, cut: PathBuf) -> SocketAddr {
+pub fn proxy(gateway: SocketAddr, cut: PathBuf) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("it is bound");
     std::thread::spawn(move || {

@@ -4,3 +4,4 @@ mod load;
 mod resuming;
 mod rolling;
 mod conversion;
+mod programs;
