@@ -4,8 +4,8 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use crate::exit::{
-    CONFLICT, CONSENT, EXHAUSTED, INVALID, NOT_ALLOWED, NOT_FOUND, PARTLY, REFUSED, SKEW, THROTTLED, TIME_LIMIT,
-    UNEXPECTED, UNKNOWN, UNREACHABLE, USAGE, of,
+    CONFLICT, CONSENT, EXHAUSTED, INVALID, NOT_ALLOWED, NOT_FOUND, PARTLY, REFUSED, THROTTLED, TIME_LIMIT, UNEXPECTED,
+    UNKNOWN, UNREACHABLE, USAGE, of,
 };
 use crate::render::shell::Typed;
 use crate::render::shell::command;
@@ -245,7 +245,6 @@ impl CtlError {
             (None, UNKNOWN) => "OUTCOME_UNKNOWN",
             (None, PARTLY) => "PARTLY_DONE",
             (None, CONSENT) => "NEEDS_CONSENT",
-            (None, SKEW) => "VERSION_SKEW",
             (None, THROTTLED) => "THROTTLED",
             (None, EXHAUSTED) => "EXHAUSTED",
             (None, INVALID) => "INVALID",
