@@ -98,7 +98,10 @@ fn http(minutes: Option<u64>) -> Result {
         output(command(tool, "--version").envs(variables))
             .map_err(|error| format!("{error}; docs/internals/testing.md says how to install {tool}"))?;
     }
-    execute(&mut cargo("build --profile sweep -p isx --bins --target-dir target"))?;
+    // The programs of the cluster tests. A plain build has other features, and would compile everything again.
+    execute(&mut cargo(
+        "test --no-run --profile sweep -p isx --test cluster --target-dir target",
+    ))?;
     let script = |line: &str| execute(command("python3", &format!("{HTTP_SCRIPTS}/{line}")).envs(variables));
     script(&format!("api.py {}", 60 * minutes.unwrap_or(1))).and(script("console.py"))
 }
