@@ -83,7 +83,7 @@ impl Client {
             return Err(unexpected("schema show"));
         };
         let newest = records.iter().max_by_key(|record| record.schema.version);
-        let read = newest.map(|record| Schema::parse(&record.schema.text)).transpose();
+        let read = newest.map(|record| record.schema.parse()).transpose();
         let read = read.map_err(|error| ClientError::Refused(WireError::new(Code::BadSchema, error.to_string())))?;
         Ok(read.map(Arc::new))
     }

@@ -123,7 +123,10 @@ impl TypedClient for Client {
             return Ok(SchemaCheck::Absent);
         };
         let version = newest.schema.version;
-        let known = Schema::parse(&newest.schema.text).map_err(fail("this program can't read the cluster's"))?;
+        let known = newest
+            .schema
+            .parse()
+            .map_err(fail("this program can't read the cluster's"))?;
         let changes = diff(&known, &wanted);
         Ok(match changes.is_empty() {
             true => SchemaCheck::Same { version },

@@ -148,7 +148,7 @@ fn read(files: &Files) -> Result<Vec<Read>, CtlError> {
 fn together(known: &[SchemaRecord], read: &[Read]) -> Result<Schemas, CtlError> {
     let mut all = Schemas::new();
     for record in known {
-        let schema = Schema::parse(&record.schema.text);
+        let schema = record.schema.parse();
         let schema = schema.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
         all.insert(record.schema.service.clone(), Arc::new(schema));
     }
@@ -202,7 +202,7 @@ fn differences(known: &[SchemaRecord], read: &[Read]) -> Result<Vec<Difference>,
         let changes = match old {
             None => Vec::new(),
             Some(old) => {
-                let old = Schema::parse(&old.schema.text);
+                let old = old.schema.parse();
                 let old = old.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
                 diff::diff(&old, &new.schema)
             }
@@ -357,7 +357,7 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     if !args.dry_run {
         for new in &read {
             let old = known.iter().find(|record| record.schema.service == new.schema.service);
-            let old = old.and_then(|record| Schema::parse(&record.schema.text).ok());
+            let old = old.and_then(|record| record.schema.parse().ok());
             next.extend(left_to_do(&client, old.as_ref(), &new.schema, behind == 0).await?);
         }
     }

@@ -33,9 +33,7 @@ impl Find {
             Response::Schemas(records) => records,
             other => return Err(unexpected(&other)),
         };
-        let schema = records
-            .first()
-            .and_then(|newest| Schema::parse(&newest.schema.text).ok());
+        let schema = records.first().and_then(|newest| newest.schema.parse().ok());
         let field = schema.iter().flat_map(Schema::indexes).find(|field| field.name == name);
         let field = field.ok_or_else(|| {
             wrong(format!(

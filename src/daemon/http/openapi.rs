@@ -28,7 +28,7 @@ pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpRespo
     // A text that a later isx has accepted may be none for this one: its documents are then described as any.
     let read = records
         .iter()
-        .filter_map(|record| Some((&*record.schema.service, Schema::parse(&record.schema.text).ok()?)));
+        .filter_map(|record| Some((&*record.schema.service, record.schema.parse().ok()?)));
     let schemas: BTreeMap<&str, Schema> = read.collect();
     let services = map
         .services

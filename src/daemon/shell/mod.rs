@@ -430,7 +430,11 @@ fn start(
     };
     let (progress, patience) = (notifier.clone(), config.stop_timeout * 4);
     let tell = move |file: &'static str, done: f64| {
-        progress.status(&format!("repairing {file} after a crash, {:.0} %", done * 100.0));
+        let work = match file == isx_store::CONVERSION {
+            true => format!("converting {file}"),
+            false => format!("repairing {file} after a crash"),
+        };
+        progress.status(&format!("{work}, {:.0} %", done * 100.0));
         progress.extend(patience);
     };
     private(&config.data_dir).map_err(|source| StartError::File {

@@ -3,7 +3,7 @@
 mod source;
 
 use clap::Subcommand;
-use isx_protocol::schema::{Schema, index};
+use isx_protocol::schema::index;
 use serde_json::json;
 
 use super::schema::records;
@@ -30,7 +30,7 @@ pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang }: Cli
     client.close().await;
     let mut services: Services = map.services.into_iter().map(|service| (service.name, None)).collect();
     for record in known? {
-        let schema = Schema::parse(&record.schema.text).map_err(|_| {
+        let schema = record.schema.parse().map_err(|_| {
             let text = format!(
                 "this isxctl can't read the schema of {}; use one of the cluster's version",
                 record.schema.service

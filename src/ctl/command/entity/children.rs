@@ -237,8 +237,8 @@ pub(crate) fn aggregates_text(entity: &Entity) -> String {
 pub(crate) async fn schema_of(client: &Client, service: &str) -> Result<Option<Schema>, CtlError> {
     let records = schema::records(client, None).await?;
     let text = records.into_iter().find(|record| record.schema.service == service);
-    let parse = |text: String| Schema::parse(&text).map_err(|error| CtlError::new(exit::SKEW, error.to_string()));
-    text.map(|record| parse(record.schema.text)).transpose()
+    let parsed = text.map(|record| record.schema.parse()).transpose();
+    parsed.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))
 }
 
 /// All children of an entity in one relation: key, and whether the child has said that it is one.

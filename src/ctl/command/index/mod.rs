@@ -24,7 +24,7 @@ use isx_protocol::id::{ClusterId, RequestId};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition, ListItem, Request, Response, Write};
 use isx_protocol::schema::document::Document;
-use isx_protocol::schema::{Field, Schema, index};
+use isx_protocol::schema::{Field, index};
 
 /// Verbs on indexes.
 #[derive(Debug, Clone, Subcommand)]
@@ -125,7 +125,7 @@ async fn list(env: &Environment) -> Ended {
         let map = client.map().await?;
         let mut wanted = Vec::new();
         for record in &records {
-            let read = Schema::parse(&record.schema.text);
+            let read = record.schema.parse();
             let read = read.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
             for field in read.indexes() {
                 let lag = client.index_lag(&read.service, &field.name).await?;

@@ -133,7 +133,7 @@ fn newest(records: &[SchemaRecord], service: &str) -> Result<Option<(u64, Schema
     let Some(record) = mine.max_by_key(|record| record.schema.version) else {
         return Ok(None);
     };
-    let read = Schema::parse(&record.schema.text);
+    let read = record.schema.parse();
     let schema = read.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
     Ok(Some((record.schema.version, schema)))
 }

@@ -3,7 +3,7 @@ use super::dropping::{DropCheck, is_of};
 use super::{Conductor, Seen};
 use crate::directory::Directory;
 use isx_protocol::op::{Goal, OpBlocker, Scope, Task, TaskStep};
-use isx_protocol::schema::{Schema, index};
+use isx_protocol::schema::index;
 use isx_protocol::shard_map::ShardDescriptor;
 
 impl Conductor {
@@ -70,7 +70,7 @@ fn schemas(directory: &Directory, name: &str) -> Vec<OpBlocker> {
     let mut blockers = Vec::new();
     for record in directory.catalog.records() {
         let other = &record.schema.service;
-        let Ok(schema) = Schema::parse(&record.schema.text) else {
+        let Ok(schema) = record.schema.parse() else {
             continue;
         };
         let child = schema.children.iter().find(|relation| relation.service == *name);

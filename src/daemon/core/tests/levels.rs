@@ -155,7 +155,7 @@ fn chosen_ids_are_written_once_at_level_two() {
         let mut cluster = Cluster::mixed();
         assert!(!is_repeat(cluster.put_chosen(1, id(900), "a")));
         let refusals = [1, 2, 3].map(|node| refusal(cluster.put_chosen(node, id(1), "b")));
-        assert!(refusals.concat().contains("isxctl upgrade finalize"), "{refusals:?}");
+        assert!(refusals.concat().contains("`isxctl upgrade finalize`"), "{refusals:?}");
         cluster.upgrade();
         assert!(is_repeat(cluster.put_chosen(1, id(900), "a")));
         for repeated in [false, true] {

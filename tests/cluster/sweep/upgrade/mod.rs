@@ -1,7 +1,7 @@
 //! Upgrades from the real programs of earlier releases: `cargo xtask sweep upgrade`.
+mod conversion;
 mod hosts;
 mod load;
+mod programs;
 mod resuming;
 mod rolling;
-mod conversion;
-mod programs;
