@@ -107,7 +107,7 @@ pub(crate) fn millis(us: u64) -> String {
     format!("{}.{} ms", us / 1_000, us / 100 % 10)
 }
 
-/// A point in time: [`rfc3339`], unless the operator chose another style.
+/// A point in time: RFC 3339, unless the operator chose another style.
 pub fn timestamp(ms: u64) -> String {
     match (style().1, now_ms()) {
         (Times::Utc, _) => rfc3339(ms),

@@ -12,6 +12,7 @@ pub struct SessionId(pub u64);
 
 /// One thing that happened.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::large_enum_variant, reason = "most inputs are requests")]
 pub enum Input {
     /// The time named by `Node::next_deadline` has come (or earlier: a tick too many does no harm).
     Ticked,
