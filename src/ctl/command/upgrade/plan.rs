@@ -31,7 +31,7 @@ pub(super) struct Step {
 
 impl Step {
     pub(super) fn needs_drain(&self) -> bool {
-        self.drained_by == DrainedBy::Nobody && self.unavailable == 0
+        self.drained_by == DrainedBy::None && self.unavailable == 0
     }
 
     pub(super) fn drain_goal(&self) -> Goal {
@@ -117,7 +117,7 @@ impl Plan {
 
     /// The directory counts a drained node as stopped, so one that stays drained can block the other drains for ever.
     pub(super) async fn check_drains(&self, client: &Client, survey: &Survey) -> Result<(), CtlError> {
-        let is_drained = |node: &NodeInfo| survey.drained_by(node.id) != DrainedBy::Nobody;
+        let is_drained = |node: &NodeInfo| survey.drained_by(node.id) != DrainedBy::None;
         if self.resumed().is_none() && survey.cluster.member_nodes().any(is_drained) {
             for step in self.steps.iter().filter(|step| step.needs_drain()) {
                 operation::plan::make(client, step.drain_goal(), None, None).await?;

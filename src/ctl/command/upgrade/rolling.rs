@@ -146,7 +146,7 @@ impl Rollout<'_> {
         self.wait(async || {
             let survey = Survey::take(self.env, self.client).await?;
             let drain = survey.drain(node);
-            if survey.drained_by(node) == DrainedBy::Nobody {
+            if survey.drained_by(node) == DrainedBy::None {
                 if drain.is_some_and(|op| Some(op.request) == begin.id && op.state.is_over()) {
                     return Err(CtlError::new(
                         exit::CONFLICT,

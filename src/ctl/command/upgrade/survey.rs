@@ -23,7 +23,7 @@ pub(super) struct Survey {
 pub(super) enum DrainedBy {
     Upgrade,
     Operator,
-    Nobody,
+    None,
 }
 
 impl Survey {
@@ -60,7 +60,7 @@ impl Survey {
     pub(super) fn drained_by(&self, id: NodeId) -> DrainedBy {
         let node = self.cluster.nodes.iter().find(|node| node.id == id);
         match node.map_or(Intent::Stay, |node| node.overlay.intent) {
-            Intent::Stay => DrainedBy::Nobody,
+            Intent::Stay => DrainedBy::None,
             Intent::DrainLeaders if self.baseline(id).is_some() => DrainedBy::Upgrade,
             _ => DrainedBy::Operator,
         }
