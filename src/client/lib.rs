@@ -28,6 +28,7 @@
 //! waits to a new leader as soon as there is one, with the same request id: a node that took a request may have died,
 //! or may have handed it to one that did. A node that sends nothing at all for that long gets no new requests
 //! meanwhile.
+mod commit;
 mod connection;
 pub mod context;
 mod dialler;
@@ -235,9 +236,7 @@ impl Client {
     /// ([`REQUEST_MEMORY`](isx_protocol::error::REQUEST_MEMORY)). Where that is over, or the time is `None` because it is unknown,
     /// no refusal rules out that the write was done, and each ends as unknown.
     pub async fn repeat(&self, write: Write, first_sent: Option<SystemTime>) -> Result<Written, ClientError> {
-        let earlier = Earlier::Sent(first_sent);
-        let request = Request::write(write, self.trace).with_chosen_id();
-        written(self.ask_after(request, earlier, self.timeout()).await?)
+        Ok(self.repeat_returning(write, first_sent).await?.written)
     }
 
     /// Replaces the document, or creates the entity.
@@ -263,6 +262,15 @@ impl Client {
     /// Changes one entity, whatever it is. Once it has an answer, the cluster need not remember the request: one that is to be repeated
     /// later belongs into [`Client::write`].
     pub async fn change(&self, service: &str, key: &str, change: Change) -> Result<Written, ClientError> {
+        Ok(self.change_returning(service, key, change).await?.written)
+    }
+
+    async fn change_returning(
+        &self,
+        service: &str,
+        key: &str,
+        change: Change,
+    ) -> Result<isx_protocol::commit::Committed, ClientError> {
         let asked = Asked::new(&self.shared);
         let write = Write {
             service: service.to_owned(),
@@ -275,7 +283,7 @@ impl Client {
         let result = self
             .ask_after(request, Earlier::Never, self.timeout())
             .await
-            .and_then(written);
+            .and_then(commit::committed);
         if !result.as_ref().is_err_and(ClientError::is_unknown) {
             asked.end();
         }
@@ -319,7 +327,12 @@ impl Client {
             key: key.to_owned(),
         };
         match self.request(request).await? {
-            Response::History(history) => Ok(*history),
+            Response::History(mut history) => {
+                let entity = isx_protocol::key::Position::new(service, key);
+                isx_protocol::outcome::verify_history(&mut sent::Lookups(self, sent::PATIENCE), &entity, &mut history)
+                    .await;
+                Ok(*history)
+            }
             _ => Err(unexpected("history")),
         }
     }
@@ -489,10 +502,7 @@ fn may_change_for_others(request: &Request) -> bool {
 }
 
 fn written(response: Response) -> Result<Written, ClientError> {
-    match response {
-        Response::Written(written) => Ok(written),
-        _ => Err(unexpected("write")),
-    }
+    Ok(commit::committed(response)?.written)
 }
 
 fn unexpected(asked: &'static str) -> ClientError {

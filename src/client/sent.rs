@@ -1,8 +1,18 @@
 //! What became of the messages that a write sent.
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
 use super::{Client, ClientError, unexpected};
-use isx_protocol::activity::{Body, PairView, Sent};
+use isx_protocol::activity::Sent;
+use isx_protocol::error::Code;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::outcome::{self, Lookup, MessageState};
+use isx_protocol::request::{Request, Response, Written};
+
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(20);
+/// One silent receiver must not use up the time for the others.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// What became of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,34 +26,63 @@ pub enum Delivery {
 }
 
 impl Client {
-    /// What became of one message of a write of `sender`.
+    /// What became of one message of a write of `sender`. A cancelled message counts as refused.
+    ///
+    /// Prefer [`Client::wait_for_messages`]: this type cannot say that a sender has dropped an outcome after 1,000 later refusals.
     pub async fn delivery(&self, sender: &Position, sent: &Sent) -> Result<Delivery, ClientError> {
-        let to_receiver = self.pair(sender, &sent.to).await?;
-        if to_receiver.session == sent.session && to_receiver.acked < sent.number {
-            return Ok(Delivery::Pending);
-        }
-        // A refusal is a message of the receiver's. It counts when it has arrived: then the sender's mark is there, too.
-        let back = self.pair(&sent.to, sender).await?;
-        let is_refusal = |body: &Body| matches!(body, Body::Refused { session, number, .. } if (*session, *number) == (sent.session, sent.number));
-        if back.outstanding.iter().any(|(_, body)| is_refusal(body)) {
-            return Ok(Delivery::Pending);
-        }
-        let known = self.pair(sender, &sent.to).await?.rejections;
-        let mut known = known.into_iter();
-        let refusal = known.find(|r| (r.session, r.number) == (sent.session, sent.number));
-        Ok(refusal.map_or(Delivery::Applied, |refusal| Delivery::Refused(refusal.reason)))
+        Ok(
+            match outcome::message_state(&mut Lookups(self, self.timeout()), sender, sent, (u64::MAX, u64::MAX)).await?
+            {
+                MessageState::Pending => Delivery::Pending,
+                MessageState::Rejected(reason) | MessageState::Cancelled(reason) => Delivery::Refused(reason),
+                _ => Delivery::Applied,
+            },
+        )
     }
 
-    async fn pair(&self, from: &Position, to: &Position) -> Result<PairView, ClientError> {
-        let (service, key) = from.parts();
-        let request = Request::ShowPair {
-            service: service.to_owned(),
-            key: key.unwrap_or("").to_owned(),
-            with: to.clone(),
+    /// Waits until each message of a write has an outcome, or for `limit`. The states are in the order of `written.sent`.
+    pub async fn wait_for_messages(&self, service: &str, written: &Written, limit: Duration) -> Vec<MessageState> {
+        let (sender, origin) = (
+            Position::new(service, &written.key),
+            (written.version, written.updated_ms),
+        );
+        let mut states = vec![MessageState::Pending; written.sent.len()];
+        let polling = async {
+            loop {
+                for (state, sent) in states.iter_mut().zip(&written.sent) {
+                    if *state == MessageState::Pending
+                        && let Ok(found) =
+                            outcome::message_state(&mut Lookups(self, PATIENCE), &sender, sent, origin).await
+                    {
+                        *state = found;
+                    }
+                }
+                if !states.contains(&MessageState::Pending) {
+                    return;
+                }
+                sleep(POLL_EVERY).await;
+            }
         };
-        match self.request(request).await? {
-            Response::Pair(view) => Ok(*view),
-            _ => Err(unexpected("show pair")),
-        }
+        let _ = timeout(limit, polling).await;
+        states
+    }
+}
+
+/// Lookups, each with this time limit.
+pub(super) struct Lookups<'c>(pub(super) &'c Client, pub(super) Duration);
+
+impl Lookup for Lookups<'_> {
+    type Error = ClientError;
+
+    async fn lookup(&mut self, request: Request) -> Result<Response, ClientError> {
+        self.0.request_within(request, self.1).await
+    }
+
+    fn is_too_old(error: &ClientError) -> bool {
+        matches!(error, ClientError::Refused(error) if error.code == Code::ProtocolVersion)
+    }
+
+    fn unexpected(_: &Response) -> ClientError {
+        unexpected("activity")
     }
 }

@@ -17,6 +17,7 @@ use crate::screen::{self, Progress, Text, pager, tell, waiting};
 use crate::{exit, journal};
 use isx_client::context::{Context, Contexts};
 use isx_client::{Client, ClientError, ConnectError, ConnectOptions};
+use isx_protocol::commit;
 use isx_protocol::error::Proof;
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Write, Written};
@@ -227,8 +228,14 @@ impl Environment {
 
     /// Sends a write. If the command line names its id, it may have been sent before, by whomever.
     pub(crate) async fn write(&self, client: &Client, write: Write) -> Result<Written, CtlError> {
+        Ok(self.write_returning(client, write).await?.written)
+    }
+
+    /// The same, with the document that a commit returns.
+    pub(crate) async fn write_returning(&self, client: &Client, write: Write) -> Result<commit::Committed, CtlError> {
         let (service, request) = (write.service.clone(), write.id);
-        let written = self.send(client, write).await?;
+        let committed = self.send(client, write).await?;
+        let written = &committed.written;
         if !self.only_tries() {
             self.done.borrow_mut().push(Done {
                 object: format!("{service}/{}", written.key),
@@ -236,20 +243,20 @@ impl Environment {
                 request,
             });
         }
-        Ok(written)
+        Ok(committed)
     }
 
-    async fn send(&self, client: &Client, write: Write) -> Result<Written, CtlError> {
+    async fn send(&self, client: &Client, write: Write) -> Result<commit::Committed, CtlError> {
         let (id, key) = (write.id, write.entity_key());
         if self.only_tries() {
-            return Ok(client.write(write).await?);
+            return Ok(client.write_returning(write).await?);
         }
         if self.global.named != Some(id) {
             journal::note(&write.service, &key, id);
-            return Ok(client.write(write).await?);
+            return Ok(client.write_returning(write).await?);
         }
         let first_sent = journal::note_again(&write.service, &key, id);
-        let written = client.repeat(write, first_sent).await;
+        let written = client.repeat_returning(write, first_sent).await;
         written.map_err(|error| match error {
             ClientError::Refused(_) => CtlError::from(error).for_all_attempts(),
             other => other.into(),

@@ -59,6 +59,7 @@ pub fn of(code: Code) -> u8 {
         | Code::NoSuchRule
         | Code::NoSuchUser => NOT_FOUND,
         Code::VersionConflict
+        | Code::ConditionFailed
         | Code::Exists
         | Code::RequestIdReused
         | Code::StaleEpoch
@@ -76,7 +77,12 @@ pub fn of(code: Code) -> u8 {
         Code::ProtocolVersion => SKEW,
         Code::Busy => THROTTLED,
         Code::DiskFull => EXHAUSTED,
-        Code::BadDocument | Code::TooLarge | Code::BadRequest | Code::BadSchema | Code::AgainstSchema => INVALID,
+        Code::BadDocument
+        | Code::BadOperation
+        | Code::TooLarge
+        | Code::BadRequest
+        | Code::BadSchema
+        | Code::AgainstSchema => INVALID,
         Code::OutcomeUnknown => UNKNOWN,
         _ if code.class() == Class::Retry => UNREACHABLE,
         _ => UNEXPECTED,

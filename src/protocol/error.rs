@@ -162,7 +162,7 @@ codes! {
         "The request depends on an index change that has not reached the shard. This lasts a moment after `isxctl schema apply`. `isxctl index` retries automatically with a new request id.";
     /// No such tentative operation.
     NoSuchOperation = 1221, Refused, Never, "the entity has no such operation" => "reservation not found",
-        "The entity has no reservation with this number and holder. It keeps open reservations and the last 32 that ended; `activity operations` lists them.";
+        "The entity has no reservation with this number and holder. It keeps open reservations and the last 1,000 that ended; `activity operations` lists them.";
     /// The tentative operation has ended, or is about to.
     OperationIsOver = 1222, Refused, Never, "the operation is decided already" => "the reservation is already decided",
         "The reservation was confirmed, cancelled or expired; the message says which. The decision is final. If it expired, reserve again.";
@@ -277,6 +277,12 @@ codes! {
     /// A range of keys in a hashed service, or the reverse.
     OtherKeyOrder = 1305, Refused, ThisAttempt, "the service's keys are in another order" => "key order mismatch",
         "A hashed service cannot be read by key range; isxctl, the client library and the HTTP gateway scan and filter it instead. If the service was dropped and recreated, its old continuation and watch tokens are invalid: start again without the token.";
+    /// A condition of a commit is false.
+    ConditionFailed = 1240, Refused, Never, "a condition is false" => "a condition is false",
+        "A condition of the commit, such as `--if 'spend<=95'`, does not hold. The message names it and the value found. Nothing was changed or sent.";
+    /// A part of a commit does not fit the entity.
+    BadOperation = 1241, Refused, Never, "the operation cannot be applied" => "the operation cannot be applied",
+        "A part of the commit does not fit the entity: an unknown field, a wrong type, an overflow, or an amount that the reservation does not have. The message names the part. Nothing was changed or sent.";
 }
 
 impl fmt::Display for Code {

@@ -29,6 +29,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("dev add", Mild, false), ("dev chaos", Mild, true), ("dev data", Read, true), ("dev down", Moderate, false), ("dev kill", Mild, false),
     ("dev start", Mild, false), ("dev status", Read, true), ("dev time", Mild, true), ("dev up", Moderate, false),
     ("doctor", Read, true),
+    ("entity commit", Moderate, true),
     ("entity delete", Moderate, true), ("entity export", Read, true), ("entity get", Read, true),
     ("entity history", Read, true), ("entity import", Mild, true), ("entity list", Read, true),
     ("entity patch", Mild, true), ("entity post", Mild, true), ("entity put", Mild, true),

@@ -45,7 +45,7 @@ pub(crate) async fn show(env: &Environment, id: RequestId, of: Option<&str>) -> 
     let shown = env.recall(&client, (&service, &key), id).await;
     client.close().await;
     match shown? {
-        Some(written) => print_written(env, &service, id, &written, "committed", &[]),
+        Some(written) => print_written(env, &service, id, &written, "committed", &Default::default()),
         None => {
             let what = format!("{id} is not committed at {service}/{key}, as far as the entity remembers");
             let mut error = CtlError::new(exit::NOT_FOUND, what).with_committed(Committed::Unknown);

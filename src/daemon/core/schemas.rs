@@ -36,6 +36,7 @@ pub(crate) struct Schemas {
 pub(crate) struct Judge {
     schema: Option<Arc<Ruleset>>,
     plain: &'static dyn Rules,
+    level: u32,
 }
 
 impl Rules for Judge {
@@ -51,6 +52,14 @@ impl Rules for Judge {
             Some(rules) => BySchema(rules).receive(from, body, draft),
             None => self.plain.receive(from, body, draft),
         }
+    }
+
+    fn level(&self) -> u32 {
+        self.level
+    }
+
+    fn schema(&self) -> Option<&isx_protocol::schema::Schema> {
+        self.schema.as_ref().map(|rules| &*rules.own.schema)
     }
 
     fn pools(&self) -> Vec<&str> {
@@ -76,12 +85,12 @@ impl Rules for Judge {
 }
 
 impl Judge {
-    fn new(schema: Option<Arc<Ruleset>>, config: &NodeConfig) -> Self {
+    fn new(schema: Option<Arc<Ruleset>>, level: u32, config: &NodeConfig) -> Self {
         let plain: &'static dyn Rules = match config.tells_messages {
             true => &RelayRules,
             false => &NoRules,
         };
-        Self { schema, plain }
+        Self { schema, plain, level }
     }
 }
 
@@ -94,7 +103,7 @@ pub(crate) fn judge_to_read(replica: &Replica, config: &NodeConfig) -> Result<Ju
             read.map_err(|error| StateError::Malformed(error.to_string()))?,
         ));
     }
-    Ok(Judge::new(rules, config))
+    Ok(Judge::new(rules, replica.level(), config))
 }
 
 impl Schemas {
@@ -104,13 +113,14 @@ impl Schemas {
             // The legacy rules spell a schema's constants differently, so the replica must not keep this result.
             return Ok(Judge::new(
                 self.read(replica.shard.range.service(), &replica.schema)?,
+                replica.level(),
                 config,
             ));
         }
         if replica.rules.is_none() && !replica.schema.is_empty() {
             replica.rules = self.read(replica.shard.range.service(), &replica.schema)?;
         }
-        Ok(Judge::new(replica.rules.clone(), config))
+        Ok(Judge::new(replica.rules.clone(), replica.level(), config))
     }
 
     fn read(&mut self, service: &str, schema: &Bundle) -> Result<Option<Arc<Ruleset>>, StateError> {

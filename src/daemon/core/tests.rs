@@ -117,6 +117,7 @@ mod audit;
 mod blocked;
 mod client_records;
 mod clocks;
+mod commits;
 mod costs;
 mod damage;
 mod dropping;

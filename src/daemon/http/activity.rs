@@ -1,4 +1,6 @@
 //! What an entity does with others: `/v1/{service}/{key}/messages` and `.../reservations`.
+use std::time::Duration;
+
 use bytes::Bytes;
 use hyper::StatusCode;
 use serde::Deserialize;
@@ -7,20 +9,23 @@ use serde_json::{Value, json};
 
 use super::Node;
 use super::call::{Call, json, name_of};
+use super::delivery::Lookups;
 use super::entity::{Answer, unexpected};
 use super::problem::Problem;
 use super::target::Target;
 use isx_protocol::activity::{self, Body, PartnerView, Rejection};
 use isx_protocol::key::{Position, check_service};
+use isx_protocol::outcome;
 use isx_protocol::request::{Change, Request, Response};
+use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::document::Document;
-use isx_protocol::tentative::{Operation, Tentative};
+use isx_protocol::tentative::Tentative;
 use isx_protocol::units::instant_text;
 
 /// Partners in one answer.
 const PARTNERS: u32 = 100;
 /// How long a reservation lasts whose request does not say. Unit: s.
-pub(super) const RESERVED_S: u64 = 600;
+pub(super) const RESERVED_S: u64 = isx_protocol::commit::RESERVATION_TTL_S;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -62,6 +67,9 @@ fn position(name: &str) -> Result<Position, Problem> {
         .split_once('/')
         .filter(|(service, _)| service.split('.').next().is_some_and(|of| check_service(of).is_ok()));
     let (service, key) = parts.ok_or_else(|| wrong(format!("`{name:.100}` is no entity: write SERVICE/KEY")))?;
+    if key.starts_with(|c: char| c.is_ascii_control()) {
+        return Err(wrong("a key cannot have control characters"));
+    }
     Ok(Position::new(service, key))
 }
 
@@ -76,12 +84,7 @@ pub(super) fn send(body: &[u8]) -> Result<Change, Problem> {
             .as_bytes(),
     );
     activity::check_document(&data).map_err(Problem::refused)?;
-    let body = match action.as_str() {
-        "put" => Body::Put { document: data },
-        "merge" => Body::Merge { patch: data },
-        "delete" => Body::Delete,
-        _ => Body::Call { action, params: data },
-    };
+    let body = Body::named(&action, data);
     Ok(Change::Send {
         to: to.iter().map(|to| position(to)).collect::<Result<_, _>>()?,
         body: Box::new(body),
@@ -156,26 +159,11 @@ fn rejection(rejection: &Rejection) -> Value {
 }
 
 pub(super) async fn reservations(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {
-    let request = Request::Operations {
-        service: service.to_owned(),
-        key: key.to_owned(),
-    };
-    let items: Value = match call.ask(request).await? {
-        Response::Operations(all) => all.iter().map(reservation).collect(),
-        other => return Err(unexpected(&other)),
-    };
-    Ok(json(StatusCode::OK, format!("{}\n", json!({"items": items}))))
-}
-
-fn reservation(operation: &Operation) -> Value {
-    let (state, until_ms) = operation.stage.word();
-    json!({
-        "reservation": operation.operation,
-        "holder": name_of(&operation.holder),
-        "resource": operation.resource,
-        "amount": operation.amount,
-        "state": state,
-        "until": until_ms.map(instant_text),
-        "reason": operation.reason,
-    })
+    let requester = position(&format!("{service}/{key}"))?;
+    let found = outcome::reservations(&mut Lookups(call, Duration::MAX), &requester, Vec::new()).await?;
+    let items: Value = found.items.iter().map(Reservation::to_json).collect();
+    Ok(json(
+        StatusCode::OK,
+        format!("{}\n", json!({"items": items, "forgotten": found.forgotten})),
+    ))
 }

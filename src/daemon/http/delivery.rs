@@ -1,112 +1,137 @@
-//! What became of the messages of a write, for a caller that sent `Prefer: wait=N`.
+//! The outcomes of a write's messages and reservations, as members of its answer.
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use tokio::time::{sleep, timeout, timeout_at};
 
 use super::Node;
 use super::call::{Call, name_of};
-use isx_protocol::activity::{ActivityView, Body, REJECTIONS_KEPT, SendView, Sent};
+use super::entity::unexpected;
+use super::problem::Problem;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response, Written};
+use isx_protocol::outcome::{self, Lookup, MessageState};
+use isx_protocol::request::{Change, Request, Response, Written};
+use isx_protocol::reservation::Reservation;
+use isx_protocol::tentative::Tentative;
 
-/// Between two rounds of questions, beside as long as the last round took.
-const PAUSE: Duration = Duration::from_millis(30);
+/// The pause between two rounds of lookups doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// One silent receiver must not use up the time for the others.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Of the messages on their way back, so many are searched for a refusal.
-const MESSAGES_BACK: u32 = 64;
 
-/// Waits until each message is applied or refused, at most until `deadline`. It can't fail: the write is done.
-pub(super) async fn wait(
+/// Lookups on behalf of a caller, each with this time limit.
+pub(super) struct Lookups<'c, 'r, N: Node>(pub(super) &'c mut Call<'r, N>, pub(super) Duration);
+
+impl<'c, 'r, N: Node> Lookups<'c, 'r, N> {
+    pub(super) fn brief(call: &'c mut Call<'r, N>) -> Self {
+        Self(call, PATIENCE)
+    }
+}
+
+impl<N: Node> Lookup for Lookups<'_, '_, N> {
+    type Error = Problem;
+
+    async fn lookup(&mut self, request: Request) -> Result<Response, Problem> {
+        let silent = |_| Problem::refused(WireError::new(Code::NotServing, "the shard does not answer"));
+        timeout(self.1, self.0.look(request)).await.map_err(silent)?
+    }
+
+    fn is_too_old(problem: &Problem) -> bool {
+        problem.code() == Code::ProtocolVersion
+    }
+
+    fn unexpected(response: &Response) -> Problem {
+        unexpected(response)
+    }
+}
+
+/// Returns `,"deliveries":[..]` if the caller waits until a deadline, and `,"reservations":[..]` if the write names any. It cannot
+/// fail, because the write is done.
+pub(super) async fn members(
     call: &mut Call<'_, impl Node>,
-    sender: &Position,
+    service: &str,
+    change: &Change,
     written: &Written,
-    deadline: Instant,
-) -> Value {
-    let sent = &written.sent;
-    let mut ends = vec![None; sent.len()];
-    let asking = async {
+    deadline: Option<Instant>,
+) -> String {
+    let numbers = outcome::reservations_of(change, written);
+    if deadline.is_none() && numbers.is_empty() {
+        return String::new();
+    }
+    let mut progress = Progress {
+        sender: Position::new(service, &written.key),
+        messages: vec![MessageState::Pending; written.sent.len()],
+        numbers,
+        reservations: Vec::new(),
+    };
+    let mut lookups = Lookups::brief(call);
+    let mut members = String::new();
+    // Boxed, so that the futures of plain writes stay small.
+    Box::pin(progress.read_reservations(&mut lookups)).await;
+    if let Some(deadline) = deadline {
+        let _ = Box::pin(timeout_at(
+            deadline.into(),
+            progress.wait(&mut lookups, change, written),
+        ))
+        .await;
+        let deliveries = progress.messages.iter().zip(&written.sent).map(|(state, sent)| {
+            let name = match (change, state) {
+                // Released programs expect this name on the routes of reservations.
+                (Change::Tentative(_), MessageState::Applied) => "delivered",
+                _ => state.name(),
+            };
+            json!({"to": name_of(&sent.to), "action": sent.action, "state": name, "reason": state.reason()})
+        });
+        members += &format!(r#","deliveries":{}"#, deliveries.collect::<Value>());
+    }
+    if !progress.numbers.is_empty() {
+        let all = outcome::reservations_json(&progress.numbers, &progress.reservations);
+        members += &format!(r#","reservations":{all}"#);
+    }
+    members
+}
+
+/// What is known so far.
+struct Progress {
+    sender: Position,
+    messages: Vec<MessageState>,
+    numbers: Vec<u64>,
+    reservations: Vec<Reservation>,
+}
+
+impl Progress {
+    async fn wait(&mut self, lookups: &mut impl Lookup, change: &Change, written: &Written) {
+        let mut pause = Duration::from_millis(2);
         loop {
             let began = Instant::now();
-            for (end, sent) in ends.iter_mut().zip(sent) {
-                if end.is_none() {
-                    *end = tokio::time::timeout(PATIENCE, end_of(call, sender, sent, written.updated_ms))
-                        .await
-                        .unwrap_or_default();
+            for (state, sent) in self.messages.iter_mut().zip(&written.sent) {
+                if *state != MessageState::Pending {
+                    continue;
                 }
+                let mut sent = sent.clone();
+                if let Change::Tentative(Tentative::Confirm { operation, .. }) = change {
+                    sent.operation = Some(*operation);
+                }
+                let found = outcome::message_state(lookups, &self.sender, &sent, (written.version, written.updated_ms));
+                *state = found.await.unwrap_or(MessageState::Pending);
             }
-            if ends.iter().all(Option::is_some) {
+            if self.read_reservations(lookups).await && !self.messages.contains(&MessageState::Pending) {
                 return;
             }
-            tokio::time::sleep(PAUSE + began.elapsed()).await;
+            sleep(pause + began.elapsed()).await;
+            pause = PAUSE_MAX.min(pause * 2);
         }
-    };
-    let _ = tokio::time::timeout_at(deadline.into(), asking).await;
-    let told = ends.into_iter().zip(sent).map(|(end, sent)| {
-        let (state, reason) = end.unwrap_or(("pending", None));
-        json!({"to": name_of(&sent.to), "action": sent.action, "state": state, "reason": reason})
-    });
-    told.collect()
-}
+    }
 
-/// The state, and the reason of a refusal. `None` while the message or its refusal is on its way, or a shard can't say.
-async fn end_of(
-    call: &mut Call<'_, impl Node>,
-    sender: &Position,
-    sent: &Sent,
-    sent_ms: u64,
-) -> Option<(&'static str, Option<String>)> {
-    let is_it = |session, number| (session, number) == (sent.session, sent.number);
-    let forth = view(call, sender, Some(&sent.to), 1).await?;
-    if sends(&forth).is_some_and(|sends| sends.session == sent.session && sends.acked < sent.number) {
-        return None;
-    }
-    if matches!(&*sent.action, "reserve" | "confirm" | "cancel") {
-        // A holder does not refuse; its decision is the state of the reservation.
-        return Some(("delivered", None));
-    }
-    let back = view(call, &sent.to, Some(sender), MESSAGES_BACK).await?;
-    let has_more = sends(&back).is_some_and(|sends| sends.next - 1 - sends.acked > back.messages.len() as u64);
-    let is_refusal = |body: &Body| matches!(*body, Body::Refused { session, number, .. } if is_it(session, number));
-    if has_more || back.messages.iter().any(|message| is_refusal(&message.body)) {
-        return None;
-    }
-    let refusals = view(call, sender, None, 1).await?.rejections;
-    Some(
-        match refusals
-            .iter()
-            .find(|refusal| refusal.by == sent.to && is_it(refusal.session, refusal.number))
-        {
-            Some(refusal) => ("rejected", Some(refusal.reason.clone())),
-            // Later refusals may have displaced its own.
-            None if refusals.len() == REJECTIONS_KEPT && refusals.iter().all(|refusal| refusal.wall_ms >= sent_ms) => {
-                ("delivered", None)
+    /// Returns whether all are decided.
+    async fn read_reservations(&mut self, lookups: &mut impl Lookup) -> bool {
+        if !self.numbers.is_empty() {
+            match outcome::reservations(lookups, &self.sender, self.numbers.clone()).await {
+                Ok(found) => self.reservations = found.items,
+                Err(_) => return false,
             }
-            None => ("applied", None),
-        },
-    )
-}
-
-fn sends(view: &ActivityView) -> Option<&SendView> {
-    view.pairs.first()?.sends.as_ref()
-}
-
-async fn view(
-    call: &mut Call<'_, impl Node>,
-    of: &Position,
-    with: Option<&Position>,
-    limit: u32,
-) -> Option<ActivityView> {
-    let (service, key) = of.parts();
-    let request = Request::Activities {
-        service: service.to_owned(),
-        key: key?.to_owned(),
-        with: with.cloned(),
-        after: None,
-        limit,
-    };
-    match call.look(request).await {
-        Ok(Response::Activities(view)) => Some(*view),
-        _ => None,
+        }
+        self.reservations.iter().all(Reservation::is_decided)
     }
 }

@@ -85,7 +85,7 @@ pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &s
     let condition = condition(call)?;
     let is_post = matches!(change, Change::Post(_));
     let is_put = matches!(change, Change::Put(_));
-    let is_delete = matches!(change, Change::Delete);
+    let is_delete = change.deletes();
     if !is_post && key.is_empty() {
         // The core would take it for a POST's.
         let text = "the address has no key: /v1/SERVICE/KEY";
@@ -96,23 +96,34 @@ pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &s
         key: key.to_owned(),
         id: call.id,
         condition,
-        change,
+        change: change.clone(),
     };
-    let written = match call.ask(Request::write(write, call.span()).with_chosen_id()).await? {
-        Response::Written(written) => written,
+    let (written, returned) = match call.ask(Request::write(write, call.span()).with_chosen_id()).await? {
+        Response::Written(written) => (written, None),
+        Response::Committed(done) => (done.written, Some(done.document)),
         other => return Err(unexpected(&other).may_be_done()),
     };
     // A later first version, behind a delete, can't be told from an overwrite.
     let is_new = is_post || is_put && (condition == Condition::IfAbsent || written.version == 1);
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     let mut body = told(service, &written);
-    if let Some(number) = written.sent.iter().find_map(|sent| sent.operation) {
+    if let Some(number) = written
+        .sent
+        .iter()
+        .filter(|sent| sent.action == "reserve")
+        .find_map(|sent| sent.operation)
+    {
         body["reservation"] = number.into();
     }
-    if let Some(deadline) = call.waits_until() {
-        body["deliveries"] = delivery::wait(call, &Position::new(service, &written.key), &written, deadline).await;
+    let mut members = delivery::members(call, service, &change, &written, call.waits_until()).await;
+    if let Some(document) = returned {
+        members += &format!(
+            r#","document":{}"#,
+            String::from_utf8_lossy(document.as_deref().unwrap_or(b"null"))
+        );
     }
-    let mut response = json(status, format!("{body}\n"));
+    let body = body.to_string();
+    let mut response = json(status, format!("{}{members}}}\n", &body[..body.len() - 1]));
     if !is_delete {
         response.headers_mut().insert(ETAG, etag(written.version));
     }
@@ -161,10 +172,12 @@ pub(super) async fn history(call: &mut Call<'_, impl Node>, service: &str, key: 
         service: service.to_owned(),
         key: key.to_owned(),
     };
-    let history = match call.ask(request).await? {
+    let mut history = match call.ask(request).await? {
         Response::History(history) => history,
         other => return Err(unexpected(&other)),
     };
+    let entity = Position::new(service, key);
+    isx_protocol::outcome::verify_history(&mut delivery::Lookups::brief(call), &entity, &mut history).await;
     let versions: Vec<Value> = history.versions.iter().map(version).collect();
     let messages: Vec<Value> = history.messages.iter().map(message).collect();
     let history = json!({"service": service, "key": key, "versions": versions, "messages": messages,

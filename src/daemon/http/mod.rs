@@ -21,6 +21,7 @@
 mod activity;
 mod body;
 mod call;
+mod commit;
 mod console;
 mod delivery;
 mod entity;
@@ -151,6 +152,8 @@ async fn below(
         (["history"], &Method::GET | &Method::HEAD) => return entity::history(call, service, key).await,
         (["messages"], &Method::GET | &Method::HEAD) => return activity::messages(call, service, key, target).await,
         (["reservations"], &Method::GET | &Method::HEAD) => return activity::reservations(call, service, key).await,
+        (["commit"], &Method::POST) => return commit::commit(call, service, key, body).await,
+        (["commit"], _) => return Err(not_allowed("POST")),
         (["messages"], &Method::POST) => activity::send(body),
         (["reservations"], &Method::POST) => activity::reserve(body),
         (["reservations", number, verb @ ("confirm" | "cancel")], &Method::POST) => {

@@ -26,6 +26,8 @@ const STATUSES: &[(Code, u16)] = &[
     (Code::OutcomeUnknown, 504),
     (Code::VersionConflict, 412),
     (Code::Exists, 412),
+    (Code::ConditionFailed, 412),
+    (Code::BadOperation, 422),
     (Code::NotFound, 404),
     (Code::RequestIdReused, 422),
     (Code::NotAccepted, 409),

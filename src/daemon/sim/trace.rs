@@ -307,6 +307,7 @@ impl fmt::Display for BriefRequest<'_> {
                     Change::Put(_) => "put",
                     Change::PutFor { .. } | Change::PutUntil { .. } => "put for a time",
                     Change::Tentative(_) => "operation of",
+                    Change::Commit(_) => "commit",
                     Change::Post(_) => "post",
                     Change::Patch(_) => "patch",
                     Change::Delete => "delete",

@@ -4,7 +4,7 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the formats of release bbddf4b |
-//! | 2 | writes whose ids the caller chose; exact totals after a split; schema revisions that survive a dropped service |
+//! | 2 | the changes that the constants of this module name |
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,10 @@ pub const NEWEST: u32 = 2;
 pub const CHOSEN_IDS: u32 = 2;
 /// Replicas recount their entities and bytes after a split.
 pub const EXACT_TOTALS: u32 = 2;
+/// Commits; conditions, operations and compensations in schemas; partial confirms, refunds and resets.
+pub const COMMITS: u32 = 2;
+/// Entities keep the outcomes of reservations and refused messages, and report messages that had no effect.
+pub const KEPT_OUTCOMES: u32 = 2;
 /// Dropping a service never lowers the revision of the schemas.
 pub const MONOTONIC_REVISIONS: u32 = 2;
 
@@ -63,6 +67,8 @@ impl Request {
     /// The level that a node must support to decode this request.
     pub fn level(&self) -> u32 {
         match self {
+            _ if self.is_commit() => COMMITS,
+            Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
             Request::Order {
                 order: Order::Finalize { .. },
@@ -80,6 +86,7 @@ impl Request {
     pub fn for_level(self, level: u32) -> Result<Self, WireError> {
         match self {
             _ if self.level() <= level.max(BASE) => Ok(self),
+            _ if self.is_commit() => Err(refusal(Code::ProtocolVersion, "a commit", COMMITS)),
             Request::ChosenIdWrite(write, trace) => Ok(Request::write(write, trace)),
             _ => Err(refusal(Code::ProtocolVersion, "this request", self.level())),
         }

@@ -8,6 +8,7 @@ use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::error::{Code, WireError};
 use crate::json;
 use crate::key::{self, Position};
+use crate::reservation::Settlement;
 
 /// Longest name of a field, an action or a relation in a message. Unit: bytes.
 pub const NAME_BYTES_MAX: usize = 128;
@@ -120,6 +121,8 @@ pub enum BodyOf<R> {
         /// Who did it, and why.
         by: String,
     },
+    /// A partial confirm, a refund, or the answer to one. Only nodes see it: see [`Body::for_clients`].
+    Settlement(Settlement),
 }
 
 /// What became of a tentative operation.
@@ -161,7 +164,7 @@ pub struct Sent {
     pub number: u64,
     /// What it asks for: the body's kind, or the name of the action.
     pub action: String,
-    /// The tentative operation that it begins, by the sender's number.
+    /// The reservation that it begins, or that a commit confirms or refunds, by the sender's number.
     pub operation: Option<u64>,
 }
 
@@ -364,6 +367,29 @@ pub struct Rejection {
 }
 
 impl Body {
+    /// The message for an action's name: `put`, `merge`, `delete`, or else a call.
+    pub fn named(action: &str, data: Bytes) -> Self {
+        match action {
+            "put" => Self::Put { document: data },
+            "merge" => Self::Merge { patch: data },
+            "delete" => Self::Delete,
+            _ => Self::Call {
+                action: action.to_owned(),
+                params: data,
+            },
+        }
+    }
+
+    /// A form for display that released clients can decode.
+    pub fn for_clients(self) -> Self {
+        let Self::Settlement(message) = &self else { return self };
+        let (action, number, amount) = message.summary();
+        Self::named(
+            action,
+            format!(r#"{{"reservation":{number},"amount":{amount}}}"#).into(),
+        )
+    }
+
     /// As what comes back with a refusal.
     pub fn into_returned(self) -> Returned {
         self.map_returned(|_| None)
@@ -425,6 +451,7 @@ impl<R> BodyOf<R> {
                 returned: returned.and_then(map),
             },
             Self::Cancelled { by } => BodyOf::Cancelled { by },
+            Self::Settlement(message) => BodyOf::Settlement(message),
         }
     }
 
@@ -444,6 +471,15 @@ impl<R> BodyOf<R> {
             Self::Decided { .. } => "decided",
             Self::Refused { .. } => "refused",
             Self::Cancelled { .. } => "cancelled",
+            Self::Settlement(message) => message.summary().0,
+        }
+    }
+
+    /// The reservation that [`Sent::operation`] names for it.
+    pub fn reservation(&self) -> Option<u64> {
+        match self {
+            Self::Settlement(message) => Some(message.summary().1),
+            _ => self.begins(),
         }
     }
 
@@ -472,6 +508,7 @@ impl<R> BodyOf<R> {
             Self::Detach { field: text } | Self::Leave { relation: text } | Self::Cancelled { by: text } => text.len(),
             Self::Reserve { resource, .. } => resource.len() + 30,
             Self::Decided { reason, .. } => reason.len() + 30,
+            Self::Settlement(_) => NAME_BYTES_MAX + 40,
             Self::Delete | Self::Confirm { .. } | Self::Cancel { .. } => 20,
         }
     }
@@ -502,7 +539,7 @@ impl Body {
                 values.iter().try_for_each(|(value, _)| name("a value", value))
             }
             Body::Leave { relation } => name("the relation", relation),
-            Body::Reserve { .. } | Body::Confirm { .. } | Body::Cancel { .. } => bad(
+            Body::Reserve { .. } | Body::Confirm { .. } | Body::Cancel { .. } | Body::Settlement(_) => bad(
                 Code::BadRequest,
                 format!(
                     "`{}` goes by way of the requester's own rows: it is a write of another kind",

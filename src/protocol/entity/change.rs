@@ -76,6 +76,9 @@ impl How {
             Change::Post(_) => How::Post,
             Change::Patch(_) => How::Patch,
             Change::Delete => How::Delete,
+            Change::Commit(commit) if commit.deletes() => How::Delete,
+            Change::Commit(commit) if commit.replaces() => How::Put,
+            Change::Commit(_) => How::Patch,
             // Changes nothing of its sender.
             Change::Send { .. } | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => How::Patch,
         }

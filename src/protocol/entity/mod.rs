@@ -1,11 +1,16 @@
 //! Keys, documents, writes, and messages between entities.
 pub mod activity;
 pub mod change;
+pub mod commit;
 pub mod export;
 pub mod json;
 pub mod key;
 pub mod listing;
+pub mod outcome;
 pub mod parcel;
+pub mod path;
+pub mod predicate;
+pub mod reservation;
 pub(super) mod scan;
 pub mod tentative;
 pub(super) mod write;

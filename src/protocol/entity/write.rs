@@ -3,6 +3,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::activity::{ActivityAction, Body};
+use crate::commit::Commit;
 use crate::id::RequestId;
 use crate::key::Position;
 use crate::tentative::Tentative;
@@ -99,12 +100,19 @@ pub enum Change {
         /// By the leader's wall clock. Unit: ms since 1970.
         ends_ms: u64,
     },
+    /// Conditions, a change, messages and reservations together.
+    Commit(Commit),
 }
 
 /// Entries of one entity that are taken back at once.
 pub const STALE_ENTRIES_MAX: usize = 64;
 
 impl Change {
+    /// Whether it deletes the entity.
+    pub fn deletes(&self) -> bool {
+        matches!(self, Change::Delete) || matches!(self, Change::Commit(commit) if commit.deletes())
+    }
+
     /// How much it carries. Unit: bytes.
     pub fn size(&self) -> usize {
         match self {
@@ -114,6 +122,7 @@ impl Change {
             Change::Activity { with, by, because, .. } => with.0.len() + by.len() + because.len() + 10,
             Change::PutFor { document, .. } | Change::PutUntil { document, .. } => document.len() + 8,
             Change::Tentative(wanted) => wanted.size(),
+            Change::Commit(commit) => commit.size(),
             Change::Reindex { field, stale, .. } => {
                 field.len() + stale.iter().map(|entry| entry.len() + 2).sum::<usize>()
             }

@@ -140,9 +140,22 @@ calls! {
     StatusOf(_): Local, Viewer, Target::Any, None, "status";
     Inspect(_): Local, Viewer, Target::Any, None, "status";
     ChosenIdWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
+    Reservations { service, key, .. }: Read, Viewer, at(service, key), None, "ledger";
+    MessageOutcome { service, key, .. }: Read, Viewer, at(service, key), None, "activities";
 }
 
 impl Request {
+    /// Whether it is a commit, or the dry run of one.
+    pub fn is_commit(&self) -> bool {
+        match self {
+            Request::Write(write)
+            | Request::TracedWrite(write, _)
+            | Request::ChosenIdWrite(write, _)
+            | Request::TryWrite(write) => matches!(write.change, Change::Commit(_)),
+            _ => false,
+        }
+    }
+
     /// A write, as part of a trace if there is one.
     pub fn write(write: Write, trace: Option<TraceParent>) -> Self {
         match trace {
@@ -245,6 +258,7 @@ fn write_role(write: &Write) -> Role {
         | Change::Delete
         | Change::Send { .. }
         | Change::Tentative(_)
+        | Change::Commit(_)
         | Change::Reindex { .. } => Role::Writer,
     }
 }
@@ -258,6 +272,7 @@ fn write_counter(write: &Write) -> &'static str {
         Change::Send { .. } => "send",
         Change::Activity { .. } => "activity",
         Change::Tentative(_) => "tentative",
+        Change::Commit(_) => "commit",
         Change::Reindex { .. } => "reindex",
     }
 }

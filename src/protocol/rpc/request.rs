@@ -475,6 +475,28 @@ pub enum Request {
     Inspect(crate::inspection::Topic),
     /// A write whose id looks numbered, but was chosen by its caller. See [`Request::with_chosen_id`].
     ChosenIdWrite(Write, Option<TraceParent>),
+    /// A requester's reservations, with their kept outcomes.
+    Reservations {
+        /// Service.
+        service: String,
+        /// Entity key.
+        key: String,
+        /// Only these; empty for all.
+        numbers: Vec<u64>,
+    },
+    /// The outcome of a message that has arrived and is not among its sender's latest refusals.
+    MessageOutcome {
+        /// The sender's service.
+        service: String,
+        /// The sender's key.
+        key: String,
+        /// As in [`Sent`].
+        session: u64,
+        /// As in [`Sent`].
+        number: u64,
+        /// The sender's version that sent it, or a lower one.
+        version: u64,
+    },
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -610,6 +632,12 @@ pub enum Response {
     MetricsProtobuf(Bytes),
     /// To `Inspect`.
     Inspected(Box<crate::inspection::Inspected>),
+    /// To a commit that asks for the new document.
+    Committed(Box<crate::commit::Committed>),
+    /// To `Reservations`.
+    Reservations(crate::reservation::Reservations),
+    /// To `MessageOutcome`: `None` if the sender has no record beyond its latest refusals.
+    MessageOutcome(Option<crate::outcome::MessageState>),
 }
 
 /// What a joining host gets.

@@ -25,25 +25,11 @@ pub enum Verdict {
 impl Schema {
     /// Judges a message from `service`/`key`, for an entity that has this document (`None`: it does not exist).
     pub fn receive(&self, service: &str, key: &str, body: &Body, before: Option<&Document>) -> Verdict {
-        let parent = self.parent_field(service);
-        let is_parent = parent.is_some_and(|relation| {
-            before
-                .and_then(|document| document.text(&relation.field))
-                .is_some_and(|named| named == key)
-        });
-        let what = match body {
-            Body::Put { .. } => Taken::Put,
-            Body::Merge { .. } => Taken::Set,
-            Body::Delete => Taken::Delete,
-            Body::Detach { .. } => Taken::Detach,
-            Body::Call { action, .. } => Taken::Call(action.clone()),
-            _ => return Verdict::Nothing,
+        let (parent, is_parent) = (self.parent_field(service), self.is_parent(service, key, before));
+        let Some(what) = kind_of(body) else {
+            return Verdict::Nothing;
         };
-        let entries: Vec<&Accept> = self
-            .accepts
-            .iter()
-            .filter(|accept| accept.what == what && accept.from.as_deref().is_none_or(|from| from == service))
-            .collect();
+        let entries = self.accepts_of(&what, service);
         if let Body::Call { action: name, params } = body {
             let Some(accept) = entries.first() else {
                 return Verdict::Refused(format!("{} accepts no call `{name}` from {service}", self.service));
@@ -70,6 +56,12 @@ impl Schema {
         if let Some(refusal) = entries.iter().find(refuses) {
             return Verdict::Refused(refusal.reason.clone());
         }
+        if let Some(why) = entries
+            .iter()
+            .find_map(|accept| self.unmet(accept, &Document::empty(), before))
+        {
+            return Verdict::Refused(why);
+        }
         match (body, before) {
             (Body::Put { document }, _) => match Document::parse(document) {
                 Ok(mut document) => {
@@ -93,6 +85,32 @@ impl Schema {
         }
     }
 
+    /// Returns why [`Schema::receive`] neither applied nor refused a merge or a delete.
+    pub fn ignores(&self, service: &str, key: &str, body: &Body, before: Option<&Document>) -> Option<String> {
+        let what = kind_of(body).filter(|what| matches!(what, Taken::Set | Taken::Delete))?;
+        if before.is_none() {
+            return (what == Taken::Set).then(|| "it does not exist".to_owned());
+        }
+        let is_named = self
+            .accepts_of(&what, service)
+            .iter()
+            .any(|accept| accept.from.is_some());
+        (!is_named && !self.is_parent(service, key, before)).then(|| format!("it is not a child of {service}/{key}"))
+    }
+
+    fn is_parent(&self, service: &str, key: &str, document: Option<&Document>) -> bool {
+        let named = self
+            .parent_field(service)
+            .and_then(|relation| document?.text(&relation.field));
+        named.is_some_and(|named| named == key)
+    }
+
+    fn accepts_of(&self, what: &Taken, service: &str) -> Vec<&Accept> {
+        let fits =
+            |accept: &&Accept| accept.kind() == what && accept.from.as_deref().is_none_or(|from| from == service);
+        self.accepts.iter().filter(fits).collect()
+    }
+
     fn merge(&self, patch: &Bytes, before: &Document) -> Verdict {
         // The legacy rules respell the values only if the patch is nested.
         if legacy::is_active()
@@ -108,7 +126,8 @@ impl Schema {
         judged.map_or_else(Verdict::Refused, |after| self.judged(after, Some(before)))
     }
 
-    fn call(&self, accept: &Accept, params: &[u8], before: &Document) -> Verdict {
+    /// Runs an accepted call or a compensation.
+    pub fn call(&self, accept: &Accept, params: &[u8], before: &Document) -> Verdict {
         if accept
             .refuse_when
             .as_ref()
@@ -120,11 +139,18 @@ impl Schema {
             Ok(params) => params,
             Err(error) => return Verdict::Refused(format!("the parameters: {error}")),
         };
+        let known = self.parameters(accept);
         let unknown = params
             .fields()
-            .find(|(name, _)| !accept.copy.iter().any(|(_, param)| param == name));
+            .find(|(name, _)| accept.compensated().is_none() && !known.iter().any(|known| known.0 == *name));
         if let Some((name, _)) = unknown {
             return Verdict::Refused(format!("the call has no parameter `{name}`"));
+        }
+        if let Some((name, ..)) = known.iter().find(|known| known.2 && params.field(&known.0).is_none()) {
+            return Verdict::Refused(format!("the call needs the parameter `{name}`"));
+        }
+        if let Some(why) = self.unmet(accept, &params, Some(before)) {
+            return Verdict::Refused(why);
         }
         let mut after: Document<'_> = before.clone();
         for (name, value) in &accept.set {
@@ -135,7 +161,15 @@ impl Schema {
                 set(&mut after, name, value);
             }
         }
-        self.judged(after, Some(before))
+        let Some(procedure) = accept
+            .procedure()
+            .filter(|_| after.encoded_len() <= 2 * DOCUMENT_BYTES_MAX)
+        else {
+            return self.judged(after, Some(before));
+        };
+        let edited = self.edited(procedure, &params, after);
+        let parsed = edited.as_deref().map_err(Clone::clone).and_then(Document::parse);
+        parsed.map_or_else(Verdict::Refused, |after| self.judged(after, Some(before)))
     }
 
     /// What a changed document comes to. One that is as it was changes nothing, so that no action follows from it.
@@ -174,6 +208,17 @@ impl Schema {
         let after = self.validate(after).ok()?;
         (!before.is_same(&after)).then_some(after)
     }
+}
+
+fn kind_of(body: &Body) -> Option<Taken> {
+    Some(match body {
+        Body::Put { .. } => Taken::Put,
+        Body::Merge { .. } => Taken::Set,
+        Body::Delete => Taken::Delete,
+        Body::Detach { .. } => Taken::Detach,
+        Body::Call { action, .. } => Taken::Call(action.clone()),
+        _ => return None,
+    })
 }
 
 /// Longest text of a mark. Unit: characters.

@@ -284,6 +284,29 @@ impl Ruleset {
         Ok(Ok(sends))
     }
 
+    /// The messages for a child that has just attached to a parent with this document. A condition sees each field as newly set.
+    ///
+    /// # Errors
+    /// The size of the messages, if they are too large.
+    pub fn on_attach(&self, relation: &ChildRelation, parent: &Document) -> Result<Vec<Body>, usize> {
+        let change = Transition {
+            kind: ChangeKind::Attach,
+            before: None,
+            after: Some(parent),
+        };
+        let mut bytes = 0;
+        let body_of = |action: &Action| {
+            let body = action.does.body(self.back_field(relation), Some(parent))?;
+            bytes += body.size();
+            if bytes > BODIES_BYTES_MAX { Err(bytes) } else { Ok(body) }
+        };
+        let actions = self.own.schema.triggered(&change).into_iter();
+        actions
+            .filter(|action| action.to == relation.field)
+            .map(body_of)
+            .collect()
+    }
+
     /// What a child is told whose parent is gone. One that arrives after a parent that would not have left children
     /// behind was deleted is let go.
     pub fn farewell(&self, relation: &ChildRelation) -> Body {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::parse::SchemaError;
-use super::{Action, ChangeKind, Does, OnDelete, PROBLEMS_MAX, Schema, Taken, validate};
+use super::{Action, ChangeKind, Does, OnDelete, PROBLEMS_MAX, Schema, validate};
 
 /// All schemas of a cluster, by service.
 pub type Schemas = BTreeMap<String, Arc<Schema>>;
@@ -113,7 +113,10 @@ fn relations(schema: &Schema, schemas: &Schemas, problems: &mut Vec<String>) {
     }
     for accept in &schema.accepts {
         if let Some(from) = accept.from.as_ref().filter(|from| !schemas.contains_key(*from)) {
-            say("accept.from".into(), unknown(from));
+            say(
+                accept.compensated().map_or("accept.from", |_| "compensation.to").into(),
+                unknown(from),
+            );
         }
     }
 }
@@ -152,8 +155,15 @@ fn actions(schema: &Schema, schemas: &Schemas, problems: &mut Vec<String>) {
                     .iter()
                     .map(|(param, _)| param)
                     .chain(copy.iter().map(|(param, _)| param));
+                let known = receiver.parameters(accept);
+                for (param, ..) in known
+                    .iter()
+                    .filter(|known| known.2 && !passed.clone().any(|param| *param == known.0))
+                {
+                    problems.push(format!("{place}.call: `{name}` needs the parameter `{param}`"));
+                }
                 for param in passed {
-                    if !accept.copy.iter().any(|(_, known)| known == param) {
+                    if !known.iter().any(|known| known.0 == *param) {
                         problems.push(format!("{place}.call: `{name}` has no parameter `{param}`"));
                     }
                 }
@@ -177,9 +187,10 @@ fn target<'s>(schema: &'s Schema, action: &Action) -> Option<&'s str> {
 }
 
 fn accepted<'s>(receiver: &'s Schema, from: &str, call: &str) -> Option<&'s super::Accept> {
-    receiver.accepts.iter().find(|accept| {
-        accept.what == Taken::Call(call.to_owned()) && accept.from.as_deref().is_none_or(|known| known == from)
-    })
+    receiver
+        .accepts
+        .iter()
+        .find(|accept| accept.call_name() == Some(call) && accept.from.as_deref().is_none_or(|known| known == from))
 }
 
 /// Circles of child relations.
@@ -221,6 +232,12 @@ fn loops(schemas: &Schemas, problems: &mut Vec<String>) {
         if let Some(field) = &action.mark {
             // A refusal changes the sender.
             let values = vec![(field.clone(), None)];
+            effects.push((schema.service.clone(), ChangeKind::Patch, values));
+        }
+        if let Does::Call { name, .. } = &action.does
+            && let Some(undo) = target(schema, action).and_then(|service| schema.compensation(service, name))
+        {
+            let values = undo.edited().map(|name| (name.to_owned(), None)).collect();
             effects.push((schema.service.clone(), ChangeKind::Patch, values));
         }
         let mut followers = Vec::new();
@@ -274,6 +291,8 @@ fn effects_of(schema: &Schema, action: &Action, schemas: &Schemas) -> Vec<(Strin
             Some(accept) => {
                 let mut fields = constant(&accept.set);
                 fields.extend(copied(&accept.copy));
+                // Operations come last, so they decide the value.
+                fields.splice(..0, accept.edited().map(|name| (name.to_owned(), None)));
                 patch(fields)
             }
             None => Vec::new(),

@@ -1,7 +1,7 @@
 //! What must hold between the parts of one schema.
 use std::collections::BTreeSet;
 
-use super::{CHILDREN_PER_UPDATE_MAX, Does, FieldType, PARTS_MAX, Schema, Taken, When, number, validate};
+use super::{CHILDREN_PER_UPDATE_MAX, ChangeKind, Does, FieldType, PARTS_MAX, Schema, When, number, validate};
 use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::key::check_service;
 use crate::legacy;
@@ -76,6 +76,9 @@ pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
                     action.to
                 ),
             );
+        }
+        if action.on.contains(&ChangeKind::Attach) && !to_children {
+            say(format!("{place}.on"), "`attach` needs a child relation in `to`".into());
         }
         if action.does == Does::Detach && !to_children {
             say(format!("{place}.detach"), "only children can be detached".into());
@@ -201,13 +204,13 @@ fn check_mark(schema: &Schema, place: &str, mark: &str, say: &mut impl FnMut(Str
 fn check_accepts(schema: &Schema, say: &mut impl FnMut(String, String)) {
     let mut calls = BTreeSet::new();
     for (at, accept) in schema.accepts.iter().enumerate() {
-        let place = match &accept.what {
-            Taken::Call(name) => format!("accept ({name})"),
+        let place = match (accept.call_name(), accept.compensated()) {
+            (Some(name), _) => format!("accept ({name})"),
+            (_, Some(name)) => format!("compensation ({name})"),
             _ => format!("accept[{at}]"),
         };
-        if let Taken::Call(name) = &accept.what
-            && !calls.insert((name.as_str(), accept.from.as_deref()))
-        {
+        schema.check_procedure(accept, &place, say);
+        if !calls.insert((place.clone(), accept.from.as_deref())) {
             say(place.clone(), "it is accepted twice".into());
         }
         if let Some(when) = &accept.refuse_when {
@@ -296,7 +299,7 @@ fn check_bounds(place: &str, kind: &FieldType, say: &mut impl FnMut(String, Stri
     }
 }
 
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
     (1..=64).contains(&name.len()) && name.bytes().all(allowed)
 }

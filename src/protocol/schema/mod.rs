@@ -33,6 +33,8 @@ pub mod document;
 pub mod index;
 pub mod number;
 pub mod parse;
+mod paths;
+pub mod procedure;
 mod source;
 pub mod validate;
 pub mod wanted;
@@ -232,6 +234,8 @@ pub enum ChangeKind {
     Patch,
     /// The entity was deleted.
     Delete,
+    /// A child was attached. The action goes to that child alone.
+    Attach,
 }
 
 /// What an action sends.
@@ -304,6 +308,10 @@ pub enum Taken {
     Detach,
     /// A named action.
     Call(String),
+    /// One of the kinds above, with `if` or `ops`: see [`Accept::kind`].
+    Procedure(Box<procedure::Procedure>),
+    /// The refusal of a call that this entity sent.
+    Compensation(Box<procedure::Procedure>),
 }
 
 /// A field that others may reserve amounts of.

@@ -12,6 +12,8 @@ use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::legacy;
 use crate::units::parse_size;
 
+mod procedure;
+
 /// Why a text is not a schema, or why schemas do not fit together: each problem begins with the place.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchemaError {
@@ -298,7 +300,8 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
         }
     });
     let actions = top.listed("action", read_action);
-    let accepts = top.listed("accept", read_accept);
+    let mut accepts = top.listed("accept", read_accept);
+    accepts.extend(top.listed("compensation", procedure::read_compensation));
     let pools = top.named("pool", |field, _| Pool { field });
     let limits = top.one("limits", |inner| Limits {
         document_bytes: inner.size("document_bytes").unwrap_or(DOCUMENT_BYTES_MAX as u64) as usize,
@@ -423,7 +426,8 @@ fn read_action(inner: &mut Reader) -> Action {
             "put" => on.push(ChangeKind::Put),
             "patch" => on.push(ChangeKind::Patch),
             "delete" => on.push(ChangeKind::Delete),
-            other => inner.problem("on", format!("`{other}` is none of put, patch, delete")),
+            "attach" => on.push(ChangeKind::Attach),
+            other => inner.problem("on", format!("`{other}` is none of put, patch, delete, attach")),
         }
     }
     if on.is_empty() {
@@ -496,7 +500,7 @@ fn read_accept(inner: &mut Reader) -> Accept {
     };
     let refuse_when = inner.one("refuse_when", read_when);
     let reason = inner.text("reason").unwrap_or_default();
-    if refuse_when.is_some() == reason.is_empty() {
+    if refuse_when.is_some() == reason.is_empty() && (reason.is_empty() || !inner.table.contains_key("if")) {
         inner.problem("reason", "`refuse_when` and `reason` go together");
     }
     let (set, copy) = (inner.constants("set"), inner.names("copy"));
@@ -505,7 +509,7 @@ fn read_accept(inner: &mut Reader) -> Accept {
         inner.problem("set", "only a `call` says what it sets; the others bring it along");
     }
     Accept {
-        what,
+        what: procedure::read_procedure(what, inner),
         from: inner.text("from"),
         refuse_when,
         reason,

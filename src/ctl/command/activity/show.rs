@@ -297,7 +297,7 @@ pub(crate) fn brings(body: &Body) -> String {
             ..
         } => format!("msg {session}.{number}: {reason}"),
         Body::Cancelled { by } => format!("taken back by {by}"),
-        Body::Delete => String::new(),
+        Body::Delete | Body::Settlement(_) => String::new(),
     };
     let mut short: String = text.chars().take(BRINGS_CHARS_MAX).collect();
     if short.len() < text.len() {

@@ -17,8 +17,9 @@ use crate::render::text::{named, timestamp};
 use isx_client::Client;
 use isx_protocol::activity::OperationState;
 use isx_protocol::id::RequestId;
-use isx_protocol::request::{Change, Condition, Request, Response, Write};
-use isx_protocol::tentative::{LedgerPool, Operation, RESERVATIONS_MAX, Stage, Tentative};
+use isx_protocol::request::{Change, Condition, Write};
+use isx_protocol::reservation::Reservation;
+use isx_protocol::tentative::{LedgerPool, RESERVATIONS_MAX, Stage, Tentative};
 use isx_protocol::units::ENTITY_TTL;
 
 /// Verbs on tentative operations.
@@ -80,7 +81,7 @@ pub enum TentativeCommand {
         #[command(flatten)]
         how: How,
     },
-    /// List an entity's open reservations and the last 32 that ended
+    /// List an entity's open reservations and the last 1,000 that ended
     #[command(before_help = "Examples:\n  isxctl activity operations profile/p-1")]
     Operations {
         /// Requesting entity, as SERVICE/KEY
@@ -198,7 +199,7 @@ async fn change(env: &Environment, entity: &Named, wanted: Tentative, how: &How)
     client.close().await;
     let known = done?;
     print_operation(env, entity, &known, id)?;
-    match (&wanted, known.stage) {
+    match (&wanted, known.operation.stage) {
         (_, Stage::Ended(OperationState::Declined | OperationState::Expired)) => Ok(exit::REFUSED),
         _ => Ok(exit::OK),
     }
@@ -210,8 +211,9 @@ async fn objection(client: &Client, entity: &Named, wanted: &Tentative) -> Resul
     let known = match wanted {
         Tentative::Reserve { .. } => None,
         Tentative::Confirm { operation, .. } | Tentative::Cancel { operation, .. } => {
-            let all = operations(client, entity).await?;
-            all.into_iter().find(|known| known.operation == *operation)
+            reservation(client, entity, *operation)
+                .await?
+                .map(|known| known.operation)
         }
     };
     let page = pages(client, holder.clone(), holder.successor()).await?;
@@ -266,7 +268,7 @@ async fn carry_out(
     wanted: &Tentative,
     id: RequestId,
     how: &How,
-) -> Result<Operation, CtlError> {
+) -> Result<Reservation, CtlError> {
     let written = env.write(client, write_of(entity, wanted, id)).await?;
     let number = match wanted {
         Tentative::Confirm { operation, .. } | Tentative::Cancel { operation, .. } => *operation,
@@ -279,16 +281,16 @@ async fn carry_out(
     let mut pause = Duration::from_millis(5);
     loop {
         // The request itself is done.
-        let all = operations(client, entity).await;
-        let all = all.map_err(|error| error.with_committed(Committed::Yes))?;
-        let Some(known) = all.into_iter().find(|known| known.operation == number) else {
+        let known = reservation(client, entity, number).await;
+        let known = known.map_err(|error| error.with_committed(Committed::Yes))?;
+        let Some(known) = known else {
             let text = format!(
                 "{}/{} does not know operation {number} any more",
                 entity.service, entity.key
             );
             return Err(CtlError::new(exit::NOT_FOUND, text));
         };
-        let is_settled = match known.stage {
+        let is_settled = match known.operation.stage {
             Stage::Asked | Stage::Confirming | Stage::Cancelling => how.no_wait,
             Stage::Tentative { .. } | Stage::Ended(_) => true,
         };
@@ -296,7 +298,7 @@ async fn carry_out(
             return Ok(known);
         }
         if Instant::now() >= until {
-            let holder = named(&known.holder);
+            let holder = named(&known.operation.holder);
             let text = format!("{holder} has not answered about operation {number} yet; the request is recorded");
             let error = CtlError::new(exit::TIME_LIMIT, text).with_committed(Committed::Yes);
             return Err(error
@@ -308,36 +310,33 @@ async fn carry_out(
     }
 }
 
-async fn operations(client: &Client, entity: &Named) -> Result<Vec<Operation>, CtlError> {
-    let request = Request::Operations {
-        service: entity.service.clone(),
-        key: entity.key.clone(),
-    };
-    match client.request(request).await? {
-        Response::Operations(all) => Ok(all),
-        _ => Err(CtlError::new(exit::UNEXPECTED, "a node answered something else")),
-    }
+async fn reservation(client: &Client, entity: &Named, number: u64) -> Result<Option<Reservation>, CtlError> {
+    let found = client.reservations(&entity.service, &entity.key, &[number]).await?;
+    Ok(found.items.into_iter().next())
 }
 
-fn listing() -> Listing<'static, Operation> {
+fn listing() -> Listing<'static, Reservation> {
     Listing::new("isx.operation.list/1")
         // Numbers of operations are names: a name is a string.
-        .column("OPERATION", "operation", |known: &Operation| {
-            known.operation.to_string()
+        .column("OPERATION", "operation", |known: &Reservation| {
+            known.operation.operation.to_string()
         })
-        .column("HOLDER", "holder", |known| named(&known.holder))
-        .column("RESOURCE", "resource", |known| known.resource.clone())
-        .column("AMOUNT", "amount", |known| known.amount)
-        .column("STATE", "state", |known| known.stage.word().0)
-        .column("UNTIL", "until", |known| known.stage.word().1.map(timestamp))
-        .column("SINCE", "since", |known| timestamp(known.wall_ms))
-        .column("REASON", "reason", |known| Cell::or_dash(&known.reason))
+        .column("HOLDER", "holder", |known| named(&known.operation.holder))
+        .column("RESOURCE", "resource", |known| known.operation.resource.clone())
+        .column("AMOUNT", "amount", |known| known.operation.amount)
+        .column("STATE", "state", |known| known.operation.stage.word().0)
+        .column("UNTIL", "until", |known| known.operation.stage.word().1.map(timestamp))
+        .column("SINCE", "since", |known| timestamp(known.operation.wall_ms))
+        .column("REASON", "reason", |known| Cell::or_dash(&known.operation.reason))
+        .column("CONFIRMED", "confirmed", |known| known.confirmed)
+        .column("REFUNDED", "refunded", |known| known.refunded)
 }
 
-fn print_operation(env: &Environment, entity: &Named, known: &Operation, id: RequestId) -> Ended {
+fn print_operation(env: &Environment, entity: &Named, reservation: &Reservation, id: RequestId) -> Ended {
+    let known = &reservation.operation;
     match env.format() {
         Format::Json | Format::Yaml | Format::Jsonl | Format::Plain => {
-            let mut item = listing().item(known);
+            let mut item = listing().item(reservation);
             item["schema"] = json!("isx.operation/1");
             item["entity"] = json!(format!("{}/{}", entity.service, entity.key));
             item["requestId"] = json!(id.to_string());
@@ -367,7 +366,13 @@ fn print_operation(env: &Environment, entity: &Named, known: &Operation, id: Req
 
 async fn list_operations(env: &Environment, entity: &Named) -> Ended {
     let client = env.connect().await?;
-    let all = operations(&client, entity).await;
+    let all = client.reservations(&entity.service, &entity.key, &[]).await;
     client.close().await;
-    env.print_listing(&listing().with(all?))
+    let all = all?;
+    if all.forgotten > 0 {
+        env.say(&format!("outcomes that are no longer kept: {}", all.forgotten));
+    }
+    let mut listing = listing().with(all.items);
+    listing.about.push(("forgotten", json!(all.forgotten)));
+    env.print_listing(&listing)
 }

@@ -1,5 +1,5 @@
 //! Children of combined objects: what became of the messages to them, reading a parent with them, deleting it.
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
@@ -13,9 +13,9 @@ use crate::render::shell::command;
 use crate::render::table::Format;
 use crate::render::text::timestamp;
 use crate::render::visible;
-use isx_client::{Client, ClientError, Delivery};
+use isx_client::Client;
 use isx_protocol::activity::Sent;
-use isx_protocol::key::Position;
+use isx_protocol::outcome::MessageState;
 use isx_protocol::request::{Entity, Request, Response, Written};
 use isx_protocol::schema::{OnDelete, Schema};
 
@@ -54,7 +54,7 @@ pub struct Waiting {
 
 impl Waiting {
     /// Whether the command waits for its messages. Only then does it know which are pending.
-    fn is_wanted(&self) -> bool {
+    pub(super) fn is_wanted(&self) -> bool {
         self.fail_on_pending || self.wait == WaitFor::Children
     }
 }
@@ -80,6 +80,10 @@ pub(crate) enum State {
     Applied(Option<u64>),
     /// Refused, and why.
     Rejected(String),
+    /// Cancelled by an operator.
+    Cancelled(String),
+    /// Arrived; the outcome is no longer kept.
+    Delivered,
 }
 
 impl State {
@@ -89,13 +93,15 @@ impl State {
             State::Pending => "pending",
             State::Applied(_) => "applied",
             State::Rejected(_) => "rejected",
+            State::Cancelled(_) => "cancelled",
+            State::Delivered => "delivered",
         }
     }
 
     fn detail(&self) -> String {
         match self {
             State::Applied(Some(version)) => format!("v{version}"),
-            State::Rejected(reason) => reason.clone(),
+            State::Cancelled(reason) | State::Rejected(reason) => reason.clone(),
             _ => String::new(),
         }
     }
@@ -112,40 +118,31 @@ pub(crate) async fn states(
     if !waiting.is_wanted() {
         return vec![State::Recorded; written.sent.len()];
     }
-    let sender = Position::new(service, &written.key);
-    let mut states = vec![State::Pending; written.sent.len()];
-    let deadline = Instant::now() + limit;
-    loop {
-        for (state, sent) in states.iter_mut().zip(&written.sent) {
-            if *state == State::Pending && Instant::now() < deadline {
-                // A node that can't say now may say later.
-                *state = state_of(client, &sender, sent).await.unwrap_or(State::Pending);
+    let mut states = Vec::new();
+    for (state, sent) in client
+        .wait_for_messages(service, written, limit)
+        .await
+        .into_iter()
+        .zip(&written.sent)
+    {
+        states.push(match state {
+            MessageState::Pending => State::Pending,
+            MessageState::Applied => {
+                let (service, key) = sent.to.parts();
+                let entity = client.get(service, key.unwrap_or("")).await.ok().flatten();
+                State::Applied(entity.map(|entity| entity.version))
             }
-        }
-        if !states.contains(&State::Pending) || Instant::now() >= deadline {
-            return states;
-        }
-        tokio::time::sleep(POLL_EVERY).await;
+            MessageState::Rejected(reason) => State::Rejected(reason),
+            MessageState::Cancelled(reason) => State::Cancelled(reason),
+            _ => State::Delivered,
+        });
     }
-}
-
-const POLL_EVERY: Duration = Duration::from_millis(30);
-
-async fn state_of(client: &Client, sender: &Position, sent: &Sent) -> Result<State, ClientError> {
-    match client.delivery(sender, sent).await? {
-        Delivery::Pending => Ok(State::Pending),
-        Delivery::Refused(reason) => Ok(State::Rejected(reason)),
-        Delivery::Applied => {
-            let (service, key) = sent.to.parts();
-            let entity = client.get(service, key.unwrap_or("")).await?;
-            Ok(State::Applied(entity.map(|entity| entity.version)))
-        }
-    }
+    states
 }
 
 /// The exit code that the states mean.
 pub(crate) fn ended(states: &[State], waiting: &Waiting) -> u8 {
-    let is_open = |state: &State| matches!(state, State::Pending | State::Rejected(_));
+    let is_open = |state: &State| !matches!(state, State::Recorded | State::Applied(_));
     if waiting.fail_on_pending && states.iter().any(is_open) {
         exit::PARTLY
     } else {
@@ -164,7 +161,7 @@ pub(crate) fn sent_json(sent: &[Sent], states: &[State]) -> Vec<Value> {
                               "state": state.word()});
         match state {
             State::Applied(Some(version)) => item["version"] = json!(version),
-            State::Rejected(reason) => item["reason"] = json!(reason),
+            State::Cancelled(reason) | State::Rejected(reason) => item["reason"] = json!(reason),
             _ => {}
         }
         item

@@ -25,7 +25,6 @@ pub struct Document {
 
 /// Where a patch comes from.
 #[derive(Debug, Clone, Args)]
-#[group(required = true, multiple = true)]
 pub struct PatchSource {
     /// Read a JSON merge patch from this file, or - for standard input
     #[arg(long, value_name = "FILE")]

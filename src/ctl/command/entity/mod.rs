@@ -1,5 +1,6 @@
 //! Entities: verbs, and what they are given.
 mod children;
+mod commit;
 pub(super) mod document;
 mod export;
 mod history;
@@ -18,11 +19,11 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use children::{Cascade, Waiting, With};
-use document::{Document, PatchSource, read_document, read_patch};
+use document::{Document, PatchSource, read_document};
 use history::history;
 use import::Plan;
 use isx_client::ListQuery;
-use isx_protocol::activity::Body;
+use isx_protocol::commit::Commit;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition};
@@ -75,6 +76,9 @@ pub enum EntityCommand {
         /// The document.
         #[command(flatten)]
         document: Document,
+        /// Expire the entity after this time
+        #[arg(long, value_parser = within(ENTITY_TTL), value_name = "SPAN")]
+        ttl: Option<Duration>,
         /// Retry an earlier post under its id, without applying it twice
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
@@ -82,9 +86,9 @@ pub enum EntityCommand {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Update fields of an entity (JSON merge patch, RFC 7396)
+    /// Update fields of an entity with a merge patch or atomic operations
     #[command(
-        before_help = "Examples:\n  isxctl campaign patch c-1 --set budget.total=120\n  isxctl campaign patch c-1 --merge change.json --if-version 7"
+        before_help = "Examples:\n  isxctl campaign patch c-1 --set budget.total=120\n  isxctl campaign patch c-1 --inc spend=5 --if 'spend<=95'\n  isxctl campaign patch c-1 --merge change.json --if-version 7"
     )]
     Patch {
         /// Entity key
@@ -92,6 +96,9 @@ pub enum EntityCommand {
         /// The patch.
         #[command(flatten)]
         document: PatchSource,
+        /// Operations and conditions.
+        #[command(flatten)]
+        edits: Box<commit::Edits>,
         /// Fail unless the entity is at this version
         #[arg(long, value_name = "V")]
         if_version: Option<u64>,
@@ -99,6 +106,29 @@ pub enum EntityCommand {
         #[arg(long, value_name = "ID")]
         request_id: Option<RequestId>,
         /// For children to hear of it.
+        #[command(flatten)]
+        waiting: Waiting,
+    },
+    /// Change an entity, send messages and settle reservations in one write
+    #[command(
+        before_help = "Examples:\n  isxctl campaign commit c-1 -f commit.json --wait children",
+        after_help = "The document is a JSON object with any of these members (see docs/commits.md):
+  conditions     ifVersion, ifExists, if
+  the change     put, patch, delete, initial, ops, ttlSeconds
+  messages       send
+  reservations   reserve, confirm, cancel, refund, forget, reset
+  the answer     return"
+    )]
+    Commit {
+        /// Entity key
+        key: String,
+        /// The commit.
+        #[command(flatten)]
+        document: Document,
+        /// Retry an earlier write under its id, without applying it twice
+        #[arg(long, value_name = "ID")]
+        request_id: Option<RequestId>,
+        /// For receivers and holders to answer.
         #[command(flatten)]
         waiting: Waiting,
     },
@@ -112,7 +142,7 @@ pub enum EntityCommand {
         /// Receiving entity
         #[arg(long, value_name = "SERVICE/KEY")]
         to: String,
-        /// Action defined in the receiver's schema
+        /// put, merge, delete, or a call defined in the receiver's schema
         #[arg(long, value_name = "NAME")]
         action: String,
         /// Action parameters, as a JSON object
@@ -258,8 +288,48 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             };
             change_entity(env, service, key, condition, change, request_id, &waiting).await
         }
+        EntityCommand::Commit {
+            key,
+            document,
+            request_id,
+            waiting,
+        } => {
+            let change = Change::Commit(Commit::from_json(&read_document(&document)?)?);
+            if change.deletes() {
+                if request_id.is_none() {
+                    write::try_change(env, service, &key, Condition::Always, change.clone()).await?;
+                }
+                env.consent(&format!("delete {service}/{key}"))?;
+            } else {
+                env.agreed();
+            }
+            change_entity(env, service, key, Condition::Always, change, request_id, &waiting).await
+        }
         EntityCommand::Post {
             document,
+            ttl: Some(ttl),
+            request_id,
+            waiting,
+        } => {
+            let id = request_id.unwrap_or_else(RequestId::random);
+            let change = Change::PutFor {
+                document: read_document(&document)?,
+                ttl_ms: ttl.as_millis() as u64,
+            };
+            change_entity(
+                env,
+                service,
+                id.entity_key(),
+                Condition::IfAbsent,
+                change,
+                Some(id),
+                &waiting,
+            )
+            .await
+        }
+        EntityCommand::Post {
+            document,
+            ttl: None,
             request_id,
             waiting,
         } => {
@@ -283,21 +353,19 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             };
             let change = Change::Send {
                 to: vec![Position::new(to_service, to_key)],
-                body: Box::new(Body::Call {
-                    action,
-                    params: data.into(),
-                }),
+                body: Box::new(write::message(env, to_service, &action, data).await?),
             };
             change_entity(env, service, key, Condition::Always, change, request_id, &waiting).await
         }
         EntityCommand::Patch {
             key,
             document,
+            edits,
             if_version,
             request_id,
             waiting,
         } => {
-            let change = Change::Patch(read_patch(&document)?);
+            let change = commit::patch(&document, *edits)?;
             change_entity(env, service, key, version(if_version), change, request_id, &waiting).await
         }
         EntityCommand::Delete {

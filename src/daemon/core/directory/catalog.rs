@@ -14,6 +14,7 @@ use crate::limits::ENTRY_BYTES_MAX;
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::legacy;
+use isx_protocol::level;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord, SchemaText};
 use isx_protocol::schema::check::{Schemas, check_all};
@@ -196,6 +197,16 @@ impl Directory {
             return Err(WireError::new(Code::NoService, text));
         }
         let mut command = self.catalog.draft(schemas, allow_breaking, (by, because, wall_ms))?;
+        for record in &command.records {
+            let needed = record.schema.parse().map_or(level::BASE, |schema| schema.level());
+            if needed > self.level() {
+                return Err(level::refusal(
+                    Code::ProtocolVersion,
+                    &format!("the schema of {}", record.schema.service),
+                    needed,
+                ));
+            }
+        }
         command.indexes = self.draft_indexes(&command, map);
         match self.too_many_schemas(&command) {
             Some(error) => Err(error),

@@ -5,6 +5,8 @@ use super::draft::{Draft, Stop, patched, refuse};
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::key::Position;
+use isx_protocol::level;
+use isx_protocol::schema::Schema;
 
 /// A service's rules, as its shard knows them. Deterministic: what they decide depends on the draft alone.
 pub trait Rules {
@@ -16,12 +18,22 @@ pub trait Rules {
     /// sees the result, if the document changes.
     fn receive(&self, from: &Position, body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop>;
 
+    /// The shard's feature level.
+    fn level(&self) -> u32 {
+        level::BASE
+    }
+
+    /// The service's schema.
+    fn schema(&self) -> Option<&Schema> {
+        None
+    }
+
     /// The integer fields that others may reserve of.
     fn pools(&self) -> Vec<&str> {
         Vec::new()
     }
 
-    /// Whether a message is to be parked if its receiver refuses it.
+    /// Whether a message is to come back, to be compensated or parked, if its receiver refuses it.
     fn parks(&self, _to: &Position, _body: &Body) -> bool {
         false
     }
@@ -117,6 +129,7 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
         | Body::Leave { .. }
         | Body::Reserve { .. }
         | Body::Confirm { .. }
+        | Body::Settlement(_)
         | Body::Cancel { .. } => {
             let (service, _) = draft.position.parts();
             let text = format!("the service `{service}` has no schema that accepts `{}`", body.action());

@@ -9,14 +9,19 @@ use super::message::*;
 use super::outbox;
 use super::subject::Subject;
 use super::tentative;
+use super::{refusals, schema};
 use crate::knobs;
 use crate::state::{State, StateError};
-use isx_protocol::activity::{Body, REASON_BYTES_MAX, REJECTIONS_KEPT, Rejection, Returned};
+use isx_protocol::activity::{Body, REASON_BYTES_MAX, Rejection, Returned};
 use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::legacy;
+use isx_protocol::level;
+use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::schema::accept::Verdict;
+use isx_protocol::schema::{Accept, Document, Schema};
 
 /// What a parcel's delivery led to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -149,6 +154,7 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Confirm { .. }
         | Body::Cancel { .. }
         | Body::Decided { .. }
+        | Body::Settlement(_)
         | Body::Refused { .. }
         | Body::Cancelled { .. } => false,
     }
@@ -166,7 +172,7 @@ fn take(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<bool, StateError> {
-    let Some(letter) = letter else {
+    let Some(mut letter) = letter else {
         let error = WireError::new(Code::Internal, "the message can't be read");
         tell(
             subject,
@@ -191,18 +197,50 @@ fn take(
         subject.commit(decided, how, None, context, state, delta)?;
         return Ok(true);
     }
-    let decided = decide(&letter.body, parcel, rules, &mut draft, state).map(|()| draft.decided());
+    let decided = decide(&letter.body, parcel, rules, &mut draft, state);
+    let ignored = decided
+        .is_ok()
+        .then(|| why_ignored(&letter.body, parcel, rules, &draft))
+        .flatten();
+    if compensation(&letter.body, parcel, rules).is_some()
+        && let Body::Refused { reason, returned, .. } = &mut letter.body
+    {
+        // Only a call whose compensation fails is parked.
+        match &decided {
+            Err(Stop::Refused(error)) => {
+                *reason = format!("{reason}; the compensation failed: {}", error.text);
+                reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+            }
+            _ => *returned = None,
+        }
+    }
+    let decided = decided.map(|()| draft.decided());
     match outcome(decided)? {
         Ok(decided) => {
             let from = parcel.from.to_string();
             let how = How::Message { from, number };
             subject.commit(decided, how, None, context, state, delta)?;
-            remember(subject, parcel, letter.body, context, state, delta)?;
+            if let Some(why) = ignored {
+                let (action, error) = (letter.body.action(), WireError::new(NO_EFFECT, why));
+                tell(
+                    subject,
+                    parcel,
+                    number,
+                    action,
+                    None,
+                    error,
+                    letter.depth,
+                    context,
+                    state,
+                    delta,
+                )?;
+            }
+            remember(subject, parcel, letter.body, rules.level(), context, state, delta)?;
             Ok(true)
         }
         // Of what it is told itself an entity does not complain: there is no end to that. That it was told is remembered.
         Err(_) if matches!(letter.body, Body::Refused { .. } | Body::Cancelled { .. }) => {
-            remember(subject, parcel, letter.body, context, state, delta)?;
+            remember(subject, parcel, letter.body, rules.level(), context, state, delta)?;
             Ok(false)
         }
         Err(error) => {
@@ -216,6 +254,40 @@ fn take(
     }
 }
 
+/// The compensation that a refusal triggers, and the parameters of the refused call.
+fn compensation<'a>(
+    body: &'a Body,
+    parcel: &Parcel,
+    rules: &'a dyn Rules,
+) -> Option<(&'a Schema, &'a Accept, &'a [u8])> {
+    let Body::Refused {
+        returned: Some(returned),
+        ..
+    } = body
+    else {
+        return None;
+    };
+    let Returned::Call { action, params } = &**returned else {
+        return None;
+    };
+    let schema = rules.schema()?;
+    Some((schema, schema.compensation(parcel.from.parts().0, action)?, params))
+}
+
+/// Why a message that was not refused had no effect. Without this report, its sender would show it as applied.
+fn why_ignored(body: &Body, parcel: &Parcel, rules: &dyn Rules, draft: &Draft<'_>) -> Option<String> {
+    match body {
+        _ if rules.level() < level::KEPT_OUTCOMES || draft.document.is_some() => None,
+        Body::Cancelled { by } => Some(format!("cancelled by {by}")),
+        Body::Merge { .. } | Body::Delete => {
+            let (schema, (service, key)) = (rules.schema()?, parcel.from.parts());
+            let before = draft.before.and_then(|bytes| Document::parse(bytes).ok());
+            schema.ignores(service, key?, body, before.as_ref())
+        }
+        _ => None,
+    }
+}
+
 fn decide(
     body: &Body,
     parcel: &Parcel,
@@ -223,10 +295,20 @@ fn decide(
     draft: &mut Draft<'_>,
     state: &dyn State,
 ) -> Result<(), Stop> {
-    if let Body::Cancelled { .. } = body {
+    if let Body::Cancelled { .. } | Body::Refused { code: NO_EFFECT, .. } = body {
         return Ok(());
     }
     rules.receive(&parcel.from, body, draft)?;
+    if let Some((schema, compensation, params)) = compensation(body, parcel, rules) {
+        let Some(before) = draft.after().cloned() else {
+            return refuse(Code::NotFound, format!("{} does not exist", draft.position));
+        };
+        match schema.call(compensation, params, &schema::parse(draft.position, &before)?) {
+            Verdict::Write(document) => draft.document = Some(Some(document)),
+            Verdict::Refused(why) => return refuse(Code::NotAccepted, why),
+            Verdict::Nothing | Verdict::Delete => {}
+        }
+    }
     if let Body::Put { .. } = body {
         draft.lasts = Lasts::ForEver;
     }
@@ -282,6 +364,7 @@ fn remember(
     subject: &mut Subject,
     parcel: &Parcel,
     body: Body,
+    level: u32,
     context: Context,
     state: &mut dyn State,
     delta: &mut Delta,
@@ -297,9 +380,7 @@ fn remember(
     else {
         return Ok(());
     };
-    let row = rejections_row(&parcel.to);
-    let mut rejections: Rejections = read_row(&row, state)?.unwrap_or_default();
-    rejections.0.push(Rejection {
+    let refusal = Rejection {
         by: parcel.from.clone(),
         session,
         number,
@@ -307,10 +388,8 @@ fn remember(
         code,
         reason: reason.clone(),
         wall_ms: context.wall_ms,
-    });
-    let surplus = rejections.0.len().saturating_sub(REJECTIONS_KEPT);
-    rejections.0.drain(..surplus);
-    state.put(row, Some(codec::encode(&rejections)));
+    };
+    refusals::record(&parcel.to, subject.head.version, refusal, level, state)?;
     let Some(body) = returned else { return Ok(()) };
     let parked = Parked {
         code,

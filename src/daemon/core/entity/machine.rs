@@ -21,16 +21,19 @@ pub use super::packing::{decode_current, decode_head};
 use super::past;
 use super::subject::Subject;
 use super::tentative;
+use super::{parts, settlement};
 use crate::knobs;
 use crate::limits::REQUEST_DEDUP;
 use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec;
+use isx_protocol::commit::Committed;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::legacy;
+use isx_protocol::request::Response;
 use isx_protocol::request::{Change, Condition, Entity, Write, Written};
 use isx_protocol::schema::ChangeKind;
 use isx_protocol::units::{ENTITY_TTL, instant_text};
@@ -86,6 +89,8 @@ pub(crate) fn apply_pinning(
         Change::Patch(_) => Some(ChangeKind::Patch),
         Change::Delete => Some(ChangeKind::Delete),
         Change::Send { .. } | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => None,
+        // Its parts decide.
+        Change::Commit(_) => None,
     };
     let decided = decide(write, &subject.head, rules, &mut draft, state).map(|()| draft.decided());
     let outcome = match draft::outcome(decided)? {
@@ -111,6 +116,10 @@ pub(crate) fn apply_pinning(
         shard_time_ms: context.shard_time_ms,
     };
     let position = subject.position.clone();
+    if outcome.is_ok() && exists && returns_document(write) {
+        state.put(returned_row(&position, &known), Some(subject.head.document.clone()));
+        widen(subject.head_mut(), known.shard_time_ms / BUCKET_MS);
+    }
     remember(
         subject.head_mut(),
         known,
@@ -145,6 +154,30 @@ pub fn recall(
         Some(known) => answer_again(write, &known, digest(write), context, state).map(Some),
         None => Ok(None),
     }
+}
+
+/// The response to a write, with the document that it made if it asks for that.
+pub(crate) fn respond(
+    write: &Write,
+    outcome: Result<Written, WireError>,
+    context: Context,
+    state: &dyn State,
+) -> Result<Response, StateError> {
+    let written = match outcome {
+        Ok(written) if returns_document(write) => written,
+        other => return Ok(other.map_or_else(Response::Error, Response::Written)),
+    };
+    let Subject { position, head, .. } = Subject::load(context.order.position(&write.service, &write.key), state)?;
+    let document = match remembered(&head, &position, write.id, context, state)? {
+        _ if head.version == written.version => head.exists.then_some(head.document),
+        Some(known) => state.get(&returned_row(&position, &known))?,
+        None => None,
+    };
+    Ok(Response::Committed(Box::new(Committed::new(written, document))))
+}
+
+fn returns_document(write: &Write) -> bool {
+    matches!(&write.change, Change::Commit(commit) if commit.returns())
 }
 
 /// The entity as a reader sees it.
@@ -208,22 +241,7 @@ fn decide(
     state: &dyn State,
 ) -> Result<(), Stop> {
     let name = || format!("{}/{}", write.service, write.key);
-    match write.condition {
-        Condition::IfAbsent if before.exists => {
-            let text = format!("{} exists in version {}", name(), before.version);
-            return refuse(Code::Exists, text);
-        }
-        Condition::IfVersion(wanted) if !before.exists => {
-            let text = format!("{} does not exist, version {wanted} was asked for", name());
-            return refuse(Code::VersionConflict, text);
-        }
-        Condition::IfVersion(wanted) if before.version != wanted => {
-            let found = before.version;
-            let text = format!("{} is at version {found}, not {wanted}", name());
-            return refuse(Code::VersionConflict, text);
-        }
-        _ => {}
-    }
+    check_condition(write.condition, draft)?;
     match &write.change {
         Change::Post(_) if before.exists => {
             let text = format!("{} exists in version {}", name(), before.version);
@@ -279,8 +297,38 @@ fn decide(
             draft.document = Some(Some(before.document.clone()));
             tentative::ask(wanted, draft)?;
         }
+        Change::Commit(commit) => {
+            parts::draft(commit, rules, draft)?;
+            follow(rules, draft, state)?;
+            return settlement::check_resets(commit, rules, draft);
+        }
     }
     follow(rules, draft, state)
+}
+
+pub(super) fn check_condition(condition: Condition, draft: &Draft<'_>) -> Result<(), Stop> {
+    let name = || {
+        let (service, key) = draft.position.parts();
+        format!("{service}/{}", key.unwrap_or(""))
+    };
+    let exists = draft.before.is_some();
+    match condition {
+        Condition::IfAbsent if exists => {
+            let text = format!("{} exists in version {}", name(), draft.version);
+            return refuse(Code::Exists, text);
+        }
+        Condition::IfVersion(wanted) if !exists => {
+            let text = format!("{} does not exist, version {wanted} was asked for", name());
+            return refuse(Code::VersionConflict, text);
+        }
+        Condition::IfVersion(wanted) if draft.version != wanted => {
+            let found = draft.version;
+            let text = format!("{} is at version {found}, not {wanted}", name());
+            return refuse(Code::VersionConflict, text);
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Drafts the end of an entity whose time has come.
@@ -389,6 +437,12 @@ fn remembered(
     Ok(None)
 }
 
+/// A clock of many parts may be turned back a little by a merge: buckets need not come in order.
+fn widen(head: &mut Head, bucket: u64) {
+    let (first, last) = head.overflow.unwrap_or((bucket, bucket));
+    head.overflow = Some((first.min(bucket), last.max(bucket)));
+}
+
 fn remember(
     head: &mut Head,
     known: Remembered,
@@ -399,11 +453,6 @@ fn remember(
     state: &mut dyn State,
 ) -> Result<(), StateError> {
     let now = known.shard_time_ms;
-    // A clock of many parts may be turned back a little by a merge: buckets need not come in order.
-    let widen = |head: &mut Head, bucket: u64| {
-        let (first, last) = head.overflow.unwrap_or((bucket, bucket));
-        head.overflow = Some((first.min(bucket), last.max(bucket)));
-    };
     if is_pinned {
         state.put(
             request_row(position, now / BUCKET_MS, known.id),
@@ -477,6 +526,11 @@ fn sent_row(position: &Position, known: &Remembered) -> Bytes {
     row_key(position, RowKind::Request, &rest)
 }
 
+/// The document that a remembered commit returned. It expires with its bucket.
+fn returned_row(position: &Position, known: &Remembered) -> Bytes {
+    [&sent_row(position, known)[..], b"d"].concat().into()
+}
+
 /// Checksum of everything a write asks for, without its id and key.
 fn digest(write: &Write) -> u32 {
     let (sent, wanted, put);
@@ -485,6 +539,10 @@ fn digest(write: &Write) -> u32 {
         Change::Post(document) => (2, document),
         Change::Patch(patch) => (3, patch),
         Change::Delete => (4, &[]),
+        Change::Commit(commit) => {
+            sent = codec::encode(commit);
+            (11, &sent)
+        }
         Change::Send { to, body } => {
             sent = codec::encode(&(to, body));
             (5, &sent)

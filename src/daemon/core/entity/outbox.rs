@@ -168,7 +168,7 @@ pub(super) fn send(
         let number = partner.next;
         partner.next += 1;
         tally.outstanding += 1;
-        let (action, operation) = (body.action().to_owned(), body.begins());
+        let (action, operation) = (body.action().to_owned(), body.reservation());
         let (depth, wall_ms) = (depth.saturating_add(1).min(DEPTH_WRITTEN_MAX), context.wall_ms);
         let place = shared.take(&body);
         if let Some((_, true)) = place {

@@ -124,11 +124,21 @@ impl Rules for BySchema<'_> {
             | Body::Confirm { .. }
             | Body::Cancel { .. }
             | Body::Decided { .. }
+            | Body::Settlement(_)
             | Body::Cancelled { .. } => receive_plainly(body, draft),
         }
     }
 
+    fn schema(&self) -> Option<&isx_protocol::schema::Schema> {
+        Some(&self.0.own.schema)
+    }
+
     fn parks(&self, to: &Position, body: &Body) -> bool {
+        if let Body::Call { action, .. } = body
+            && self.0.own.schema.compensation(to.parts().0, action).is_some()
+        {
+            return true;
+        }
         let asks = matches!(
             body,
             Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } | Body::Call { .. }
@@ -213,6 +223,24 @@ impl BySchema<'_> {
         if draft.before.is_none() && draft.version > 0 {
             // It came after its parent was deleted.
             draft.send(child.clone(), self.0.farewell(relation));
+        }
+        let acts = self
+            .0
+            .own
+            .schema
+            .actions
+            .iter()
+            .any(|action| action.on.contains(&ChangeKind::Attach));
+        if let Some(bytes) = draft.before.filter(|_| acts && !known.attached) {
+            let bodies = self.0.on_attach(relation, &parse(draft.position, bytes)?);
+            for body in bodies.or_else(|bytes| {
+                refuse(
+                    Code::TooLarge,
+                    format!("the actions on `attach` would send {bytes} bytes"),
+                )
+            })? {
+                draft.send(child.clone(), body);
+            }
         }
         Ok(())
     }
@@ -342,7 +370,7 @@ fn decode<T: serde::de::DeserializeOwned>(value: &[u8]) -> Result<T, Stop> {
     codec::decode(value).map_err(|error| Stop::Unreadable(StateError::Malformed(format!("a relation row: {error}"))))
 }
 
-fn parse<'d>(position: &Position, bytes: &'d Bytes) -> Result<Document<'d>, Stop> {
+pub(super) fn parse<'d>(position: &Position, bytes: &'d Bytes) -> Result<Document<'d>, Stop> {
     Document::parse(bytes).map_err(|why| Stop::Refused(WireError::new(Code::BadDocument, format!("{position}: {why}"))))
 }
 

@@ -11,8 +11,7 @@
 //!                    s resource      sums: set aside, taken
 //!                    work: Timer     when the holder may give it back alone
 //! ```
-//! Of an operation that has ended no row is left, but for its place among the requester's last ones and its amount in the sum
-//! of what was taken.
+//! When an operation ends, the holder keeps only its amount in the sums. The requester keeps its outcome: see `outcomes`.
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -22,11 +21,13 @@ use serde::{Deserialize, Serialize};
 use super::draft::{Draft, Stop, refuse};
 use super::effects::Rules;
 use super::timer;
+use super::{outcomes, settlement};
 use crate::state::StateError;
 use isx_protocol::activity::{Body, OperationState};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, message_rest};
+use isx_protocol::level;
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::number;
 use isx_protocol::tentative::*;
@@ -68,13 +69,6 @@ pub struct Requests {
     pub ended: Vec<Operation>,
 }
 
-/// What becomes of the sums when an operation ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
-    Taken,
-    GivenBack,
-}
-
 // --- the requester ---------------------------------------------------------------------------------------------
 
 /// Drafts what the requester wants.
@@ -91,7 +85,13 @@ pub(super) fn ask(wanted: &Tentative, draft: &mut Draft<'_>) -> Result<(), Stop>
     }
 }
 
-fn reserve(holder: &Position, resource: &str, amount: i64, ttl_ms: u64, draft: &mut Draft<'_>) -> Result<(), Stop> {
+pub(super) fn reserve(
+    holder: &Position,
+    resource: &str,
+    amount: i64,
+    ttl_ms: u64,
+    draft: &mut Draft<'_>,
+) -> Result<(), Stop> {
     let mut requests: Requests = read(draft, &requests_rest())?.unwrap_or_default();
     if requests.open >= OPEN_OPERATIONS_MAX {
         let text = format!("{} has {OPEN_OPERATIONS_MAX} operations open", draft.position);
@@ -122,7 +122,7 @@ fn reserve(holder: &Position, resource: &str, amount: i64, ttl_ms: u64, draft: &
 }
 
 /// Confirms or cancels. What was asked for before, or has ended like this, is no error and sends nothing.
-fn decide(holder: &Position, number: u64, wanted: Stage, draft: &mut Draft<'_>) -> Result<(), Stop> {
+pub(super) fn decide(holder: &Position, number: u64, wanted: Stage, draft: &mut Draft<'_>) -> Result<(), Stop> {
     let rest = operation_rest(number);
     let known: Option<Operation> = read(draft, &rest)?;
     let Some(mut known) = known.filter(|known| known.holder == *holder) else {
@@ -148,11 +148,9 @@ fn decide(holder: &Position, number: u64, wanted: Stage, draft: &mut Draft<'_>) 
 }
 
 fn decided_before(holder: &Position, number: u64, wanted: Stage, draft: &Draft<'_>) -> Result<(), Stop> {
-    let requests: Requests = read(draft, &requests_rest())?.unwrap_or_default();
-    let ended = requests
-        .ended
-        .iter()
-        .find(|ended| ended.operation == number && ended.holder == *holder);
+    let ended = outcomes::ended(number, draft)?
+        .map(|ended| ended.operation)
+        .filter(|ended| ended.holder == *holder);
     let Some(Operation {
         stage: Stage::Ended(state),
         ..
@@ -173,39 +171,39 @@ fn decided_before(holder: &Position, number: u64, wanted: Stage, draft: &Draft<'
     }
 }
 
-/// The requester hears what became of an operation.
-fn learn(
+/// The requester hears what became of an operation. Returns the operation if this ends it.
+pub(super) fn learn(
     holder: &Position,
     number: u64,
     state: OperationState,
     until_ms: u64,
     reason: &str,
     draft: &mut Draft<'_>,
-) -> Result<(), StateError> {
+) -> Result<Option<Operation>, StateError> {
     let rest = operation_rest(number);
     let known: Option<Operation> = read(draft, &rest)?;
     let Some(mut known) = known.filter(|known| known.holder == *holder) else {
-        return Ok(());
+        return Ok(None);
     };
     if state == OperationState::Reserved {
         if known.stage == Stage::Asked {
             known.stage = Stage::Tentative { until_ms };
             write(draft, &rest, Some(&known));
         }
-        return Ok(());
+        return Ok(None);
     }
     let mut requests: Requests = read(draft, &requests_rest())?.unwrap_or_default();
     known.stage = Stage::Ended(state);
     known.reason = reason.to_owned();
     known.wall_ms = draft.context.wall_ms;
     requests.open = requests.open.saturating_sub(1);
-    requests.ended.push(known);
+    requests.ended.push(known.clone());
     let surplus = requests.ended.len().saturating_sub(ENDED_KEPT);
     requests.ended.drain(..surplus);
     write::<Operation>(draft, &rest, None);
     write(draft, &requests_rest(), Some(&requests));
     draft.opened.push((holder.clone(), -1));
-    Ok(())
+    Ok(Some(known))
 }
 
 /// All that a requester knows of its operations: open ones first, then the last that ended.
@@ -217,7 +215,7 @@ pub fn operations(requester: &Position, state: &dyn crate::state::State) -> Resu
     Ok(all)
 }
 
-fn open_operations(draft: &Draft<'_>) -> Result<Vec<Operation>, StateError> {
+pub(super) fn open_operations(draft: &Draft<'_>) -> Result<Vec<Operation>, StateError> {
     let mut values = Vec::new();
     draft.scan(RowKind::Tentative, &[OPERATION], &mut |_, value| {
         values.push(value.clone());
@@ -242,14 +240,21 @@ pub(super) fn receive(
             amount,
             ttl_ms,
         } => set_aside(from, *operation, resource, *amount, *ttl_ms, rules, draft)?,
-        Body::Confirm { operation } => finish(from, *operation, OperationState::Confirmed, draft)?,
-        Body::Cancel { operation } => finish(from, *operation, OperationState::Cancelled, draft)?,
+        Body::Confirm { operation } => settlement::take(from, *operation, None, draft)?,
+        Body::Settlement(message) => settlement::receive(from, message, draft)?,
+        Body::Cancel { operation } => release(from, *operation, OperationState::Cancelled, draft)?,
         Body::Decided {
             operation,
             state,
             until_ms,
             reason,
-        } => learn(from, *operation, *state, *until_ms, reason, draft)?,
+        } => {
+            if let Some(ended) = learn(from, *operation, *state, *until_ms, reason, draft)?
+                && (rules.level() >= level::KEPT_OUTCOMES || outcomes::has_rows(draft)?)
+            {
+                outcomes::store(&ended.into(), draft)?;
+            }
+        }
         _ => return Ok(false),
     }
     Ok(true)
@@ -310,18 +315,14 @@ fn refusal(resource: &str, amount: i64, sums: Sums, rules: &dyn Rules, draft: &D
     (amount <= 0 || i128::from(amount) > left).then(|| format!("{left} of {total} are left"))
 }
 
-/// The requester has decided. Where nothing is set aside any more it knows already, or will before long, what became of it.
-fn finish(
+/// Ends a reservation without taking anything. If it has ended already, the requester has been told.
+fn release(
     requester: &Position,
     operation: u64,
     state: OperationState,
     draft: &mut Draft<'_>,
 ) -> Result<(), StateError> {
-    let end = match state {
-        OperationState::Confirmed => End::Taken,
-        _ => End::GivenBack,
-    };
-    if take_away(requester, operation, end, draft)? {
+    if take_away(requester, operation, 0, draft)?.is_some() {
         tell(requester, operation, state, draft);
     }
     Ok(())
@@ -329,23 +330,24 @@ fn finish(
 
 /// The holder gives back alone what was set aside: its time is over.
 pub(super) fn expire(requester: &Position, operation: u64, draft: &mut Draft<'_>) -> Result<(), StateError> {
-    if take_away(requester, operation, End::GivenBack, draft)? {
-        tell(requester, operation, OperationState::Expired, draft);
-    }
-    Ok(())
+    release(requester, operation, OperationState::Expired, draft)
 }
 
-fn take_away(requester: &Position, operation: u64, end: End, draft: &mut Draft<'_>) -> Result<bool, StateError> {
+/// Ends a reservation, and counts up to `taken` of it as confirmed.
+pub(super) fn take_away(
+    requester: &Position,
+    operation: u64,
+    taken: i64,
+    draft: &mut Draft<'_>,
+) -> Result<Option<Reservation>, StateError> {
     let rest = reservation_rest(requester, operation);
     let Some(known) = read::<Reservation>(draft, &rest)? else {
-        return Ok(false);
+        return Ok(None);
     };
     let mut sums: Sums = read(draft, &sums_rest(&known.resource))?.unwrap_or_default();
     sums.reserved -= known.amount;
     sums.open = sums.open.saturating_sub(1);
-    if end == End::Taken {
-        sums.confirmed += known.amount;
-    }
+    sums.confirmed += known.amount.min(taken);
     write(
         draft,
         &sums_rest(&known.resource),
@@ -353,10 +355,10 @@ fn take_away(requester: &Position, operation: u64, end: End, draft: &mut Draft<'
     );
     write::<Reservation>(draft, &rest, None);
     draft.set_timer(timer::of_operation(requester, operation), None);
-    Ok(true)
+    Ok(Some(known))
 }
 
-fn tell(requester: &Position, operation: u64, state: OperationState, draft: &mut Draft<'_>) {
+pub(super) fn tell(requester: &Position, operation: u64, state: OperationState, draft: &mut Draft<'_>) {
     let body = Body::Decided {
         operation,
         state,
@@ -372,6 +374,15 @@ pub(super) fn follow(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Sto
     if draft.document.is_none() || draft.after() == draft.before {
         return Ok(());
     }
+    check_pools(rules, draft)?;
+    if draft.after().is_none() && draft.before.is_some() {
+        give_all_back(draft)?;
+    }
+    Ok(())
+}
+
+/// Refuses a change that leaves a pool too small, and clears the pools of a deleted entity.
+pub(super) fn check_pools(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
     let after = draft.after().cloned();
     // Read once for all pools, and only where something is set aside.
     let mut fields = None;
@@ -389,11 +400,21 @@ pub(super) fn follow(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Sto
                 return refuse(Code::PoolInUse, text);
             }
             write::<Sums>(draft, &rest, None);
+            if rules.level() >= level::COMMITS {
+                settlement::start_period(resource, draft)?;
+            }
             continue;
         };
         let fields = fields.get_or_insert_with(|| Document::parse(document).unwrap_or_else(|_| Document::empty()));
         let total = whole_number(fields, resource);
         if i128::from(total) < i128::from(sums.reserved) + i128::from(sums.confirmed) {
+            if rules.level() >= level::COMMITS {
+                let text = format!(
+                    "`{resource}` of {} cannot be {total}: {} is reserved and {} is confirmed",
+                    draft.position, sums.reserved, sums.confirmed
+                );
+                return refuse(Code::PoolInUse, text);
+            }
             let text = format!(
                 "{} of {} reserve {} of its {resource} and have taken {}; {total} would be too little",
                 sums.open, draft.position, sums.reserved, sums.confirmed
@@ -401,9 +422,7 @@ pub(super) fn follow(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Sto
             return refuse(Code::PoolInUse, text);
         }
     }
-    if after.is_none() && draft.before.is_some() {
-        give_all_back(draft)?;
-    }
+
     Ok(())
 }
 
@@ -441,11 +460,11 @@ pub fn sums_rest(resource: &str) -> Vec<u8> {
     [&[SUMS], resource.as_bytes()].concat()
 }
 
-fn operation_rest(operation: u64) -> Vec<u8> {
+pub(super) fn operation_rest(operation: u64) -> Vec<u8> {
     [&[OPERATION][..], &operation.to_be_bytes()].concat()
 }
 
-fn requests_rest() -> [u8; 1] {
+pub(super) fn requests_rest() -> [u8; 1] {
     [REQUESTS]
 }
 
@@ -459,7 +478,7 @@ pub(super) fn whole_number(document: &Document<'_>, field: &str) -> i64 {
     document.field(field).and_then(number::integer).unwrap_or(0)
 }
 
-fn read<T: DeserializeOwned>(draft: &Draft<'_>, rest: &[u8]) -> Result<Option<T>, StateError> {
+pub(super) fn read<T: DeserializeOwned>(draft: &Draft<'_>, rest: &[u8]) -> Result<Option<T>, StateError> {
     let value = draft.row(RowKind::Tentative, rest)?;
     value.map(|value| decode(draft, &value)).transpose()
 }
@@ -468,7 +487,7 @@ fn decode<T: DeserializeOwned>(draft: &Draft<'_>, value: &Bytes) -> Result<T, St
     codec::decode(value).map_err(|error| StateError::Malformed(format!("an operation of {}: {error}", draft.position)))
 }
 
-fn write<T: Serialize>(draft: &mut Draft<'_>, rest: &[u8], value: Option<&T>) {
+pub(super) fn write<T: Serialize>(draft: &mut Draft<'_>, rest: &[u8], value: Option<&T>) {
     draft.set_row(RowKind::Tentative, rest, value.map(codec::encode));
 }
 

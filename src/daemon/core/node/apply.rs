@@ -296,7 +296,7 @@ impl Node {
         let outcome = machine::apply_pinning(write, has_chosen_id, context, &rules, &is_answered, state, &mut delta)?;
         delta.spans.end(outcome.is_ok());
         self.take_delta(replica, entry, delta, effects);
-        Ok((outcome.map_or_else(Response::Error, Response::Written), None))
+        Ok((machine::respond(write, outcome, context, state)?, None))
     }
 
     fn apply_to_directory(

@@ -2,7 +2,9 @@
 use super::Node;
 use crate::directory::DirectoryCommand;
 use crate::replica::Replica;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::id::ShardId;
 use isx_protocol::level::{self, NodeLevels};
 
 /// The registry's topic for proposals of a level.
@@ -28,6 +30,26 @@ impl Node {
     #[doc(hidden)]
     pub fn limit_level(&mut self, level: u32) {
         self.levels.supported = level.min(level::NEWEST);
+    }
+
+    /// Refuses a feature that the cluster's level lacks. Otherwise the shard has that level before its next command.
+    pub(super) fn require_level(&mut self, shard: ShardId, feature: &str, needed: u32) -> Result<(), WireError> {
+        let progress = self.levels.progress();
+        if progress.active >= needed {
+            self.shards.propose_level(shard, progress.active, self.clock.now);
+            return Ok(());
+        }
+        // During finalizing, and at the start of a new cluster, a retry will succeed.
+        let is_imminent = progress.target >= needed || self.map.services.is_empty();
+        Err(level::refusal(
+            if is_imminent {
+                Code::NotServing
+            } else {
+                Code::ProtocolVersion
+            },
+            feature,
+            needed,
+        ))
     }
 
     /// The directory has recorded this level.

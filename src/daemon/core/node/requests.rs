@@ -197,6 +197,11 @@ impl Node {
             }
             intake::note_sample(replica, &request);
         }
+        if request.is_commit()
+            && let Err(error) = self.require_level(shard, "a commit", level::COMMITS)
+        {
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
         match request {
             Request::Write(write) => self.write_here(shard, waiting, (write, None), false, state, effects),
             Request::TracedWrite(write, parent) => {

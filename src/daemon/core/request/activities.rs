@@ -86,7 +86,7 @@ impl Reader<'_> {
                     number,
                     depth: letter.depth,
                     wall_ms: letter.wall_ms,
-                    body: letter.body,
+                    body: letter.body.for_clients(),
                 });
             }
         }

@@ -5,6 +5,7 @@ use crate::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::node::NodeConfig;
 use isx_protocol::activity::{self, Body};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
+use isx_protocol::commit::ITEMS_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
@@ -90,7 +91,13 @@ impl Services<'_> {
 
 fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), WireError> {
     match request {
+        Request::Reservations { numbers, .. } if numbers.len() > ITEMS_MAX => Err(WireError::new(
+            Code::BadRequest,
+            format!("at most {ITEMS_MAX} reservations can be named"),
+        )),
         Request::Get { service, key }
+        | Request::Reservations { service, key, .. }
+        | Request::MessageOutcome { service, key, .. }
         | Request::ShowRequest { service, key, .. }
         | Request::ShowPair { service, key, .. }
         | Request::Operations { service, key }
@@ -174,6 +181,10 @@ fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireErro
             services.check(holder)
         }
         Change::Delete => Ok(()),
+        Change::Commit(commit) => {
+            commit.check()?;
+            commit.receivers().try_for_each(|to| services.check(to.parts().0))
+        }
         Change::Send { to, body } => check_send(to, body, write.change.size(), services),
         Change::Reindex { stale, .. } => check_stale(stale),
         Change::Activity { with, because, .. } => check_activity(with, because),

@@ -41,13 +41,15 @@ pub(crate) fn takes_no(
         return Some(error);
     }
     let (outstanding, kept) = messages.outstanding(shard);
-    if matches!(write.change, Change::Send { .. })
-        && (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX)
-    {
+    let sends = match &write.change {
+        Change::Commit(commit) => commit.receivers().next().is_some(),
+        other => matches!(other, Change::Send { .. }),
+    };
+    if sends && (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX) {
         let text = format!("{shard} has over {OUTBOX_SHARD_MAX} messages outstanding, or {kept} bytes of them");
         return Some(WireError::new(Code::ShardOutboxFull, text));
     }
-    (disks.has_no_room_for(replica, peers, now) && write.change != Change::Delete)
+    (disks.has_no_room_for(replica, peers, now) && (sends || !write.change.deletes()))
         .then(|| WireError::new(Code::DiskFull, "the leader's disk is nearly full"))
 }
 
@@ -72,6 +74,7 @@ pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 
         | Change::Send { .. }
         | Change::Activity { .. }
         | Change::Tentative(_)
+        | Change::Commit(_)
         | Change::Reindex { .. } => {
             let head = key::row_key(&order.position(&write.service, &write.key), RowKind::Head, &[]);
             // One that can't be read is found out when it is applied.

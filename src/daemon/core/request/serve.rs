@@ -3,6 +3,7 @@ use std::ops::ControlFlow;
 
 use crate::budget::Budgeted;
 use crate::entity::machine::{self, Context, Delta};
+use crate::entity::{outcomes, refusals};
 use crate::entity::{pair, pool, schema, tentative, traces};
 use crate::marks::{Mark, reached};
 use crate::messages::Messages;
@@ -100,6 +101,21 @@ impl Reader<'_> {
                 let rules = judge_to_read(self.replica, self.config)?;
                 Response::Ledger(Box::new(pool::page(&query, &rules, self.rows)?))
             }
+            Request::Reservations { service, key, numbers } => {
+                Response::Reservations(outcomes::list(&at(service, key), numbers, self.rows)?)
+            }
+            Request::MessageOutcome {
+                service,
+                key,
+                session,
+                number,
+                version,
+            } => Response::MessageOutcome(refusals::archived(
+                &at(service, key),
+                (*session, *number),
+                *version,
+                self.rows,
+            )?),
             Request::TryWrite(write) => self.try_write(write)?,
             _ => Response::Error(WireError::new(Code::BadRequest, "not a read")),
         })
@@ -111,7 +127,7 @@ impl Reader<'_> {
         let rules = judge_to_read(self.replica, self.config)?;
         let mut sketch = Sketch::over(self.rows);
         let outcome = machine::apply(write, context, &rules, &mut sketch, &mut Delta::default())?;
-        Ok(outcome.map_or_else(Response::Error, Response::Written))
+        machine::respond(write, outcome, context, &sketch)
     }
 
     fn get(&self, position: &Position) -> Result<Response, StateError> {
@@ -240,10 +256,7 @@ pub(crate) fn known_or(
 ) -> Result<Response, StateError> {
     let context = context_of(replica, &Position::new(&write.service, &write.key), clock);
     let known = machine::recall(write, context, state)?;
-    Ok(match known.unwrap_or(Err(refusal)) {
-        Ok(written) => Response::Written(written),
-        Err(error) => Response::Error(error),
-    })
+    machine::respond(write, known.unwrap_or(Err(refusal)), context, state)
 }
 
 /// What a look into an entity's memory of requests goes by: nothing is changed.

@@ -215,3 +215,25 @@ fn a_recount_follows_writes_on_both_sides_of_its_scan() {
     assert_eq!(cluster.totals("100"), (389, 389 * 5 + 5, false));
     assert_eq!(cluster.totals("499"), (10, 50, false));
 }
+
+#[test]
+fn commits_and_their_schemas_need_level_2() {
+    let mut cluster = Cluster::mixed();
+    let commit = write(9, "a", Change::Commit(isx_protocol::commit::Commit::new().put("{}")));
+    let requests = [
+        commit.clone().to_dry_run().unwrap(),
+        commit,
+        super::commits::set_schema(),
+    ];
+    for request in &requests {
+        assert!(refusal(cluster.ask(1, request.clone())).contains("isxctl upgrade finalize"));
+    }
+    cluster.upgrade();
+    for request in requests {
+        let response = cluster.ask(1, request);
+        assert!(
+            matches!(response, Response::Written(_) | Response::Schemas(_)),
+            "{response:?}"
+        );
+    }
+}

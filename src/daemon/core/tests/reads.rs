@@ -205,6 +205,18 @@ fn questions(name: &str) -> Vec<Request> {
             id: RequestId(1),
         }],
         "Operations" => vec![Request::Operations { service, key }],
+        "Reservations" => vec![Request::Reservations {
+            service,
+            key,
+            numbers: Vec::new(),
+        }],
+        "MessageOutcome" => vec![Request::MessageOutcome {
+            service,
+            key,
+            session: 1,
+            number: 1,
+            version: 1,
+        }],
         "Ledger" => vec![
             ledger(start.clone(), to.clone()),
             ledger(at("b-000001"), at("b-000001").successor()),

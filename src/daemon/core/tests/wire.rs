@@ -345,6 +345,12 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Written" | "Request" => WRITTEN,
         // The listing ends behind the item that fills it.
         "Listed" => LIST_BYTES_MAX + DOCUMENT_BYTES_MAX + 2 * ENTITY + FEW,
+        "Committed" => most_of("Written")? + DOCUMENT_BYTES_MAX,
+        "MessageOutcome" => REASON_BYTES_MAX + FEW,
+        "Reservations" => {
+            (OPEN_OPERATIONS_MAX as usize + isx_protocol::reservation::OUTCOMES_KEPT)
+                * (ENTITY + NAME_BYTES_MAX + REASON_BYTES_MAX + FEW)
+        }
         "Operations" => {
             (OPEN_OPERATIONS_MAX as usize + ENDED_KEPT) * (ENTITY + NAME_BYTES_MAX + REASON_BYTES_MAX + FEW)
         }

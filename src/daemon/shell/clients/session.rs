@@ -163,14 +163,20 @@ impl Session {
             codec::encode_frame(&instead, &mut answers.buffer).expect("a short error fits");
         }
         let is_large = answers.buffer.len() - before > SMALL_ANSWER_BYTES;
-        if is_large && can_be_asked_again(&frame.response) && self.account.is_over(Held::AnswerBytes) {
+        let is_committed = matches!(frame.response, Response::Committed(_));
+        if is_large && (is_committed || can_be_asked_again(&frame.response)) && self.account.is_over(Held::AnswerBytes)
+        {
             // It can be asked again, and no caller reads at the moment.
             count(&counters.answers_dropped);
             answers.buffer.truncate(before);
             self.refused.fetch_add(1, Ordering::Relaxed);
             let instead = ResponseFrame {
                 tag: frame.tag,
-                response: Response::Error(answers_unread()),
+                response: Response::Error(match is_committed {
+                    // The write is done, and a retry returns its document.
+                    true => WireError::new(Code::OutcomeUnknown, answers_unread().text),
+                    false => answers_unread(),
+                }),
                 hint: None,
             };
             codec::encode_frame(&instead, &mut answers.buffer).expect("a short error fits");
@@ -318,6 +324,7 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Changed(_)
             | Response::History(_)
             | Response::Operations(_)
+            | Response::Reservations(_)
             | Response::Ledger(_)
             | Response::Map(_)
             | Response::Status(_)

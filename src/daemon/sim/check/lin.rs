@@ -491,6 +491,7 @@ fn apply(state: &State, operation: &Operation) -> Option<State> {
         (Change::Patch(patch), Some(document)) => Some(merge_patch(document, patch).ok()?),
         (Change::Delete, Some(_)) => None,
         // No client draws these; and they change nothing that a reader sees.
+        (Change::Commit(_), _) => unreachable!("the bank's checker judges commits"),
         (Change::Activity { .. } | Change::Reindex { .. }, document) => document.clone(),
         (Change::Send { .. } | Change::Tentative(_), Some(document)) => Some(document.clone()),
         (Change::Post(_), Some(_))
@@ -545,6 +546,7 @@ impl fmt::Display for Operation {
                     Change::PutUntil { document, ends_ms } => write!(f, "put {} until {ends_ms}", text(document))?,
                     Change::Tentative(wanted) => write!(f, "{wanted:?} ({})", self.tag)?,
                     Change::Delete => write!(f, "delete ({})", self.tag)?,
+                    Change::Commit(commit) => write!(f, "{commit:?} ({})", self.tag)?,
                     Change::Reindex { field, .. } => write!(f, "reindex {field} ({})", self.tag)?,
                     Change::Send { to, body } => write!(f, "send {} to {to:?} ({})", body.action(), self.tag)?,
                     Change::Activity { with, action, .. } => write!(f, "{action:?} with {with} ({})", self.tag)?,

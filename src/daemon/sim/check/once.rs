@@ -63,6 +63,7 @@ pub(super) fn once(records: &[&Record]) -> Result<(), Violation> {
                 | Change::Send { .. }
                 | Change::Activity { .. }
                 | Change::Tentative(_)
+                | Change::Commit(_)
                 | Change::Reindex { .. } => continue,
             },
             _ => continue,
