@@ -1,13 +1,18 @@
 //! Export: all entities of a service as JSON lines, in key order. A document comes out as it was put.
+use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use crate::command::activity::ledger::pages;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::screen::Lines;
+use isx_client::Client;
 use isx_client::ListQuery;
 use isx_protocol::export::export_line;
+use isx_protocol::key::Position;
+use isx_protocol::request::ListItem;
 use isx_security::files::Draft;
 
 /// Where the lines go.
@@ -33,6 +38,46 @@ impl Sink {
     }
 }
 
+/// The names of a service's pools.
+pub(super) fn declared_pools(client: &Client, service: &str) -> Vec<String> {
+    let text = client
+        .cached_map()
+        .schemas
+        .into_iter()
+        .find(|text| text.service == service);
+    let schema = text.and_then(|text| text.parse().ok());
+    schema
+        .into_iter()
+        .flat_map(|schema| schema.pools)
+        .map(|pool| pool.field)
+        .collect()
+}
+
+/// What was taken from the pools of each entity. Without it, an import would grant a spent budget again.
+async fn confirmed_sums(
+    client: &Client,
+    service: &str,
+    items: &[ListItem],
+) -> Result<Vec<BTreeMap<String, i64>>, CtlError> {
+    let mut all = Vec::new();
+    for chunk in items.chunks(64) {
+        let read = |item: &ListItem| {
+            let (client, holder) = (client.clone(), Position::new(service, &item.key));
+            tokio::spawn(async move { pages(&client, holder.clone(), holder.successor()).await })
+        };
+        for task in chunk.iter().map(read).collect::<Vec<_>>() {
+            let pools = task.await.expect("reading does not panic")?.pools.into_iter();
+            all.push(
+                pools
+                    .filter(|pool| pool.confirmed > 0)
+                    .map(|pool| (pool.resource, pool.confirmed))
+                    .collect(),
+            );
+        }
+    }
+    Ok(all)
+}
+
 pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out: Option<&Path>) -> Ended {
     let failed = |error: io::Error| {
         let name = out.map_or("standard output".to_owned(), |path| format!("`{}`", path.display()));
@@ -51,10 +96,20 @@ pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out
         ..ListQuery::default()
     };
     let mut count = 0;
+    let has_pools = !declared_pools(&client, service).is_empty();
     loop {
         let page = client.list(&query).await?;
-        for item in &page.items {
-            match sink.write(&export_line(&item.key, item.expires_ms, &item.document)) {
+        let pools = match has_pools {
+            true => confirmed_sums(&client, service, &page.items).await?,
+            false => Vec::new(),
+        };
+        for (at, item) in page.items.iter().enumerate() {
+            let mut line = export_line(&item.key, item.expires_ms, &item.document);
+            if let Some(pools) = pools.get(at).filter(|pools| !pools.is_empty()) {
+                line.truncate(line.len() - b"}\n".len());
+                line.extend(format!(",\"confirmed\":{}}}\n", serde_json::json!(pools)).bytes());
+            }
+            match sink.write(&line) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(exit::OK),
                 other => other.map_err(failed)?,
             }

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinSet;
@@ -27,6 +26,7 @@ use crate::screen::Progress;
 use crate::{exit, journal};
 use ending::Tally;
 use isx_client::{Client, ClientError};
+use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Change, Condition, Write, Written};
@@ -173,6 +173,7 @@ struct Flow<'a> {
     client: &'a Client,
     plan: &'a Plan,
     bar: Progress,
+    pools: Vec<String>,
     rejects: Rejects,
     tally: Tally,
     under_way: JoinSet<Sent>,
@@ -197,6 +198,7 @@ impl<'a> Flow<'a> {
         Self {
             client,
             plan,
+            pools: super::export::declared_pools(client, &plan.service),
             bar,
             rejects,
             tally: Tally::default(),
@@ -363,8 +365,8 @@ impl<'a> Flow<'a> {
             Ok(Some(record)) => {
                 self.open.insert(number, start.clone());
                 self.waiting = Some(Ready {
+                    change: change(&record, &self.pools),
                     key: record.key,
-                    change: change(record.document, record.expires_ms),
                     line: Source {
                         number,
                         start,
@@ -458,10 +460,18 @@ impl<'a> Flow<'a> {
     }
 }
 
-fn change(document: Bytes, expires_ms: Option<u64>) -> Change {
-    match expires_ms {
-        Some(ends_ms) => Change::PutUntil { document, ends_ms },
-        None => Change::Put(document),
+/// Sums of pools that the service does not declare have no meaning there, and are left out.
+fn change(record: &record::Record, pools: &[String]) -> Change {
+    let document = record.document.clone();
+    let sums = record.confirmed.iter().filter(|(pool, _)| pools.contains(pool));
+    let commit = sums.fold(Commit::new(), |commit, (pool, &confirmed)| {
+        commit.reset(pool, confirmed)
+    });
+    match (commit.parts().is_empty(), record.expires_ms) {
+        (true, Some(ends_ms)) => Change::PutUntil { document, ends_ms },
+        (true, None) => Change::Put(document),
+        (false, Some(ends_ms)) => Change::Commit(commit.put(document).expire_at_ms(ends_ms)),
+        (false, None) => Change::Commit(commit.put(document)),
     }
 }
 

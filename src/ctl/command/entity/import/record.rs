@@ -12,6 +12,8 @@ pub(super) struct Record {
     pub(super) document: Bytes,
     /// Unit: ms since 1970.
     pub(super) expires_ms: Option<u64>,
+    /// What was taken from each pool.
+    pub(super) confirmed: std::collections::BTreeMap<String, i64>,
 }
 
 /// What a file is whose first line is no record, and the command that makes lines of it.
@@ -58,7 +60,7 @@ fn columns(line: &str, at: usize) -> Shape {
 }
 
 /// What a line may say of an entity.
-const MEMBERS: [&str; 3] = ["key", "document", "expires"];
+const MEMBERS: [&str; 4] = ["key", "document", "expires", "confirmed"];
 
 /// Reads a line; `None` for an empty one. With `key_field`, the whole line is the document.
 pub(super) fn parse(line: &str, key_field: Option<&str>) -> Result<Option<Record>, String> {
@@ -81,6 +83,7 @@ pub(super) fn parse(line: &str, key_field: Option<&str>) -> Result<Option<Record
             key: text(field)?.into_owned(),
             document: Bytes::copy_from_slice(line.as_bytes()),
             expires_ms: None,
+            confirmed: Default::default(),
         }));
     }
     let mut known = MEMBERS.to_vec();
@@ -90,7 +93,7 @@ pub(super) fn parse(line: &str, key_field: Option<&str>) -> Result<Option<Record
             None if MEMBERS.contains(&name) => return Err(no_object(format!("field `{name}` occurs twice"))),
             None => {
                 return Err(format!(
-                    "unknown member `{name}`; an import takes `key`, `document` and `expires`"
+                    "unknown member `{name}`; an import takes `key`, `document`, `expires` and `confirmed`"
                 ));
             }
         };
@@ -102,6 +105,7 @@ pub(super) fn parse(line: &str, key_field: Option<&str>) -> Result<Option<Record
             Some(parse_instant(&expires).map_err(|why| format!("`expires` is `{expires}`: {why}"))?)
         }
     };
+    let confirmed = serde_json::from_str(fields.field("confirmed").unwrap_or("{}"));
     let document = fields.field("document").ok_or("no field `document`")?;
     // The bounds of a document are those of this value alone: what is around it in the line does not count.
     json::check_document(document.as_bytes()).map_err(|why| format!("`document` is refused: {why} of it"))?;
@@ -109,6 +113,7 @@ pub(super) fn parse(line: &str, key_field: Option<&str>) -> Result<Option<Record
         key: text("key")?.into_owned(),
         document: Bytes::copy_from_slice(document.as_bytes()),
         expires_ms,
+        confirmed: confirmed.map_err(|_| "`confirmed` must map the names of pools to integers")?,
     }))
 }
 
