@@ -86,6 +86,8 @@ kinds! {
     SlowDisks: 3, 45;
     /// One or two disks are nearly full, and later have free space again.
     FullDisks: 4, 30;
+    /// Commits transfer money between accounts, and confirm and refund parts of a budget.
+    Bank: 10, 20;
 }
 
 impl Kind {
@@ -179,6 +181,12 @@ impl Kind {
                 ..usual
             },
             Kind::Faults => usual,
+            Kind::Bank => Options {
+                bank: true,
+                hurries: seed % 2 == 1,
+                hashed: seed.is_multiple_of(5),
+                ..usual
+            },
             Kind::Upgrade => upgrading(usual),
             Kind::Hashed => Options {
                 hashed: true,

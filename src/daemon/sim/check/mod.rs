@@ -6,7 +6,7 @@
 //! | S1 LIN | `lin.rs`, `hedged.rs` |
 //! | S2 NOFAIL | `no_fail.rs`, `hedged.rs` |
 //! | S3 ONCE | `once.rs` (requests), `mail.rs` (messages) |
-//! | S3 LEDGER | `ledger.rs` |
+//! | S3 LEDGER | `ledger.rs`, `bank.rs` |
 //! | S4 WHOLE | `mail.rs`, `parking.rs`, `family.rs`, `indexes.rs` |
 //! | S5 COVER | `cover.rs` |
 //! | S6 LEAD | `lead.rs` |
@@ -38,6 +38,7 @@ use isx_core::node::Node;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::shard_map::ShardDescriptor;
 
+mod bank;
 mod commands;
 mod cover;
 mod done;
@@ -71,6 +72,7 @@ mod voters;
 mod watch;
 mod why;
 
+pub(crate) use bank::judge_bank;
 pub use commands::Commands;
 pub use cover::Cover;
 pub(crate) use done::{half_done, laggard};

@@ -7,6 +7,7 @@
 //! | `entities.rs` | read, write and list entities |
 //! | `messages.rs` | send messages between entities |
 //! | `budget.rs` | reserve, confirm and cancel, and put entities for a time |
+//! | `bank.rs` | transfer money with commits; confirm in part and refund |
 //! | `family.rs` | put combined objects, and change parents and children |
 //! | `visits.rs` | use a service that is created and dropped over and over |
 //! | `hedge.rs` | send one write several times |
@@ -33,6 +34,7 @@ use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardMap;
 
+pub mod bank;
 mod budget;
 mod entities;
 mod family;
@@ -62,6 +64,8 @@ pub struct Stage {
     pub schemas: Vec<(String, String)>,
     /// Every shard judges by them.
     pub is_in_effect: bool,
+    /// The schema is the bank's, not that of families.
+    pub is_bank: bool,
     /// Schemas have messages parked that are refused.
     pub parks: bool,
     /// Rows go bad: what has one copy only would be lost, and rightly called so.
@@ -116,6 +120,8 @@ pub enum Mode {
     Messages,
     /// Draws tentative operations, and entities that end by themselves.
     Budget,
+    /// Draws transfers between accounts.
+    Bank,
     /// Draws combined objects, and changes of parents and children.
     Family,
     /// Puts into a service that comes and goes, reads, and deletes what it has put.
@@ -481,6 +487,7 @@ impl Client {
             },
             (Kind::Map | Kind::Watch, response) => Err(unexpected(request, &response)),
             (Kind::Order, _) => Ok(()),
+            (Kind::Bank, response) => self.take_bank(request, response),
             (Kind::Mail, response) => self.take_mail(request, response),
             (Kind::Budget(kind), response) => self.take_budget(kind, request, response, turn.now),
             (&Kind::Visit(kind), response) => self.take_visit(kind, request, response, turn.now),
@@ -535,6 +542,7 @@ impl Client {
             Mode::Messages => self.start_messages(turn),
             Mode::Budget => self.start_budget(turn),
             Mode::Family => self.start_family(turn),
+            Mode::Bank => self.start_bank(turn),
             Mode::Hedges => self.start_hedge(turn),
             Mode::Visits | Mode::VisitOut => self.start_visit(turn),
             Mode::Drops | Mode::DropOut | Mode::ComeAgain => self.start_drop(turn),

@@ -57,6 +57,7 @@ pub(super) enum Kind {
     /// A write of an entity that has messages.
     Mail,
     Budget(BudgetKind),
+    Bank,
     Family(FamilyKind),
     Visit(VisitKind),
     List {

@@ -109,12 +109,15 @@ impl World {
 
     /// S3 LEDGER, when all is over.
     pub(super) fn check_ledger(&self) -> Result<(), Violation> {
+        if self.stage.is_bank {
+            return crate::check::judge_bank(|entity| self.place_of(entity));
+        }
         self.judges.ledger.check_ended(|entity| self.place_of(entity))
     }
 
     /// S4 WHOLE of combined objects, when all is over.
     pub(super) fn check_families(&self) -> Result<(), Violation> {
-        if self.stage.schemas.is_empty() {
+        if self.stage.schemas.is_empty() || self.stage.is_bank {
             return Ok(());
         }
         let wanted = self.clients.iter().flat_map(|client| &client.combined);

@@ -272,11 +272,13 @@ impl World {
                         self.judge_damage(id, &event)?;
                     }
                     self.judges.mail.see(&event)?;
-                    if !self.stage.schemas.is_empty() {
+                    if !self.stage.schemas.is_empty() && !self.stage.is_bank {
                         self.judges.family.see(&event)?;
                         self.judges.parking.see(&event)?;
                     }
-                    if let Some(holder) = self.judges.ledger.see(&event, self.schedule.now())? {
+                    if !self.stage.is_bank
+                        && let Some(holder) = self.judges.ledger.see(&event, self.schedule.now())?
+                    {
                         self.to_audit.insert((machine, holder));
                     }
                     self.count(&event);

@@ -96,6 +96,8 @@ impl World {
                 Mode::Operator
             } else if number >= usual_clients {
                 Mode::Orders
+            } else if options.bank {
+                Mode::Bank
             } else if options.families {
                 Mode::Family
             } else if number < operators + senders {
@@ -185,9 +187,11 @@ impl World {
                 keys,
                 schemas: match options.families {
                     true => schemas::drawn(options.seed, options.indexes, options.parks),
+                    false if options.bank => vec![("campaign".to_owned(), crate::client::bank::SCHEMA.to_owned())],
                     false => Vec::new(),
                 },
                 is_in_effect: false,
+                is_bank: options.bank,
                 parks: options.parks,
                 rots: plan.kinds.contains(&Fault::Rot),
             },

@@ -37,6 +37,8 @@ pub struct Options {
     pub parks: bool,
     /// Some of their fields have indexes.
     pub indexes: bool,
+    /// Clients transfer money between accounts.
+    pub bank: bool,
     /// A service comes and goes.
     pub visits: bool,
     /// Some clients send each write several times, through any nodes, and lose answers; nodes take few requests at a time, and
@@ -70,6 +72,7 @@ impl Options {
             families: false,
             parks: false,
             indexes: false,
+            bank: false,
             visits: false,
             hedges: false,
             orders: false,

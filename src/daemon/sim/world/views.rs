@@ -71,7 +71,7 @@ impl World {
         self.judge_requests()?;
         self.judge_ledgers()?;
         self.judge_activities()?;
-        if !self.stage.schemas.is_empty() {
+        if !self.stage.schemas.is_empty() && !self.stage.is_bank {
             self.judge_children(&listings["profile"])?;
         }
         Ok(listings)
