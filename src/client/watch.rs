@@ -221,6 +221,7 @@ impl Watch {
                 return Ok(Some(WatchEvent::Trouble(format!("{asked}: {error}"))));
             }
         };
+        self.cursor.check_generation(&answer).map_err(ClientError::Refused)?;
         self.learn(&answer.shard);
         self.cursor.filter(&mut answer);
         let items = VecDeque::from(std::mem::take(&mut answer.items));

@@ -104,7 +104,8 @@ pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &s
         other => return Err(unexpected(&other).may_be_done()),
     };
     // A later first version, behind a delete, can't be told from an overwrite.
-    let is_new = is_post || is_put && (condition == Condition::IfAbsent || written.version == 1);
+    let is_new = is_post
+        || is_put && (condition == Condition::IfAbsent || isx_protocol::generation::is_first_version(written.version));
     let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
     let mut body = told(service, &written);
     if let Some(number) = written

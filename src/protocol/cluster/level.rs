@@ -23,6 +23,8 @@ pub const BASE: u32 = 1;
 /// The highest level that this build supports.
 pub const NEWEST: u32 = 2;
 
+/// A drop starts a new [generation](crate::generation) of the service's name.
+pub const GENERATIONS: u32 = 2;
 /// A write can declare that its caller chose its id.
 pub const CHOSEN_IDS: u32 = 2;
 /// Replicas recount their entities and bytes after a split.

@@ -9,6 +9,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::error::WireError;
+use crate::generation;
 use crate::id::{ClusterId, RequestId, base32};
 use crate::key::{KeyOrder, KeyRange, Position};
 
@@ -321,6 +323,13 @@ impl Cursor {
     /// Whether some part has not begun to be read.
     pub fn has_unread(&self) -> bool {
         self.pieces.iter().any(|(_, after)| after.is_none())
+    }
+
+    /// Checks all ranges against the answer for one, so that a reader of a dropped service gets no change of its successor.
+    pub fn check_generation(&self, answer: &Changed) -> Result<(), WireError> {
+        let mut places = self.pieces.iter().filter_map(|(_, place)| *place);
+        let service = self.scope.service();
+        places.try_for_each(|place| generation::check_place(service, place, answer.at))
     }
 
     /// What to ask for to read on within `range`.

@@ -3,6 +3,7 @@ pub mod activity;
 pub mod change;
 pub mod commit;
 pub mod export;
+pub mod generation;
 pub mod json;
 pub mod key;
 pub mod listing;

@@ -11,6 +11,7 @@ use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::{named, size, timestamp};
 use isx_protocol::change::{History, How, Trace, TraceState};
+use isx_protocol::generation;
 
 pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: Option<Duration>) -> Ended {
     let client = env.connect().await?;
@@ -25,9 +26,10 @@ pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: 
         let error = CtlError::new(exit::NOT_FOUND, format!("there never was a {service}/{key}"));
         return Err(error.next(command!("isxctl entity {} list", service)));
     };
-    if oldest.version > 1 {
+    let first = generation::first_version(oldest.version);
+    if oldest.version > first {
         env.say(&format!(
-            "{service}/{key}: {} versions are remembered, v1 to v{} are not",
+            "{service}/{key}: {} versions are remembered, v{first} to v{} are not",
             versions.len(),
             oldest.version - 1
         ));

@@ -12,9 +12,11 @@ use crate::budget::Budgeted;
 use crate::effect::Answer;
 use crate::entity::{machine, past};
 use crate::replica::{self, Replica};
+use crate::shards::seal;
 use crate::state::{State, StateError};
 use isx_protocol::change::{CHANGE_RANGES_MAX, CHANGES_BYTES_MAX, Change, Changed, Since};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::generation;
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
@@ -49,6 +51,15 @@ pub(super) fn news(
         let error = WireError::new(Code::StaleRoute, text);
         return Ok(Some((Response::Error(error), RouteHint::find(map, &first))));
     }
+    for after in ranges.iter().filter_map(|since| since.after) {
+        if let Err(error) = generation::check_place(shard.service(), after, replica.history) {
+            return Ok(Some((Response::Error(error), None)));
+        }
+        if replica.shard.sealed.is_some() && generation::origin(after) > replica.history {
+            // The reader follows a newer service, and the news of the drop has not reached this node.
+            return Ok(Some((Response::Error(seal::refusal(&replica.shard)), None)));
+        }
+    }
     let mut bounds = ranges.iter().flat_map(|since| [&since.range.start, &since.range.end]);
     if let Err(error) = bounds.try_for_each(|bound| shard.check_bound(bound)) {
         return Ok(Some((Response::Error(error), None)));
@@ -58,6 +69,7 @@ pub(super) fn news(
     let range = covered(ranges, shard);
     let mut wanted: Vec<Since> = ranges.to_vec();
     wanted.retain_mut(|since| {
+        since.after = since.after.map(|after| after.max(generation::origin(replica.history)));
         let end = since.range.end.clone();
         since.range.end = end.min(range.end.clone());
         since.range.start < since.range.end

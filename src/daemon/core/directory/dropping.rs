@@ -17,6 +17,7 @@ use super::ledger::LedgerCommand;
 use super::rows::{put, remove};
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::generation;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, OpId};
 use isx_protocol::key::Position;
 use isx_protocol::op::OpState;
@@ -120,8 +121,12 @@ impl Directory {
         }
         // One later than all schemas: what was judged while this service was there is judged anew.
         let latest = shards.iter().map(|shard| shard.epoch.0).max().unwrap_or(0);
+        let mut epoch = Epoch(latest + EPOCHS_UNHEARD_OF);
+        if self.level() >= isx_protocol::level::GENERATIONS {
+            epoch = generation::next_epoch(epoch);
+        }
         let dropped = Dropped {
-            epoch: Epoch(latest + EPOCHS_UNHEARD_OF),
+            epoch,
             below: self.next_id,
             revision: self.catalog.revision() + 1,
         };

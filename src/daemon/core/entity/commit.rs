@@ -11,6 +11,7 @@ use crate::changes::Noted;
 use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
+use isx_protocol::generation;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 
@@ -70,7 +71,7 @@ impl Subject {
             if head.version > 0 {
                 past::keep_current(head);
             }
-            head.version += 1;
+            head.version = generation::next_version(head.version, context.change_at);
             head.updated_ms = context.wall_ms;
             head.changed_at = context.change_at;
             head.exists = document.is_some();

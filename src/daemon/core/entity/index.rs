@@ -10,6 +10,7 @@ use super::draft::{Draft, Stop, refuse};
 use super::effects::Rules;
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
+use isx_protocol::generation;
 use isx_protocol::key::Position;
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::{Schema, index};
@@ -36,7 +37,8 @@ pub(super) fn follow(
         if let Some(new) = &new
             && (old.as_ref() != Some(new) || !is_known)
         {
-            send_entry(&service, new, draft.version + 1, draft);
+            let version = generation::next_version(draft.version, draft.context.change_at);
+            send_entry(&service, new, version, draft);
         }
     }
 }

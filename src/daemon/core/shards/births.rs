@@ -9,6 +9,7 @@ use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
 use crate::state::{Install, ReplicaMeta};
 use crate::turn::Turn;
+use isx_protocol::generation;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::message::Message;
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
@@ -64,6 +65,7 @@ impl Shards {
             }
             let mut meta = replica::first_meta(shard, Default::default());
             meta.replica = id;
+            meta.history = generation::first_place(meta.shard.epoch);
             // Before a restart a leader's message may have made this replica, and it may have voted. The meta takes the place of that log.
             if let Some(promised) = self
                 .orphans

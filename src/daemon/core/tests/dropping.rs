@@ -194,7 +194,7 @@ fn an_empty_service_goes_for_good_and_its_name_may_be_used_again() {
         "{again:?}"
     );
     match cluster.change(2, "a", put()) {
-        Response::Written(written) => assert_eq!((written.version, written.repeated), (1, false)),
+        Response::Written(written) => assert_eq!((written.version, written.repeated), (10_000_000_001, false)),
         other => panic!("{other:?}"),
     }
     assert_eq!(
@@ -407,7 +407,7 @@ fn a_node_that_was_away_lets_go_of_its_copies_before_it_begins_with_new_ones() {
     assert!(!cluster.map_at(1).services.contains_key("click"));
     cluster.create(4, &[]);
     match cluster.change(2, "a", put()) {
-        Response::Written(written) => assert_eq!((written.version, written.repeated), (1, false)),
+        Response::Written(written) => assert_eq!((written.version, written.repeated), (10_000_000_001, false)),
         other => panic!("{other:?}"),
     }
     cluster.nodes.insert(NodeId(3), away);

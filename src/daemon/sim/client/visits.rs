@@ -11,6 +11,7 @@ use crate::check::{Property, Violation};
 use isx_core::time::{Span, Time};
 use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
+use isx_protocol::generation;
 use isx_protocol::key::Position;
 use isx_protocol::message::Role;
 use isx_protocol::operator::Order;
@@ -204,7 +205,7 @@ impl Client {
     ) -> Result<(), Violation> {
         match (kind, response, request) {
             (VisitKind::Put, Response::Written(written), _) => {
-                if written.version != 1 {
+                if !generation::is_first_version(written.version) {
                     let text = format!(
                         "the first put of {VISITED}/{} made version {}",
                         written.key, written.version

@@ -1,0 +1,78 @@
+//! Generations keep a service apart from dropped services of the same name.
+//!
+//! Each generation owns a block of epochs, a block of places in the change history, and a block of versions. A drop moves the name's
+//! first epoch to the next block. A new shard derives its first place from that epoch, and a new entity its first version from its
+//! place. No row or message needs a field for the generation, so released clients are protected too.
+use crate::error::{Code, WireError};
+use crate::id::Epoch;
+
+const EPOCHS: u64 = 1_000_000_000;
+const PLACES: u64 = 1 << 46;
+const VERSIONS: u64 = 10_000_000_000;
+/// Later services of the name share this generation.
+const LAST: u64 = 250_000;
+// Higher epochs identify drops, and JavaScript rounds higher versions.
+const _: () = assert!((LAST + 1) * EPOCHS < 1 << 48 && (LAST + 1) * VERSIONS < 1 << 53 && LAST < u64::MAX / PLACES);
+
+/// The first epoch of the generation that follows this epoch's.
+pub fn next_epoch(epoch: Epoch) -> Epoch {
+    epoch.max(Epoch((epoch.0 / EPOCHS + 1).min(LAST) * EPOCHS))
+}
+
+/// The place at which the history of a new service's shard starts.
+pub fn first_place(epoch: Epoch) -> u64 {
+    (epoch.0 / EPOCHS).min(LAST) * PLACES
+}
+
+/// The first place of this place's generation.
+pub fn origin(place: u64) -> u64 {
+    place - place % PLACES
+}
+
+/// The version that a change at `place` makes. `current` is 0 for a key that was never written.
+pub fn next_version(current: u64, place: u64) -> u64 {
+    current.max(place / PLACES * VERSIONS) + 1
+}
+
+/// The first version of this version's generation.
+pub fn first_version(version: u64) -> u64 {
+    version.saturating_sub(1) / VERSIONS * VERSIONS + 1
+}
+
+/// Whether the first write of a key makes this version.
+pub fn is_first_version(version: u64) -> bool {
+    version == first_version(version)
+}
+
+/// Checks a reader's place against a shard's `current` place. Place 0 precedes every generation.
+///
+/// # Errors
+/// [`Code::NoService`] if the reader has followed a dropped service.
+pub fn check_place(service: &str, place: u64, current: u64) -> Result<(), WireError> {
+    if place == 0 || place >= origin(current) {
+        return Ok(());
+    }
+    let text =
+        format!("the watched service `{service}` was dropped and created again: watch the new one from its start");
+    Err(WireError::new(Code::NoService, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_generation_starts_above_the_previous_one() {
+        let (mut epoch, mut place, mut version) = (Epoch(1), 1, 1);
+        assert_eq!(next_version(0, first_place(epoch) + 1), version);
+        for _ in 0..LAST {
+            epoch = next_epoch(Epoch(epoch.0 + 10_000));
+            assert!(check_place("a", place, first_place(epoch)).is_err());
+            place = first_place(epoch) + 1;
+            version += VERSIONS;
+            assert_eq!(next_version(0, place), version);
+            assert!(is_first_version(version) && !is_first_version(next_version(version, place)));
+        }
+        assert_eq!(next_epoch(Epoch(epoch.0 + 7)), Epoch(epoch.0 + 7));
+    }
+}
