@@ -10,6 +10,8 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
 use isx_protocol::operator::RouterSettings;
+use isx_protocol::request::Request;
+use isx_protocol::waits::WaitCode;
 
 /// A request that was handed to another node.
 #[derive(Debug, Clone)]
@@ -18,6 +20,8 @@ pub(crate) struct Forwarded {
     pub(crate) to: NodeId,
     /// It may have happened although no answer came.
     pub(crate) may_change: bool,
+    /// Watches and verifications have reasons of their own, because they are never overdue.
+    reason: WaitCode,
 }
 
 /// Requests handed on, in both directions.
@@ -40,10 +44,13 @@ impl Forwards {
     }
 
     /// The requests without an answer, oldest first.
-    pub(super) fn by_node(&self) -> BTreeMap<NodeId, Vec<&Waiting>> {
-        let mut by_node: BTreeMap<NodeId, Vec<&Waiting>> = BTreeMap::new();
+    pub(super) fn by_node(&self) -> BTreeMap<(WaitCode, NodeId), Vec<&Waiting>> {
+        let mut by_node: BTreeMap<(WaitCode, NodeId), Vec<&Waiting>> = BTreeMap::new();
         for forwarded in self.open.values() {
-            by_node.entry(forwarded.to).or_default().push(&forwarded.waiting);
+            by_node
+                .entry((forwarded.reason, forwarded.to))
+                .or_default()
+                .push(&forwarded.waiting);
         }
         by_node
     }
@@ -85,6 +92,11 @@ impl Requests {
             waiting: asked.waiting,
             to,
             may_change: asked.request.may_change(),
+            reason: match asked.request {
+                Request::Changes { .. } => WaitCode::Watch,
+                Request::VerifyShard { .. } => WaitCode::Verify,
+                _ => WaitCode::Forward,
+            },
         };
         let other = self.forwards.open.insert(id, forwarded);
         // The answer to one request would be given to the caller of another.

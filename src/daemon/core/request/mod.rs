@@ -187,13 +187,9 @@ impl Requests {
 
     /// Lists the requests that wait here, and not at a replica.
     pub(crate) fn list_waits(&self, router: &route::Router<'_>, reasons: &mut Reasons) {
-        for (to, held) in self.forwards.by_node() {
+        for ((code, to), held) in self.forwards.by_node() {
             let oldest = held.first().map_or(0, |waiting| waiting.deadline.0);
-            reasons
-                .add_own(WaitCode::Forward)
-                .on_nodes([to])
-                .progress(oldest)
-                .holding(held);
+            reasons.add_own(code).on_nodes([to]).progress(oldest).holding(held);
         }
         let mut postponed: BTreeMap<ShardId, Vec<&Waiting>> = BTreeMap::new();
         for asked in self.waits.asked() {
