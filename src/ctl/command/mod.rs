@@ -36,6 +36,7 @@ mod router;
 mod rule;
 mod schema;
 mod service;
+mod service_hint;
 mod settings;
 mod shard;
 mod simulate;
@@ -149,6 +150,7 @@ fn with_layout(error: clap::Error, arguments: &[std::ffi::OsString]) -> clap::Er
             let tree = help::laid_out(Cli::command());
             tree.try_get_matches_from(arguments).err().unwrap_or(error)
         }
+        ErrorKind::InvalidSubcommand => service_hint::add(error, arguments),
         _ => error,
     }
 }
