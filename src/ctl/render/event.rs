@@ -3,7 +3,7 @@ use isx_protocol::error::Code;
 use isx_protocol::events::{ClusterEvent, EventKind};
 
 /// Names of requests and orders, with the command that sends each.
-const COMMANDS: [(&str, &str); 21] = [
+const COMMANDS: [(&str, &str); 22] = [
     // Both commands send this request, and the trail does not record which.
     ("HoldShard", "shard freeze/thaw"),
     ("TransferLeader", "shard lead"),
@@ -23,6 +23,7 @@ const COMMANDS: [(&str, &str); 21] = [
     ("RemoveUser", "user remove"),
     ("CreateToken", "token create"),
     ("CreateHttpToken", "token create --http"),
+    ("CreateUserToken", "token create --http"),
     ("RevokeToken", "token revoke"),
     ("Mute", "health --mute"),
     ("IndexBuilt", "index rebuild"),

@@ -96,6 +96,15 @@ fn order_text(order: &Order) -> String {
             hash.id(),
             format!("{role:?}").to_lowercase()
         ),
+        Order::CreateUserToken {
+            hash,
+            user,
+            role,
+            ttl_s,
+        } => {
+            let role = role.map_or_else(String::new, |role| format!(" as {role:?}").to_lowercase());
+            format!("CreateUserToken {}: user {user}{role}, {ttl_s} s", hash.id())
+        }
         Order::Finalize { level } => format!("Finalize feature level {level}"),
         Order::Mute { code, for_ms } => format!("Mute {code} for {}", crate::units::span_text(*for_ms)),
         Order::RevokeToken(token) => format!("RevokeToken {token}"),
@@ -150,6 +159,7 @@ mod tests {
                         vec![hash.id().to_string(), format!("{role:?}").to_lowercase()]
                     }
                     Order::Mute { code, .. } => vec![code.clone()],
+                    Order::CreateUserToken { hash, user, .. } => vec![hash.id().to_string(), user.clone()],
                     Order::Finalize { level } => vec![level.to_string()],
                     Order::RevokeToken(token) => vec![token.to_string()],
                     Order::IndexBuilt { index } => vec![index.clone()],

@@ -113,12 +113,27 @@ impl NewToken {
 pub struct HttpToken {
     /// Viewer, writer or admin.
     pub role: Role,
-    /// Who made it: the name in a certificate.
+    /// Who made it, and for which [user](HttpToken::user).
     pub by: String,
     /// When, by the clock of the directory's leader. Unit: ms since 1970.
     pub made_ms: u64,
     /// When it ends. Unit: ms since 1970.
     pub ends_ms: u64,
+}
+
+/// Separates creator and user in [`HttpToken::by`]. No name has a space, and released clients could not decode another field.
+const FOR_USER: &str = " for ";
+
+impl HttpToken {
+    /// The value of `by` for a token that acts as a user.
+    pub fn attribution(creator: &str, user: &str) -> String {
+        format!("{creator}{FOR_USER}{user}")
+    }
+
+    /// The user that it acts as. Without one, the token is a principal of its own.
+    pub fn user(&self) -> Option<&str> {
+        self.by.split_once(FOR_USER).map(|(_, user)| user)
+    }
 }
 
 /// A token as the directory keeps it, and as operators see it: without its hash.

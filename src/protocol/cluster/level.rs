@@ -25,6 +25,8 @@ pub const NEWEST: u32 = 2;
 
 /// A drop starts a new [generation](crate::generation) of the service's name.
 pub const GENERATIONS: u32 = 2;
+/// A bearer token can act as a user.
+pub const USER_TOKENS: u32 = 2;
 /// A write can declare that its caller chose its id.
 pub const CHOSEN_IDS: u32 = 2;
 /// Replicas recount their entities and bytes after a split.
@@ -77,6 +79,11 @@ impl Request {
                 ..
             }
             | Request::TryChange(Trial::Order(Order::Finalize { .. })) => BASE + 1,
+            Request::Order {
+                order: Order::CreateUserToken { .. },
+                ..
+            }
+            | Request::TryChange(Trial::Order(Order::CreateUserToken { .. })) => USER_TOKENS,
             _ => BASE,
         }
     }

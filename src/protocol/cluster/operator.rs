@@ -135,6 +135,17 @@ pub enum Order {
         /// The new level.
         level: u32,
     },
+    /// A bearer token that acts as a user; answered with [`Told::HttpTokens`].
+    CreateUserToken {
+        /// The hash of the secret.
+        hash: TokenHash,
+        /// The user's name.
+        user: String,
+        /// At most the user's role, which is the default.
+        role: Option<crate::principal::Role>,
+        /// How long it is valid. Unit: s.
+        ttl_s: u64,
+    },
 }
 
 /// A rule against the cluster.

@@ -131,6 +131,7 @@ rules! {
     "Op" "by": 0, REASON_BYTES_MAX, Line;
     "Op" "result": 0, SCHEMA_BYTES_MAX, Any;
     "Order::CreateUser" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "Order::CreateUserToken" "user": 1, USER_NAME_BYTES_MAX, Word;
     "Order::IndexBuilt" "index": 1, POSITION_BYTES_MAX, Service;
     "Order::Mute" "code": 1, WORD_BYTES_MAX, Word;
     "Order::RemoveRule" "0": 0, WORD_BYTES_MAX, Word;

@@ -137,3 +137,40 @@ fn the_last_node_serves_tokens_logins_and_metrics() {
         );
     });
 }
+
+#[test]
+fn tokens_of_one_user_share_idempotency_keys() {
+    test(async {
+        let site = Site::start("");
+        site.sh("isxctl user create shop --role writer; isxctl user create other --role writer");
+        let command = |flags: &str| format!("isxctl token create --http --user {flags}");
+        let [first, second, other, viewer] =
+            ["shop", "shop", "other", "shop --role viewer"].map(|flags| format!("Bearer {}", site.sh(&command(flags))));
+        let post = async |token: &str| {
+            let headers = with_type(
+                "application/json",
+                &[(AUTHORIZATION, token), ("idempotency-key", "order 1")],
+            );
+            site.stranger(1).ask("POST /v1/profile", &headers, "{}").await
+        };
+        let (created, retried) = (post(&first).await.json(), post(&second).await.json());
+        assert_eq!((&retried["key"], &retried["repeated"]), (&created["key"], &true.into()));
+        assert_eq!(post(&other).await.json()["repeated"], false);
+        assert_eq!(post(&viewer).await.status, 403);
+
+        site.sh("isxctl user remove shop --confirm shop");
+        until("the user's token is revoked", async || {
+            post(&second).await.status == 401
+        })
+        .await;
+        assert_eq!(post(&other).await.json()["repeated"], true);
+        for (flags, reason) in [
+            ("shop", "was removed"),
+            ("nobody", "does not exist"),
+            ("other --role admin", "cannot exceed"),
+        ] {
+            let (exit, text) = site.cluster.home.run(&command(flags)).merged();
+            assert!(exit != 0 && text.contains(reason), "{text}");
+        }
+    });
+}

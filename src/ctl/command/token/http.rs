@@ -23,12 +23,26 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 pub(super) async fn create(
     env: &Environment,
     client: &Client,
-    role: Role,
+    role: Option<Role>,
+    user: Option<String>,
     ttl: Duration,
 ) -> Result<(String, TokenId, HttpToken), CtlError> {
     let secret = new_token();
     let (hash, ttl_s) = (token_hash(&secret).expect("a token"), ttl.as_secs());
-    let (order, id) = (Order::CreateHttpToken { hash, role, ttl_s }, RequestId::random());
+    let order = match user {
+        Some(user) => Order::CreateUserToken {
+            hash,
+            user,
+            role,
+            ttl_s,
+        },
+        None => Order::CreateHttpToken {
+            hash,
+            role: role.expect("--http requires --role or --user"),
+            ttl_s,
+        },
+    };
+    let id = RequestId::random();
     let (id, token) = ask(client, Request::Order { order, id })
         .await?
         .pop()

@@ -5,7 +5,7 @@ pub(crate) mod line;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::Subcommand;
+use clap::{ArgGroup, Subcommand};
 use serde_json::Value;
 
 use crate::args::within;
@@ -30,6 +30,7 @@ use line::{authority, join_line, say_how, unexpected, unread};
 #[derive(Debug, Clone, Subcommand)]
 pub enum TokenCommand {
     /// Create a join token or an HTTP bearer token; keep it secret
+    #[command(group(ArgGroup::new("rights").args(["role", "user"]).multiple(true)))]
     Create {
         /// Token lifetime, at most 30d
         #[arg(long, value_parser = within(TOKEN_TTL), default_value = "1h", value_name = "SPAN")]
@@ -50,11 +51,14 @@ pub enum TokenCommand {
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
         /// Create a bearer token for the HTTP gateway
-        #[arg(long, requires = "role", conflicts_with_all = ["uses", "name", "zone", "no_approval"])]
+        #[arg(long, requires = "rights", conflicts_with_all = ["uses", "name", "zone", "no_approval"])]
         http: bool,
         /// Role of the HTTP token
         #[arg(long, value_enum, requires = "http")]
         role: Option<UserRole>,
+        /// Act as this user, so that idempotency keys outlive the token
+        #[arg(long, requires = "http", value_name = "NAME")]
+        user: Option<String>,
     },
     /// List active tokens
     List,
@@ -72,11 +76,13 @@ pub(crate) async fn run(env: &Environment, command: TokenCommand) -> Ended {
             Err(CtlError::new(exit::USAGE, text))
         }
         TokenCommand::Create {
-            role: Some(role),
+            http: true,
+            role,
+            user,
             ttl,
             out,
             ..
-        } => create_http(env, ttl, role.into(), out.as_deref()).await,
+        } => create_http(env, ttl, role.map(Role::from), user, out.as_deref()).await,
         TokenCommand::Create {
             ttl,
             uses,
@@ -107,12 +113,18 @@ async fn create(env: &Environment, ttl: Duration, allowed: Allowed, out: Option<
     })
 }
 
-async fn create_http(env: &Environment, ttl: Duration, role: Role, out: Option<&Path>) -> Ended {
+async fn create_http(
+    env: &Environment,
+    ttl: Duration,
+    role: Option<Role>,
+    user: Option<String>,
+    out: Option<&Path>,
+) -> Ended {
     let client = env.connect().await?;
-    let (secret, id, token) = http::create(env, &client, role, ttl).await?;
+    let (secret, id, token) = http::create(env, &client, role, user, ttl).await?;
     let how = format!(
         "{id} has the role {} until {}. Send the secret as `Authorization: Bearer SECRET`",
-        word(role),
+        word(token.role),
         timestamp(token.ends_ms)
     );
     hand_out(env, &(id, token).into(), &secret, out, || env.say(&how))

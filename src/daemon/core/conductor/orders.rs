@@ -9,6 +9,7 @@ use crate::placement::restart;
 use crate::placement::rules::{self, Rule, RuleReport};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
+use isx_protocol::level;
 use isx_protocol::message::Role;
 use isx_protocol::operator::{MarkChange, Order, PlacementRule, Policy, Question, RuleView, Told};
 use isx_protocol::request::Response;
@@ -95,10 +96,16 @@ impl Conductor {
                     format!("{name} is you, an admin: with this role your next certificate would not be an admin's");
                 Err(WireError::new(Code::Exists, format!("{text}; nothing was changed")))
             }
+            Order::CreateUserToken { .. } if see.directory.level() < level::USER_TOKENS => Err(level::refusal(
+                Code::BadRequest,
+                "a token for a user",
+                level::USER_TOKENS,
+            )),
             // Judged where they are applied.
             Order::CreateUser { .. }
             | Order::RemoveUser { .. }
             | Order::IndexBuilt { .. }
+            | Order::CreateUserToken { .. }
             | Order::CreateHttpToken { .. } => Ok(()),
         }
     }

@@ -27,6 +27,21 @@ impl Directory {
         hashes.any(|hash| hash.id() == id)
     }
 
+    /// The role of a new token for this user.
+    pub(super) fn token_role(&self, name: &str, wanted: Option<Role>) -> Result<Role, WireError> {
+        let Some(user) = self.users.get(name).filter(|user| user.removed_ms.is_none()) else {
+            return Err(WireError::new(
+                Code::NoSuchUser,
+                format!("user {name} does not exist or was removed"),
+            ));
+        };
+        if wanted > Some(user.role) {
+            let text = format!("a token for {name} cannot exceed that user's role, {:?}", user.role);
+            return Err(WireError::new(Code::BadRequest, text.to_lowercase()));
+        }
+        Ok(wanted.unwrap_or(user.role))
+    }
+
     pub(super) fn create_http_token(
         &mut self,
         hash: TokenHash,

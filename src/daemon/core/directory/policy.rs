@@ -9,6 +9,7 @@ use isx_protocol::op::Scope;
 use isx_protocol::operator::{MUTES_MAX, MarkChange, Mute, Order, Policy, SKIPS_MAX, ShardMarks, SkippedEntry, Told};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
+use isx_protocol::token::HttpToken;
 
 /// Rules at most. Unit: rules.
 const RULES_MAX: usize = 256;
@@ -114,6 +115,15 @@ impl Directory {
             Order::RemoveUser { name } => self.remove_user(name, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),
             Order::CreateHttpToken { hash, role, ttl_s } => self.create_http_token(*hash, *role, *ttl_s, by, state),
+            Order::CreateUserToken {
+                hash,
+                user,
+                role,
+                ttl_s,
+            } => match self.token_role(user, *role) {
+                Ok(role) => self.create_http_token(*hash, role, *ttl_s, &HttpToken::attribution(by, user), state),
+                Err(error) => Response::Error(error),
+            },
             // The leader acts on it without a log entry, which older replicas could not decode.
             Order::Finalize { .. } => Response::Asked,
             Order::Mute { code, for_ms } => self.mute(code, *for_ms, by, state),

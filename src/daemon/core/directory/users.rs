@@ -56,6 +56,7 @@ impl Directory {
             }
             Some(known) if known.removed_ms.is_some() => told(known),
             Some(known) => {
+                self.remove_http_tokens(|_, token| token.user() == Some(name), state);
                 let wall_ms = self.wall_ms;
                 self.put_user(name, known.role, by, Some(wall_ms), state)
             }

@@ -76,13 +76,7 @@ impl Access {
             .split_once(' ')
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
         let hash = token_hash(secret.trim())?;
-        let (role, ends_ms) = self.token(hash).filter(|&(_, ends_ms)| now_ms < ends_ms)?;
-        Some(Pass {
-            name: hash.id().to_string(),
-            role,
-            ends_ms,
-            token: Some(hash),
-        })
+        self.token(hash).filter(|pass| now_ms < pass.ends_ms)
     }
 
     /// The secret of a login link, and its end. The login does not outlive the certificate that asked for it.
@@ -115,10 +109,15 @@ impl Access {
         })
     }
 
-    fn token(&self, hash: TokenHash) -> Option<(Role, u64)> {
+    fn token(&self, hash: TokenHash) -> Option<Pass> {
         let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
         let token = tokens.as_ref()?.get(&hash).filter(|token| token.role < Role::Node)?;
-        Some((token.role, token.ends_ms))
+        Some(Pass {
+            name: token.user().map_or_else(|| hash.id().to_string(), str::to_owned),
+            role: token.role,
+            ends_ms: token.ends_ms,
+            token: Some(hash),
+        })
     }
 
     fn sign(&self, login: &Login) -> String {
