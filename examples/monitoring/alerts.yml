@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer"
           description: "One node of three may be down without harm; a second one stops writes. Look at: isxctl status"
+      - alert: IsxNoQuorum
+        expr: isx_shards_without_quorum > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards have no quorum, as seen from {{ $labels.node }}"
+          description: "If only one of several running nodes reports this, that node is cut off. Look at: isxctl health"
       - alert: IsxNoLeader
         expr: sum by (node) (isx_replicas_leaderless) > 0
         for: 1m
@@ -17,11 +24,18 @@ groups:
           summary: "{{ $labels.node }} knows no leader for {{ $value }} of its shards"
           description: "These shards refuse requests. Look at: isxctl shard list --problem"
       - alert: IsxRequestsFail
-        expr: sum by (node) (rate(isx_requests_total{outcome=~"unknown|failed"}[5m])) > 0
+        expr: sum by (node) (rate(isx_request_failures_total[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "requests at {{ $labels.node }} end without a known outcome"
+          summary: "requests at {{ $labels.node }} fail, or end without a known outcome"
+      - alert: IsxRequestsRetried
+        expr: sum by (node) (rate(isx_requests_total{outcome="retry"}[1m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} keeps asking its clients to retry"
+          description: "A shard is unavailable, or a client is over its limit. Look at: isxctl health"
       - alert: IsxWritesSlow
         expr: histogram_quantile(0.99, sum by (le) (rate(isx_request_duration_seconds_bucket{verb=~"put|post|patch|delete"}[5m]))) > 0.5
         for: 10m

@@ -9,6 +9,7 @@ use ring::digest;
 
 use super::body::{Body, Held};
 use super::problem::Problem;
+use super::retries::Retries;
 use super::{Node, target};
 use isx_protocol::error::{Class, Code, Knowledge};
 use isx_protocol::id::RequestId;
@@ -73,6 +74,7 @@ impl<'a, N: Node> Call<'a, N> {
     /// Asks the node, and again while it is told that this is worth it.
     pub(super) async fn ask(&mut self, request: Request) -> Result<Response, Problem> {
         let mut known = Knowledge::default();
+        let mut retries = Retries::new(self.node, &request, self.began);
         let is_write = request.is_remembered();
         if self.is_given && is_write {
             // The one before may have been left without an answer.
@@ -82,6 +84,7 @@ impl<'a, N: Node> Call<'a, N> {
             let left = self.limit.saturating_sub(self.began.elapsed());
             let left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
             let (response, held) = self.node.ask(request.clone(), left_ms).await;
+            retries.answered(&response);
             let Response::Error(error) = response else {
                 self.held.push(held);
                 return Ok(response);

@@ -30,6 +30,7 @@ mod find;
 mod list;
 mod openapi;
 mod problem;
+mod retries;
 mod target;
 
 use bytes::Bytes;
@@ -37,6 +38,7 @@ use hyper::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode};
 
+use crate::metrics::Outcome;
 use isx_protocol::id::{ClusterId, RequestId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request as Asked, Response};
@@ -61,6 +63,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// What all consoles of this node are shown.
     fn overview(&self) -> &Overview;
+
+    /// Counts a request that the gateway has stopped retrying.
+    fn gave_up(&self, request: &Asked, outcome: Outcome, took: std::time::Duration);
 
     /// Records a span that ends now.
     fn record(&self, span: TraceSpan);

@@ -23,6 +23,7 @@ pub(crate) struct Sources<'a> {
     /// Connections of callers with a certificate.
     pub(crate) clients: usize,
     pub(crate) snapshot_bytes: u64,
+    pub(crate) shards_without_quorum: usize,
     /// What callers hold of the node, each with its name and what it is.
     pub(crate) held: &'a [(&'static str, &'static str, usize)],
 }
@@ -65,6 +66,11 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     );
     disk(&mut text, sources);
     shards(&mut text, status);
+    text.gauge(
+        "isx_shards_without_quorum",
+        "Shards of the cluster of which this node hears no majority of voters.",
+        sources.shards_without_quorum,
+    );
     messages(&mut text, status);
     peers(&mut text, status);
     text.family(
@@ -117,6 +123,12 @@ fn requests(text: &mut Text, sources: &Sources<'_>) {
     for (labels, histogram) in all() {
         text.sample("isx_requests_total", &labels, histogram.count());
     }
+    // A labelled series appears with its first request, which `rate` then misses. This one starts at zero.
+    text.counter(
+        "isx_request_failures_total",
+        "Requests whose outcome is failed or unknown.",
+        sources.requests.failures(),
+    );
     let name = "isx_request_duration_seconds";
     text.family(name, "histogram", "From a request's arrival to its answer.");
     for (labels, histogram) in all() {

@@ -6,12 +6,13 @@ mod exposition;
 mod process;
 mod protobuf;
 mod text;
+pub(crate) mod timeline;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use isx_protocol::error::Class;
+use isx_protocol::error::{Class, Code};
 use isx_protocol::request::Response;
 
 pub(crate) use self::exposition::{Sources, exposition};
@@ -146,15 +147,37 @@ impl Histogram {
 /// How a request ended, as a label.
 const OUTCOMES: [&str; 5] = ["ok", "refused", "retry", "unknown", "failed"];
 
-fn outcome_of(response: &Response) -> usize {
-    match response {
-        Response::Error(error) => match error.class() {
-            Class::Refused => 1,
-            Class::Retry => 2,
-            Class::Unknown => 3,
-            Class::Corrupt | Class::Bug => 4,
-        },
-        _ => 0,
+/// An index into [`OUTCOMES`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Ok,
+    Refused,
+    Retry,
+    Unknown,
+    Failed,
+}
+
+impl Outcome {
+    pub(crate) fn of(response: &Response) -> Self {
+        match response {
+            Response::Error(error) => match error.class() {
+                Class::Refused => Self::Refused,
+                Class::Retry => Self::Retry,
+                Class::Unknown => Self::Unknown,
+                Class::Corrupt | Class::Bug => Self::Failed,
+            },
+            _ => Self::Ok,
+        }
+    }
+
+    /// The outcome of an HTTP request whose last attempt got this answer. `None` if the gateway never retries such an answer.
+    pub(crate) fn after_retries(response: &Response) -> Option<Self> {
+        match (Self::of(response), response) {
+            (_, Response::Error(error)) if error.code == Code::Busy => None,
+            (Self::Retry, _) => Some(Self::Failed),
+            (Self::Unknown, _) => Some(Self::Unknown),
+            _ => None,
+        }
     }
 }
 
@@ -203,8 +226,16 @@ impl Requests {
     }
 
     /// Counts a request that was answered.
-    pub(crate) fn add(&self, series: Series, took: &Observation, response: &Response) {
-        self.by_outcome[series.0][outcome_of(response)].observe(took);
+    pub(crate) fn add(&self, series: Series, took: &Observation, outcome: Outcome) {
+        self.by_outcome[series.0][outcome as usize].observe(took);
+    }
+
+    /// Requests of all series that failed or have an unknown outcome.
+    fn failures(&self) -> u64 {
+        self.by_outcome
+            .iter()
+            .map(|[.., unknown, failed]| unknown.count() + failed.count())
+            .sum()
     }
 }
 

@@ -318,6 +318,7 @@ impl Driver {
             Report::SessionOpened(session) => {
                 self.sessions.insert(session.id, Open::new(session));
             }
+            Report::GaveUp(request, outcome, took) => self.gave_up(&request, outcome, took, clock.now),
             Report::SessionClosed(id) => self.closed(id),
             Report::PeerUp(link) => {
                 if let Err(error) = self.shared.check_level(link.level) {
@@ -493,6 +494,7 @@ impl Driver {
                         && let Some(handed) = self.handed_on.remove(&(to, *id))
                     {
                         self.complete_status(response);
+                        self.add_timeline(response);
                         self.left_peer(handed);
                     }
                     self.sends.entry(to).or_default().push(message);

@@ -3,15 +3,17 @@
 //! The queue itself has no bound; each source does. A connection stops being read while too much of what it sent waits
 //! here (`Unread`), and the disk reports once per job it was given.
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use super::clients::session::Session;
 use super::peers::link::Link;
 use super::sync::{Mutex, MutexGuard, Notify};
+use crate::metrics::Outcome;
 use isx_core::input::{Input, SessionId};
 use isx_core::state::LogSeq;
 use isx_protocol::id::ShardId;
 use isx_protocol::message::Message;
-use isx_protocol::request::RequestFrame;
+use isx_protocol::request::{Request, RequestFrame};
 use isx_store::Trim;
 
 /// Room for reports that is kept when it is not needed. Unit: reports.
@@ -34,6 +36,8 @@ pub(super) enum Report {
     },
     /// The answers of a stream were not read and are being read now.
     Reads(Arc<Session>),
+    /// The gateway has stopped retrying a request after this time.
+    GaveUp(Request, Outcome, Duration),
     /// A peer is connected.
     PeerUp(Arc<Link>),
     /// That connection to it is gone.

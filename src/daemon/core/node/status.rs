@@ -4,6 +4,7 @@ use crate::integrity::{blocked, quarantine};
 use crate::request::status;
 use crate::waits::Reasons;
 use isx_protocol::request::NodeStatus;
+use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::waits::WaitCode;
 
 impl Node {
@@ -31,6 +32,23 @@ impl Node {
             self.conductor.list_waits(directory, &mut reasons);
         }
         reasons
+    }
+
+    /// How many shards lack a majority among the nodes that this one hears. Includes hibernating shards, and those with no replica here.
+    pub fn shards_without_quorum(&self) -> usize {
+        let mut alive = self.peers.alive(self.clock.now);
+        alive.insert(self.config.node);
+        // A shard that is changing its voters needs the old and the new majority.
+        let lacks_quorum = |shard: &&ShardDescriptor| {
+            [ReplicaRole::Incoming, ReplicaRole::Outgoing].into_iter().any(|side| {
+                let voters = shard
+                    .replicas
+                    .iter()
+                    .filter(|replica| [ReplicaRole::Voter, side].contains(&replica.role));
+                2 * voters.clone().filter(|voter| alive.contains(&voter.node)).count() <= voters.count()
+            })
+        };
+        self.map.shards().filter(lacks_quorum).count()
     }
 
     pub(super) fn status(&self) -> NodeStatus {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::http::call::name_of;
+use crate::metrics::timeline::Merged;
 use isx_protocol::activity::ActivityItem;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::KeyRange;
@@ -69,13 +70,20 @@ impl Known {
             .is_some_and(|&(at_ms, _)| at_ms == self.asked_ms)
     }
 
-    /// What `script.js` reads.
+    /// What the page reads: `Overview` in `page/types.d.ts`.
     pub(super) fn json(&self, map: &MapView, parked: &[ActivityItem]) -> Value {
         let nodes = map.nodes.iter().filter(|node| node.membership != Membership::Gone);
+        let mut timeline = Merged::new(self.asked_ms);
+        let mut charted = 0;
+        for (at_ms, status) in self.statuses.values() {
+            charted += usize::from(timeline.add(&status.counters, *at_ms) && self.answers(status.node));
+        }
         json!({
             "at": self.asked_ms,
             "services": map.services.iter().map(|service| &*service.name).collect::<Value>(),
             "nodes": nodes.map(|node| self.node(node)).collect::<Value>(),
+            "timeline": timeline.points(),
+            "timelineNodes": charted,
             "shardCount": map.shards.len(),
             "shards": self.shards(map),
             "opsAt": self.ops.as_ref().map(|(at_ms, _)| at_ms),

@@ -291,6 +291,10 @@ impl Session {
         }
     }
 
+    pub(in crate::shell) fn is_http(&self) -> bool {
+        matches!(self.line, Line::Http)
+    }
+
     /// Whether its answers reach no caller any more.
     pub(in crate::shell) fn is_closed(&self) -> bool {
         self.lock().closed

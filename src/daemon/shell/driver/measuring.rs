@@ -2,10 +2,12 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::Driver;
 use crate::config::Config;
-use crate::metrics::{Format, Histogram, Observation, Requests, Series, Sources, exposition};
+use crate::metrics::timeline::Timeline;
+use crate::metrics::{Format, Histogram, Observation, Outcome, Requests, Series, Sources, exposition};
 use crate::shell::clients::session::Session;
 use crate::shell::os::clock;
 use crate::shell::peers::link::response_bytes;
@@ -22,6 +24,7 @@ use isx_protocol::target::Target;
 /// What only the driver counts.
 pub(super) struct Measured {
     requests: Requests,
+    timeline: Timeline,
     /// How long requests waited for their turn.
     queue: Histogram,
     /// The last wait for a turn, and the last time until an answer.
@@ -45,6 +48,7 @@ impl Measured {
     pub(super) fn new(config: &Config, now: Time) -> Self {
         Self {
             requests: Requests::default(),
+            timeline: Timeline::new(now, clock::now_ms()),
             queue: Histogram::default(),
             waited: Observation::new(0),
             took: Observation::new(0),
@@ -69,7 +73,9 @@ pub(super) struct Timed {
     bytes: u32,
     is_range: bool,
     is_write: bool,
+    is_traffic: bool,
     wants_metrics: Option<Format>,
+    wants_timeline: bool,
 }
 
 impl Timed {
@@ -140,7 +146,9 @@ impl Driver {
                 Request::List { .. } | Request::Changes { .. } | Request::ListActivities { .. }
             ),
             is_write: request.is_remembered(),
+            is_traffic: request.is_traffic(),
             wants_metrics,
+            wants_timeline: matches!(request, Request::StatusOf(_)),
         };
         self.measured.begun.push_back((session.id, frame.tag, timed));
     }
@@ -201,13 +209,50 @@ impl Driver {
 
     /// A request is answered.
     pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: &mut Response) {
+        if session.is_http() && Outcome::after_retries(response).is_some() {
+            return;
+        }
         let took = self.measured.took.set(micros(timed.arrived, self.measured.now));
-        self.measured.requests.add(timed.series, took, response);
+        let outcome = Outcome::of(response);
+        self.measured.requests.add(timed.series, took, outcome);
+        if timed.is_traffic {
+            self.measured
+                .timeline
+                .add(self.measured.now, timed.is_write, took, outcome);
+        }
+        if timed.wants_timeline {
+            self.add_timeline(response);
+        }
         if let Some(position) = timed.position.take() {
             self.sample(&timed, position, session, response);
         }
         if let (Response::Status(status), Some(format)) = (&*response, timed.wants_metrics) {
             *response = self.metrics(status, format);
+        }
+    }
+
+    /// Counts an HTTP request whose attempts have all failed.
+    pub(super) fn gave_up(&mut self, request: &Request, outcome: Outcome, took: Duration, now: Time) {
+        if !self.shared.config.request_metrics {
+            return;
+        }
+        let series = self.series(service_of(request), request.counter());
+        let took = Observation::new(took.as_micros() as u64);
+        self.measured.requests.add(series, &took, outcome);
+        if request.is_traffic() {
+            self.measured.timeline.add(now, request.is_remembered(), &took, outcome);
+        }
+    }
+
+    /// Completes this node's answer to a console's `StatusOf`.
+    pub(super) fn add_timeline(&mut self, response: &mut Response) {
+        if let Response::Status(status) = response
+            && status.node == self.shared.node
+            && self.shared.config.request_metrics
+        {
+            status
+                .counters
+                .extend(self.measured.timeline.counters(self.measured.round));
         }
     }
 
@@ -223,6 +268,7 @@ impl Driver {
             authority_ends_ms: self.shared.credentials.current().authority.validity.ends_ms,
             clients: self.shared.places.clients(),
             held: &held,
+            shards_without_quorum: self.node.shards_without_quorum(),
             snapshot_bytes: self.shared.copy_pace.taken.load(Ordering::Relaxed),
         };
         exposition(&sources, format)

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::http::{self, Body, Held as Kept, Node, Problem};
+use crate::metrics::Outcome;
 use crate::shell::Shared;
 use crate::shell::clients::accounts::Holding;
 use crate::shell::clients::hand_in;
@@ -101,6 +102,10 @@ impl Node for Arc<Caller> {
 
     fn overview(&self) -> &http::Overview {
         &self.shared.overview
+    }
+
+    fn gave_up(&self, request: &Request, outcome: Outcome, took: Duration) {
+        self.shared.inbox.push(Report::GaveUp(request.clone(), outcome, took));
     }
 
     fn record(&self, span: TraceSpan) {
