@@ -93,8 +93,13 @@ impl Client {
 
     /// Goes on where another watch stopped: its [`Watch::token`] also says what was followed.
     pub fn resume_watch(&self, token: &str) -> Result<Watch, ClientError> {
-        let cursor = Cursor::from_token(token, self.cluster()).map_err(ClientError::WatchToken)?;
+        let cursor = self.cursor_of(token)?;
         Ok(Watch::new(self.clone(), cursor))
+    }
+
+    fn cursor_of(&self, token: &str) -> Result<Cursor, ClientError> {
+        let start_of = |id| self.shared.state().map.shard(id).map(|shard| shard.range.start.clone());
+        Cursor::resolve_token(token, self.cluster(), start_of).map_err(ClientError::WatchToken)
     }
 }
 
@@ -135,7 +140,7 @@ impl Watch {
 
     /// Goes on where another watch of the same entities stopped.
     pub fn resume(mut self, token: &str) -> Result<Self, ClientError> {
-        let cursor = Cursor::from_token(token, self.client.cluster()).map_err(ClientError::WatchToken)?;
+        let cursor = self.client.cursor_of(token)?;
         if !cursor.continues(&self.cursor) {
             return Err(ClientError::WatchToken(TokenError::OtherKeys));
         }

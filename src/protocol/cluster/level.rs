@@ -27,6 +27,8 @@ pub const NEWEST: u32 = 2;
 pub const GENERATIONS: u32 = 2;
 /// A bearer token can act as a user.
 pub const USER_TOKENS: u32 = 2;
+/// The id of an event can name shards instead of keys.
+pub const BOUNDED_IDS: u32 = 2;
 /// A write can declare that its caller chose its id.
 pub const CHOSEN_IDS: u32 = 2;
 /// Replicas recount their entities and bytes after a split.

@@ -5,13 +5,15 @@
 //! one key places only grow, whatever shards hold it in turn, and where a reader stands in a range of keys is one number: it
 //! knows every change of these keys up to that place. A [`Cursor`] is a list of such ranges, and survives splits,
 //! merges, moves and leader changes without knowing of them.
+mod bounded;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::error::WireError;
 use crate::generation;
-use crate::id::{ClusterId, RequestId, base32};
+use crate::id::{ClusterId, RequestId, ShardId, base32};
 use crate::key::{KeyOrder, KeyRange, Position};
 
 /// Most changes in one answer. Unit: changes.
@@ -235,6 +237,8 @@ pub struct Cursor {
     pieces: Vec<(Position, Option<u64>)>,
     /// Only keys that begin with this are wanted: in a hashed service no range holds just those.
     prefix: String,
+    /// A place of the token that `pieces` may have lost, or 0. It identifies the generation.
+    resumed_at: u64,
 }
 
 /// Why a token can't be used.
@@ -244,7 +248,7 @@ pub enum TokenError {
     #[error("the token is misspelt or incomplete")]
     Malformed,
     /// Made by another version.
-    #[error("the token has format {0}; this build reads {TOKEN_FORMAT}")]
+    #[error("the token has format {0}; this build reads 1 and 2")]
     Format(u8),
     /// Of another cluster.
     #[error("the token is of another cluster")]
@@ -274,7 +278,12 @@ impl Cursor {
     pub fn new(scope: KeyRange, after: Option<u64>) -> Self {
         let pieces = vec![(scope.start.clone(), after)];
         let prefix = String::new();
-        Self { scope, pieces, prefix }
+        Self {
+            scope,
+            pieces,
+            prefix,
+            resumed_at: 0,
+        }
     }
 
     /// The same reader for a hashed service, after a shard has refused its key or prefix. `None` if it has neither.
@@ -295,12 +304,18 @@ impl Cursor {
         };
         Some(Self {
             prefix,
+            resumed_at: self
+                .pieces
+                .iter()
+                .filter_map(|(_, place)| *place)
+                .fold(self.resumed_at, u64::max),
             ..Self::new(scope, self.pieces[0].1)
         })
     }
 
     /// Goes back to before all changes that ever were.
     pub fn rewind(&mut self) {
+        self.resumed_at = 0;
         self.pieces = vec![(self.scope.start.clone(), Some(0))];
     }
 
@@ -327,7 +342,11 @@ impl Cursor {
 
     /// Checks all ranges against the answer for one, so that a reader of a dropped service gets no change of its successor.
     pub fn check_generation(&self, answer: &Changed) -> Result<(), WireError> {
-        let mut places = self.pieces.iter().filter_map(|(_, place)| *place);
+        let mut places = self
+            .pieces
+            .iter()
+            .filter_map(|(_, place)| *place)
+            .chain([self.resumed_at]);
         let service = self.scope.service();
         places.try_for_each(|place| generation::check_place(service, place, answer.at))
     }
@@ -335,7 +354,11 @@ impl Cursor {
     /// What to ask for to read on within `range`.
     pub fn since(&self, range: &KeyRange) -> Vec<Since> {
         let mut wanted = Vec::new();
-        for (n, (start, after)) in self.pieces.iter().enumerate() {
+        let first = self
+            .pieces
+            .partition_point(|(start, _)| *start <= range.start)
+            .saturating_sub(1);
+        for (n, (start, after)) in self.pieces.iter().enumerate().skip(first) {
             let end = self.pieces.get(n + 1).map_or(&self.scope.end, |(start, _)| start);
             let part = KeyRange {
                 start: start.max(&range.start).clone(),
@@ -347,7 +370,7 @@ impl Cursor {
                     after: *after,
                 });
             }
-            if wanted.len() == CHANGE_RANGES_MAX {
+            if wanted.len() == CHANGE_RANGES_MAX || *end >= range.end {
                 break;
             }
         }
@@ -386,15 +409,20 @@ impl Cursor {
             pieces: self.pieces[1..].to_vec(),
             prefix: self.prefix.clone(),
         };
-        let mut bytes = vec![TOKEN_FORMAT];
-        bytes.extend_from_slice(&codec::encode(&token));
-        let checksum = crc32c::crc32c(&bytes);
-        bytes.extend_from_slice(&checksum.to_be_bytes());
-        format!("w-{}", base32().encode(&bytes))
+        encode_token(TOKEN_FORMAT, &token)
     }
 
     /// From such text.
     pub fn from_token(text: &str, cluster: ClusterId) -> Result<Self, TokenError> {
+        Self::resolve_token(text, cluster, |_| None)
+    }
+
+    /// Reads any token. `start_of` returns where a shard begins: without that, a [bounded token](Self::bounded_token) repeats changes.
+    pub fn resolve_token(
+        text: &str,
+        cluster: ClusterId,
+        start_of: impl FnMut(ShardId) -> Option<Position>,
+    ) -> Result<Self, TokenError> {
         let text = text.trim().strip_prefix("w-").ok_or(TokenError::Malformed)?;
         let bytes = base32().decode(text.as_bytes()).map_err(|_| TokenError::Malformed)?;
         let (content, checksum) = bytes.split_last_chunk::<4>().ok_or(TokenError::Malformed)?;
@@ -402,16 +430,19 @@ impl Cursor {
             return Err(TokenError::Malformed);
         }
         let (&format, content) = content.split_first().ok_or(TokenError::Malformed)?;
-        if format != TOKEN_FORMAT {
-            return Err(TokenError::Format(format));
+        let (token, resumed_at): (Token, _) = match format {
+            TOKEN_FORMAT => codec::decode(content).map(|token| (token, 0)),
+            bounded::FORMAT => bounded::decode(content, start_of),
+            _ => return Err(TokenError::Format(format)),
         }
-        let token: Token = codec::decode(content).map_err(|_| TokenError::Malformed)?;
+        .map_err(|_| TokenError::Malformed)?;
         if token.cluster != cluster_mark(cluster) {
             return Err(TokenError::OtherCluster);
         }
         let mut cursor = Self::new(token.scope, token.first);
         cursor.pieces.extend(token.pieces);
         cursor.prefix = token.prefix;
+        cursor.resumed_at = resumed_at;
         let starts = cursor.pieces.iter().map(|(start, _)| start);
         let all = starts.chain([&cursor.scope.end]).collect::<Vec<_>>();
         if all.windows(2).any(|pair| pair[0] >= pair[1]) {
@@ -428,6 +459,14 @@ impl Cursor {
             self.pieces.insert(n, (at.clone(), after));
         }
     }
+}
+
+fn encode_token(format: u8, content: &impl Serialize) -> String {
+    let mut bytes = vec![format];
+    bytes.extend_from_slice(&codec::encode(content));
+    let checksum = crc32c::crc32c(&bytes);
+    bytes.extend_from_slice(&checksum.to_be_bytes());
+    format!("w-{}", base32().encode(&bytes))
 }
 
 /// Enough of a cluster's id to refuse another one's token.
