@@ -58,6 +58,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
     /// Its cluster.
     fn cluster(&self) -> ClusterId;
 
+    /// The feature level that every node of the cluster supports.
+    fn required_level(&self) -> u32;
+
     /// Who asks.
     fn principal(&self) -> &Principal;
 

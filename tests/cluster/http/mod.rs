@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 pub mod clients;
 mod doors;
+mod events;
 mod families;
 mod host;
 mod metrics;

@@ -127,7 +127,7 @@ async fn ask_all(node: &impl Node, questions: &[Request]) -> Vec<Response> {
     answers
 }
 
-async fn map(node: &impl Node) -> Result<MapView, Problem> {
+pub(super) async fn map(node: &impl Node) -> Result<MapView, Problem> {
     let (mut request, mut shards) = (Request::Map, Vec::new());
     loop {
         let mut part = match ask(node, request).await {

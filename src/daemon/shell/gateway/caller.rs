@@ -96,6 +96,10 @@ impl Node for Arc<Caller> {
         self.shared.cluster
     }
 
+    fn required_level(&self) -> u32 {
+        self.shared.required_level.load(Ordering::Relaxed)
+    }
+
     fn principal(&self) -> &Principal {
         &self.session.principal
     }

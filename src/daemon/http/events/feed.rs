@@ -1,0 +1,281 @@
+//! Polls the shards of one stream and writes its events. Each shard has its own poll, so an unavailable one does not stop the others.
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::layout::Layout;
+use crate::http::Node;
+use crate::http::body::{Held, Piece};
+use crate::http::list::document_line;
+use isx_protocol::change::{CHANGES_MAX, Change, Changed, Cursor};
+use isx_protocol::error::{Class, Code, WireError};
+use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::request::{Request, Response};
+use isx_protocol::units::instant_text;
+
+/// How long a poll waits for changes. Only the next poll shows that an idle leader has lost its quorum.
+const WAIT_MS: u32 = 5_000;
+/// How much longer the answer may take.
+const ANSWER_MS: u32 = 5_000;
+/// Polls under way for one reader. With more shards than this, polls do not wait, and repeat after [`TURN`].
+const POLLS_MAX: usize = 64;
+/// Further polls for shards that may have a backlog. Their answers are large.
+const BACKLOG_POLLS_MAX: usize = 8;
+const TURN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Longer than a normal election.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+/// Proxies close silent connections.
+const COMMENT_EVERY: Duration = Duration::from_secs(10);
+
+pub(super) struct Feed<N> {
+    node: N,
+    cursor: Cursor,
+    layout: Layout,
+    layout_loaded: Instant,
+    /// Leaves out changes whose document has been replaced. The change that replaced it follows.
+    latest_only: bool,
+    reader: mpsc::Sender<Piece>,
+    /// Dropped when the stream begins: every shard has answered, or one has stalled.
+    opening: Option<oneshot::Sender<()>>,
+    /// Ranges whose next poll waits for that. An earlier id would not cover the other shards.
+    ready: Vec<KeyRange>,
+    polls: JoinSet<Polled>,
+    permits: Arc<Semaphore>,
+    backlog_permits: Arc<Semaphore>,
+    range_count: usize,
+    /// The starts of the ranges that have stalled.
+    stalled: BTreeSet<Position>,
+}
+
+/// How far the reader has come in one range.
+#[derive(Clone, Copy)]
+enum Progress {
+    Behind,
+    CaughtUp,
+    Failing { since: Instant, pause: Duration },
+}
+
+struct Polled {
+    range: KeyRange,
+    /// Since when a good answer has been due.
+    due: Instant,
+    response: Response,
+    held: Held,
+    /// Bounds the answers that wait for a slow reader.
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The reader has left, or has been sent a final error.
+pub(super) struct Ended;
+
+pub(super) fn poll_request(cursor: &Cursor, range: &KeyRange, wait_ms: u32) -> Request {
+    Request::Changes {
+        ranges: cursor.since(range),
+        limit: CHANGES_MAX,
+        documents: true,
+        wait_ms,
+    }
+}
+
+impl<N: Node> Feed<N> {
+    pub(super) fn new(
+        node: N,
+        cursor: Cursor,
+        layout: Layout,
+        latest_only: bool,
+        reader: mpsc::Sender<Piece>,
+        opening: oneshot::Sender<()>,
+    ) -> Self {
+        Self {
+            node,
+            cursor,
+            layout,
+            layout_loaded: Instant::now(),
+            latest_only,
+            reader,
+            opening: Some(opening),
+            ready: Vec::new(),
+            polls: JoinSet::new(),
+            permits: Arc::new(Semaphore::new(POLLS_MAX)),
+            backlog_permits: Arc::new(Semaphore::new(BACKLOG_POLLS_MAX)),
+            range_count: 0,
+            stalled: BTreeSet::new(),
+        }
+    }
+
+    pub(super) async fn run(mut self, first: Changed) -> Result<Infallible, Ended> {
+        let ranges = self.layout.divide(self.cursor.scope());
+        self.range_count = ranges.len();
+        self.publish(first, None).await?;
+        for range in ranges {
+            self.poll(range, Progress::Behind);
+        }
+        let mut comment_due = Instant::now() + COMMENT_EVERY;
+        loop {
+            match timeout_at(comment_due, self.polls.join_next()).await {
+                Ok(Some(Ok(polled))) => self.handle(polled).await?,
+                // A poll has panicked. The reader reconnects with its last id.
+                Ok(_) => return Err(Ended),
+                Err(_) => {}
+            }
+            if Instant::now() >= comment_due {
+                self.send(":\n\n".to_owned(), None).await?;
+                comment_due = Instant::now() + COMMENT_EVERY;
+            }
+        }
+    }
+
+    fn poll(&mut self, range: KeyRange, progress: Progress) {
+        if self.opening.is_some() && self.cursor.since(&range).iter().all(|since| since.after.is_some()) {
+            return self.ready.push(range);
+        }
+        let (permits, pause, wait_ms) = match progress {
+            Progress::Behind => (&self.backlog_permits, Duration::ZERO, 0),
+            Progress::CaughtUp if self.range_count <= POLLS_MAX => (&self.permits, Duration::ZERO, WAIT_MS),
+            Progress::CaughtUp => (&self.permits, TURN, 0),
+            Progress::Failing { pause, .. } => (&self.permits, pause, 0),
+        };
+        let request = poll_request(&self.cursor, &range, wait_ms);
+        let (node, permits) = (self.node.clone(), permits.clone());
+        self.polls.spawn(async move {
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
+            let due = match progress {
+                Progress::Failing { since, .. } => since,
+                _ => Instant::now() + Duration::from_millis(wait_ms.into()),
+            };
+            let (response, held) = node.ask(request, wait_ms + ANSWER_MS).await;
+            Polled {
+                range,
+                due: due.min(Instant::now()),
+                response,
+                held,
+                _permit: permit,
+            }
+        });
+    }
+
+    async fn handle(&mut self, polled: Polled) -> Result<(), Ended> {
+        let error = match polled.response {
+            Response::Changed(answer) => match self.cursor.check_generation(&answer) {
+                Ok(()) => return self.advance(polled.range, *answer, polled.held).await,
+                Err(error) => error,
+            },
+            Response::Error(error) => error,
+            _ => WireError::new(Code::Internal, "unexpected answer to a poll for changes"),
+        };
+        if !matches!(error.class(), Class::Retry | Class::Unknown) {
+            self.send(notice("error", &error), None).await?;
+            return Err(Ended);
+        }
+        let has_stalled = polled.due.elapsed() >= STALLED_AFTER;
+        if has_stalled && self.stalled.insert(polled.range.start.clone()) && self.stalled.len() == 1 {
+            self.begin();
+            self.send(notice("stalled", &error), None).await?;
+        }
+        let pause =
+            Duration::from_millis(error.retry_after_ms.into()).max(if has_stalled { TURN } else { RETRY_PAUSE });
+        self.poll(
+            polled.range,
+            Progress::Failing {
+                since: polled.due,
+                pause,
+            },
+        );
+        Ok(())
+    }
+
+    /// Publishes a shard's answer and polls it again.
+    async fn advance(&mut self, mut range: KeyRange, answer: Changed, held: Held) -> Result<(), Ended> {
+        if self.stalled.remove(&range.start) && self.stalled.is_empty() {
+            self.send("event: resumed\ndata: {}\n\n".to_owned(), None).await?;
+        }
+        if range.start < answer.shard.end && answer.shard.end < range.end {
+            // The shard has split.
+            let start = answer.shard.end.clone();
+            let end = std::mem::replace(&mut range.end, start.clone());
+            self.range_count += 1;
+            self.poll(KeyRange { start, end }, Progress::Behind);
+        }
+        let is_new_shard = self.layout.lacks(&answer.shard, self.cursor.scope());
+        let has_all = answer.is_all && answer.range.end >= range.end;
+        self.publish(answer, held).await?;
+        if is_new_shard && self.layout_loaded.elapsed() >= TURN {
+            self.layout.load(&self.node, range.service()).await;
+            self.layout_loaded = Instant::now();
+        }
+        self.poll(range, if has_all { Progress::CaughtUp } else { Progress::Behind });
+        Ok(())
+    }
+
+    async fn publish(&mut self, mut answer: Changed, held: Held) -> Result<(), Ended> {
+        self.cursor.filter(&mut answer);
+        if self.latest_only {
+            answer
+                .items
+                .retain(|change| change.deleted || change.document.is_some());
+        }
+        let was_incomplete = self.opening.is_some() || self.cursor.has_unread();
+        self.cursor.took(&answer);
+        let completes = was_incomplete && !self.cursor.has_unread();
+        if answer.items.is_empty() && !completes {
+            return Ok(());
+        }
+        self.begin();
+        let events: Vec<String> = answer
+            .items
+            .iter()
+            .map(|change| event(change, answer.is_resync))
+            .collect();
+        // The id covers the whole batch, so only its last event has one.
+        let text = format!(
+            "{}id: {}\n\n",
+            events.join("\n"),
+            self.layout.id(&self.node, &self.cursor)
+        );
+        self.send(text, held).await
+    }
+
+    fn begin(&mut self) {
+        self.opening = None;
+        for range in std::mem::take(&mut self.ready) {
+            self.poll(range, Progress::Behind);
+        }
+    }
+
+    async fn send(&mut self, text: String, held: Held) -> Result<(), Ended> {
+        self.reader.send((text.into(), held)).await.map_err(|_| Ended)
+    }
+}
+
+fn notice(kind: &str, error: &WireError) -> String {
+    let data = json!({"code": error.code.to_string(), "detail": error.text});
+    format!("event: {kind}\ndata: {data}\n\n")
+}
+
+/// A change, without the empty line behind it.
+fn event(change: &Change, after_gap: bool) -> String {
+    let mut data = json!({
+        "key": change.key,
+        "version": change.version,
+        "deleted": change.deleted,
+        "updated": instant_text(change.updated_ms),
+        "afterGap": after_gap,
+        "cause": change.cause.as_ref().map(|cause| cause.to_string()),
+    })
+    .to_string();
+    if let Some(document) = &change.document {
+        data.pop();
+        data += &format!(",\"document\":{}}}", String::from_utf8_lossy(&document_line(document)));
+    }
+    format!("event: change\ndata: {data}\n")
+}
