@@ -140,6 +140,8 @@ async fn dispatch(
         (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
         (["openapi.json"], &Method::GET | &Method::HEAD) => openapi::describe(call).await,
         (["metrics"], &Method::GET | &Method::HEAD) => metrics(call).await,
+        ([""], &Method::GET | &Method::HEAD) => Ok(console::redirect()),
+        (["console", "schema", service], &Method::GET | &Method::HEAD) => console::schema(call, service).await,
         (["console", "overview"], &Method::GET | &Method::HEAD) => console::overview(call.node()).await,
         (["console", file @ ..], &Method::GET | &Method::HEAD) => console::file(file).ok_or_else(|| not_found(&target)),
         (["openapi.json" | "metrics"] | ["console", ..], _) => Err(not_allowed("GET, HEAD")),

@@ -117,7 +117,7 @@ fn a_stream_over_many_shards_has_short_ids_and_resumes_exactly() {
         let key = |number: usize| format!("{number:0150}");
         let cuts: Vec<String> = (1..70).map(key).collect();
         site.sh(&format!(
-            "isxctl service create w --timeout 60s --split-at {}",
+            "isxctl service create w --timeout 60s --cuts {}",
             cuts.join(",")
         ));
         let put = async |number| {

@@ -1,4 +1,4 @@
-//! The console: three static files, and one overview of the cluster that all browsers share.
+//! The console: the static files in `page/`, and one overview of the cluster that all browsers share.
 //!
 //! The caller that finds the overview too old asks the cluster, with its own rights and share. So twenty consoles cost the cluster as much as
 //! one, and a node without a console does nothing.
@@ -7,15 +7,16 @@ mod known;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use hyper::Response as HttpResponse;
-use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use hyper::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, X_CONTENT_TYPE_OPTIONS};
+use hyper::{Response as HttpResponse, StatusCode};
+use serde_json::json;
 use tokio::sync::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use self::known::Known;
 use super::Node;
 use super::body::Body;
-use super::call::wall_ms;
+use super::call::{Call, wall_ms};
 use super::entity::{Answer, unexpected};
 use super::problem::Problem;
 use isx_protocol::activity::{ActivityFilter, ActivityItem};
@@ -26,10 +27,22 @@ use isx_protocol::shard_map::MapView;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
-const PAGE: &str = include_str!("page.html");
-const SCRIPT: &str = include_str!("script.js");
-const STYLE: &str = include_str!("style.css");
-const _: () = assert!(PAGE.len() + SCRIPT.len() + STYLE.len() < 100_000);
+const PAGE: &str = include_str!("page/index.html");
+const STYLE: &str = include_str!("page/style.css");
+const SCRIPTS: &[(&str, &str)] = &[
+    ("api.js", include_str!("page/api.js")),
+    ("chart.js", include_str!("page/chart.js")),
+    ("dom.js", include_str!("page/dom.js")),
+    ("entity.js", include_str!("page/entity.js")),
+    ("findings.js", include_str!("page/findings.js")),
+    ("format.js", include_str!("page/format.js")),
+    ("json.js", include_str!("page/json.js")),
+    ("main.js", include_str!("page/main.js")),
+    ("overview.js", include_str!("page/overview.js")),
+    ("search.js", include_str!("page/search.js")),
+    ("service.js", include_str!("page/service.js")),
+    ("shards.js", include_str!("page/shards.js")),
+];
 
 /// An overview is shown for so long, and a millisecond longer for each shard: statuses grow with them.
 const FRESH_FOR: Duration = Duration::from_secs(2);
@@ -56,11 +69,38 @@ struct Cached {
 /// A static file by its path below `/console`.
 pub(super) fn file(path: &[&str]) -> Option<HttpResponse<Body>> {
     Some(match path {
-        [] | [""] => answer("text/html; charset=utf-8", PAGE.into()),
-        ["script.js"] => answer("text/javascript; charset=utf-8", SCRIPT.into()),
+        [] => answer("text/html; charset=utf-8", PAGE.into()),
+        // References are relative, because a proxy may add a prefix.
+        [""] => answer("text/html; charset=utf-8", PAGE.replace("\"console/", "\"").into()),
         ["style.css"] => answer("text/css; charset=utf-8", STYLE.into()),
+        [name] => {
+            let &(_, script) = SCRIPTS.iter().find(|(known, _)| known == name)?;
+            answer("text/javascript; charset=utf-8", script.into())
+        }
         _ => return None,
     })
+}
+
+/// The answer at `/`.
+pub(super) fn redirect() -> HttpResponse<Body> {
+    let answer = HttpResponse::builder()
+        .status(StatusCode::SEE_OTHER)
+        .header(LOCATION, "console");
+    answer.body(Body::default()).expect("the header is ASCII")
+}
+
+/// A service's newest schema, or `null`.
+pub(super) async fn schema(call: &mut Call<'_, impl Node>, service: &str) -> Answer {
+    let records = match call.look(Request::ShowSchemas { service: None }).await? {
+        Response::Schemas(records) => records,
+        other => return Err(unexpected(&other)),
+    };
+    let found = records.iter().find(|record| record.schema.service == service).map(|record| {
+let children = record.schema.parse().map(|schema| schema.children).unwrap_or_default();
+let relations: Vec<_> = children.iter().map(|relation| &relation.field).collect();
+json!({"version": record.schema.version, "by": record.by, "text": record.schema.text, "relations": relations})
+});
+    Ok(answer("application/json", json!(found).to_string().into()))
 }
 
 fn answer(kind: &'static str, body: Bytes) -> HttpResponse<Body> {

@@ -1,0 +1,144 @@
+// An entity's page. It polls, because pools and sums change without a new version, and so without an event.
+import { NotFound, get, repeat, schemaOf, url, v1 } from "./api.js";
+import { card, element, link, note, show, table, tiles, warning } from "./dom.js";
+import { instant, number } from "./format.js";
+import { formatted, members } from "./json.js";
+
+const REFRESH_MS = 1000;
+// History, children and partners are read when the entity changes, and at least this often.
+const RELATED_REFRESH_MS = 5000;
+
+/** @typedef {Record<string, string>} Row */
+
+/** @param {string} [json] */
+const amount = (json = "null") => (/^-?\d+$/.test(json) ? number(BigInt(json)) : json === "null" ? "–" : json);
+
+/** @param {[string, string]} entry */
+function pool([name, json]) {
+  const values = members(json);
+  const parts = Object.entries({ confirmed: "read", reserved: "write", available: "free" });
+  const bars = parts.map(([part, style]) => {
+    const bar = element(`div.${style}`);
+    bar.style.flexGrow = values.get(part) ?? "0";
+    return bar;
+  });
+  return [
+    element("div.title", element("h3", name), element("span.dim", `${amount(values.get("total"))} in total`)),
+    element("div.meter", bars),
+    element("div.legend", parts.map(([part, style]) => element("span", element(`i.${style}`), part, element("b", amount(values.get(part)))))),
+  ];
+}
+
+/** @param {Map<string, string>} details */
+function computed(details) {
+  const pools = [...members(details.get("pools"))].map(pool);
+  const sums = tiles(Object.fromEntries([...members(details.get("aggregates"))].map(([name, value]) => [name, amount(value)])));
+  const rebuilding = details.get("rebuilding") === "true" && element("span.pill.warn", "being rebuilt");
+  return [
+    pools.length > 0 && card("Pools", element("div#pools", pools)),
+    sums.length > 0 && card("Sums over children", element("div#sums.tiles", sums), rebuilding),
+  ];
+}
+
+/**
+ * A card for the first page of a list, unless the list is empty.
+ * @param {string} title @param {string} path @param {string} member
+ * @param {Record<string, (row: Row, page: Row) => Content>} columns
+ */
+async function listCard(title, path, member, columns) {
+  try {
+    const text = await get(path);
+    const page = JSON.parse(text);
+    const rows = [...members(members(text).get(member)).values()].map((item) => {
+      // Numbers stay text, so that they stay exact.
+      const row = Object.fromEntries([...members(item)].map(([name, json]) => [name, /^[-\d]/.test(json) ? json : JSON.parse(json)]));
+      return Object.values(columns).map((column) => column(row, page));
+    });
+    return rows.length > 0 && card(title, table(Object.keys(columns), rows), page.continue && element("span.dim", `The first ${rows.length}`));
+  } catch (error) {
+    return !(error instanceof NotFound) && card(title, warning(error));
+  }
+}
+
+/** @param {string} path */
+const historyCard = (path) =>
+  listCard("History", `${path}/history`, "versions", {
+    Version: (row) => row.version,
+    Updated: (row) => instant(row.updated),
+    How: (row) => row.how,
+    Cause: (row) => row.cause && element("code.dim", row.cause),
+  });
+
+/** @param {string} path @param {Schema} schema */
+function relatedCards(path, schema) {
+  const children = (schema?.relations ?? []).map((relation) =>
+    listCard(`Children: ${relation}`, `${path}/children/${encodeURIComponent(relation)}`, "items", {
+      Entity: (row, page) => link(`${page.service}/${row.key}`),
+      State: (row) => (row.attached ? "attached" : "not attached"),
+    }),
+  );
+  const reservations = listCard("Reservations", `${path}/reservations`, "items", {
+    Holder: (row) => link(row.holder),
+    Pool: (row) => row.resource,
+    Amount: (row) => amount(row.amount),
+    State: (row) => row.state,
+  });
+  const partners = listCard("Messages", `${path}/messages`, "partners", {
+    With: (row) => link(row.with),
+    Sent: (row) => row.sent,
+    Pending: (row) => row.pending,
+    Parked: (row) => row.parked,
+    Received: (row) => row.received,
+  });
+  return Promise.all([...children, reservations, partners]);
+}
+
+/** @param {string} service @param {string} key @param {AbortSignal} signal @returns {View} */
+export function entityView(service, key, signal) {
+  if (key === "." || key === "..") return { content: warning("A browser cannot request this key. Use isxctl.") };
+  const path = v1(service, key);
+  const [state, problem, body] = [element("span#version.dim"), element("div"), element("div#document")];
+  const [figures, history, related] = ["computed", "history", "related"].map((id) => element(`div#${id}.stack`));
+  const schema = schemaOf(service).catch(() => null);
+  let shown = "";
+  let relatedDue = 0;
+
+  /** @param {string} text Empty if the entity does not exist. */
+  function draw(text) {
+    if (text && text === shown) return;
+    if (text !== shown) relatedDue = 0;
+    shown = text;
+    const details = members(text);
+    const json = details.get("document");
+    show(body, json ? formatted(json) : note(link(service, `Browse the keys that start with “${key}”`, { prefix: key })));
+    show(figures, computed(details));
+  }
+
+  repeat(REFRESH_MS, signal, async () => {
+    try {
+      draw(await get(`${path}/details`));
+      const { version, updated, expires } = JSON.parse(shown);
+      const times = `updated ${instant(updated)}${expires ? `, expires ${instant(expires)}` : ""}`;
+      show(state, `Version ${version}, ${times} `, element("span.pill.good", "live"));
+      show(problem);
+    } catch (error) {
+      if (error instanceof NotFound) draw("");
+      show(state, element("span.pill.warn", error instanceof NotFound ? "not found" : "not up to date"));
+      show(problem, warning(error));
+      if (!(error instanceof NotFound)) return;
+    }
+    if (performance.now() < relatedDue) return;
+    relatedDue = performance.now() + RELATED_REFRESH_MS;
+    show(history, await historyCard(path));
+    show(related, await relatedCards(path, await schema));
+  });
+
+  const raw = Object.assign(element("a", "Raw"), { href: url(path) });
+  const columns = [element("div.stack", card("Document", [problem, body], raw), history), element("div.stack", figures, related)];
+  return {
+    content: [
+      element("div.title", element("h1", link(service), element("span.dim", " / "), key), state),
+      element("div#entity.columns.uneven", columns),
+    ],
+  };
+}

@@ -1,0 +1,93 @@
+// The cluster's page: findings, charts, nodes, shards, operations and messages.
+import { chart } from "./chart.js";
+import { card, element, link, note, show, table, tiles, warning } from "./dom.js";
+import { findings, gauges, total } from "./findings.js";
+import { age, duration, latency, number, plural, rounded, size } from "./format.js";
+import { shardCard, totals } from "./shards.js";
+
+const NODE_COLUMNS = ["Node", "State", "Zone", "Reported", "Leads", "Store", "Disk free", "Slowest sync", "Uptime", "Version"];
+const PAIRS_PER_CAUSE = 5;
+
+/** @param {Finding} finding */
+const banner = ({ level, what, why, command }) =>
+  element(`div.finding.${level}`, element("b", what), element("span", why), element("code", command));
+
+/** @param {Member} node */
+function nodeRow({ name, zone, membership, answers, status }) {
+  const state = element(answers ? "span.pill.good" : "span.pill.bad", answers || membership === "pending" ? membership : "silent");
+  const head = [element("b", name), state, zone];
+  if (!status) return [...head, "never"];
+  const disk = [size(status.storeBytes), size(status.freeBytes), latency(status.syncUs)];
+  const figures = [`${age(status.at)} ago`, `${status.leads} of ${status.replicas}`, ...disk, duration(status.uptimeMs), status.version];
+  return [...head, ...figures.map((text) => element(answers ? "span" : "i.dim", text))];
+}
+
+/** @param {Overview} overview */
+function operations({ ops, opsAt, at }) {
+  const rows = ops.map((op) => [
+    element("h3", `${op.id}: ${op.goal}`),
+    Object.assign(element("progress"), { max: op.total || 1, value: op.done }),
+    note(`${op.state}, ${op.done} of ${op.total} done, started by ${op.by}`, op.limitedBy && `, limited by ${op.limitedBy}`),
+  ]);
+  return [
+    opsAt !== at && warning(`The directory does not answer.${opsAt ? ` This is ${age(opsAt)} old.` : ""}`),
+    rows.length ? rows : opsAt !== null && note("None under way."),
+  ];
+}
+
+/** @param {Overview} overview */
+function messages(overview) {
+  const oldest = Math.max(0, ...gauges(overview, "oldestMs"));
+  const unlisted = total(overview, "parked") - overview.parked.length;
+  const pending = `${number(total(overview, "pending"))} pending${oldest ? `, the oldest for ${duration(oldest)}` : ""}`;
+  return [
+    overview.shards.some((shard) => shard.leader === null) && warning("Shards without a leader are not counted."),
+    note(`${pending}; ${plural(total(overview, "tentative"), "open reservation")}.`),
+    [...Map.groupBy(overview.parked, (pair) => pair.cause)].map(([cause, pairs]) => [
+      element("h3.warn", `${plural(pairs.length, "pair")} parked: ${cause}`),
+      pairs.slice(0, PAIRS_PER_CAUSE).map((pair) => element("p", link(pair.from), " to ", link(pair.to), `, for ${age(pair.since)}`)),
+    ]),
+    unlisted > 0 && note(`${plural(unlisted, "more parked pair")}: isxctl activity list`),
+  ];
+}
+
+/** @returns {View} */
+export function overviewView() {
+  const [source, figures, coverage] = [element("span.dim"), element("div#figures.tiles"), note()];
+  const [found, nodes, ops, pending] = ["findings", "nodes", "ops", "messages"].map((id) => element(`div#${id}`));
+  const rates = chart("Requests per second", [
+    ["reads", "Reads", "read"],
+    ["writes", "Writes", "write"],
+    ["errors", "Errors", "bad"],
+  ], rounded);
+  const latencies = chart("Latency at the slowest node", [
+    ["readP50", "Read p50", "read"],
+    ["readP99", "p99", "read.tail"],
+    ["writeP50", "Write p50", "write"],
+    ["writeP99", "p99", "write.tail"],
+  ], latency);
+  const shards = shardCard();
+  return {
+    content: [
+      element("div.title", element("h1", "Overview"), source),
+      found,
+      figures,
+      element("div#charts.columns", rates.content, latencies.content),
+      coverage,
+      card("Nodes", nodes),
+      shards.content,
+      element("div.columns", card("Operations", ops), card("Messages", pending)),
+    ],
+    update(overview) {
+      const [up, all] = [overview.nodes.filter((node) => node.answers).length, overview.nodes.length];
+      show(source, `Seen from ${location.host}, ${age(overview.at)} ago`);
+      show(found, findings(overview).map(banner));
+      show(figures, tiles({ "Nodes up": `${up} of ${all}`, ...totals(overview) }));
+      show(coverage, overview.timelineNodes < all && `The newest points include only ${overview.timelineNodes} of ${all} nodes.`);
+      show(nodes, table(NODE_COLUMNS, overview.nodes.map(nodeRow)));
+      show(ops, operations(overview));
+      show(pending, messages(overview));
+      for (const part of [rates, latencies, shards]) part.update(overview);
+    },
+  };
+}
