@@ -75,6 +75,10 @@ impl State for Budgeted<'_> {
         })
     }
 
+    fn key_shortly_before(&self, end: &[u8]) -> Option<Bytes> {
+        self.state.key_shortly_before(end)
+    }
+
     fn put(&mut self, _: Bytes, _: Option<Bytes>) {
         unreachable!("{READS_ONLY}");
     }

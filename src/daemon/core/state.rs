@@ -29,6 +29,37 @@ pub trait State {
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), StateError>;
 
+    /// A key below `end` from which a scan reaches `end` after few rows. It only affects the cost of [`State::scan_backward`].
+    fn key_shortly_before(&self, _end: &[u8]) -> Option<Bytes> {
+        None
+    }
+
+    /// Like [`State::scan`], from the last row to the first. It reverses short forward scans.
+    fn scan_backward(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), StateError> {
+        let mut end = Bytes::copy_from_slice(end);
+        while start < &end[..] {
+            let near = self
+                .key_shortly_before(&end)
+                .filter(|key| (start..&end[..]).contains(&&key[..]));
+            let from = near.unwrap_or_else(|| Bytes::copy_from_slice(start));
+            let mut rows = Vec::new();
+            self.scan(&from, &end, &mut |key, value| {
+                rows.push((key.clone(), value.clone()));
+                ControlFlow::Continue(())
+            })?;
+            if rows.iter().rev().any(|(key, value)| visit(key, value).is_break()) {
+                break;
+            }
+            end = from;
+        }
+        Ok(())
+    }
+
     /// Sets a row, or removes it (`None`). Visible at once; on disk with the next checkpoint, until then the log has it.
     fn put(&mut self, key: Bytes, value: Option<Bytes>);
 

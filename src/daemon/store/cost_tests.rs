@@ -161,3 +161,36 @@ fn a_merge_begins_at_the_pace_of_the_load() {
     assert!(rest < rests(600) && rests(600) < rests(900));
     assert_eq!(rests(u64::MAX), 16 * rest);
 }
+
+#[test]
+fn a_backward_scan_reverses_a_forward_scan_in_short_steps() {
+    let mut opened = SimDisk::modelled().open(CHECK).unwrap();
+    let mut rng = fastrand::Rng::with_seed(1);
+    for run in 0..5_u8 {
+        checkpoint(&mut opened, [].into_iter());
+        for _ in 0..800 {
+            let value = (rng.u8(..4) > 0).then(|| Bytes::from(vec![run; 100]));
+            opened.store.put(row_of(SHARD, rng.u64(..4_000 >> (run / 4))), value);
+        }
+    }
+    let rows = |start: &[u8], end: &[u8], backward: bool| {
+        let mut rows = Vec::new();
+        let mut visit = |key: &Bytes, value: &Bytes| {
+            rows.push((key.clone(), value.clone()));
+            std::ops::ControlFlow::Continue(())
+        };
+        let scan = if backward { State::scan_backward } else { State::scan };
+        scan(&opened.store, start, end, &mut visit).unwrap();
+        rows
+    };
+    for _ in 0..30 {
+        let [start, end] = [(); 2].map(|()| row_of(SHARD, rng.u64(..4_000)));
+        assert!(
+            rows(&start, &end, true)
+                .iter()
+                .eq(rows(&start, &end, false).iter().rev())
+        );
+        let step = rows(&opened.store.key_shortly_before(&end).unwrap(), &end, false);
+        assert!(step.len() < 200, "{} rows", step.len());
+    }
+}

@@ -415,6 +415,15 @@ impl State for Store {
         Ok(())
     }
 
+    fn key_shortly_before(&self, end: &[u8]) -> Option<Bytes> {
+        let frozen = self.frozen.iter().filter_map(|frozen| frozen.key_shortly_before(end));
+        let in_memory = frozen
+            .chain(self.active.key_shortly_before(end))
+            .max()
+            .map(Bytes::copy_from_slice);
+        in_memory.max(self.view.last_block_start(end))
+    }
+
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         // The install would remove it, whichever comes first to the disk.
         let lies_in = |(start, end): &(Bytes, Bytes)| *start <= key && key < *end;

@@ -171,6 +171,16 @@ fn is_boundary(name: &[u8]) -> bool {
     name.len() == BOUNDARY_BYTES && name[0] == b'#' && name[1..].iter().all(is_digit)
 }
 
+/// Bytes that sort just below `end`. No shard boundary lies between the two, because keys never contain 0xff.
+#[doc(hidden)]
+pub fn just_below(end: &[u8]) -> Bytes {
+    match end.split_last() {
+        Some((&last, rest)) if last > 0 => [rest, &[last - 1, 0xff]].concat().into(),
+        Some((_, rest)) => Bytes::copy_from_slice(rest),
+        None => Bytes::new(),
+    }
+}
+
 /// Of shards by their first positions, the one that may hold a position.
 pub fn last_at<'m, V>(by_start: &'m BTreeMap<Position, V>, position: &Position) -> Option<&'m V> {
     let (start, found) = by_start.range(..=position).next_back()?;

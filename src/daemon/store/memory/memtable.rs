@@ -140,6 +140,17 @@ impl Memtable {
         })
     }
 
+    /// A key with at most twice `BACK_ROWS` rows between it and `end`. There is none if fewer rows precede `end`.
+    pub(crate) fn key_shortly_before(&self, end: &[u8]) -> Option<&[u8]> {
+        let sorted = self.sorted();
+        let listed = sorted
+            .partition_point(|&number| self.key(number) < end)
+            .checked_sub(BACK_ROWS);
+        let mut others = self.ordered.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(end)));
+        let other = others.nth_back(BACK_ROWS - 1).map(|(key, _)| &key[..]);
+        listed.map(|at| self.key(sorted[at])).max(other)
+    }
+
     pub(crate) fn slots(&self) -> impl Iterator<Item = &Slot> {
         self.slots.iter().filter(|slot| !slot.is_void())
     }
@@ -159,9 +170,7 @@ impl Memtable {
 
     /// Of the slots whose keys are within the bounds, in the order of the keys.
     fn numbers<'m>(&'m self, start: Bound<&[u8]>, end: Bound<&[u8]>) -> impl Iterator<Item = u32> + use<'m> {
-        // Rather twice than that the core waits for the checkpoint's thread, which has a low priority.
-        let made = self.sorted.get().is_none().then(|| self.sort());
-        let sorted = self.sorted.get_or_init(|| made.unwrap_or_default());
+        let sorted = self.sorted();
         let is_before = |bounds: (_, _), number: &u32| !RangeBounds::<[u8]>::contains(&bounds, self.key(*number));
         let from = sorted.partition_point(|number| is_before((start, Bound::Unbounded), number));
         let count = sorted[from..].partition_point(|number| !is_before((Bound::Unbounded, end), number));
@@ -171,6 +180,12 @@ impl Memtable {
             let is_next = |&number: &u32| others.peek().is_none_or(|(other, _)| self.key(number) < &other[..]);
             listed.next_if(is_next).or_else(|| Some(*others.next()?.1))
         })
+    }
+
+    fn sorted(&self) -> &[u32] {
+        // Rather twice than that the core waits for the checkpoint's thread, which has a low priority.
+        let made = self.sorted.get().is_none().then(|| self.sort());
+        self.sorted.get_or_init(|| made.unwrap_or_default())
     }
 
     fn sort(&self) -> Vec<u32> {
@@ -254,6 +269,8 @@ const SLOTS_PER_SET: usize = 4;
 const LISTED_MAX: usize = if cfg!(test) { 300 } else { 50_000 };
 /// Unit: rows.
 const AHEAD_ROWS: usize = 128;
+/// One step of a backward scan. Unit: rows.
+const BACK_ROWS: usize = 16;
 
 #[cfg(test)]
 mod tests {

@@ -185,6 +185,20 @@ impl StateView {
         found.map_or_else(|| covering(&self.blocks, run, key, |_, content| in_block(content)), Ok)
     }
 
+    /// The last key below `end` at which a block of any run starts. It skips damage, which the following scan reports.
+    pub(crate) fn last_block_start(&self, end: &[u8]) -> Option<Bytes> {
+        let part = self.parts.iter().rfind(|part| &part.start[..] < end)?;
+        let below = isx_protocol::key::just_below(end);
+        let runs = part.layers.iter().filter(|layer| layer.run.has_rows());
+        let starts = runs.filter_map(|layer| {
+            covering(&self.blocks, layer.run.number, &below, |start, _| {
+                Some(Bytes::copy_from_slice(start))
+            })
+            .ok()
+        });
+        starts.chain([part.start.clone()]).max()
+    }
+
     /// Rows with `start <= key < end`, in order.
     pub(crate) fn range(&self, start: &[u8], end: &[u8], reading: Reading) -> StateRows {
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
