@@ -5,15 +5,13 @@
 //! be behind is said beforehand: what was committed before [`Client::index_lag`] asked, and is not on its way then, is found.
 use std::sync::Arc;
 
-use tokio::task::JoinSet;
-
-use super::{Client, ClientError, ListQuery, unexpected};
+use super::{Client, ClientError, Query, unexpected};
 use isx_protocol::activity::ActivityFilter;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::Position;
-use isx_protocol::request::{ACTIVITY_ITEMS_MAX, LIST_ITEMS_MAX, ListItem, Request, Response};
-use isx_protocol::schema::wanted::Wanted;
+use isx_protocol::path::Path;
+use isx_protocol::request::{ACTIVITY_ITEMS_MAX, ListItem, Request, Response};
 use isx_protocol::schema::{Field, Schema, index};
 
 /// Entities that have a value.
@@ -62,7 +60,7 @@ impl Client {
         let schema = self.schema_of(service).await?;
         let schema =
             schema.ok_or_else(|| refused(Code::BadRequest, format!("{service} has no schema, so no index")))?;
-        let Some(found) = schema.field(field).filter(|field| field.index).cloned() else {
+        let Some(found) = schema.index(field).cloned() else {
             let known: Vec<&str> = schema.indexes().map(|field| field.name.as_str()).collect();
             let known = match known.is_empty() {
                 true => "no field has one".to_owned(),
@@ -88,55 +86,18 @@ impl Client {
         Ok(read.map(Arc::new))
     }
 
-    /// Entities that have a value, by way of the index.
+    /// Looks up one value, even in an index that is still being built. [`Client::query`] is the general form.
     pub async fn find(&self, query: &FindQuery) -> Result<FindPage, ClientError> {
-        let (_, field) = self.indexed_field(&query.service, &query.field).await?;
-        let refused = |text: String| ClientError::Refused(WireError::new(Code::BadRequest, text));
-        let wanted = Wanted::new(&field, &query.value).map_err(refused)?;
-        let mut entries = ListQuery {
-            service: index::service_of(&query.service, &field.name),
-            prefix: index::prefix(&wanted.written),
-            resume: query.resume.clone(),
-            ..ListQuery::default()
-        };
-        let mut found = FindPage::default();
-        loop {
-            entries.limit = query.limit.saturating_sub(found.items.len() as u32).clamp(1, AT_ONCE);
-            let page = self.list(&entries).await?;
-            let mut looked_at = JoinSet::new();
-            for (at, entry) in page.items.iter().enumerate() {
-                let Some(key) = index::entity_of(&entry.key).map(str::to_owned) else {
-                    continue;
-                };
-                let (client, service) = (self.clone(), query.service.clone());
-                looked_at.spawn(async move {
-                    let entity = client.get(&service, &key).await;
-                    (at, key, entity)
-                });
-            }
-            let mut entities = looked_at.join_all().await;
-            entities.sort_by_key(|(at, ..)| *at);
-            for (_, key, entity) in entities {
-                match entity? {
-                    Some(entity) if wanted.is_in(&entity.document) => found.items.push(ListItem {
-                        key,
-                        version: entity.version,
-                        updated_ms: entity.updated_ms,
-                        bytes: entity.document.len() as u32,
-                        document: entity.document,
-                        expires_ms: entity.expires_ms,
-                    }),
-                    _ => found.skipped += 1,
-                }
-            }
-            match page.next {
-                Some(next) if found.items.len() < query.limit as usize => entries.resume = Some(next),
-                next => {
-                    found.next = next;
-                    return Ok(found);
-                }
-            }
-        }
+        let condition = format!("{}={}", Path::field(&query.field), query.value);
+        let mut general = Query::new(&query.service).filter(condition).limit(query.limit);
+        general.resume.clone_from(&query.resume);
+        general.allow_partial = true;
+        let page = self.query(&general).await?;
+        Ok(FindPage {
+            items: page.items,
+            skipped: page.skipped,
+            next: page.next,
+        })
     }
 
     /// Whether an index is still to be built: entities that are older than it may have no entry.
@@ -195,10 +156,8 @@ impl Client {
     }
 }
 
-/// Entities that are looked at together.
-const AT_ONCE: u32 = 64;
 /// Pairs in one answer about what is on its way.
 const LAG_ITEMS: u32 = 1_000;
-const _: () = assert!(LAG_ITEMS <= ACTIVITY_ITEMS_MAX && AT_ONCE <= LIST_ITEMS_MAX);
+const _: () = assert!(LAG_ITEMS <= ACTIVITY_ITEMS_MAX);
 /// Answers looked through to say how far an index is behind.
 const LAG_PAGES_MAX: usize = 500;

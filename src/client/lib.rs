@@ -38,6 +38,7 @@ mod links;
 mod list;
 mod options;
 mod pipeline;
+mod query;
 mod route;
 mod sent;
 mod split;
@@ -63,6 +64,7 @@ pub use error::{ClientError, ConnectError};
 pub use index::{FindPage, FindQuery, IndexLag};
 /// The types that requests and responses are made of.
 pub use isx_protocol as protocol;
+pub use isx_protocol::query::{IndexState, Query, QueryPage};
 use links::{Link, REDIAL_MIN, Shared, first_to_answer, look_out};
 pub(crate) use list::list;
 pub use list::{ListPage, ListQuery};

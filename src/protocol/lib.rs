@@ -12,6 +12,7 @@ pub mod id;
 #[doc(hidden)]
 pub mod legacy;
 mod monitoring;
+pub mod query;
 mod rpc;
 pub mod schema;
 pub mod spelling;

@@ -41,6 +41,7 @@ pub(crate) struct Judge {
 
 impl Rules for Judge {
     fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
+        draft.level = self.level;
         match &self.schema {
             Some(rules) => BySchema(rules).follow(draft),
             None => self.plain.follow(draft),
@@ -76,11 +77,8 @@ impl Rules for Judge {
         }
     }
 
-    fn indexed(&self, field: &str, draft: &Draft<'_>) -> Result<Option<Option<String>>, Stop> {
-        match &self.schema {
-            Some(rules) => BySchema(rules).indexed(field, draft),
-            None => self.plain.indexed(field, draft),
-        }
+    fn ruleset(&self) -> Option<&Ruleset> {
+        self.schema.as_deref()
     }
 }
 

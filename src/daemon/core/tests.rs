@@ -53,6 +53,11 @@ impl State for Rows {
         }
         Ok(())
     }
+    fn key_shortly_before(&self, end: &[u8]) -> Option<Bytes> {
+        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(end)));
+        before.rev().nth(3).map(|(key, _)| key.clone())
+    }
+
     fn keep(&mut self, _: super::integrity::slice::Slice) {}
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let length = value.as_ref().map_or(0, Bytes::len);
@@ -128,8 +133,10 @@ mod indexes;
 mod joining;
 mod levels;
 mod operator;
+mod queries;
 mod reads;
 mod rebalancing;
+mod rebuilds;
 mod recovery;
 mod rights;
 mod shares;

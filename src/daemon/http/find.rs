@@ -1,97 +1,96 @@
-//! Entities with a value in an indexed field: `GET /v1/{service}?where=FIELD=VALUE`.
+//! Runs the [query engine](isx_protocol::query) for `GET /v1/{service}` with `where` or `sort`.
 use hyper::StatusCode;
+use hyper::header::{HeaderValue, RETRY_AFTER};
+use tokio::task::JoinSet;
 
 use super::Node;
+use super::body::Held;
 use super::call::Call;
 use super::entity::unexpected;
+use super::list::{BYTES_ENOUGH, Page, bad_continuation};
 use super::problem::Problem;
-use isx_protocol::request::{ListItem, Request, Response};
-use isx_protocol::schema::wanted::Wanted;
-use isx_protocol::schema::{Schema, index};
+use isx_protocol::error::Code;
+use isx_protocol::query::{self, Failure, Query, Reader};
+use isx_protocol::request::{Entity, Request, Response};
 
-/// A value, and the index that has it.
-pub(super) struct Find {
-    service: String,
-    /// The index's name as a service.
-    pub(super) index: String,
-    wanted: Wanted,
+/// The time limit of a concurrent read. One that fails is retried alone, within the time limit of the call. Unit: ms.
+const FIRST_ATTEMPT_MS: u32 = 1_000;
+
+pub(super) async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Result<Page, Problem> {
+    let mut reader = Gateway {
+        call,
+        held: Vec::new(),
+        held_bytes: 0,
+    };
+    match query::run(&mut reader, query).await {
+        Ok(page) => Ok(Page {
+            items: page.items,
+            next: page.next,
+            held: reader.held,
+        }),
+        Err(Failure::Invalid(text)) => Err(Problem::request(StatusCode::BAD_REQUEST, text)),
+        Err(Failure::Unbuilt(text)) => {
+            Err(Problem::request(StatusCode::CONFLICT, text).with(RETRY_AFTER, HeaderValue::from_static("1")))
+        }
+        Err(Failure::Continuation(token)) => Err(bad_continuation(&token)),
+        Err(Failure::Unexpected(response)) => Err(unexpected(&response)),
+        Err(Failure::Read(problem)) => Err(problem),
+    }
 }
 
-impl Find {
-    /// Refuses a field without an index, and an index that is not built: it would leave entities out.
-    pub(super) async fn new(call: &mut Call<'_, impl Node>, service: &str, condition: &str) -> Result<Self, Problem> {
-        let wrong = |text: String| Problem::request(StatusCode::BAD_REQUEST, text);
-        let (name, value) = condition
-            .split_once('=')
-            .ok_or_else(|| wrong("`where` takes FIELD=VALUE".to_owned()))?;
-        let records = match call
-            .look(Request::ShowSchemas {
-                service: Some(service.to_owned()),
-            })
-            .await?
-        {
-            Response::Schemas(records) => records,
-            other => return Err(unexpected(&other)),
-        };
-        let schema = records.first().and_then(|newest| newest.schema.parse().ok());
-        let field = schema.iter().flat_map(Schema::indexes).find(|field| field.name == name);
-        let field = field.ok_or_else(|| {
-            wrong(format!(
-                "there is no index over `{name}` of {service}; see `isxctl index list`"
-            ))
-        })?;
-        let (wanted, index) = (
-            Wanted::new(field, value).map_err(wrong)?,
-            index::service_of(service, name),
-        );
-        match call.look(Request::Map).await? {
-            Response::Map(map) if map.policy.unbuilt.contains(&index) => Err(Problem::request(
-                StatusCode::CONFLICT,
-                format!("{index} is not built yet: isxctl index rebuild {index}"),
-            )),
-            Response::Map(_) => Ok(Self {
-                service: service.to_owned(),
-                index,
-                wanted,
-            }),
-            other => Err(unexpected(&other)),
-        }
+struct Gateway<'g, 'c, N> {
+    call: &'g mut Call<'c, N>,
+    /// Up to a page of answers counts against the caller. Holding more would stop the node from sending the rest.
+    held: Vec<Held>,
+    held_bytes: usize,
+}
+
+impl<N: Node> Reader for Gateway<'_, '_, N> {
+    type Error = Problem;
+    const TOKEN_PREFIX: &'static str = "";
+    const PAGE_BYTES: usize = BYTES_ENOUGH;
+
+    async fn ask(&mut self, request: Request) -> Result<Response, Problem> {
+        self.call.look(request).await
     }
 
-    /// The key of an entity's entry.
-    pub(super) fn entry(&self, key: &str) -> String {
-        index::entry_key(&self.wanted.written, key)
-    }
-
-    /// The entity that an entry names, if it still has the value.
-    pub(super) async fn entity(
-        &self,
-        call: &mut Call<'_, impl Node>,
-        entry: &str,
-    ) -> Result<Option<ListItem>, Problem> {
-        let Some(key) = index::entity_of(entry) else {
-            return Ok(None);
-        };
-        let entity = match call
-            .ask(Request::Get {
-                service: self.service.clone(),
-                key: key.to_owned(),
-            })
-            .await?
-        {
-            Response::Entity(entity) => entity.filter(|entity| self.wanted.is_in(&entity.document)),
-            other => return Err(unexpected(&other)),
-        };
-        if entity.is_none() {
-            call.drop_latest();
-        }
-        Ok(entity.map(|entity| ListItem {
+    async fn get_all(&mut self, service: &str, keys: Vec<String>) -> Result<Vec<(String, Entity)>, Problem> {
+        let get = |key: &str| Request::Get {
+            service: service.to_owned(),
             key: key.to_owned(),
-            version: entity.version,
-            updated_ms: entity.updated_ms,
-            bytes: entity.document.len() as u32,
-            document: entity.document,
-            expires_ms: entity.expires_ms,
-        }))
+        };
+        let mut reads = JoinSet::new();
+        for key in keys {
+            let (node, request) = (self.call.node().clone(), get(&key));
+            reads.spawn(async move { (key, node.ask(request, FIRST_ATTEMPT_MS).await) });
+        }
+        let (mut found, mut failed) = (Vec::new(), Vec::new());
+        while let Some(read) = reads.join_next().await {
+            match read {
+                Ok((key, (Response::Entity(Some(entity)), held))) => {
+                    self.held_bytes += entity.document.len() + key.len();
+                    self.held.extend((self.held_bytes <= BYTES_ENOUGH).then_some(held));
+                    found.push((key, entity));
+                }
+                Ok((_, (Response::Entity(None), _))) => {}
+                Ok((key, _)) => failed.push(key),
+                Err(error) => return Err(Problem::request(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
+            }
+        }
+        for key in failed {
+            match self.call.look(get(&key)).await? {
+                Response::Entity(entity) => found.extend(entity.map(|entity| (key, entity))),
+                other => return Err(unexpected(&other)),
+            }
+        }
+        Ok(found)
+    }
+
+    fn code(error: &Problem) -> Option<Code> {
+        Some(error.code())
+    }
+
+    fn is_late(&self) -> bool {
+        self.call.is_half_over()
     }
 }

@@ -8,112 +8,104 @@ use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::json;
 
 use super::Node;
-use super::body::Body;
+use super::body::{Body, Held};
 use super::call::{Call, json};
 use super::entity::unexpected;
-use super::find::Find;
+use super::find;
 use super::problem::Problem;
 use super::target::{Target, encode};
 use isx_protocol::change::prefix_range;
 use isx_protocol::key::Position;
 use isx_protocol::listing::Listing;
+use isx_protocol::query::Query;
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Response};
 use isx_protocol::schema::document::Document;
 use isx_protocol::units::instant_text;
 
-/// Items in an answer to a request that does not say how many.
-const ITEMS: u32 = 100;
 /// No further shard is asked behind so many bytes of documents: its answer may have twice as many. Unit: bytes.
-const BYTES_ENOUGH: usize = 256 << 10;
+pub(super) const BYTES_ENOUGH: usize = 256 << 10;
 /// What an item takes beside its key and document. Unit: bytes.
 const ITEM_BYTES: usize = 80;
 
 const LINES: &str = "application/jsonl";
 
-/// Which entities are wanted.
-struct Wanted<'t> {
-    /// Of the service, or of the index of `find`.
-    listing: Listing,
-    limit: u32,
-    find: Option<Find>,
-    fields: Option<BTreeSet<&'t str>>,
+/// The items of one answer, and where the next one begins.
+pub(super) struct Page {
+    pub(super) items: Vec<ListItem>,
+    pub(super) next: Option<String>,
+    pub(super) held: Vec<Held>,
 }
 
-impl<'t> Wanted<'t> {
-    async fn read(call: &mut Call<'_, impl Node>, service: &str, target: &'t Target) -> Result<Self, Problem> {
-        let wrong = |text: String| Problem::request(StatusCode::BAD_REQUEST, text);
-        let [prefix, from, to, limit, next, condition, fields] =
-            target.parameters(["prefix", "from", "to", "limit", "continue", "where", "fields"])?;
-        let find = match condition {
-            Some(condition) => Some(Find::new(call, service, condition).await?),
-            None => None,
-        };
-        let service = find.as_ref().map_or(service, |find| &find.index);
-        let key = |key: &str| find.as_ref().map_or_else(|| key.to_owned(), |find| find.entry(key));
-        let mut range = prefix_range(service, &key(prefix.unwrap_or_default()));
-        if let Some(from) = from {
-            range.start = range.start.max(Position::new(service, &key(from)));
-        }
-        if let Some(to) = to {
-            range.end = range.end.min(Position::new(service, &key(to)));
-        }
-        let mut listing = Listing::new(range);
-        if let Some(next) = next {
-            let resumed = listing.resume(next, "").filter(Listing::is_in_range);
-            listing = resumed.ok_or_else(|| wrong(format!("`{next}` is not where an answer to this listing ended")))?;
-        }
-        let limit = match limit {
-            None => ITEMS,
-            Some(text) => {
-                let number = text.parse().ok().filter(|number| (1..=LIST_ITEMS_MAX).contains(number));
-                number.ok_or_else(|| wrong(format!("limit is 1 to {LIST_ITEMS_MAX}, and not `{text}`")))?
-            }
-        };
-        let fields = fields.map(|fields| fields.split(',').collect());
-        Ok(Self {
-            listing,
-            limit,
-            find,
-            fields,
-        })
+/// Returns the query and the value of `fields`.
+fn parameters(service: &str, target: &Target) -> Result<(Query, Option<String>), Problem> {
+    let (conditions, others) = target.query.iter().cloned().partition(|(name, _)| name == "where");
+    let others = Target {
+        path: String::new(),
+        segments: Vec::new(),
+        query: others,
+    };
+    let [prefix, from, to, limit, next, _, sort, fields] =
+        others.parameters(["prefix", "from", "to", "limit", "continue", "where", "sort", "fields"])?;
+    let mut query = Query::new(service).sort(sort.unwrap_or_default());
+    query.conditions = conditions.into_iter().map(|(_, condition)| condition).collect();
+    query.prefix = prefix.unwrap_or_default().to_owned();
+    query.from = from.unwrap_or_default().to_owned();
+    query.to = to.map(str::to_owned);
+    query.resume = next.map(str::to_owned);
+    if let Some(text) = limit {
+        let number = text.parse().ok().filter(|number| (1..=LIST_ITEMS_MAX).contains(number));
+        let wrong = || format!("limit is 1 to {LIST_ITEMS_MAX}, and not `{text}`");
+        query.limit = number.ok_or_else(|| Problem::request(StatusCode::BAD_REQUEST, wrong()))?;
     }
+    Ok((query, fields.map(str::to_owned)))
+}
 
-    /// The items of one answer, and where the next one begins.
-    async fn page(&self, call: &mut Call<'_, impl Node>) -> Result<(Vec<ListItem>, Option<String>), Problem> {
-        let (mut found, mut bytes, mut listing) = (Vec::new(), 0, self.listing.clone());
-        while found.len() < self.limit as usize && bytes < BYTES_ENOUGH {
-            let room = self.limit - found.len() as u32;
-            let Some(request) = listing.request(room, self.find.is_none()) else {
-                break;
-            };
-            let items = match call.ask(request).await {
-                Ok(Response::Listed { items, next }) => listing.took(items, next, room),
-                Ok(other) => return Err(unexpected(&other)),
-                Err(problem) if listing.refused(problem.code()) => continue,
-                Err(problem) => return Err(problem),
-            };
-            if listing.is_filtered() {
-                // Most of the answer is thrown away.
-                call.drop_latest();
-            }
-            for item in items {
-                let item = match &self.find {
-                    Some(_) if bytes >= BYTES_ENOUGH || bytes > 0 && call.is_half_over() => {
-                        listing.back_to(&item.key);
-                        return Ok((found, listing.continuation("")));
-                    }
-                    Some(find) => find.entity(call, &item.key).await?,
-                    None => Some(item),
-                };
-                bytes += ITEM_BYTES + item.as_ref().map_or(0, |item| item.key.len() + item.document.len());
-                found.extend(item);
-            }
-            if listing.is_filtered() && call.is_half_over() {
-                break;
-            }
-        }
-        Ok((found, listing.continuation("")))
+pub(super) fn bad_continuation(token: &str) -> Problem {
+    let text = format!("`{token}` is not where an answer to this listing ended");
+    Problem::request(StatusCode::BAD_REQUEST, text)
+}
+
+/// Lists entities as they are stored.
+async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Result<Page, Problem> {
+    let mut range = prefix_range(&query.service, &query.prefix);
+    range.start = range.start.max(Position::new(&query.service, &query.from));
+    if let Some(to) = &query.to {
+        range.end = range.end.min(Position::new(&query.service, to));
     }
+    let mut listing = Listing::new(range);
+    if let Some(token) = &query.resume {
+        let resumed = listing.resume(token, "").filter(Listing::is_in_range);
+        listing = resumed.ok_or_else(|| bad_continuation(token))?;
+    }
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while found.len() < query.limit as usize && bytes < BYTES_ENOUGH {
+        let room = query.limit - found.len() as u32;
+        let Some(request) = listing.request(room, true) else {
+            break;
+        };
+        let items = match call.ask(request).await {
+            Ok(Response::Listed { items, next }) => listing.took(items, next, room),
+            Ok(other) => return Err(unexpected(&other)),
+            Err(problem) if listing.refused(problem.code()) => continue,
+            Err(problem) => return Err(problem),
+        };
+        if listing.is_filtered() {
+            // Most of the answer is thrown away.
+            call.drop_latest();
+        }
+        for item in items {
+            bytes += ITEM_BYTES + item.key.len() + item.document.len();
+            found.push(item);
+        }
+        if listing.is_filtered() && call.is_half_over() {
+            break;
+        }
+    }
+    Ok(Page {
+        items: found,
+        next: listing.continuation(""),
+        held: Vec::new(),
+    })
 }
 
 pub(super) async fn list(
@@ -121,16 +113,20 @@ pub(super) async fn list(
     service: &str,
     target: &Target,
 ) -> Result<HttpResponse<Body>, Problem> {
-    let wanted = Wanted::read(call, service, target).await?;
-
-    let (items, next) = wanted.page(call).await?;
+    let (query, fields) = parameters(service, target)?;
+    let fields: Option<BTreeSet<&str>> = fields.as_ref().map(|fields| fields.split(',').collect());
+    let Page { items, next, held } = if query.conditions.is_empty() && query.sort.is_empty() {
+        page(call, &query).await?
+    } else {
+        find::page(call, &query).await?
+    };
     let has_lines = call.accepts(LINES);
     let mut text = BytesMut::new();
     for mut item in items {
         if !has_lines && !text.is_empty() {
             text.put_u8(b',');
         }
-        if let Some(fields) = &wanted.fields {
+        if let Some(fields) = &fields {
             item.document = only(fields, &item.document);
         }
         write_item(&item, &mut text);
@@ -154,6 +150,7 @@ pub(super) async fn list(
         let link = HeaderValue::try_from(link).expect("percent-encoded");
         response.headers_mut().insert(LINK, link);
     }
+    response.body_mut().hold(held);
     Ok(response)
 }
 
@@ -179,10 +176,11 @@ fn address_behind(service: &str, target: &Target, next: &str) -> String {
 /// One line. Ends of lines in a document are space between its parts.
 fn write_item(item: &ListItem, text: &mut BytesMut) {
     let head = format!(
-        "{{\"key\":{},\"version\":{},\"updated\":\"{}\",\"document\":",
+        "{{\"key\":{},\"version\":{},\"updated\":\"{}\",\"expires\":{},\"document\":",
         json!(item.key),
         item.version,
-        instant_text(item.updated_ms)
+        instant_text(item.updated_ms),
+        json!(item.expires_ms.map(instant_text))
     );
     text.extend_from_slice(head.as_bytes());
     text.extend_from_slice(&document_line(&item.document));

@@ -128,8 +128,7 @@ fn patches(schema: Option<&Schema>) -> Value {
 
 fn properties(schema: &Schema, of: impl Fn(&FieldType, Option<&Raw>) -> Value) -> Map<String, Value> {
     let fields = schema
-        .fields
-        .iter()
+        .document_fields()
         .map(|field| (field.name.clone(), of(&field.kind, field.default.as_ref())));
     let parents = schema.parents.iter().map(|parent| {
         let says = format!("The key of its parent in {}", parent.service);
@@ -200,7 +199,8 @@ fn value(kind: &FieldType) -> Value {
             json!({"type": "object", "additionalProperties": value(items)}),
             [("maxProperties", max_length.map(Into::into)), ("minProperties", None)],
         ),
-        FieldType::Json => json!({}),
+        FieldType::Object(_) => json!({"type": "object"}),
+        FieldType::Json | FieldType::Index(_) => json!({}),
     }
 }
 

@@ -37,6 +37,8 @@ pub const EXACT_TOTALS: u32 = 2;
 pub const COMMITS: u32 = 2;
 /// Entities keep the outcomes of reservations and refused messages, and report messages that had no effect.
 pub const KEPT_OUTCOMES: u32 = 2;
+/// Objects, compound and list indexes, instants in indexes, backward scans, and rebuilds by the cluster.
+pub const QUERIES: u32 = 2;
 /// Dropping a service never lowers the revision of the schemas.
 pub const MONOTONIC_REVISIONS: u32 = 2;
 
@@ -75,6 +77,7 @@ impl Request {
         match self {
             _ if self.is_commit() => COMMITS,
             Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
+            Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
             Request::Order {
                 order: Order::Finalize { .. },
@@ -98,6 +101,13 @@ impl Request {
         match self {
             _ if self.level() <= level.max(BASE) => Ok(self),
             _ if self.is_commit() => Err(refusal(Code::ProtocolVersion, "a commit", COMMITS)),
+            Request::Scan { backward: true, .. } => Err(refusal(Code::ProtocolVersion, "descending order", QUERIES)),
+            Request::Scan { from, to, limit, .. } => Ok(Request::List {
+                from,
+                to,
+                limit,
+                documents: false,
+            }),
             Request::ChosenIdWrite(write, trace) => Ok(Request::write(write, trace)),
             _ => Err(refusal(Code::ProtocolVersion, "this request", self.level())),
         }

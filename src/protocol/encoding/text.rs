@@ -107,11 +107,13 @@ rules! {
     "Change::PutUntil" "document": 0, DOCUMENT_BYTES_MAX, Any;
     "Change::Reindex" "field": 0, NAME_BYTES_MAX, Line;
     "Change::Reindex" "stale": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Cursor" "row": 0, RESUME_BYTES_MAX, Any;
     "DirectoryCommand::BeginDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
     "DirectoryCommand::CancelDrop" "because": 0, REASON_BYTES_MAX, Any;
     "DirectoryCommand::CancelDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
     "DirectoryCommand::FinishDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
     "DirectoryCommand::Order" "by": 0, REASON_BYTES_MAX, Line;
+    "DirectoryCommand::Rebuilt" "name": 1, POSITION_BYTES_MAX, Service;
     "DirectoryCommand::SetService" "name": 1, POSITION_BYTES_MAX, Service;
     "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
     "Edit" "value": 1, DOCUMENT_BYTES_MAX, Any;
@@ -150,6 +152,8 @@ rules! {
     "Position" "0": 0, POSITION_BYTES_MAX, Any;
     "Predicate" "value": 1, DOCUMENT_BYTES_MAX, Any;
     "Question::Users" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "RebuildStep" "name": 1, POSITION_BYTES_MAX, Service;
+    "RebuildTask" "other": 0, index::ENTRY_KEY_BYTES_MAX, Any;
     "Request::Activities" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::Activities" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Children" "after": 0, index::ENTRY_KEY_BYTES_MAX, Key;
@@ -176,6 +180,7 @@ rules! {
     "Request::Reservations" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::SetSchemas" "because": 0, REASON_BYTES_MAX, Line;
     "Request::SetService" "name": 0, POSITION_BYTES_MAX, Service;
+    "Request::ShowIndexes" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "Request::ShowPair" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::ShowPair" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::ShowRequest" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;

@@ -166,6 +166,11 @@ pub fn compare(left: &str, right: &str, instants: bool) -> Option<Ordering> {
 
 /// An RFC 3339 timestamp, without quotes, in nanoseconds since 1970.
 pub fn instant(text: &str) -> Option<i128> {
+    // Schemas accept a leap second in any minute. It counts as the last nanosecond of that minute.
+    if text.get(16..19) == Some(":60") {
+        let earlier = instant(&format!("{}:59{}", &text[..16], &text[19..]))?;
+        return Some(earlier - earlier.rem_euclid(1_000_000_000) + 999_999_999);
+    }
     Some(OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos())
 }
 

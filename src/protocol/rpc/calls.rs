@@ -142,6 +142,9 @@ calls! {
     ChosenIdWrite(write, _): Write, write_role(write), at(&write.service, &write.entity_key()), Some(write.id), write_counter(write);
     Reservations { service, key, .. }: Read, Viewer, at(service, key), None, "ledger";
     MessageOutcome { service, key, .. }: Read, Viewer, at(service, key), None, "activities";
+    Scan { from, to, backward, .. }: Read, Viewer, scan_start(from, to, *backward), None, "list";
+    ShowIndexes { .. }: Operator, Viewer, DIRECTORY, None, "admin";
+    Rebuild(step): Read, Node, Target::Position(step.position()), None, "admin";
 }
 
 impl Request {
@@ -183,7 +186,8 @@ impl Request {
             self,
             Request::List { .. } | Request::Samples { .. } | Request::TransferLeader { .. }
         );
-        self.role() == Role::Node || looks
+        let rebuilds = matches!(self, Request::Write(write) if matches!(write.change, Change::Reindex { .. }));
+        self.role() == Role::Node || looks || rebuilds
     }
 }
 
@@ -192,6 +196,14 @@ const DIRECTORY: Target = Target::Shard(DIRECTORY_SHARD);
 
 fn at(service: &str, key: &str) -> Target {
     Target::Position(Position::new(service, key))
+}
+
+fn scan_start(from: &Position, to: &Position, backward: bool) -> Target {
+    Target::Position(if backward {
+        Position(crate::key::just_below(&to.0))
+    } else {
+        from.clone()
+    })
 }
 
 fn first_position(ranges: &[crate::change::Since]) -> Position {
@@ -212,7 +224,11 @@ impl Request {
     /// after them is not, and neither is a watch that waits.
     pub fn is_traffic(&self) -> bool {
         match self {
-            Request::Get { .. } | Request::List { .. } | Request::Children { .. } | Request::History { .. } => true,
+            Request::Get { .. }
+            | Request::List { .. }
+            | Request::Scan { .. }
+            | Request::Children { .. }
+            | Request::History { .. } => true,
             Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
                 !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. })
             }

@@ -497,6 +497,24 @@ pub enum Request {
         /// The sender's version that sent it, or a lower one.
         version: u64,
     },
+    /// Like `List` without documents, for a query. In an index it also returns entries that were just deleted, with a size of 0.
+    Scan {
+        /// First position of the range.
+        from: Position,
+        /// First position after the range.
+        to: Position,
+        /// Most items.
+        limit: u32,
+        /// Read from the end. The answer's `next` is then the new `to`.
+        backward: bool,
+    },
+    /// A service's schema and the state of its indexes.
+    ShowIndexes {
+        /// Service.
+        service: String,
+    },
+    /// Between nodes only: a read for a rebuild.
+    Rebuild(Box<crate::schema::rebuild::RebuildStep>),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -638,6 +656,15 @@ pub enum Response {
     Reservations(crate::reservation::Reservations),
     /// To `MessageOutcome`: `None` if the sender has no record beyond its latest refusals.
     MessageOutcome(Option<crate::outcome::MessageState>),
+    /// To `ShowIndexes`.
+    Indexes(Box<crate::schema::rebuild::IndexState>),
+    /// To `Rebuild`.
+    Rebuild {
+        /// What remains to be done.
+        tasks: Vec<crate::schema::rebuild::RebuildTask>,
+        /// The row that follows, unless the service ends.
+        next: Option<Bytes>,
+    },
 }
 
 /// What a joining host gets.

@@ -15,25 +15,21 @@ pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
         say("service".into(), error.to_string());
     }
     for field in &schema.fields {
-        let place = format!("fields.{}", field.name);
+        let is_compound = matches!(field.kind, FieldType::Index(_));
+        let place = format!("{}.{}", if is_compound { "index" } else { "fields" }, field.name);
         if !is_name(&field.name) {
-            say(
-                place.clone(),
-                "a field's name has 1 to 64 of a to z, A to Z, 0 to 9, `_` and `-`".into(),
-            );
+            say(place.clone(), NAME_RULE.into());
         }
         if let Some(default) = &field.default {
             for violation in validate::check_value(&format!("{place}.default"), &field.kind, &default.0) {
                 problems_push(&mut say, violation);
             }
         }
-        if field.index
-            && matches!(
-                field.kind,
-                FieldType::List { .. } | FieldType::Map { .. } | FieldType::Json
-            )
-        {
-            say(format!("{place}.index"), "lists, maps and json have no index".into());
+        if field.index && !is_compound && !field.kind.item().is_scalar() {
+            say(
+                format!("{place}.index"),
+                format!("the type {} cannot be indexed", field.kind.encoding()),
+            );
         }
         check_bounds(&place, &field.kind, &mut say);
     }
@@ -281,6 +277,24 @@ fn check_bounds(place: &str, kind: &FieldType, say: &mut impl FnMut(String, Stri
                 );
             }
         }
+        FieldType::Object(members) => {
+            for member in members {
+                let place = format!("{place}.fields.{}", member.name);
+                if !is_name(&member.name) {
+                    say(place.clone(), NAME_RULE.into());
+                }
+                if member.default.is_some() {
+                    say(format!("{place}.default"), "only top-level fields have defaults".into());
+                }
+                if member.index {
+                    say(
+                        format!("{place}.index"),
+                        "list a nested field's path in an [index.NAME]".into(),
+                    );
+                }
+                check_bounds(&place, &member.kind, say);
+            }
+        }
         FieldType::Enum(values) => {
             let mut seen = BTreeSet::new();
             for value in values.iter().filter(|value| !seen.insert(value.as_str())) {
@@ -298,6 +312,8 @@ fn check_bounds(place: &str, kind: &FieldType, say: &mut impl FnMut(String, Stri
         _ => {}
     }
 }
+
+const NAME_RULE: &str = "a field's name has 1 to 64 of a to z, A to Z, 0 to 9, `_` and `-`";
 
 pub(super) fn is_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';

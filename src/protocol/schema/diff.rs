@@ -1,6 +1,6 @@
 //! What a new version of a schema changes, and which of it documents or senders may break on.
 use super::document::Raw;
-use super::{FieldType, Schema, number};
+use super::{Field, FieldType, Schema, number};
 
 /// One difference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,56 +27,27 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         let text = format!("{} instead of {}", new.service, old.service);
         say("service".into(), text, Some("it is another service"));
     }
-    for field in &new.fields {
-        let path = format!("fields.{}", field.name);
-        let Some(known) = old.field(&field.name) else {
-            let breaking = field.required && field.default.is_none();
-            say(
-                path,
-                "new".into(),
-                breaking.then_some("it is required and has no default: documents lack it"),
-            );
-            continue;
-        };
-        if field.required && !known.required {
-            let breaking = field.default.is_none();
-            say(
-                format!("{path}.required"),
-                "required now".into(),
-                breaking.then_some("documents without it are refused, and there is no default"),
-            );
-        } else if known.required && !field.required {
-            say(format!("{path}.required"), "optional now".into(), None);
-        }
-        if field.default != known.default {
-            let tell = |value: &Option<Raw>| value.as_ref().map_or("none".to_owned(), Raw::to_string);
-            let text = format!("{} instead of {}", tell(&field.default), tell(&known.default));
-            say(format!("{path}.default"), text, None);
-        }
-        if field.index != known.index {
-            let text = if field.index {
-                "an index is kept"
-            } else {
-                "no index any more"
-            };
-            say(format!("{path}.index"), text.into(), None);
-        }
-        types(&path, &known.kind, &field.kind, &mut say);
-    }
-    for field in old.fields.iter().filter(|field| new.field(&field.name).is_none()) {
-        let why = "documents that have it are refused when they are next written";
-        say(format!("fields.{}", field.name), "gone".into(), Some(why));
-    }
+    let [(old_indexes, old_fields), (new_indexes, new_fields)]: [(Vec<Field>, Vec<Field>); 2] =
+        [old, new].map(|schema| {
+            schema
+                .fields
+                .iter()
+                .cloned()
+                .partition(|field| matches!(field.kind, FieldType::Index(_)))
+        });
+    fields("", &old_fields, &new_fields, &mut say);
+    let [old_indexes, new_indexes] = [old_indexes, new_indexes]
+        .map(|all| Vec::from_iter(all.into_iter().map(|index| (index.name, index.kind.encoding()))));
+    parts("index", &old_indexes, &new_indexes, |part| &part.0, &mut say);
     relations(old, new, &mut say);
     parts(
         "aggregate",
         &old.aggregates,
         &new.aggregates,
         |part| &part.name,
-        "children count from when they are next written",
         &mut say,
     );
-    parts("action", &old.actions, &new.actions, |part| &part.name, "", &mut say);
+    parts("action", &old.actions, &new.actions, |part| &part.name, &mut say);
     if old.accepts != new.accepts {
         say("accept".into(), "other messages or conditions".into(), None);
     }
@@ -109,6 +80,54 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
 }
 
 type Say<'s> = dyn FnMut(String, String, Option<&str>) + 's;
+
+fn fields(prefix: &str, old: &[Field], new: &[Field], say: &mut Say) {
+    for field in new {
+        let path = format!("{prefix}fields.{}", field.name);
+        let Some(known) = old.iter().find(|known| known.name == field.name) else {
+            let breaking = field.required && field.default.is_none();
+            say(
+                path,
+                "new".into(),
+                breaking.then_some("it is required and has no default: documents lack it"),
+            );
+            continue;
+        };
+        if field.required && !known.required {
+            let breaking = field.default.is_none();
+            say(
+                format!("{path}.required"),
+                "required now".into(),
+                breaking.then_some("documents without it are refused, and there is no default"),
+            );
+        } else if known.required && !field.required {
+            say(format!("{path}.required"), "optional now".into(), None);
+        }
+        if field.default != known.default {
+            let tell = |value: &Option<Raw>| value.as_ref().map_or("none".to_owned(), Raw::to_string);
+            let text = format!("{} instead of {}", tell(&field.default), tell(&known.default));
+            say(format!("{path}.default"), text, None);
+        }
+        if field.index != known.index {
+            let text = if field.index {
+                "an index is kept"
+            } else {
+                "no index any more"
+            };
+            say(format!("{path}.index"), text.into(), None);
+        } else if field.index && field.kind.encoding() != known.kind.encoding() {
+            say(format!("{path}.index"), "needs a rebuild".into(), None);
+        }
+        types(&path, &known.kind, &field.kind, say);
+    }
+    for field in old
+        .iter()
+        .filter(|field| new.iter().all(|kept| kept.name != field.name))
+    {
+        let why = "documents that have it are refused when they are next written";
+        say(format!("{prefix}fields.{}", field.name), "gone".into(), Some(why));
+    }
+}
 
 fn types(path: &str, old: &FieldType, new: &FieldType, say: &mut Say) {
     use FieldType::*;
@@ -200,6 +219,7 @@ fn types(path: &str, old: &FieldType, new: &FieldType, say: &mut Say) {
             types(&format!("{path}.items"), a, c, say);
             lengths(path, (0, b.unwrap_or(u64::MAX)), (0, d.unwrap_or(u64::MAX)), say);
         }
+        (Object(old), Object(new)) => fields(&format!("{path}."), old, new, say),
         (old, new) if old == new => {}
         (old, Json) => say(format!("{path}.type"), format!("json instead of {}", old.name()), None),
         (old, new) => say(
@@ -283,11 +303,7 @@ fn relations(old: &Schema, new: &Schema, say: &mut Say) {
     for relation in &new.parents {
         let path = format!("parent_relation.{}", relation.field);
         match old.parents.iter().find(|known| known.field == relation.field) {
-            None => say(
-                path,
-                "new; entities that name a parent attach when they are next written".into(),
-                None,
-            ),
+            None => say(path, "new".into(), None),
             Some(known) if known.service != relation.service => {
                 let text = format!("{} instead of {}", relation.service, known.service);
                 say(
@@ -301,23 +317,18 @@ fn relations(old: &Schema, new: &Schema, say: &mut Say) {
     }
     for relation in old.parents.iter().filter(|r| !new.parents.contains(r)) {
         if !new.parents.iter().any(|known| known.field == relation.field) {
-            let why = "the parents keep what these children fed";
+            let why = "these children lose their parents";
             say(format!("parent_relation.{}", relation.field), "gone".into(), Some(why));
         }
     }
 }
 
-fn parts<T: PartialEq>(what: &str, old: &[T], new: &[T], name: impl Fn(&T) -> &str, note: &str, say: &mut Say) {
-    let note = if note.is_empty() {
-        String::new()
-    } else {
-        format!("; {note}")
-    };
+fn parts<T: PartialEq>(what: &str, old: &[T], new: &[T], name: impl Fn(&T) -> &str, say: &mut Say) {
     for part in new {
         let path = format!("{what}.{}", name(part));
         match old.iter().find(|known| name(known) == name(part)) {
-            None => say(path, format!("new{note}"), None),
-            Some(known) if known != part => say(path, format!("changed{note}"), None),
+            None => say(path, "new".into(), None),
+            Some(known) if known != part => say(path, "changed".into(), None),
             Some(_) => {}
         }
     }
@@ -342,6 +353,8 @@ impl FieldType {
             FieldType::List { .. } => "list",
             FieldType::Map { .. } => "map",
             FieldType::Json => "json",
+            FieldType::Object(_) => "object",
+            FieldType::Index(_) => "index",
         }
     }
 }

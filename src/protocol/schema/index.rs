@@ -1,8 +1,8 @@
 //! Indexes over fields: where the entry of an entity lies.
 //!
 //! An index is a service of its own, named after the service and the field: `campaign.by-channel`. No client can name a service
-//! like that for itself, so only the entities of `campaign` write there. Each entity has at most one entry in it, whose
-//! key is the field's value and the entity's key:
+//! like that for itself, so only the entities of `campaign` write there. The key of an entry is
+//! a [value](super::column) and the entity's key:
 //!
 //! ```text
 //! campaign.by-channel / tv c-1001
@@ -53,7 +53,12 @@ pub fn entity_of(entry: &str) -> Option<&str> {
 pub const ENTRY_KEY_BYTES_MAX: usize = VALUE_BYTES_MAX + 1 + crate::key::ENTITY_KEY_BYTES_MAX;
 
 impl Schema {
-    /// Fields with an index.
+    /// The field or the compound index that defines the index of this name.
+    pub fn index(&self, name: &str) -> Option<&Field> {
+        self.indexes().find(|field| field.name == name)
+    }
+
+    /// Fields with an index, and compound indexes.
     pub fn indexes(&self) -> impl Iterator<Item = &Field> {
         self.fields.iter().filter(|field| field.index)
     }
@@ -71,9 +76,11 @@ impl Field {
     }
 }
 
-fn written(kind: &FieldType, raw: &str) -> Option<String> {
+pub(super) fn written(kind: &FieldType, raw: &str) -> Option<String> {
     match kind {
-        FieldType::String { .. } | FieldType::Enum(_) | FieldType::Timestamp => text(raw).map(|text| escaped(&text)),
+        FieldType::String { .. } | FieldType::Enum(_) | FieldType::Timestamp => {
+            text(raw).map(|text| escaped(&text, VALUE_BYTES_MAX))
+        }
         FieldType::Integer { .. } => {
             // With the sign turned, negative numbers come first.
             let number = number::integer(raw)?;
@@ -87,12 +94,17 @@ fn written(kind: &FieldType, raw: &str) -> Option<String> {
             Some(format!("{ordered:016x}"))
         }
         FieldType::Boolean if raw == "true" || raw == "false" => Some(raw.to_owned()),
-        FieldType::Boolean | FieldType::List { .. } | FieldType::Map { .. } | FieldType::Json => None,
+        FieldType::Boolean
+        | FieldType::List { .. }
+        | FieldType::Map { .. }
+        | FieldType::Json
+        | FieldType::Object(_)
+        | FieldType::Index(_) => None,
     }
 }
 
 /// Texts as keys may hold them, none with a separator in it, in the same order.
-fn escaped(text: &str) -> String {
+pub(super) fn escaped(text: &str, bytes_max: usize) -> String {
     let mut key = String::with_capacity(text.len());
     for c in text.chars() {
         let start = key.len();
@@ -102,7 +114,7 @@ fn escaped(text: &str) -> String {
             '\x7f' => key.push_str("~1"),
             c => key.push(c),
         }
-        if key.len() > VALUE_BYTES_MAX {
+        if key.len() > bytes_max {
             key.truncate(start);
             break;
         }

@@ -27,6 +27,7 @@ pub mod action;
 pub mod bundle;
 pub mod check;
 mod coherent;
+pub mod column;
 pub mod combined;
 pub mod diff;
 pub mod document;
@@ -35,6 +36,7 @@ pub mod number;
 pub mod parse;
 mod paths;
 pub mod procedure;
+pub mod rebuild;
 mod source;
 pub mod validate;
 pub mod wanted;
@@ -71,7 +73,7 @@ pub const DEPTH_MAX: u8 = 16;
 pub struct Schema {
     /// The service whose entities it is about.
     pub service: String,
-    /// By name; also the order in which defaults are filled in.
+    /// By name; also the order in which defaults are filled in. See [`Schema::document_fields`].
     pub fields: Vec<Field>,
     /// Fields of a combined object that hold children.
     pub children: Vec<ChildRelation>,
@@ -152,6 +154,10 @@ pub enum FieldType {
     },
     /// Anything.
     Json,
+    /// An object with these members, sorted by name.
+    Object(Vec<Field>),
+    /// An `[index.NAME]`. It has a place in [`Schema::fields`], but none in documents.
+    Index(Vec<column::Column>),
 }
 
 /// A field of the combined object that holds children. It is not part of the parent's own document.
@@ -340,6 +346,13 @@ pub struct Versioned {
 }
 
 impl Schema {
+    /// The fields that a document can have: all but the compound indexes.
+    pub fn document_fields(&self) -> impl Iterator<Item = &Field> {
+        self.fields
+            .iter()
+            .filter(|field| !matches!(field.kind, FieldType::Index(_)))
+    }
+
     /// The field of this name.
     pub fn field(&self, name: &str) -> Option<&Field> {
         self.field_place(name).map(|at| &self.fields[at])
@@ -351,7 +364,8 @@ impl Schema {
         if crate::legacy::is_active() {
             return self.fields.iter().position(|field| field.name == name);
         }
-        self.fields.binary_search_by(|field| field.name.as_str().cmp(name)).ok()
+        let place = self.fields.binary_search_by(|field| field.name.as_str().cmp(name)).ok();
+        place.filter(|&at| !matches!(self.fields[at].kind, FieldType::Index(_)))
     }
 
     /// The child relation of this name.

@@ -12,6 +12,7 @@ use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::legacy;
 use crate::units::parse_size;
 
+mod indexes;
 mod procedure;
 
 /// Why a text is not a schema, or why schemas do not fit together: each problem begins with the place.
@@ -244,7 +245,7 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
     };
     top.table.remove("format");
     let service = top.text_required("service");
-    let mut fields = top.named("fields", read_field);
+    let mut fields = top.named("fields", |name, inner| read_field(name, inner, 0));
     let children = top.named("child_relation", |field, inner| {
         let (mark, park) = read_refused(inner);
         ChildRelation {
@@ -264,13 +265,15 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
             park,
         }
     });
-    let parents = top.named("parent_relation", |field, inner| ParentRelation {
-        field,
-        service: inner.text_required("service"),
+    let parents = top.named("parent_relation", |field, inner| {
+        let service = inner.text_required("service");
+        (ParentRelation { field, service }, inner.flag("index"))
     });
-    for relation in &parents {
+    for (relation, index) in &parents {
         // The field needs no declaration of its own: it holds a key.
-        if !fields.iter().any(|field| field.name == relation.field) {
+        if let Some(field) = fields.iter_mut().find(|field| field.name == relation.field) {
+            field.index |= index;
+        } else {
             fields.push(Field {
                 name: relation.field.clone(),
                 kind: FieldType::String {
@@ -279,7 +282,7 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
                 },
                 required: false,
                 default: None,
-                index: false,
+                index: *index,
             });
         }
     }
@@ -307,12 +310,11 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
         document_bytes: inner.size("document_bytes").unwrap_or(DOCUMENT_BYTES_MAX as u64) as usize,
         children_per_update: inner.count("children_per_update").unwrap_or(CHILDREN_PER_UPDATE as u64) as usize,
     });
-    top.finish();
-    Schema {
+    let mut schema = Schema {
         service,
         fields,
         children,
-        parents,
+        parents: parents.into_iter().map(|(relation, _)| relation).collect(),
         aggregates,
         actions,
         accepts,
@@ -321,13 +323,16 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
             document_bytes: DOCUMENT_BYTES_MAX,
             children_per_update: CHILDREN_PER_UPDATE,
         }),
-    }
+    };
+    indexes::read(&mut top, &mut schema);
+    top.finish();
+    schema
 }
 
-fn read_field(name: String, inner: &mut Reader) -> Field {
+fn read_field(name: String, inner: &mut Reader, depth: usize) -> Field {
     Field {
         name,
-        kind: read_type(inner, 0),
+        kind: read_type(inner, depth),
         required: inner.flag("required"),
         default: inner.constant("default"),
         index: inner.flag("index"),
@@ -381,12 +386,22 @@ fn read_type(inner: &mut Reader, depth: usize) -> FieldType {
                 }
             }
         }
+        "object" if depth < NESTING_MAX => {
+            FieldType::Object(inner.named("fields", |name, member| read_field(name, member, depth + 1)))
+        }
+        "object" => {
+            inner.problem("type", format!("nested more than {NESTING_MAX} deep"));
+            inner.table.clear();
+            FieldType::Json
+        }
         "json" => FieldType::Json,
         "" => FieldType::Json,
         other => {
             inner.problem(
                 "type",
-                format!("`{other}` is none of string, integer, number, boolean, timestamp, enum, list, map, json"),
+                format!(
+                    "`{other}` is none of string, integer, number, boolean, timestamp, enum, list, map, object, json"
+                ),
             );
             inner.table.clear();
             FieldType::Json

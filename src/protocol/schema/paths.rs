@@ -10,6 +10,10 @@ impl Schema {
         let (name, rest) = path.root();
         rest.iter()
             .try_fold(&self.field(name)?.kind, |kind, segment| match (kind, segment) {
+                (FieldType::Object(members), Segment::Field(name)) => members
+                    .iter()
+                    .find(|member| member.name == *name)
+                    .map(|member| &member.kind),
                 (FieldType::Json, _) => Some(kind),
                 (FieldType::List { items, .. }, Segment::Index(_))
                 | (FieldType::Map { items, .. }, Segment::Field(_)) => Some(&**items),

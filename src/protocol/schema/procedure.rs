@@ -63,11 +63,12 @@ impl Schema {
             .actions
             .iter()
             .any(|action| action.on.contains(&ChangeKind::Attach));
-        if has_procedures || acts_on_attach {
+        let own = if has_procedures || acts_on_attach {
             level::COMMITS
         } else {
             level::BASE
-        }
+        };
+        self.fields.iter().map(super::Field::level).fold(own, u32::max)
     }
 
     /// The parameters of an accepted call: name, type where a field implies one, and whether the caller must give it. The bounds of

@@ -726,3 +726,68 @@ fn a_schema_has_a_bounded_number_of_indexes() {
     let says = "fields: 65 fields have `index = true`; at most 64 may";
     assert!(error.to_string().contains(says), "{error}");
 }
+
+const ORDER: &str = "service = 'order'
+fields.tags = { type = 'list', items.type = 'integer', index = true }
+fields.codes = { type = 'list', items.type = 'string' }
+fields.lines.type = 'list'
+fields.lines.items.type = 'object'
+fields.lines.items.fields.sku = { type = 'string', required = true }
+fields.lines.items.fields.quantity = { type = 'integer', min = 1 }
+index.first.fields = ['lines[0].sku']
+";
+
+#[test]
+fn objects_and_indexed_lists_are_checked_by_path() {
+    let schema = Schema::parse(ORDER).unwrap();
+    let check = |json: &str| {
+        schema
+            .validate_bytes(&json.to_owned().into())
+            .map_err(|found| validate::tell(&found))
+    };
+    assert!(check(r#"{"lines":[{"sku":"a"},{"quantity":2,"sku":"b"}]}"#).is_ok());
+    for (json, text) in [
+        (r#"{"lines":[{"sku":"a"},{}]}"#, "lines[1].sku: is missing"),
+        (
+            r#"{"lines":[{"sku":"a","quantity":0}]}"#,
+            "lines[0].quantity: 0 is below",
+        ),
+        (r#"{"lines":[{"sku":"a","x":0}]}"#, "lines[0].x: the object has no such"),
+        (r#"{"lines":[5]}"#, "lines[0]: 5 is a number, not an object"),
+        (r#"{"first":1}"#, "first: order has no such field"),
+        (
+            &format!(r#"{{"tags":{:?}}}"#, [0; 1_001]),
+            "tags: an indexed list has at most 1000",
+        ),
+    ] {
+        let found = check(json).unwrap_err();
+        assert!(found.starts_with(text), "{found}");
+    }
+    let changes = diff::diff(&schema, &Schema::parse(&ORDER.replace("min = 1", "min = 2")).unwrap());
+    assert_eq!(changes[0].path, "fields.lines.items.fields.quantity.min");
+    assert!(changes.len() == 1 && changes[0].breaking.is_some());
+}
+
+#[test]
+fn bad_indexes_and_members_name_the_place() {
+    for (line, text) in [
+        ("index.x.fields = []", "index.x.fields: an index has 1 to 4"),
+        ("index.x.fields = ['no']", "order has no field `no`"),
+        ("index.x.fields = ['lines']", "list of object, which cannot be indexed"),
+        ("index.x.fields = ['tags', '-tags']", "`tags` is listed twice"),
+        ("index.x.fields = ['tags', 'codes']", "`codes` is a second list"),
+        ("index.codes.fields = ['codes']", "index.codes: a field has this name"),
+        ("index.'.x'.fields = ['codes']", "index..x: "),
+        (
+            "fields.lines.index = true",
+            "fields.lines.index: the type list of object",
+        ),
+        (
+            "fields.lines.items.fields.x = { type = 'integer', default = 1 }",
+            "fields.x.default: only top-level",
+        ),
+    ] {
+        let found = Schema::parse(&format!("{ORDER}{line}")).unwrap_err().to_string();
+        assert!(found.contains(text), "{found}");
+    }
+}

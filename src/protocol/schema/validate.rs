@@ -4,6 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::column::{INDEXED_ITEMS_MAX, list_items};
 use super::document::{self, Document, Raw};
 use super::{Field, FieldType, PROBLEMS_MAX, Schema, number};
 use crate::legacy;
@@ -64,6 +65,18 @@ impl Schema {
                 None => {}
             }
         }
+        for column in self
+            .indexes()
+            .filter(|field| !field.kind.is_scalar())
+            .flat_map(Field::columns)
+        {
+            if column.is_list() && list_items(column.value(&document)).is_none() {
+                found.push(Violation {
+                    path: join(path, &column.path.to_string()),
+                    text: format!("an indexed list has at most {INDEXED_ITEMS_MAX} items"),
+                });
+            }
+        }
         found.truncate(PROBLEMS_MAX);
         if found.is_empty() { Ok(document) } else { Err(found) }
     }
@@ -103,7 +116,7 @@ impl Schema {
             let (a, b) = (plain(&field.name), plain(name));
             a == b || (a.len() > 3 && b.len() > 3 && (a.starts_with(&b) || b.starts_with(&a) || one_edit(&a, &b)))
         };
-        match self.fields.iter().find(near) {
+        match self.document_fields().find(near) {
             Some(field) => format!("; is `{}` meant?", field.name),
             None => String::new(),
         }
@@ -157,7 +170,11 @@ impl<'s> Check<'s> {
         }
         let is = document::kind_of(value);
         match kind {
-            FieldType::Json => {}
+            FieldType::Json | FieldType::Index(_) => {}
+            FieldType::Object(members) => match Document::parse(value.as_bytes()) {
+                Ok(object) => self.object(path, members, &object),
+                Err(_) => self.say(path, wrong(value, is, "an object")),
+            },
             FieldType::String { min_length, max_length } => match document::text(value) {
                 None => self.say(path, wrong(value, is, "a string")),
                 Some(text) => {
@@ -240,6 +257,25 @@ impl<'s> Check<'s> {
                 }
                 _ => self.say(path, wrong(value, is, "a map")),
             },
+        }
+    }
+
+    fn object(&mut self, path: &Path<'_>, members: &'s [Field], object: &Document<'_>) {
+        let mut is_there = vec![false; members.len()];
+        for (name, value) in object.fields() {
+            let place = Path::Member(path, name);
+            match members.binary_search_by(|member| member.name.as_str().cmp(name)) {
+                Ok(at) => {
+                    is_there[at] = true;
+                    self.value(&place, &members[at].kind, value);
+                }
+                Err(_) => self.say(&place, "the object has no such field".to_owned()),
+            }
+        }
+        for (member, is_there) in members.iter().zip(is_there) {
+            if member.required && !is_there {
+                self.say(&Path::Member(path, &member.name), "is missing".to_owned());
+            }
         }
     }
 

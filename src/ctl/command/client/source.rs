@@ -118,7 +118,7 @@ impl Language {
 
     /// Fields and parents. In a patch each may be absent, and null removes one that is not required.
     fn members(self, schema: &Schema, is_patch: bool) -> Vec<Member<'_>> {
-        let fields = schema.fields.iter().map(|field| Member {
+        let fields = schema.document_fields().map(|field| Member {
             name: &field.name,
             kind: self.kind(&field.kind, is_patch) + self.or_null(is_patch && !field.required),
             is_required: field.required && field.default.is_none() && !is_patch,
@@ -159,7 +159,8 @@ impl Language {
             FieldType::Integer { .. } => self.pick("int", "number").to_owned(),
             FieldType::Number { .. } => self.pick("float", "number").to_owned(),
             FieldType::Boolean => self.pick("bool", "boolean").to_owned(),
-            FieldType::Json => self.pick("Any", "unknown").to_owned(),
+            FieldType::Object(_) => self.object(),
+            FieldType::Json | FieldType::Index(_) => self.pick("Any", "unknown").to_owned(),
             FieldType::Enum(values) => {
                 let values: Vec<String> = values.iter().map(|value| literal(value)).collect();
                 self.pick(format!("Literal[{}]", values.join(", ")), values.join(" | "))

@@ -27,6 +27,7 @@ impl Conductor {
     pub(crate) fn take_answers(&mut self, now: Time, map: &mut ShardMap, directory: &Directory) {
         for (token, response) in std::mem::take(&mut self.answers) {
             let Some(asked) = self.asked.remove(&token) else {
+                self.rebuild_answered(now, token, response);
                 continue;
             };
             match (asked.kind, response) {

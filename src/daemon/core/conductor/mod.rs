@@ -41,6 +41,7 @@ mod plans;
 mod progress;
 mod questions;
 mod rebalancing;
+mod rebuilding;
 mod refusals;
 mod seen;
 mod splitting;
@@ -78,6 +79,9 @@ pub(crate) struct Conductor {
     answers: Vec<(u64, Response)>,
     /// One of them says that a shard stands still for its merge.
     stands_still: bool,
+    /// One of them is an empty page of a rebuild. The next page need not wait for a round.
+    has_empty_page: bool,
+    rebuilds: BTreeMap<String, rebuilding::Run>,
     /// What last went wrong with a shard's task.
     trouble: BTreeMap<ShardId, Trouble>,
     /// Since when this node leads the directory.
@@ -229,6 +233,7 @@ impl Conductor {
     /// An answer to something that the conductor asked.
     pub(crate) fn answered(&mut self, token: u64, response: Response) {
         self.stands_still |= matches!(&response, Response::Shard(shard) if shard.sealed.is_some());
+        self.has_empty_page |= matches!(&response, Response::Rebuild { tasks, .. } if tasks.is_empty());
         self.answers.push((token, response));
     }
 
@@ -288,6 +293,7 @@ impl Conductor {
         self.tend_tasks(see, out);
         self.tend_splits(see, out);
         self.tend_drops(see, out);
+        self.tend_rebuilds(see, out);
         self.remove_strays(see, out);
         self.give_up_quarantined(see, out);
         self.hand_over_drained(see, out);

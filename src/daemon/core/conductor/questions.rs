@@ -58,6 +58,9 @@ impl Conductor {
                 new if dry_run => Verdict::Try(DirectoryCommand::CreateService(new)),
                 new => Verdict::Propose(DirectoryCommand::CreateService(new)),
             },
+            Request::ShowIndexes { service } => {
+                Verdict::Answer(Response::Indexes(Box::new(see.directory.index_state(&service))))
+            }
             Request::ShowSchemas { service } => {
                 Verdict::Answer(Response::Schemas(see.directory.schema_records(service.as_deref())))
             }

@@ -198,7 +198,7 @@ impl Directory {
         }
         let mut command = self.catalog.draft(schemas, allow_breaking, (by, because, wall_ms))?;
         for record in &command.records {
-            let needed = record.schema.parse().map_or(level::BASE, |schema| schema.level());
+            let needed = record.schema.level();
             if needed > self.level() {
                 return Err(level::refusal(
                     Code::ProtocolVersion,
@@ -215,7 +215,7 @@ impl Directory {
     }
 
     /// The indexes that begin: those whose service is not there yet, copied as often as what they are over, cut when they grow; and
-    /// those that no schema has kept since an earlier one wanted them.
+    /// those that no schema has kept since an earlier one wanted them, or whose encoding changes. Outdated links are listed too.
     fn draft_indexes(&self, command: &CatalogCommand, map: &ShardMap) -> Vec<NewService> {
         let (mut wanted, mut copies_on) = (Vec::new(), copies_by_node(map));
         for record in &command.records {
@@ -225,11 +225,15 @@ impl Directory {
             };
             let before = self.catalog.versions(service).last();
             let before = before.and_then(|record| record.schema.parse().ok());
+            if self.level() >= level::QUERIES {
+                let links = isx_protocol::schema::rebuild::outdated_links(before.as_ref(), &schema);
+                wanted.extend(links.into_iter().map(|name| NewService::again(name, over.replicas)));
+            }
             for field in schema.indexes() {
                 let name = index::service_of(service, &field.name);
-                let was_kept = before.as_ref().and_then(|before| before.field(&field.name));
+                let was_kept = before.as_ref().and_then(|before| before.index(&field.name));
                 if self.map.services.contains_key(&name) {
-                    if was_kept.is_none_or(|field| !field.index) {
+                    if was_kept.is_none_or(|kept| kept.kind.encoding() != field.kind.encoding()) {
                         wanted.push(NewService::again(name, over.replicas));
                     }
                 } else {

@@ -124,6 +124,15 @@ pub enum DirectoryCommand {
         /// The nodes that are fenced.
         fenced: Vec<NodeId>,
     },
+    /// A checkpoint of a rebuild, or its end.
+    Rebuilt {
+        /// What is rebuilt.
+        name: String,
+        /// A later rebuild of this name is not meant.
+        number: u64,
+        /// Where to continue, or `None` at the end.
+        cursor: Option<isx_protocol::schema::rebuild::Cursor>,
+    },
 }
 
 impl DirectoryCommand {
@@ -157,6 +166,7 @@ impl DirectoryCommand {
             | DirectoryCommand::CancelDrop { .. }
             | DirectoryCommand::ExpireMarks
             | DirectoryCommand::Level { .. }
+            | DirectoryCommand::Rebuilt { .. }
             | DirectoryCommand::LearnLeaders(_) => false,
         }
     }

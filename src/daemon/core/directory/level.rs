@@ -27,8 +27,12 @@ impl Directory {
             return Response::Error(WireError::new(Code::UnsafeOp, text));
         }
         if level > self.level() {
+            let lacked_rebuilds = self.level() < level::QUERIES;
             self.level = Some(level);
             put(state, b'f', b"", &level);
+            if lacked_rebuilds {
+                self.begin_upgrade_rebuilds(state);
+            }
         }
         Response::Asked
     }

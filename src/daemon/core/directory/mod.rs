@@ -18,6 +18,7 @@ mod nodes;
 mod operations;
 mod past;
 mod policy;
+mod rebuilds;
 mod rows;
 mod shards;
 mod tokens;
@@ -84,6 +85,8 @@ pub struct Directory {
     next_id: u64,
     /// The feature level, once one was recorded.
     level: Option<u32>,
+    /// The derived data that is being rebuilt, by name.
+    pub(crate) rebuilds: BTreeMap<String, rebuilds::Rebuild>,
     /// Shards that were learnt since the rows were read, and the version that brought each.
     learnt: BTreeMap<ShardId, u64>,
     /// The version as of which the rows were read.
@@ -121,6 +124,7 @@ impl Directory {
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
         let mut level = None;
+        let mut rebuilds = BTreeMap::new();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -142,6 +146,9 @@ impl Directory {
                 Some(b'd') => codec::decode(value).map(|dropped| view.dropped.push(dropped)),
                 Some(b'v') => codec::decode(value).map(|service| view.services.push(service)),
                 Some(b'f') => codec::decode(value).map(|stored| level = Some(stored)),
+                Some(&rebuilds::TABLE) => codec::decode(value).map(|(name, rebuild)| {
+                    rebuilds.insert(name, rebuild);
+                }),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
@@ -194,6 +201,7 @@ impl Directory {
             tokens,
             next_id,
             level,
+            rebuilds,
             wall_ms: 0,
             learnt: BTreeMap::new(),
         })
@@ -323,6 +331,10 @@ impl Directory {
                 self.next_id += u64::from(*count);
                 self.changed(state);
                 Response::Ids { first }
+            }
+            DirectoryCommand::Rebuilt { name, number, cursor } => {
+                self.advance_rebuild(name, *number, cursor.as_ref(), state);
+                Response::Asked
             }
             DirectoryCommand::Level { level, fenced } => self.raise_level(*level, fenced, state),
             DirectoryCommand::Register(node) if is_legacy && node.id.0 == 0 => {

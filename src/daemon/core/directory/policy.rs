@@ -163,6 +163,7 @@ impl Directory {
     pub(super) fn index_begins(&mut self, index: &str, state: &mut dyn State) {
         put(state, b'i', index.as_bytes(), &index);
         self.map.policy.unbuilt.insert(index.to_owned());
+        self.begin_rebuild(index, false, state);
     }
 
     /// Notes that no entity lacks its entry, or that the index is gone. Says whether that is news.

@@ -45,6 +45,8 @@ pub struct Draft<'a> {
     pub lasts: Lasts,
     /// Messages to be recorded, in order.
     pub sends: Vec<Outgoing>,
+    /// The shard's feature level, while a schema follows the change.
+    pub(crate) level: u32,
     /// Tentative operations with other entities, more or fewer.
     pub(super) opened: Vec<(Position, i32)>,
     pub(super) timers: Vec<(Bytes, Option<u64>)>,
@@ -94,6 +96,7 @@ impl<'a> Draft<'a> {
             id: RequestId::default(),
             kind: None,
             revision: 0,
+            level: isx_protocol::level::BASE,
             schema: None,
             document: None,
             lasts: Lasts::AsBefore,

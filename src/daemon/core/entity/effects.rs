@@ -38,9 +38,9 @@ pub trait Rules {
         false
     }
 
-    /// Whether the field has an index, and the value that the entity has in it, if any.
-    fn indexed(&self, _field: &str, _draft: &Draft<'_>) -> Result<Option<Option<String>>, Stop> {
-        Ok(None)
+    /// The service's schema, with those of its parents and children.
+    fn ruleset(&self) -> Option<&isx_protocol::schema::bundle::Ruleset> {
+        None
     }
 }
 

@@ -14,7 +14,6 @@ pub use super::context::{Context, Delta};
 use super::draft::{self, Draft, Lasts, Stop, refuse};
 use super::effects::Rules;
 use super::head::{Head, Remembered};
-use super::index;
 use super::message::read_row;
 use super::outbox;
 pub use super::packing::{decode_current, decode_head};
@@ -290,7 +289,7 @@ fn decide(
             return outbox::operate(draft, with, *action, by, state);
         }
         Change::Reindex { field, indexed, stale } => {
-            index::again(rules, field, *indexed, stale, draft)?;
+            super::derived::resend(rules, field, *indexed, stale, draft)?;
             return outbox::check(rules, draft, state);
         }
         Change::Tentative(wanted) => {

@@ -1,6 +1,7 @@
 //! One entity and all it owns, in one key range and one log entry.
 mod commit;
 pub mod context;
+pub(crate) mod derived;
 pub mod draft;
 pub mod due;
 pub mod effects;

@@ -32,6 +32,9 @@ use isx_protocol::schema::document::Document;
 use isx_protocol::schema::validate::{Violation, tell};
 use isx_protocol::schema::{ChangeKind, ChildRelation, SENDS_MAX};
 
+/// The relation that a rebuild names in its messages; no other message can. Such a message changes no document and triggers nothing.
+pub(super) const RELINK: &str = "";
+
 /// The rules of a service that has a schema.
 #[derive(Debug, Clone, Copy)]
 pub struct BySchema<'r>(pub &'r Ruleset);
@@ -107,7 +110,7 @@ impl Rules for BySchema<'_> {
             _ => ChangeKind::Patch,
         });
         match body {
-            Body::Attach { values, .. } => self.attach(from, values, draft),
+            Body::Attach { relation, values } => self.attach(from, values, relation == RELINK, draft),
             Body::Leave { .. } => self.leave(from, draft),
             Body::Refused { action, reason, .. } => self.refused(from, action, reason, draft),
             Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } | Body::Call { .. } => {
@@ -146,21 +149,12 @@ impl Rules for BySchema<'_> {
         asks && self.0.own.schema.refusal_of(to.parts().0, body.action()).1
     }
 
-    fn indexed(&self, field: &str, draft: &Draft<'_>) -> Result<Option<Option<String>>, Stop> {
-        self.value_of(field, draft)
+    fn ruleset(&self) -> Option<&Ruleset> {
+        Some(self.0)
     }
 }
 
 impl BySchema<'_> {
-    /// What [`Rules::indexed`] says.
-    pub(crate) fn value_of(&self, field: &str, draft: &Draft<'_>) -> Result<Option<Option<String>>, Stop> {
-        let Some(field) = self.0.own.schema.field(field).filter(|field| field.index) else {
-            return Ok(None);
-        };
-        let document = draft.before.map(|bytes| parse(draft.position, bytes)).transpose()?;
-        Ok(Some(document.and_then(|document| field.indexed(&document))))
-    }
-
     /// Records what follows from a change.
     fn send(
         &self,
@@ -211,7 +205,13 @@ impl BySchema<'_> {
         })
     }
 
-    fn attach(&self, child: &Position, values: &[(String, i64)], draft: &mut Draft<'_>) -> Result<(), Stop> {
+    fn attach(
+        &self,
+        child: &Position,
+        values: &[(String, i64)],
+        is_relink: bool,
+        draft: &mut Draft<'_>,
+    ) -> Result<(), Stop> {
         let relation = self.relation(child)?;
         let known = child_row(draft, relation, child)?.unwrap_or_default();
         let row = ChildRow {
@@ -220,6 +220,9 @@ impl BySchema<'_> {
         };
         feed(draft, &known.feeds, &row.feeds)?;
         set_child_row(draft, relation, child, Some(&row));
+        if is_relink {
+            return Ok(());
+        }
         if draft.before.is_none() && draft.version > 0 {
             // It came after its parent was deleted.
             draft.send(child.clone(), self.0.farewell(relation));
@@ -247,11 +250,7 @@ impl BySchema<'_> {
 
     fn leave(&self, child: &Position, draft: &mut Draft<'_>) -> Result<(), Stop> {
         let relation = self.relation(child)?;
-        if let Some(known) = child_row(draft, relation, child)? {
-            feed(draft, &known.feeds, &[])?;
-            set_child_row(draft, relation, child, None);
-        }
-        Ok(())
+        unlink(&relation.field, child.parts().1.unwrap_or(""), draft)
     }
 
     /// A message was refused. A child that did not become one is none; and a field may say so.
@@ -343,6 +342,16 @@ fn child_row(draft: &Draft<'_>, relation: &ChildRelation, child: &Position) -> R
 fn set_child_row(draft: &mut Draft<'_>, relation: &ChildRelation, child: &Position, row: Option<&ChildRow>) {
     let rest = child_rest(&relation.field, child.parts().1.unwrap_or(""));
     draft.set_row(RowKind::Relation, &rest, row.map(codec::encode));
+}
+
+/// Drops a child's row and its share of the aggregates.
+pub(super) fn unlink(relation: &str, key: &str, draft: &mut Draft<'_>) -> Result<(), Stop> {
+    let rest = child_rest(relation, key);
+    if let Some(row) = draft.row(RowKind::Relation, &rest)? {
+        feed(draft, &decode::<ChildRow>(&row)?.feeds, &[])?;
+        draft.set_row(RowKind::Relation, &rest, None);
+    }
+    Ok(())
 }
 
 /// Takes what a child fed out of the sums, and what it feeds now in.

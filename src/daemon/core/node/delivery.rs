@@ -156,6 +156,9 @@ impl Node {
     ) {
         replica.entities = replica.entities.saturating_add_signed(delta.entities);
         replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
+        for change in &delta.changes {
+            replica.gaps.get_mut().changed(&change.position);
+        }
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
         // A later leader may apply the entry again after a restart.
         if replica.is_leader() && entry.term == replica.term() {

@@ -311,6 +311,9 @@ impl Node {
         if self.hurry_merges(state, effects) {
             self.settle_replicas(state, effects);
         }
+        if self.hurry_rebuilds(state, effects) {
+            self.settle_replicas(state, effects);
+        }
         if self.ask_waiting(state, effects) {
             self.settle_replicas(state, effects);
         }

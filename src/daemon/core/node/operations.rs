@@ -62,6 +62,16 @@ impl Node {
         self.let_conduct(Conductor::hurry_merges, state, effects)
     }
 
+    /// Continues rebuilds after an empty page, so that many small shards do not take a round each. Returns whether it asked anything.
+    pub(super) fn hurry_rebuilds(&mut self, state: &mut dyn State, effects: &mut Effects) -> bool {
+        let is_due = self.conductor.take_empty_page() && self.shards.lead_directory();
+        let Some(directory) = self.directory.as_ref().filter(|_| is_due) else {
+            return false;
+        };
+        self.conductor.take_answers(self.clock.now, &mut self.map, directory);
+        self.let_conduct(Conductor::tend_rebuilds, state, effects)
+    }
+
     /// Does what the conductor wants, having seen how it is. Says whether that was anything.
     fn let_conduct(
         &mut self,

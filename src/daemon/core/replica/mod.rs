@@ -17,6 +17,7 @@ mod apply;
 mod check;
 mod election;
 mod expiry;
+pub(crate) mod gaps;
 pub mod hibernate;
 mod level;
 mod load;
@@ -96,6 +97,8 @@ pub struct Replica {
     pub clients: ClientRecords,
     /// What the entry that is being applied has changed there.
     pub(crate) noted: Vec<RecordBefore>,
+    /// Reads fill this cache.
+    pub(crate) gaps: std::cell::RefCell<gaps::Gaps>,
     /// What the shard's writes are judged by.
     pub schema: Bundle,
     /// `schema`, read when it is first needed.
@@ -261,6 +264,7 @@ impl Replica {
             clock: meta.clock.clone(),
             clients: meta.clients.clone(),
             noted: Vec::new(),
+            gaps: Default::default(),
             schema: meta.schema.clone(),
             rules: None,
             entities: meta.entities,

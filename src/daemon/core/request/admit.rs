@@ -117,8 +117,10 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
         | Request::TracedWrite(write, _)
         | Request::ChosenIdWrite(write, _)
         | Request::TryWrite(write) => check_write(write, services),
-        Request::List { limit: 0, .. } | Request::Ledger { limit: 0, .. } => Err(empty_range()),
-        Request::List { from, to, limit, .. } => {
+        Request::Scan { limit: 0, .. } | Request::List { limit: 0, .. } | Request::Ledger { limit: 0, .. } => {
+            Err(empty_range())
+        }
+        Request::List { from, to, limit, .. } | Request::Scan { from, to, limit, .. } => {
             *limit = (*limit).min(LIST_ITEMS_MAX);
             services.check_range(from, to)
         }

@@ -7,7 +7,7 @@ use isx_protocol::operator::Order;
 
 impl Cluster {
     /// Three nodes, of which the last has a level 1 binary.
-    fn mixed() -> Self {
+    pub(super) fn mixed() -> Self {
         let mut cluster = Self::with(3, true);
         for (node, level) in [(1, NEWEST), (2, NEWEST), (3, BASE)] {
             cluster.install(node, level);
@@ -30,7 +30,7 @@ impl Cluster {
         response
     }
 
-    fn upgrade(&mut self) {
+    pub(super) fn upgrade(&mut self) {
         self.install(3, NEWEST);
         assert_eq!(self.finalize(), Response::Asked);
         self.assert_levels(NEWEST);

@@ -16,6 +16,7 @@ use isx_protocol::change::Since;
 use isx_protocol::codec;
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, work_key};
 use isx_protocol::sample::names_of;
+use isx_protocol::schema::rebuild::{Cursor, Pass, RebuildStep, links_name};
 use isx_protocol::tentative::LEDGER_ITEMS_MAX;
 
 /// Rows of each kind: a few answers' worth.
@@ -222,6 +223,23 @@ fn questions(name: &str) -> Vec<Request> {
             ledger(at("b-000001"), at("b-000001").successor()),
         ],
         "Changes" => vec![changes(start.clone(), false), changes(at("b"), true)],
+        "Scan" => Vec::from([false, true].map(|backward| Request::Scan {
+            from: start.clone(),
+            to: to.clone(),
+            limit: 10_000,
+            backward,
+        })),
+        "Rebuild" => Vec::from([Pass::Settle, Pass::Resend].map(|pass| {
+            Request::Rebuild(Box::new(RebuildStep {
+                name: links_name("profile", "campaign"),
+                revision: 0,
+                cursor: Cursor {
+                    pass,
+                    row: Bytes::new(),
+                },
+                tasks: Vec::new(),
+            }))
+        })),
         "History" => vec![Request::History { service, key }],
         "TryWrite" => vec![Request::TryWrite(Write {
             service,
@@ -238,7 +256,9 @@ fn questions(name: &str) -> Vec<Request> {
 fn next_of(request: &Request, response: &Response) -> Option<Request> {
     let mut request = request.clone();
     match (&mut request, response) {
-        (Request::List { from, .. }, Response::Listed { next, .. }) => {
+        (Request::Scan { to, backward: true, .. }, Response::Listed { next, .. }) => *to = next.clone()?,
+        (Request::Rebuild(step), Response::Rebuild { next, .. }) => step.cursor.row = next.clone()?,
+        (Request::List { from, .. } | Request::Scan { from, .. }, Response::Listed { next, .. }) => {
             let next = next.clone()?;
             assert!(*from < next, "{next} is not behind {from}");
             *from = next;
@@ -340,7 +360,7 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
             next = next_of(&request, &response);
         }
         match name {
-            "List" | "Changes" => assert_eq!(found, LARGE + 1, "{name}"),
+            "List" | "Scan" | "Changes" => assert_eq!(found, LARGE + 1, "{name}"),
             "Ledger" => assert!([100, 100 * LARGE].contains(&found), "{found}"),
             _ => {}
         }

@@ -362,6 +362,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
             let waits = WaitCode::ALL.len() * WAITS_TOLD_MAX * (WAIT_DETAIL_BYTES_MAX + WAIT_ON_MAX * 11 + FEW);
             STATUS_BYTES_MAX + MAP_BASE_BYTES_MAX / 2 + waits
         }
+        "Indexes" => SCHEMA_BYTES_MAX + 2 * MAP_BASE_BYTES_MAX,
+        "Rebuild" => (isx_protocol::schema::rebuild::TASKS_MAX + 2) * (ENTITY + POSITION_BYTES_MAX + FEW),
         "Ids" | "Asked" | "Settings" => FEW,
         "Split" => 2 * SHARD,
         "Shard" => SHARD,

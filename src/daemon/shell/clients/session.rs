@@ -334,6 +334,8 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Status(_)
             | Response::Samples(_)
             | Response::Inspected(_)
+            | Response::Indexes(_)
+            | Response::Rebuild { .. }
             | Response::Ops(_)
             | Response::Pair(_)
             | Response::Children(_)

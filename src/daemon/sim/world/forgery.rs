@@ -16,7 +16,7 @@ use isx_protocol::shard_map::Membership;
 fn may_ask(role: Role, request: &Request) -> bool {
     let is_among = |names: &str| names.split(' ').any(|name| name == request.call().name);
     let is_step = is_among(
-        "AllocateIds SplitShard ChangeReplicas FreezeShard MergeShards ThawShard BumpEpoch RegisterNode NoteAudit",
+        "AllocateIds SplitShard ChangeReplicas FreezeShard MergeShards ThawShard BumpEpoch RegisterNode NoteAudit Rebuild",
     );
     match role {
         Role::Nobody => is_among("Join"),
@@ -25,12 +25,16 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 "Get List Children ShowPair Activities ListActivities ShowRequest Operations Ledger Changes History",
             ) || is_among(
                 "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
-            ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect")
+            ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect Scan ShowIndexes")
                 || matches!(request, Request::SignCertificate { user: None, .. })
         }
         Role::Writer => is_among("Write TryWrite TracedWrite ChosenIdWrite") || may_ask(Role::Viewer, request),
         Role::Admin => !is_step,
-        Role::Node => is_step || is_among("List Samples TransferLeader"),
+        Role::Node => {
+            is_step
+                || is_among("List Samples TransferLeader")
+                || matches!(request, Request::Write(write) if matches!(write.change, isx_protocol::request::Change::Reindex { .. }))
+        }
     }
 }
 

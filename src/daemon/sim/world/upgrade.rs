@@ -48,7 +48,9 @@ fn broken(text: String) -> Result<(), Violation> {
 fn is_level_two(command: &Command) -> bool {
     matches!(
         command,
-        Command::Level(_) | Command::ChosenIdWrite(..) | Command::Directory(DirectoryCommand::Level { .. })
+        Command::Level(_)
+            | Command::ChosenIdWrite(..)
+            | Command::Directory(DirectoryCommand::Level { .. } | DirectoryCommand::Rebuilt { .. })
     )
 }
 

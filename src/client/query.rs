@@ -1,0 +1,87 @@
+//! Runs the [query engine](isx_protocol::query) over a client's connections.
+use tokio::task::JoinSet;
+
+use super::{Client, ClientError, unexpected};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::query::{self, Failure, IndexState, Query, QueryPage, Reader};
+use isx_protocol::request::{Entity, Request, Response};
+
+impl Client {
+    /// Returns one page of the entities that match a query.
+    ///
+    /// ```no_run
+    /// # async fn example(client: isx_client::Client) -> Result<(), isx_client::ClientError> {
+    /// let top = isx_client::Query::new("campaign").filter("advertiser=a-1").filter("status=active");
+    /// let page = client.query(&top.sort("-spend").limit(20)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// `Refused` with [`Code::BadRequest`] if the query is invalid or no index serves it. If its index is still being built, the
+    /// error also has a `retry_after_ms`.
+    pub async fn query(&self, query: &Query) -> Result<QueryPage, ClientError> {
+        query::run(&mut Connections(self), query).await.map_err(client_error)
+    }
+
+    /// Checks a query without running it, and names the index that it would read, if any.
+    pub async fn index_for(&self, query: &Query) -> Result<Option<String>, ClientError> {
+        let state = self.index_state(&query.service).await?;
+        query.index::<Connections<'_>>(&state).map_err(client_error)
+    }
+
+    /// Whether the service's aggregates and lists of children were being rebuilt when the map was last read.
+    pub fn is_relinking(&self, service: &str) -> bool {
+        self.shared.state().map.policy.is_relinking(service)
+    }
+
+    /// Returns a service's schema and the state of its indexes.
+    pub async fn index_state(&self, service: &str) -> Result<IndexState, ClientError> {
+        query::index_state(&mut Connections(self), service)
+            .await
+            .map_err(client_error)
+    }
+}
+
+struct Connections<'c>(&'c Client);
+
+impl Reader for Connections<'_> {
+    type Error = ClientError;
+    const TOKEN_PREFIX: &'static str = "c-";
+    const PAGE_BYTES: usize = usize::MAX;
+
+    async fn ask(&mut self, request: Request) -> Result<Response, ClientError> {
+        self.0.request(request).await
+    }
+
+    async fn get_all(&mut self, service: &str, keys: Vec<String>) -> Result<Vec<(String, Entity)>, ClientError> {
+        let mut reads = JoinSet::new();
+        for key in keys {
+            let (client, service) = (self.0.clone(), service.to_owned());
+            reads.spawn(async move { Ok(client.get(&service, &key).await?.map(|entity| (key, entity))) });
+        }
+        reads
+            .join_all()
+            .await
+            .into_iter()
+            .filter_map(Result::transpose)
+            .collect()
+    }
+
+    fn code(error: &ClientError) -> Option<Code> {
+        error.wire().map(|error| error.code)
+    }
+}
+
+fn client_error(failure: Failure<ClientError>) -> ClientError {
+    match failure {
+        Failure::Invalid(text) => WireError::new(Code::BadRequest, text).into(),
+        Failure::Unbuilt(text) => ClientError::Refused(WireError {
+            retry_after_ms: 1_000,
+            ..WireError::new(Code::BadRequest, text)
+        }),
+        Failure::Continuation(token) => ClientError::Continuation(token),
+        Failure::Unexpected(_) => unexpected("query"),
+        Failure::Read(error) => error,
+    }
+}

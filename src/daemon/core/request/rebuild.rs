@@ -1,0 +1,175 @@
+//! Answers `Request::Rebuild`: finds what a [rebuild](isx_protocol::schema::rebuild) has to do in one shard.
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::serve::Reader;
+use crate::entity::effects::Rules;
+use crate::entity::message::outbox_row;
+use crate::entity::schema::ChildRow;
+use crate::entity::{derived, machine};
+use crate::schemas::judge_to_read;
+use crate::state::{State, StateError};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::key::{Position, RowKind, split_partner_rest, split_row_key, work_start};
+use isx_protocol::request::Response;
+use isx_protocol::schema::rebuild::{Pass, RebuildStep, RebuildTask, TASKS_MAX, TaskKind, source_and_target};
+use isx_protocol::schema::{Schema, index};
+use isx_protocol::{codec, level};
+
+/// A rebuild pauses while a shard has this many messages outstanding.
+const BACKLOG_MAX: u64 = 20_000;
+
+struct Survey<'s> {
+    reader: &'s Reader<'s>,
+    schema: Option<&'s Schema>,
+    source: &'s str,
+    target: &'s str,
+    tasks: Vec<RebuildTask>,
+    /// The work so far: one unit for each message or derived row.
+    work: usize,
+}
+
+impl Reader<'_> {
+    pub(super) fn rebuild(&self, step: &RebuildStep) -> Result<Response, StateError> {
+        let shard = self.replica.shard.id;
+        if self.replica.level() < level::QUERIES || self.replica.schema.revision < step.revision {
+            let text = format!("{shard} does not have the newest schema yet");
+            return Ok(Response::Error(WireError::new(Code::SchemaBehind, text)));
+        }
+        if self.messages.outstanding(shard).0 >= BACKLOG_MAX {
+            let text = format!("{shard} has at least {BACKLOG_MAX} messages outstanding");
+            return Ok(Response::Error(WireError::new(Code::Busy, text)));
+        }
+        let rules = judge_to_read(self.replica, self.config)?;
+        let (source, target) = source_and_target(&step.name);
+        let mut survey = Survey {
+            reader: self,
+            schema: rules.ruleset().map(|rules| &*rules.own.schema),
+            source,
+            target,
+            tasks: Vec::new(),
+            work: 0,
+        };
+        let mut next = None;
+        if step.tasks.is_empty() {
+            next = survey.walk(step.cursor.pass, step.position())?;
+        }
+        for task in &step.tasks {
+            let kind = survey.remainder(task)?;
+            survey
+                .tasks
+                .extend(kind.map(|kind| RebuildTask { kind, ..task.clone() }));
+        }
+        Ok(Response::Rebuild {
+            tasks: survey.tasks,
+            next,
+        })
+    }
+}
+
+impl Survey<'_> {
+    /// Collects the tasks of some rows. Returns the next row, or `None` at the end of the service.
+    fn walk(&mut self, pass: Pass, from: Position) -> Result<Option<Bytes>, StateError> {
+        let (rows, range) = (self.reader.rows, &self.reader.replica.shard.range);
+        let from = from.clamp(range.start.clone(), range.end.clone());
+        let (start, end) = match pass {
+            Pass::Settle | Pass::Deliver => (work_start(&from), work_start(&range.end)),
+            Pass::Prune | Pass::Resend => (from.0.clone(), range.end.0.clone()),
+        };
+        let mut next = Ok(range.end.parts().1.map(|_| range.end.0.clone()));
+        rows.scan(&start, &end, &mut |row, value| {
+            if rows.is_spent() || self.work >= TASKS_MAX {
+                next = Ok(Some(row.slice(start.len() - from.0.len()..)));
+            } else if let Err(error) = self.visit(pass, row, value) {
+                next = Err(error);
+            } else {
+                return ControlFlow::Continue(());
+            }
+            ControlFlow::Break(())
+        })?;
+        next
+    }
+
+    fn visit(&mut self, pass: Pass, row: &Bytes, value: &Bytes) -> Result<(), StateError> {
+        let Some((position, kind, rest)) = split_row_key(row) else {
+            return Ok(());
+        };
+        let key = position.parts().1.unwrap_or_default();
+        let is = |wanted: RowKind| kind == wanted as u8;
+        match pass {
+            Pass::Settle | Pass::Deliver if is(RowKind::Outbox) => {
+                if let Some((to, number)) = split_partner_rest(&rest)
+                    && let ((service, Some(other)), Some(number)) = (to.parts(), number.first_chunk())
+                    && service == self.target
+                {
+                    self.add(position.name(), other, TaskKind::Await(u64::from_be_bytes(*number)), 1);
+                }
+            }
+            Pass::Prune if is(RowKind::Head) && index::parts(self.target).is_some() => {
+                if let (true, Some(entity)) = (machine::decode_current(row, value)?.exists, index::entity_of(key)) {
+                    self.add(Position::new(self.source, entity), key, TaskKind::Check, 1);
+                }
+            }
+            Pass::Prune if is(RowKind::Relation) => {
+                let rest = String::from_utf8_lossy(&rest);
+                let (Some((relation, child)), Some(schema)) = (rest.split_once('\0'), self.schema) else {
+                    return Ok(());
+                };
+                // A child that has not attached yet will attach or refuse.
+                let is_attached = codec::decode::<ChildRow>(value).is_ok_and(|row| row.attached);
+                match schema.child_relation(relation) {
+                    None => self.add(position.name(), &format!("{relation} {child}"), TaskKind::Unlink, 1),
+                    Some(relation) if relation.service == self.source && is_attached => {
+                        self.add(Position::new(self.source, child), key, TaskKind::Check, 1);
+                    }
+                    Some(_) => {}
+                }
+            }
+            Pass::Resend if is(RowKind::Head) => {
+                let count = self
+                    .derived_keys(key, &machine::decode_current(row, value)?.document)
+                    .len();
+                if count > 0 {
+                    self.add(position.name(), "", TaskKind::Resend, count);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, entity: Position, other: &str, kind: TaskKind, work: usize) {
+        let other = other.to_owned();
+        self.tasks.push(RebuildTask { entity, other, kind });
+        self.work += work;
+    }
+
+    fn derived_keys(&self, key: &str, document: &[u8]) -> BTreeSet<String> {
+        let keys = |schema| derived::keys(schema, self.target, key, document, self.reader.replica.level());
+        self.schema.map(keys).unwrap_or_default()
+    }
+
+    /// What is left of a task after a look at its entity.
+    fn remainder(&mut self, task: &RebuildTask) -> Result<Option<TaskKind>, StateError> {
+        let Reader { replica, rows, .. } = *self.reader;
+        let entity = replica.order().place(task.entity.clone());
+        if rows.is_spent() || self.work >= 16 * TASKS_MAX || !replica.shard.range.contains(&entity) {
+            return Ok(Some(task.kind));
+        }
+        Ok(match task.kind {
+            TaskKind::Await(number) => {
+                let row = outbox_row(&entity, &Position::new(self.target, &task.other), number);
+                rows.get(&row)?.map(|_| task.kind)
+            }
+            TaskKind::Check => {
+                let document = machine::read(&entity, rows)?.unwrap_or_default().document;
+                let keys = self.derived_keys(entity.parts().1.unwrap_or_default(), &document);
+                self.work += keys.len();
+                (!keys.contains(&task.other)).then_some(TaskKind::Withdraw)
+            }
+            write => Some(write),
+        })
+    }
+}

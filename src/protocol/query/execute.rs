@@ -1,0 +1,233 @@
+//! Reads one page of a planned query.
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
+
+use super::candidates::Candidates;
+use super::plan::{Plan, starting_with};
+use super::{Failure, IndexState, Query, QueryPage, Reader, SORTED_MAX};
+use crate::error::Code;
+use crate::level;
+use crate::request::{Entity, ListItem, Request, Response};
+use crate::schema::column::{INDEXED_ITEMS_MAX, OVERFLOW};
+use crate::schema::index;
+
+/// Most entries in one request.
+const ENTRIES_MAX: usize = 1_000;
+/// Entities that are read together before their size is known.
+const FIRST_READS: usize = 8;
+/// Most entities that are read together.
+const READS_MAX: usize = 32;
+/// A page ends after this many candidates that do not match.
+const SKIPPED_MAX: u64 = 100_000;
+
+/// Asks the directory for a service's schema and the state of its indexes.
+pub async fn index_state<R: Reader>(reader: &mut R, service: &str) -> Result<IndexState, Failure<R::Error>> {
+    let service = service.to_owned();
+    match reader
+        .ask(Request::ShowIndexes {
+            service: service.clone(),
+        })
+        .await
+    {
+        Ok(Response::Indexes(state)) => return Ok(*state),
+        Ok(other) => return Err(Failure::Unexpected(other.into())),
+        Err(error) if R::code(&error) == Some(Code::ProtocolVersion) => {}
+        Err(error) => return Err(Failure::Read(error)),
+    }
+    // A level 1 node needs two requests.
+    let service = Some(service);
+    let schemas = reader
+        .ask(Request::ShowSchemas { service })
+        .await
+        .map_err(Failure::Read)?;
+    match (schemas, reader.ask(Request::Map).await.map_err(Failure::Read)?) {
+        (Response::Schemas(records), Response::Map(map)) => Ok(IndexState {
+            schema: records.into_iter().next().map(|newest| newest.schema),
+            level: level::BASE,
+            unbuilt: map.policy.unbuilt.into_iter().collect(),
+            upgrading: Vec::new(),
+        }),
+        (Response::Schemas(_), other) | (other, _) => Err(Failure::Unexpected(other.into())),
+    }
+}
+
+/// Returns one page of a query.
+pub async fn run<R: Reader>(reader: &mut R, query: &Query) -> Result<QueryPage, Failure<R::Error>> {
+    let state = index_state(reader, &query.service).await?;
+    let plan = Plan::new(query, &state, R::TOKEN_PREFIX)?;
+    let name = &plan.access.service;
+    if plan.access.is_unbuilt && !query.allow_partial {
+        return Err(Failure::Unbuilt(if state.level < level::QUERIES {
+            format!("{name} is not built yet: isxctl index rebuild {name}")
+        } else {
+            format!("{name} is not built yet: the cluster is building it, so retry later")
+        }));
+    }
+    if plan.access.has_list {
+        check_overflow(reader, &plan, &query.service).await?;
+    }
+    let limit = query.limit.max(1) as usize;
+    let mut candidates = Candidates::new(plan.resume.clone(), plan.access.backward, limit, R::PAGE_BYTES);
+    let mut entries = Entries::new(&plan, plan.entries());
+    let mut seen = BTreeSet::new();
+    let (mut taken, mut skipped, mut largest, mut unsorted) = (0, 0, 0, 0);
+    // All matches before this cut have been found.
+    let mut cut = entries.cut();
+    while !entries.unread.is_empty() {
+        // Exactly a page at first. Then ever more, because the conditions have turned out to be selective.
+        let wanted = if taken < limit {
+            limit - taken
+        } else {
+            taken - limit + FIRST_READS
+        };
+        let reads = R::PAGE_BYTES
+            .checked_div(largest)
+            .map_or(FIRST_READS, |fit| fit.clamp(1, READS_MAX));
+        let batch = entries.take(reader, wanted, reads).await?;
+        taken += batch.len();
+        let (mut keys, mut unmatched) = (Vec::new(), BTreeSet::new());
+        for entry in &batch {
+            if let Some(key) = plan.candidate(&entry.key).filter(|&key| seen.insert(key.to_owned())) {
+                keys.push(key.to_owned());
+                unmatched.extend(is_live(entry).then_some(key));
+            }
+        }
+        unsorted += keys.len();
+        for (key, entity) in reader.get_all(&query.service, keys).await.map_err(Failure::Read)? {
+            largest = largest.max(entity.document.len());
+            if let Some(rank) = plan.rank(&key, &entity.document) {
+                unmatched.remove(key.as_str());
+                candidates.add(rank, list_item(key, entity));
+            }
+        }
+        skipped += unmatched.len() as u64;
+        let previous = std::mem::replace(&mut cut, entries.cut());
+        if let Some(cut) = cut.as_ref().filter(|_| cut != previous) {
+            unsorted = 0;
+            let should_end = skipped >= SKIPPED_MAX || reader.is_late();
+            if candidates.is_complete_at(cut) || should_end && candidates.advances_to(cut) {
+                break;
+            }
+        } else if unsorted > SORTED_MAX {
+            return Err(Failure::Invalid(format!(
+                "sort: {name} does not have the order `{}`, and more than {SORTED_MAX} entities would have to be sorted; \
+                 add an index that lists the fields compared with `=` and then the sort fields",
+                query.sort
+            )));
+        }
+    }
+    let (items, end) = candidates.finish(cut);
+    Ok(QueryPage {
+        items,
+        next: end.map(|cut| format!("{}{}", R::TOKEN_PREFIX, plan.token(&cut))),
+        skipped,
+        is_partial: plan.access.is_unbuilt,
+    })
+}
+
+/// Fails if the index lacks an entity because its list is too long.
+async fn check_overflow<R: Reader>(reader: &mut R, plan: &Plan, service: &str) -> Result<(), Failure<R::Error>> {
+    let mut entries = Entries::new(plan, starting_with(&index::prefix(OVERFLOW)));
+    while !entries.unread.is_empty() {
+        if let Some(entry) = entries
+            .take(reader, READS_MAX, READS_MAX)
+            .await?
+            .into_iter()
+            .find(is_live)
+        {
+            return Err(Failure::Invalid(format!(
+                "{} is incomplete: the list of {service}/{} has more than {INDEXED_ITEMS_MAX} items; shorten it",
+                plan.access.service,
+                index::entity_of(&entry.key).unwrap_or_default()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// A range of entries, read in the plan's direction across shards.
+struct Entries<'p> {
+    plan: &'p Plan,
+    /// The keys that were not taken yet, including those in `fetched`.
+    unread: Range<Vec<u8>>,
+    fetched: VecDeque<ListItem>,
+    /// Where to continue after `fetched`.
+    next: Option<Vec<u8>>,
+}
+
+impl<'p> Entries<'p> {
+    fn new(plan: &'p Plan, unread: Range<Vec<u8>>) -> Self {
+        Self {
+            plan,
+            unread,
+            fetched: VecDeque::new(),
+            next: None,
+        }
+    }
+
+    /// Takes up to `count` entries. If none is at hand, it first fetches up to `wanted`.
+    async fn take<R: Reader>(
+        &mut self,
+        reader: &mut R,
+        wanted: usize,
+        count: usize,
+    ) -> Result<Vec<ListItem>, Failure<R::Error>> {
+        let backward = self.plan.access.backward;
+        if self.fetched.is_empty() {
+            let request = Request::Scan {
+                from: self.plan.position(&self.unread.start),
+                to: self.plan.position(&self.unread.end),
+                limit: wanted.min(ENTRIES_MAX) as u32,
+                backward,
+            };
+            match reader.ask(request).await.map_err(Failure::Read)? {
+                Response::Listed { items, next } => {
+                    self.fetched = items.into();
+                    self.next = next.and_then(|next| self.plan.key_of(&next.0));
+                }
+                other => return Err(Failure::Unexpected(other.into())),
+            }
+        }
+        let batch: Vec<ListItem> = self.fetched.drain(..count.min(self.fetched.len())).collect();
+        let edge = match (self.fetched.front(), batch.last()) {
+            (Some(_), Some(last)) if backward => Some(last.key.clone().into_bytes()),
+            (Some(following), _) => Some(following.key.clone().into_bytes()),
+            (None, _) => self.next.take(),
+        };
+        match edge {
+            Some(edge) if backward => self.unread.end = edge,
+            Some(edge) => self.unread.start = edge,
+            None => self.unread = Range::default(),
+        }
+        Ok(batch)
+    }
+
+    /// The cut before the ranks of all unread entries. There is none at the end, or if the index has another order.
+    fn cut(&self) -> Option<Vec<u8>> {
+        let ranks = self
+            .plan
+            .cover(self.unread.clone())
+            .filter(|_| !self.unread.is_empty())?;
+        Some(if self.plan.access.backward {
+            ranks.end
+        } else {
+            ranks.start
+        })
+    }
+}
+
+/// See [`Request::Scan`].
+fn is_live(entry: &ListItem) -> bool {
+    entry.bytes > 0
+}
+
+fn list_item(key: String, entity: Entity) -> ListItem {
+    ListItem {
+        key,
+        version: entity.version,
+        updated_ms: entity.updated_ms,
+        bytes: entity.document.len() as u32,
+        document: entity.document,
+        expires_ms: entity.expires_ms,
+    }
+}

@@ -1,0 +1,83 @@
+//! Reads `[index.NAME]`.
+use super::Reader;
+use crate::level;
+use crate::schema::bundle::SchemaText;
+use crate::schema::column::{COLUMNS_MAX, Column};
+use crate::schema::source::{self, Value};
+use crate::schema::{Field, FieldType, Schema};
+
+pub(super) fn read(top: &mut Reader, schema: &mut Schema) {
+    let indexes = top.named("index", |name, inner| {
+        let columns = read_columns(&inner.texts("fields").unwrap_or_default(), schema);
+        let columns = columns.inspect_err(|why| inner.problem("fields", why));
+        Field {
+            name,
+            kind: FieldType::Index(columns.unwrap_or_default()),
+            required: false,
+            default: None,
+            index: true,
+        }
+    });
+    for index in indexes {
+        match schema.fields.binary_search_by(|field| field.name.cmp(&index.name)) {
+            Ok(_) => top.problem(
+                &format!("index.{}", index.name),
+                "a field has this name; choose another",
+            ),
+            Err(at) => schema.fields.insert(at, index),
+        }
+    }
+}
+
+fn read_columns(names: &[String], schema: &Schema) -> Result<Vec<Column>, String> {
+    if !(1..=COLUMNS_MAX).contains(&names.len()) {
+        return Err(format!("an index has 1 to {COLUMNS_MAX} fields"));
+    }
+    let mut columns: Vec<Column> = Vec::new();
+    for name in names {
+        let column = Column::parse(name, schema)?;
+        if !column.kind.item().is_scalar() {
+            return Err(format!(
+                "`{name}` has the type {}, which cannot be indexed",
+                column.kind.encoding()
+            ));
+        }
+        if columns.iter().any(|other| other.path == column.path) {
+            return Err(format!("`{}` is listed twice", column.path));
+        }
+        if column.is_list() && columns.iter().any(Column::is_list) {
+            return Err(format!("`{name}` is a second list; an index can have one"));
+        }
+        columns.push(column);
+    }
+    Ok(columns)
+}
+
+impl SchemaText {
+    /// The feature level that a cluster needs for this text. It also covers syntax that leaves no trace in a [`Schema`].
+    pub fn level(&self) -> u32 {
+        let table = source::read(&self.text).unwrap_or_default();
+        let indexes_parent = match table.get("parent_relation") {
+            Some(Value::Table(relations)) => relations.values().any(|relation| relation.get("index").is_some()),
+            _ => false,
+        };
+        let syntax = if indexes_parent || table.contains_key("index") {
+            level::QUERIES
+        } else {
+            level::BASE
+        };
+        self.parse().map_or(syntax, |schema| schema.level().max(syntax))
+    }
+}
+
+impl Field {
+    /// The feature level that a cluster needs for this field.
+    pub(crate) fn level(&self) -> u32 {
+        let mut kind = &self.kind;
+        while let FieldType::List { items, .. } | FieldType::Map { items, .. } = kind {
+            kind = items;
+        }
+        let is_new = matches!(kind, FieldType::Object(_)) || self.index && !self.kind.is_scalar();
+        if is_new { level::QUERIES } else { level::BASE }
+    }
+}
