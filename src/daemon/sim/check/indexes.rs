@@ -23,7 +23,12 @@ pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) 
                 let Ok(document) = Document::parse(&document) else {
                     continue;
                 };
-                expected.extend(field.indexed(&document).map(|value| index::entry_key(&value, &key)));
+                expected.extend(
+                    field
+                        .entry_values(&document, isx_protocol::level::NEWEST)
+                        .iter()
+                        .map(|value| index::entry_key(value, &key)),
+                );
             }
             let name = index::service_of(service, &field.name);
             let found: BTreeSet<String> = documents_in(&name, machines)?.into_keys().collect();
@@ -37,6 +42,24 @@ pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) 
         }
     }
     Ok(entries)
+}
+
+/// Returns the newest schemas, once all nodes have them and no rebuild is left.
+pub(crate) fn settled_schemas<'m>(living: impl Iterator<Item = &'m Machine>) -> Result<Vec<(String, String)>, String> {
+    let maps: Vec<_> = living
+        .flat_map(|machine| &machine.process)
+        .map(|process| process.node.map())
+        .collect();
+    if let Some(name) = maps.iter().find_map(|map| map.policy.unbuilt.first()) {
+        return Err(format!("{name} is not rebuilt"));
+    }
+    if maps.iter().any(|map| map.schemas != maps[0].schemas) {
+        return Err("the nodes have different schemas".to_owned());
+    }
+    let newest = maps.iter().take(1).flat_map(|map| map.schemas.values());
+    Ok(newest
+        .map(|schema| (schema.service.clone(), schema.text.clone()))
+        .collect())
 }
 
 /// All entities of a service, as the leaders of its shards have them.

@@ -81,7 +81,7 @@ pub(crate) use dropped::remains;
 pub use family::Family;
 pub use hedged::judge_hedged;
 pub use history::{Asked, Outcome, Record, judge_history};
-pub(crate) use indexes::index_entries;
+pub(crate) use indexes::{index_entries, settled_schemas};
 pub use judges::Judges;
 pub use lead::Lead;
 pub use lease::{Promises, judge_answer, judge_leases};

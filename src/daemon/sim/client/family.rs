@@ -15,8 +15,8 @@ use isx_protocol::schema::bundle::NewSchema;
 /// What such a client remembers.
 #[derive(Debug)]
 pub(super) struct FamilyClient {
-    /// A client has already given the schemas to the cluster.
-    is_given: bool,
+    /// The cluster's schemas have at least this version.
+    version: u64,
     /// What it does about messages that were refused has chance of its own.
     park_rng: fastrand::Rng,
     /// Messages that it has seen parked.
@@ -26,7 +26,7 @@ pub(super) struct FamilyClient {
 impl FamilyClient {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            is_given: false,
+            version: 0,
             park_rng: fastrand::Rng::with_seed(seed ^ PARK_STREAM),
             parked: Vec::new(),
         }
@@ -48,18 +48,20 @@ pub struct Combined {
 
 impl Client {
     pub(super) fn start_family(&mut self, turn: &mut Turn<'_>) {
-        if !turn.stage.is_in_effect {
-            if self.family.is_given {
+        let evolves =
+            turn.stage.is_in_effect && super::schemas::evolve(&turn.stage.schemas) && self.rng.u32(..150) == 0;
+        if !turn.stage.is_in_effect || evolves {
+            if self.family.version > 0 && !evolves {
                 return self.rest(turn);
             }
             let new = |(service, text): &(String, String)| NewSchema {
                 service: service.clone(),
-                text: text.clone(),
-                expected: 0,
+                text: super::schemas::version(text, self.family.version + 1),
+                expected: self.family.version,
             };
             let request = Request::SetSchemas {
                 schemas: turn.stage.schemas.iter().map(new).collect(),
-                allow_breaking: false,
+                allow_breaking: evolves,
                 because: String::new(),
                 dry_run: false,
                 id: self.request_id(),
@@ -191,10 +193,10 @@ impl Client {
         response: Response,
     ) -> Result<(), Violation> {
         match (kind, response, request) {
-            (FamilyKind::Schemas, Response::Schemas(_), _) => self.family.is_given = true,
+            (FamilyKind::Schemas, Response::Schemas(records), _) => self.family.version = records[0].schema.version,
             // Another client was faster.
             (FamilyKind::Schemas, Response::Error(error), _) if error.code == Code::VersionConflict => {
-                self.family.is_given = true;
+                self.family.version += 1;
             }
             (FamilyKind::Write, Response::Written(written), Request::Write(write)) => {
                 self.sent

@@ -26,6 +26,25 @@ pub fn drawn(seed: u64, indexes: bool, parks: bool) -> Vec<(String, String)> {
     schemas
 }
 
+/// Whether clients keep changing these schemas.
+pub(crate) fn evolve(schemas: &[(String, String)]) -> bool {
+    schemas.iter().any(|(_, text)| text.contains("index = true"))
+}
+
+/// The text of a version. Every second one has another encoding, another aggregate, one index more and one less.
+pub(super) fn version(first: &str, number: u64) -> String {
+    if number % 2 == 1 {
+        return first.to_owned();
+    }
+    let changed = if first.contains("[aggregate.") {
+        let wider = first.replacen(r#"n = { type = "integer""#, r#"n = { type = "number""#, 1);
+        wider.replace(r#""status", equals = "active""#, r#""status", equals = "paused""#)
+    } else {
+        first.replace(r#""active", index = true"#, r#""active""#)
+    };
+    changed + "[index.top]\nfields = ['status', '-n']\n"
+}
+
 const CAMPAIGN: &str = r#"
 service = "campaign"
 

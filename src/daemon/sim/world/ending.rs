@@ -139,6 +139,11 @@ impl World {
                 half_done(world.living(), &world.judges.cover)
             })
         })?;
+        if crate::client::schemas::evolve(&self.stage.schemas) {
+            let settled = |world: &World| crate::check::settled_schemas(world.living());
+            self.run_until(Property::Drain, HEALED, |world| settled(world).err())?;
+            self.stage.schemas = settled(self).unwrap_or_default();
+        }
         self.mend_parked(prober)?;
         self.drain_mail()?;
         if self.plan.kinds.contains(&Fault::Rot) {

@@ -50,7 +50,7 @@ impl World {
         // Of fewer than three replicas no majority can tell which is right.
         plan.kinds.retain(|&kind| kind != Fault::Rot || nodes >= 3);
         // It is the conductor that closes the shards of what is dropped.
-        plan.conducts |= options.visits;
+        plan.conducts |= options.visits || options.indexes;
         let usual_clients = rng.usize(5..10);
         let client_count = usual_clients + if options.orders { 2 } else { 0 };
         let operators = 1 + rng.usize(..2);
