@@ -1,4 +1,5 @@
 //! `#[derive(Record)]` ties a struct to a service of isx, `#[derive(Choice)]` an enum to the texts of a field.
+//! `#[derive(Object)]` makes a struct the type of a field.
 //!
 //! Names are those that serde writes: `rename` and `rename_all` are followed. What a field may hold comes from its type (the
 //! trait `isx::typed::Value`), what else is known of it from `#[isx(...)]`:
@@ -31,6 +32,14 @@ pub fn record(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
 pub fn choice(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
     let input = parse_macro_input!(input as DeriveInput);
     expand_choice(&input).unwrap_or_else(Error::into_compile_error).into()
+}
+
+/// A struct that is nested in a record. Its fields take bounds and `timestamp`. An `Option` needs
+/// `#[serde(skip_serializing_if = "Option::is_none")]`, because schemas refuse null.
+#[proc_macro_derive(Object, attributes(isx))]
+pub fn object(input: proc_macro::TokenStream) -> proc_macro::TokenStream {
+    let input = parse_macro_input!(input as DeriveInput);
+    expand_object(&input).unwrap_or_else(Error::into_compile_error).into()
 }
 
 /// The crate through which the application reaches `typed`: `isx-client` or `isx`, possibly renamed.
@@ -98,6 +107,12 @@ fn expand_record(input: &DeriveInput) -> Result<TokenStream> {
         }
         if let Some(service) = &found.parent {
             parents.push(quote!(::#isx::typed::Parent { field: #name, service: #service }));
+            // The relation declares the field, unless the field has an index.
+            if found.is_indexed {
+                plain.push(
+                    quote!(::#isx::typed::Field::of::<::core::option::Option<::std::string::String>>(#name).index()),
+                );
+            }
             continue;
         }
         let calls = &found.calls;
@@ -133,6 +148,7 @@ fn expand_record(input: &DeriveInput) -> Result<TokenStream> {
 struct FieldAttributes {
     is_key: bool,
     is_children: bool,
+    is_indexed: bool,
     on_delete: Option<LitStr>,
     parent: Option<LitStr>,
     /// Calls of the builder of `isx::typed::Field`.
@@ -151,6 +167,7 @@ impl FieldAttributes {
                     "on_delete" => found.on_delete = Some(meta.value()?.parse()?),
                     "parent" => found.parent = Some(meta.value()?.parse()?),
                     "timestamp" | "index" => {
+                        found.is_indexed |= name == "index";
                         let call = Ident::new(&name, proc_macro2::Span::call_site());
                         found.calls.push(quote!(.#call()));
                     }
@@ -166,6 +183,38 @@ impl FieldAttributes {
         }
         Ok(found)
     }
+}
+
+fn expand_object(input: &DeriveInput) -> Result<TokenStream> {
+    let isx = library();
+    let Data::Struct(data) = &input.data else {
+        return Err(Error::new_spanned(&input.ident, "an Object is a struct"));
+    };
+    let rename_all = serde_name(&input.attrs, "rename_all")?;
+    let mut members = Vec::new();
+    for field in &data.fields {
+        let found = FieldAttributes::of(&field.attrs)?;
+        let is_plain = !found.is_key && !found.is_children && found.parent.is_none();
+        let (Some(ident), true) = (&field.ident, is_plain) else {
+            return Err(Error::new_spanned(
+                field,
+                "an Object has named fields, and no key, parent or children",
+            ));
+        };
+        let name = serde_name(&field.attrs, "rename")?;
+        let name = name.unwrap_or_else(|| rename(&ident_text(ident), rename_all.as_deref(), false));
+        let (ty, calls) = (&field.ty, &found.calls);
+        members.push(quote!(::#isx::typed::Field::of::<#ty>(#name) #(#calls)*));
+    }
+    let name = &input.ident;
+    let (generics, arguments, bounds) = input.generics.split_for_impl();
+    Ok(quote! {
+        impl #generics ::#isx::typed::Value for #name #arguments #bounds {
+            fn shape() -> ::#isx::typed::Shape {
+                ::#isx::typed::Shape::Object(::std::vec![#(#members),*])
+            }
+        }
+    })
 }
 
 fn expand_choice(input: &DeriveInput) -> Result<TokenStream> {

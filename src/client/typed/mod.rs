@@ -51,7 +51,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub use isx_derive::{Choice, Record};
+pub use isx_derive::{Choice, Object, Record};
 
 mod operation;
 mod schema_text;

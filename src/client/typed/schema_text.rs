@@ -81,6 +81,7 @@ fn shape(shape: &Shape) -> Pairs {
         Shape::List(_) => "list",
         Shape::Map(_) => "map",
         Shape::Json => "json",
+        Shape::Object(_) => "object",
     };
     let mut pairs = vec![("type".to_owned(), Value::from(name).to_string())];
     match shape {
@@ -94,6 +95,10 @@ fn shape(shape: &Shape) -> Pairs {
             pairs.push(("values".to_owned(), Value::from(texts).to_string()));
         }
         Shape::List(items) | Shape::Map(items) => pairs.push(("items".to_owned(), inline(&self::shape(items)))),
+        Shape::Object(fields) => {
+            let members = fields.iter().map(|field| (key(field.name), inline(&pairs_of(field))));
+            pairs.push(("fields".to_owned(), inline(&members.collect())));
+        }
         _ => {}
     }
     pairs

@@ -144,3 +144,25 @@ fn what_is_read_has_its_key_and_its_children() {
     let error = stored::<Profile>("p-1", &bad, Map::new()).expect_err("a text is no number");
     assert_eq!(error.to_string(), "profile/p-1 does not fit its struct");
 }
+
+#[test]
+fn a_nested_struct_is_an_object_and_a_parent_field_takes_an_index() {
+    #[derive(Serialize, Deserialize, super::Object)]
+    struct Line {
+        #[isx(min = 1)]
+        quantity: i64,
+    }
+    #[derive(Serialize, Deserialize, Record)]
+    #[isx(service = "order")]
+    struct Order {
+        #[isx(parent = "customer", index)]
+        customer: String,
+        lines: Vec<Line>,
+    }
+    let schema = isx_protocol::schema::Schema::parse(&Order::schema_text()).unwrap();
+    assert!(schema.index("customer").is_some());
+    let found = schema
+        .validate_bytes(&r#"{"lines":[{"quantity":0}]}"#.into())
+        .unwrap_err();
+    assert_eq!(found[0].path, "lines[0].quantity");
+}

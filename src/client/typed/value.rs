@@ -22,6 +22,8 @@ pub enum Shape {
     Map(Box<Shape>),
     /// Anything.
     Json,
+    /// An object with these members.
+    Object(Vec<super::Field>),
 }
 
 /// A type that a field may have.
