@@ -471,8 +471,15 @@ impl Environment {
     /// Words beside the data, on standard error. One JSON document says the same in its fields; lines of JSON have no place for it, so the
     /// words are a document of their own there.
     pub(crate) fn say(&self, text: &str) {
+        if !self.global.quiet {
+            self.say_even_if_quiet(text);
+        }
+    }
+
+    /// For a remark without which the data would mislead.
+    pub(crate) fn say_even_if_quiet(&self, text: &str) {
         match self.format() {
-            _ if self.global.watch.is_some() || self.global.quiet => {}
+            _ if self.global.watch.is_some() => {}
             Format::Json | Format::Yaml => {}
             Format::Jsonl => tell(&format!(
                 "{}\n",

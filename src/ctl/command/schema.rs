@@ -18,11 +18,13 @@ use crate::render::text::timestamp;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
+use isx_protocol::level;
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord};
 use isx_protocol::schema::check::{Schemas, check_all};
 use isx_protocol::schema::diff::Change;
+use isx_protocol::schema::rebuild::describe;
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema, diff, index};
 
@@ -176,7 +178,7 @@ async fn check(env: &Environment, files: &Files, with_cluster: bool) -> Ended {
     together(&known, &read)?;
     let items: Vec<Value> = read
         .iter()
-        .map(|read| json!({"service": read.schema.service, "fields": read.schema.fields.len()}))
+        .map(|read| json!({"service": read.schema.service, "fields": read.schema.document_fields().count()}))
         .collect();
     if env.wants_document() {
         return env.print_json(&json!({"schema": "isx.schema.check/1", "items": items}));
@@ -297,6 +299,9 @@ async fn sample(client: &Client, schema: &Schema, most: u32) -> Result<Sample, C
     Ok(sample)
 }
 
+/// How long `schema apply` waits for the cluster to rebuild derived data.
+const REBUILD_WAIT: Duration = Duration::from_secs(5);
+
 /// Documents named in a refusal.
 const EXAMPLES: usize = 5;
 
@@ -353,19 +358,32 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     } else {
         in_effect(&client, &done, env.global.timeout).await
     };
-    let mut next = Vec::new();
+    let (mut next, mut building) = (Vec::new(), Vec::new());
     if !args.dry_run {
         for new in &read {
             let old = known.iter().find(|record| record.schema.service == new.schema.service);
             let old = old.and_then(|record| record.schema.parse().ok());
             next.extend(left_to_do(&client, old.as_ref(), &new.schema, behind == 0).await?);
         }
+        let deadline = Instant::now() + env.global.timeout.min(REBUILD_WAIT);
+        let parents = read
+            .iter()
+            .flat_map(|new| &new.schema.parents)
+            .map(|parent| &parent.service);
+        for service in read
+            .iter()
+            .map(|new| &new.schema.service)
+            .chain(parents)
+            .collect::<BTreeSet<_>>()
+        {
+            building.extend(until_rebuilt(&client, service, deadline.saturating_duration_since(Instant::now())).await?);
+        }
     }
     client.close().await;
     if env.wants_document() {
         let listing = listing();
         let items: Vec<Value> = done.iter().map(|record| listing.item(record)).collect();
-        let about = json!({"schema": "isx.schema.apply/1", "dryRun": args.dry_run, "shardsBehind": behind, "items": items, "next": next});
+        let about = json!({"schema": "isx.schema.apply/1", "dryRun": args.dry_run, "shardsBehind": behind, "items": items, "building": building, "next": next});
         return env.print_json(&about);
     }
     env.print(&all.iter().map(difference_text).collect::<String>())?;
@@ -378,6 +396,9 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
         ));
     } else {
         env.say("in effect on all shards");
+    }
+    for name in building {
+        env.say(&format!("the cluster is still building {}", describe(&name)));
     }
     for command in next {
         env.say(&format!("next   {command}"));
@@ -587,6 +608,43 @@ pub(crate) async fn note_built(client: &Client, index: &str) -> Result<(), CtlEr
     Ok(())
 }
 
+/// Waits for the cluster to rebuild the indexes and aggregates of a service. Returns the rebuilds that outlast the limit.
+pub(crate) async fn until_rebuilt(client: &Client, service: &str, limit: Duration) -> Result<Vec<String>, CtlError> {
+    let deadline = Instant::now() + limit;
+    loop {
+        let state = client.index_state(service).await?;
+        if state.level < level::QUERIES {
+            return Ok(Vec::new());
+        }
+        if state.unbuilt.is_empty() && all_see_it_built(client, service).await || Instant::now() >= deadline {
+            return Ok(state.unbuilt);
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Nodes report rebuilds from their own maps, which lag behind the directory. A node that does not answer promptly is ignored.
+async fn all_see_it_built(client: &Client, service: &str) -> bool {
+    for node in client
+        .cached_map()
+        .nodes
+        .iter()
+        .filter(|node| node.membership.is_member())
+    {
+        let answer = tokio::time::timeout(isx_client::SILENT_AFTER, client.ask(node.id, Request::Map)).await;
+        if let Ok(Ok(Response::Map(map))) = answer
+            && map
+                .policy
+                .unbuilt
+                .iter()
+                .any(|name| index::parts(name).is_some_and(|(of, _)| of == service))
+        {
+            return false;
+        }
+    }
+    true
+}
+
 /// What new schemas leave to be done: entities that are older than an index, entries that are no longer needed. An index over nothing
 /// is built, if it is `in_effect`.
 async fn left_to_do(
@@ -607,12 +665,17 @@ async fn left_to_do(
         limit: 1,
         ..ListQuery::default()
     };
-    let missing: Vec<&String> = new.difference(&old).collect();
+    let state = client.index_state(&after.service).await?;
+    let missing: Vec<&String> = new
+        .iter()
+        .filter(|name| state.unbuilt.contains(name) || !old.contains(*name))
+        .collect();
     let is_built = !missing.is_empty() && in_effect && client.list(&query).await?.items.is_empty();
     for name in missing {
-        match is_built {
-            true => note_built(client, name).await?,
-            false => commands.push(command!("isxctl index rebuild {}", name)),
+        if is_built {
+            note_built(client, name).await?;
+        } else if state.level < level::QUERIES {
+            commands.push(command!("isxctl index rebuild {}", name));
         }
     }
     Ok(commands)

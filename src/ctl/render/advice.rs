@@ -141,8 +141,9 @@ pub(crate) const CODES: [(&str, &str); 39] = [
     ),
     (
         "INDEX_UNBUILT",
-        "A schema added an index to a service that already had entities. Until the index is built, `list --where` may \
-         miss them, so it reports a partial result and exits with 10. Run `isxctl index rebuild INDEX`.",
+        "A schema added or changed an index, an aggregate or a relation, and the cluster is rebuilding it. Until then, \
+         `list --where` reports a partial result and exits with 10, and aggregates may be incomplete. A frozen shard or \
+         a parked message delays the rebuild. Before an upgrade is finalized, run `isxctl index rebuild INDEX`.",
     ),
     (
         "OPERATION_BLOCKED",

@@ -9,7 +9,7 @@ use crate::render::json::indent;
 use crate::render::shell::Typed;
 use crate::render::text::dash;
 use crate::render::visible::{cell, plain, plain_cell};
-use isx_protocol::schema::document::text;
+use isx_protocol::schema::document::{kind_of, text};
 
 /// How data is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -146,6 +146,8 @@ pub(crate) struct Listing<'a, T> {
     pub(crate) about: Vec<(&'static str, Value)>,
     /// Commands that could come next.
     pub(crate) next: Vec<String>,
+    /// The rows already have the order of `--sort`.
+    pub(crate) is_sorted: bool,
 }
 
 /// How many rows of a list, from which end.
@@ -226,6 +228,7 @@ impl<'a, T> Listing<'a, T> {
             documents: Vec::new(),
             about: Vec::new(),
             next: Vec::new(),
+            is_sorted: false,
         }
     }
 
@@ -529,10 +532,23 @@ impl<'a, T> Listing<'a, T> {
                 }
             });
         }
-        if let Some(sort) = &shape.sort {
+        if let Some(sort) = shape.sort.as_ref().filter(|_| !self.is_sorted) {
             let (name, reverse) = sort.strip_prefix('-').map_or((&**sort, false), |name| (name, true));
             let column = self.find(name)?;
             rows.sort_by_cached_key(|&row| natural(&self.raw(row, column).unwrap_or_else(|| "-".to_owned())));
+            if self.fields[column].is_of_document {
+                // A document's numbers may have signs, fractions and exponents.
+                let number = |row: usize| {
+                    self.rows[row][column]
+                        .value
+                        .as_str()
+                        .filter(|json| kind_of(json) == "a number")
+                };
+                rows.sort_by(|&a, &b| match (number(a), number(b)) {
+                    (Some(a), Some(b)) => isx_protocol::schema::number::compare(a, b),
+                    (a, b) => a.is_some().cmp(&b.is_some()),
+                });
+            }
             if reverse {
                 rows.reverse();
             }

@@ -90,6 +90,11 @@ fn hashed_keys() {
 }
 
 #[test]
+fn queries() {
+    check("queries.txt");
+}
+
+#[test]
 fn schemas_and_children() {
     check("schemas.txt");
 }

@@ -50,10 +50,11 @@ const OF_OPERATORS: [Fault; 6] = [
     (
         "unbuilt index",
         r#"isxctl service create shop; isxctl entity shop put s --data '{"town":"Ulm"}'
-           printf '%s\n' 'service = "shop"' '[fields]' 'town = { type = "string", index = true }' | isxctl schema apply -f -"#,
+           isxctl shard freeze $(isxctl shard list --service shop -o name) --for 1m --yes
+           printf '%s\n' 'service = "shop"' '[fields]' 'town = { type = "string", index = true }' | isxctl schema apply -f - --timeout 3s"#,
         "shop.by-town",
         &[("INDEX_UNBUILT", "operator")],
-        "",
+        "isxctl shard thaw $(isxctl shard list --service shop -o name)",
     ),
 ];
 

@@ -5,6 +5,7 @@ pub(super) mod document;
 mod export;
 mod history;
 mod import;
+mod list;
 mod read;
 pub(super) mod watch;
 pub(crate) mod write;
@@ -22,13 +23,13 @@ use children::{Cascade, Waiting, With};
 use document::{Document, PatchSource, read_document};
 use history::history;
 use import::Plan;
-use isx_client::ListQuery;
+use isx_client::Query;
 use isx_protocol::commit::Commit;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition};
 use isx_protocol::units::ENTITY_TTL;
-use read::{get, list};
+use read::get;
 use watch::WatchArgs;
 use write::change_entity;
 
@@ -174,7 +175,7 @@ pub enum EntityCommand {
     },
     /// List entities, in key order unless the service is hashed
     #[command(
-        before_help = "Examples:\n  isxctl campaign list --prefix c-1 --fields name,budget\n  isxctl campaign list --from c-100 --to c-200 -o name"
+        before_help = "Examples:\n  isxctl campaign list --prefix c-1 --fields name,budget\n  isxctl campaign list --from c-100 --to c-200 -o name\n  isxctl campaign list --where channel=tv --where 'budget>=100' --sort -budget --limit 20"
     )]
     List {
         /// Include only keys with this prefix
@@ -187,11 +188,11 @@ pub enum EntityCommand {
         #[arg(long, value_name = "KEY")]
         to: Option<String>,
         /// Maximum number of rows
-        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+        #[arg(long, default_value_t = list::DEFAULT_LIMIT, value_parser = clap::value_parser!(u32).range(1..))]
         limit: u32,
-        /// Filter by the value of an indexed field
-        #[arg(long = "where", value_name = "FIELD=VALUE", conflicts_with_all = ["prefix", "from", "to"])]
-        by: Option<String>,
+        /// Condition such as status=active or 'spend>=5' (repeatable; at least one needs an index)
+        #[arg(long = "where", value_name = "CONDITION")]
+        by: Vec<String>,
         /// Continue from the token that an earlier listing printed
         #[arg(long = "continue", value_name = "POSITION")]
         resume: Option<String>,
@@ -386,20 +387,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             change_entity(env, service, key, condition, Change::Delete, request_id, &waiting).await
         }
         EntityCommand::List {
-            by: Some(by),
-            limit,
-            resume,
-            fields,
-            ..
-        } => match by.split_once('=') {
-            Some(wanted) => read::find(env, service, wanted, (limit, resume), &fields).await,
-            None => Err(CtlError::new(
-                exit::USAGE,
-                format!("--where takes FIELD=VALUE, not `{by}`"),
-            )),
-        },
-        EntityCommand::List {
-            by: None,
+            by,
             prefix,
             from,
             to,
@@ -407,16 +395,10 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             resume,
             fields,
         } => {
-            let query = ListQuery {
-                service: service.to_owned(),
-                prefix,
-                from,
-                to,
-                limit,
-                documents: !fields.is_empty(),
-                resume,
-            };
-            list(env, query, &fields).await
+            let mut query = Query::new(service).limit(limit);
+            (query.conditions, query.resume) = (by, resume);
+            (query.prefix, query.from, query.to) = (prefix, from, to);
+            list::run(env, query, &fields).await
         }
         EntityCommand::Import {
             file,

@@ -1,8 +1,7 @@
-//! Reading entities: by their keys, in key order, or by a field that has an index.
+//! Reading entities by their keys, and the columns of a list.
 use serde_json::json;
 
 use crate::command::entity::children;
-use crate::command::index::{lag_json, lag_text};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -11,10 +10,8 @@ use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use crate::render::text::{span, timestamp};
 use crate::render::visible;
-use isx_client::{ClientError, FindQuery, ListQuery};
 use isx_protocol::request::ListItem;
 use isx_protocol::schema::document::Document;
-use isx_protocol::schema::index;
 
 pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> Ended {
     let client = env.connect().await?;
@@ -35,6 +32,9 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
                 }
                 if !entity.aggregates.is_empty() {
                     head["aggregates"] = children::aggregates_json(&entity);
+                }
+                if client.is_relinking(service) {
+                    head["rebuilding"] = json!(true);
                 }
                 if let Some(expires) = entity.expires_ms {
                     head["expires"] = json!(timestamp(expires));
@@ -65,6 +65,7 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
             }
         }
     }
+    say_if_relinking(env, &client, service);
     client.close().await;
     match env.format() {
         Format::Json | Format::Yaml if keys.len() == 1 && items.len() == 1 => {
@@ -95,91 +96,15 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
     )
 }
 
-pub(crate) async fn list(env: &Environment, mut query: ListQuery, fields: &[String]) -> Ended {
-    let client = env.connect().await?;
-    let mut listing = listing(fields);
-    let mut left = query.limit;
-    let next = loop {
-        query.limit = left;
-        let page = client.list(&query).await?;
-        left = left.saturating_sub(page.items.len() as u32);
-        listing = listing.with(page.items);
-        match page.next {
-            Some(next) if left > 0 => query.resume = Some(next),
-            next => break next,
-        }
-    };
-    if let Some(next) = &next {
-        listing.about.push(("continue", json!(next)));
-        listing.next.push(env.again(&["--continue="], &["--continue", next]));
-    }
-    client.close().await;
-    let ended = env.print_listing(&listing)?;
-    if let Some(again) = listing.next.first() {
-        env.say(&format!("there are more: {again}"));
-    }
-    Ok(ended)
-}
-
-/// Entities that have a value in a field with an index.
-pub(crate) async fn find(
-    env: &Environment,
-    service: &str,
-    wanted: (&str, &str),
-    (limit, resume): (u32, Option<String>),
-    fields: &[String],
-) -> Ended {
-    let client = env.connect().await?;
-    let query = FindQuery {
-        service: service.to_owned(),
-        field: wanted.0.to_owned(),
-        value: wanted.1.to_owned(),
-        limit,
-        resume,
-    };
-    // Asked first: what is committed by now and not counted in it is found.
-    let found = async {
-        client.indexed_field(service, wanted.0).await?;
-        let lag = client.index_lag(service, wanted.0).await?;
-        Ok::<_, ClientError>((lag, client.find(&query).await?))
-    };
-    let found = found.await;
-    client.close().await;
-    let (lag, page) = found.map_err(|error| CtlError::from(error).next("isxctl index list"))?;
-    let mut listing = listing(fields).with(page.items);
-    let name = index::service_of(service, wanted.0);
-    listing.about.push(("index", json!(name)));
-    listing.about.push(("lag", lag_json(&lag)));
-    listing.about.push(("skipped", json!(page.skipped)));
-    if let Some(next) = &page.next {
-        listing.about.push(("continue", json!(next)));
-        listing.next.push(env.again(&["--continue="], &["--continue", next]));
-    }
-    listing.about.push(("complete", json!(!lag.is_unbuilt)));
-    env.print_listing(&listing)?;
-    if lag.is_unbuilt {
-        let rebuild = command!("isxctl index rebuild {}", name);
+pub(super) fn say_if_relinking(env: &Environment, client: &isx_client::Client, service: &str) {
+    if client.is_relinking(service) {
         env.say(&format!(
-            "partial: {name} is not built yet, and entities that are older than it may be missing\ntry    {rebuild}"
+            "the aggregates and children of {service} are being rebuilt and may be incomplete"
         ));
     }
-    if lag.outstanding > 0 {
-        env.say(&format!(
-            "{name} is behind: {}; what they bring may be missing",
-            lag_text(&lag)
-        ));
-    }
-    if page.skipped > 0 {
-        let text = "left out: their entities have another value by now, or are gone";
-        env.say(&format!("{} entries of {name} were {text}", page.skipped));
-    }
-    if let Some(again) = listing.next.first() {
-        env.say(&format!("there are more: {again}"));
-    }
-    Ok(if lag.is_unbuilt { exit::PARTLY } else { exit::OK })
 }
 
-fn listing(fields: &[String]) -> Listing<'_, ListItem> {
+pub(super) fn listing(fields: &[String]) -> Listing<'_, ListItem> {
     Listing::new("isx.entity.list/1")
         .column("KEY", "key", |item: &ListItem| item.key.clone())
         .column("VERSION", "version", |item| item.version)

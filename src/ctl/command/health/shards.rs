@@ -6,6 +6,7 @@ use crate::link::{Cluster, ShardHealth};
 use crate::render::shell::command;
 use crate::render::text::{span, timestamp};
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::schema::rebuild;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
 
 pub(super) fn look(cluster: &Cluster, found: &mut Found) {
@@ -18,6 +19,16 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
         frozen(cluster, shard, found);
     }
     for index in &cluster.policy.unbuilt {
+        if let Some((_, child)) = rebuild::linked_services(index) {
+            let what = format!("{} are being rebuilt", rebuild::describe(index));
+            found.add(
+                "INDEX_UNBUILT",
+                Severity::Warn,
+                None,
+                what,
+                command!("isxctl why {}", child),
+            );
+        }
         if cluster
             .services
             .iter()

@@ -31,15 +31,15 @@ use isx_protocol::schema::{Field, index};
 pub enum IndexCommand {
     /// List indexes and their lag
     List,
-    /// Add `index = true` to a schema field and index the existing entities
+    /// Add an index to a schema and wait until it is built
     #[command(
-        before_help = "Example:\n  isxctl index create campaign name",
+        before_help = "Examples:\n  isxctl index create campaign name\n  isxctl index create campaign top=advertiser,status,-budget",
         after_help = "This changes the schema. Update your schema file from `isxctl schema show SERVICE`."
     )]
     Create {
         /// Service name
         service: String,
-        /// Schema field to index
+        /// Field to index, or NAME=FIELD,FIELD for a compound index
         field: String,
     },
     /// Check an index for missing and stale entries; exit with 5 if there are any
@@ -101,6 +101,15 @@ pub(crate) fn lag_text(lag: &IndexLag) -> String {
     }
 }
 
+/// What completes an index in a cluster of this feature level.
+pub(crate) fn unbuilt_advice(name: &str, level: u32) -> String {
+    if level >= isx_protocol::level::QUERIES {
+        "the cluster is building it".to_owned()
+    } else {
+        command!("run isxctl index rebuild {}", name)
+    }
+}
+
 pub(crate) fn lag_json(lag: &IndexLag) -> Value {
     json!({"outstanding": lag.outstanding, "oldest": lag.oldest_ms.map(timestamp), "atLeast": lag.is_at_least,
            "built": !lag.is_unbuilt})
@@ -123,12 +132,15 @@ async fn list(env: &Environment) -> Ended {
     let asked = async {
         let records = schema::records(&client, None).await?;
         let map = client.map().await?;
-        let mut wanted = Vec::new();
+        let (mut wanted, mut level) = (Vec::new(), 0);
         for record in &records {
             let read = record.schema.parse();
             let read = read.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
             for field in read.indexes() {
                 let lag = client.index_lag(&read.service, &field.name).await?;
+                if lag.is_unbuilt {
+                    level = client.index_state(&read.service).await?.level;
+                }
                 wanted.push((index::service_of(&read.service, &field.name), Some(lag)));
             }
         }
@@ -141,11 +153,11 @@ async fn list(env: &Environment) -> Ended {
                 wanted.push((service.name.clone(), None));
             }
         }
-        Ok::<_, CtlError>(wanted)
+        Ok::<_, CtlError>((wanted, level))
     };
     let (asked, cluster) = (asked.await, client.cluster());
     client.close().await;
-    let wanted = asked?;
+    let (wanted, level) = asked?;
     let shards = held.in_order();
     let rows = |name: &str| {
         let own = shards.iter().filter(|health| health.shard.range.service() == name);
@@ -196,8 +208,8 @@ async fn list(env: &Environment) -> Ended {
         .iter()
         .filter(|listed| listed.lag.is_some_and(|lag| lag.is_unbuilt))
     {
-        let rebuild = command!("isxctl index rebuild {}", name);
-        env.say(&format!("{name} may lack entities that are older than it: {rebuild}"));
+        let advice = unbuilt_advice(name, level);
+        env.say(&format!("{name} may lack entities that are older than it: {advice}"));
     }
     if let Some(next) = listing.next.first() {
         env.say(&format!("no schema wants it any more: {next}"));
@@ -241,6 +253,7 @@ struct Work {
     name: String,
     /// The field, where the schema has an index over it.
     field: Option<Field>,
+    level: u32,
     limit: Duration,
     mends: bool,
 }
@@ -265,7 +278,7 @@ async fn compare_with(
     dry_run: bool,
 ) -> Ended {
     let schema = client.schema_of(service).await?;
-    let wanted = schema.and_then(|schema| schema.field(field).filter(|field| field.index).cloned());
+    let wanted = schema.and_then(|schema| schema.index(field).cloned());
     match (wish, &wanted) {
         (Wish::Drop, Some(_)) => {
             let text = format!("the schema of {service} wants an index over `{field}`");
@@ -286,6 +299,7 @@ async fn compare_with(
         service: service.to_owned(),
         name: name.to_owned(),
         field: wanted,
+        level: client.index_state(service).await?.level,
         limit: env.global.timeout,
         mends: wish != Wish::Verify && !dry_run,
     });
@@ -478,26 +492,44 @@ enum Seen {
 }
 
 impl Work {
-    fn entry_of(&self, key: &str, document: &[u8]) -> Option<String> {
-        let document = Document::parse(document).ok()?;
-        let value = self.field.as_ref()?.indexed(&document)?;
-        Some(index::entry_key(&value, key))
+    fn entries_of(&self, key: &str, document: &[u8]) -> Vec<String> {
+        let (Ok(document), Some(field)) = (Document::parse(document), &self.field) else {
+            return Vec::new();
+        };
+        let values = field.entry_values(&document, self.level);
+        values.iter().map(|value| index::entry_key(value, key)).collect()
     }
 
-    /// Whether an entity has its entry.
+    /// It lists the entry, because a get does not return instants.
+    async fn has(&self, entry: &str) -> Result<bool, CtlError> {
+        let query = ListQuery {
+            service: self.name.clone(),
+            from: entry.to_owned(),
+            to: Some(format!("{entry} ")),
+            limit: 1,
+            ..ListQuery::default()
+        };
+        Ok(!self.client.list(&query).await?.items.is_empty())
+    }
+
+    /// Whether an entity has its entries.
     async fn entity(&self, item: ListItem) -> Result<Seen, CtlError> {
-        let (mut entry, mut version) = (self.entry_of(&item.key, &item.document), item.version);
+        let (mut entries, mut version) = (self.entries_of(&item.key, &item.document), item.version);
         for _ in 0..LOOKS_MAX {
-            let Some(wanted) = &entry else { return Ok(Seen::Right) };
-            if self.client.get(&self.name, wanted).await?.is_some() {
-                return Ok(Seen::Right);
+            let (mut seen, mut lacks_one) = (Seen::Right, false);
+            for entry in &entries {
+                if lacks_one || self.has(entry).await? {
+                    continue;
+                }
+                if self.is_on_the_way(&item.key, entry).await? {
+                    seen = Seen::OnTheWay;
+                } else {
+                    // Nothing is on its way. If it is still not there, and the entity was the same all the time, it is missing.
+                    lacks_one = !self.has(entry).await?;
+                }
             }
-            if self.is_on_the_way(&item.key, wanted).await? {
-                return Ok(Seen::OnTheWay);
-            }
-            // Nothing is on its way. If it is still not there, and the entity was the same all the time, it is missing.
-            if self.client.get(&self.name, wanted).await?.is_some() {
-                return Ok(Seen::Right);
+            if !lacks_one {
+                return Ok(seen);
             }
             let Some(entity) = self.client.get(&self.service, &item.key).await? else {
                 return Ok(Seen::Right);
@@ -506,7 +538,7 @@ impl Work {
                 let mended = self.mend(&item.key, Vec::new()).await?;
                 return Ok(Seen::Wrong(Fault::Missing(item.key), mended));
             }
-            (entry, version) = (self.entry_of(&item.key, &entity.document), entity.version);
+            (entries, version) = (self.entries_of(&item.key, &entity.document), entity.version);
         }
         Ok(Seen::OnTheWay)
     }
@@ -519,18 +551,18 @@ impl Work {
         };
         let own = async || {
             let entity = self.client.get(&self.service, &key).await?;
-            let own = entity.as_ref().and_then(|entity| self.entry_of(&key, &entity.document));
+            let own = entity.as_ref().map(|entity| self.entries_of(&key, &entity.document));
             Ok::<_, ClientError>((own, entity.map(|entity| entity.version)))
         };
         for _ in 0..LOOKS_MAX {
             let (wanted, version) = own().await?;
-            if wanted.as_ref() == Some(&entry) {
+            if wanted.as_ref().is_some_and(|wanted| wanted.contains(&entry)) {
                 return Ok(Seen::Right);
             }
             if self.is_on_the_way(&key, &entry).await? {
                 return Ok(Seen::OnTheWay);
             }
-            if self.client.get(&self.name, &entry).await?.is_none() {
+            if !self.has(&entry).await? {
                 return Ok(Seen::Right);
             }
             if own().await? == (wanted, version) {

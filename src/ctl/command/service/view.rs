@@ -208,7 +208,7 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     text += &match (&known.schema, &records) {
         (Some((version, schema)), _) => format!(
             "schema    v{version}: {} fields, {} actions, {} accepted\n",
-            schema.fields.len(),
+            schema.document_fields().count(),
             schema.actions.len(),
             schema.accepts.len()
         ),

@@ -512,6 +512,16 @@ impl<'a> Finder<'a> {
 
     /// The cause of look-ups by an index that miss entities.
     fn unbuilt(&self, index: &str) -> Cause {
+        if let Some((parent, child)) = isx_protocol::schema::rebuild::linked_services(index) {
+            let cause = Cause::new(
+                "INDEX_UNBUILT",
+                parent,
+                "may have incomplete aggregates and lists of children",
+            );
+            return cause
+                .until("the cluster has rebuilt them")
+                .next(command!("isxctl why {}", child));
+        }
         let cause = Cause::new("INDEX_UNBUILT", index, "lacks the entities that are older than it");
         let mut applied = self
             .events
