@@ -85,6 +85,19 @@ impl Cluster {
             .expect("an address")
     }
 
+    /// The user and system time of the running nodes.
+    pub fn cpu_time(&self) -> Duration {
+        let ticks = |node: &Child| -> u64 {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", node.id())).unwrap();
+            stat.split(' ')
+                .skip(13)
+                .take(2)
+                .map(|ticks| ticks.parse::<u64>().unwrap())
+                .sum()
+        };
+        Duration::from_millis(10 * self.nodes.iter().flatten().map(ticks).sum::<u64>())
+    }
+
     pub fn signal(&self, n: usize, signal: Signal) {
         kill_process(Pid::from_child(self.nodes[n].as_ref().expect("it runs")), signal).expect("sent");
     }

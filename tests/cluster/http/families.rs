@@ -116,6 +116,12 @@ async fn index(web: &Web) {
     .await;
     assert_eq!(column(&rest["items"], "key"), ["p-20"]);
     assert_eq!(column(&find("&prefix=p-1").await["items"], "key"), ["p-10", "p-15"]);
+    let sorted = find("&where=reach%3E=5&where=reach!=15&sort=-reach&limit=2").await;
+    assert_eq!(column(&sorted["items"], "key"), ["p-20", "p-10"]);
+    assert_eq!(
+        column(&find("&sort=-key&limit=2").await["items"], "key"),
+        ["p-20", "p-15"]
+    );
     assert_problem(
         &web.get("/v1/profile?where=reach=5").await,
         400,

@@ -3,5 +3,6 @@ mod attacks;
 mod distance;
 mod fuzz_live;
 mod kills;
+mod queries;
 mod truth;
 mod upgrade;
