@@ -24,7 +24,7 @@ const WRAPPER: &str = r#"(exec sh -c -- "$1" < /dev/null); exit $?"#;
 const KILL_AFTER: Duration = Duration::from_secs(1);
 
 const TAIL_BYTES: u64 = 2_048;
-const TAIL_LINES: usize = 5;
+const TAIL_LINES: usize = 15;
 
 /// The exclusive right, on this machine, to restart the nodes of one cluster.
 pub(super) struct Restarter {
@@ -120,5 +120,6 @@ fn tail(path: &Path, start: u64) -> io::Result<Vec<String>> {
     file.seek(SeekFrom::Start(start))?;
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     let mut lines: Vec<String> = String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect();
+    lines.retain(|line| !line.trim().is_empty());
     Ok(lines.split_off(lines.len().saturating_sub(TAIL_LINES)))
 }

@@ -159,6 +159,16 @@ impl Rollout<'_> {
             if let Some(op) = drain.filter(|op| !op.state.is_over()) {
                 return Ok(Some(format!("{} has not drained {name}", op.id)));
             }
+            // A drained node can win elections again, for example while the other disks are slow.
+            let mut replicas = survey
+                .cluster
+                .answered
+                .get(&node)
+                .into_iter()
+                .flat_map(|status| &status.replicas);
+            if let Some(led) = replicas.find(|replica| replica.leader == Some(node)) {
+                return Ok(Some(format!("{name} still leads {}", led.shard.id)));
+            }
             // The directory needs a few seconds to notice that a node is down.
             if let Some(&other) = survey.cluster.silent.keys().find(|&&other| other != node) {
                 return Ok(Some(format!("{} does not answer", survey.cluster.node_name(other))));

@@ -6,6 +6,7 @@ use crate::environment::{Ended, Environment};
 use crate::link::{Cluster, membership};
 use crate::render::table::Listing;
 use isx_protocol::level::NodeLevels;
+use isx_protocol::op::Intent;
 use isx_protocol::shard_map::NodeInfo;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +92,15 @@ pub(super) fn print(env: &Environment, cluster: &Cluster) -> Ended {
     let ended = env.print_listing(&listing)?;
     cluster.say_who_is_missing(env);
     env.say(&format!("{phase}: {meaning}"));
+    for node in cluster
+        .member_nodes()
+        .filter(|node| node.overlay.intent == Intent::DrainLeaders)
+    {
+        env.say(&format!(
+            "{} is drained; if an upgrade stopped there, run it again to resume",
+            node.name
+        ));
+    }
     if let Some(next) = next {
         env.say(&format!("next  {next}"));
     }
