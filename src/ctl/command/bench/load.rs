@@ -38,6 +38,8 @@ pub enum Workload {
     Append,
     /// Reserve an amount from one pool, then confirm it.
     Reserve,
+    /// Add 1 to a field of a document.
+    Increment,
 }
 
 impl Workload {
@@ -50,6 +52,7 @@ impl Workload {
             Workload::Activity => "activity",
             Workload::Append => "append",
             Workload::Reserve => "reserve",
+            Workload::Increment => "increment",
         }
     }
 }
@@ -84,7 +87,7 @@ pub struct BenchArgs {
     /// Seed for generating keys
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Put every key before the run; implied by `--workload activity`, and by `--workload get` without --service
+    /// Put every key before the run; implied by `--workload activity`, and by `get` and `increment` without --service
     #[arg(long, default_value_if("workload", "activity", "true"))]
     pub preload: bool,
     /// Read back every acknowledged write at the end; exit with 1 if any is lost
@@ -218,7 +221,7 @@ pub(crate) async fn prepare(
         let is_refused = super::pool::fill(client, &services.receivers).await.is_err();
         return u64::from(is_refused) + preload(client, args, &services.main, args.clients, progress).await;
     }
-    let needs_keys = args.workload == Workload::Get && args.service.is_none();
+    let needs_keys = matches!(args.workload, Workload::Get | Workload::Increment) && args.service.is_none();
     if !(args.preload || needs_keys) {
         return 0;
     }
@@ -421,7 +424,7 @@ async fn work(client: Client, shared: Arc<Shared>, number: u32) -> Worker {
         };
         let key = shared.key(index);
         let put = match args.workload {
-            Workload::Put | Workload::Append | Workload::Reserve => true,
+            Workload::Put | Workload::Append | Workload::Reserve | Workload::Increment => true,
             Workload::Get => false,
             Workload::Mix => rng.bool(),
             Workload::Activity => true,
@@ -432,6 +435,7 @@ async fn work(client: Client, shared: Arc<Shared>, number: u32) -> Worker {
                 .map(|()| None)
         } else if put {
             let change = match args.workload {
+                Workload::Increment => Change::Commit(isx_protocol::commit::Commit::new().inc("count", 1)),
                 Workload::Activity => send(args, &shared.services.receivers, index, counter),
                 _ => Change::Put(document(index, counter, args.value_size)),
             };

@@ -19,7 +19,10 @@ pub(crate) async fn run(env: &Environment, args: &BenchArgs) -> Ended {
     let (is_reserve, is_append) = (args.workload == Workload::Reserve, args.workload == Workload::Append);
     let unfit = [
         ("--service=", is_reserve && args.service.is_some()),
-        ("--verify", is_reserve && args.verify),
+        (
+            "--verify",
+            (is_reserve || args.workload == Workload::Increment) && args.verify,
+        ),
         ("--preload", (is_reserve || is_append) && args.preload),
     ];
     if let Some((flag, _)) = unfit.iter().find(|(_, is_unfit)| *is_unfit) {

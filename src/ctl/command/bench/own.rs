@@ -32,7 +32,7 @@ pub(super) fn new_names() -> Services {
 fn wanted<'a>(args: &BenchArgs, services: &'a Services) -> Vec<&'a str> {
     match args.workload {
         Workload::Activity | Workload::Reserve => vec![&services.main, &services.receivers],
-        Workload::Put | Workload::Get | Workload::Mix | Workload::Append => vec![&services.main],
+        Workload::Put | Workload::Get | Workload::Mix | Workload::Append | Workload::Increment => vec![&services.main],
     }
 }
 
