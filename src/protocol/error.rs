@@ -279,10 +279,10 @@ codes! {
         "A hashed service cannot be read by key range; isxctl, the client library and the HTTP gateway scan and filter it instead. If the service was dropped and recreated, its old continuation and watch tokens are invalid: start again without the token.";
     /// A condition of a commit is false.
     ConditionFailed = 1240, Refused, Never, "a condition is false" => "a condition is false",
-        "A condition of the commit, such as `--if 'spend<=95'`, does not hold. The message names it and the value found. Nothing was changed or sent.";
+        "A condition of the commit, such as `--if 'spend<=95'`, does not hold. The message names it and the value found.";
     /// A part of a commit does not fit the entity.
     BadOperation = 1241, Refused, Never, "the operation cannot be applied" => "the operation cannot be applied",
-        "A part of the commit does not fit the entity: an unknown field, a wrong type, an overflow, or an amount that the reservation does not have. The message names the part. Nothing was changed or sent.";
+        "A part of the commit does not fit the entity: an unknown field, a wrong type, an overflow, or an amount that the reservation does not have. The message names the part.";
 }
 
 impl fmt::Display for Code {

@@ -218,6 +218,10 @@ const NEVER: &[(&str, &str)] = &[
         "protocol/rpc/v1/response.rs",
         "answers clients that derive no proof from a code",
     ),
+    (
+        "protocol/entity/commit/check.rs",
+        "judges the content of a commit alone",
+    ),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),
     ("core/directory/birth.rs", OPERATORS),

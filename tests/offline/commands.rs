@@ -62,6 +62,7 @@ fn is_known(cli: &clap::Command, rest: &str) -> Result<(), String> {
         .next()
         .unwrap_or_default();
     let mut command = cli;
+    let mut has_service = false;
     let mut words = line.split_whitespace().peekable();
     while let Some(word) = words.next_if(|word| is_word(word)) {
         // Help has topics of its own.
@@ -72,6 +73,7 @@ fn is_known(cli: &clap::Command, rest: &str) -> Result<(), String> {
             Some(known) => command = known,
             // A key, or a service by its name (`isxctl campaign put`).
             None if !command.has_subcommands() => break,
+            None if command.get_name() == "entity" && !std::mem::replace(&mut has_service, true) => {}
             None => return Err(format!("`{word}` is unknown")),
         }
     }
@@ -97,6 +99,7 @@ fn a_command_that_is_none_is_found() {
     cli.build();
     assert!(is_known(&cli, "shard move s-2 --from n1 --to n4 -o json").is_ok());
     assert!(is_known(&cli, "shard mvoe s-2").is_err());
+    assert!(is_known(&cli, "entity account gte a").is_err());
     assert!(is_known(&cli, "node drain n2 --everything").is_err());
     assert!(is_known(&cli, "campaign put c-1 --data {} --columns A,B").is_ok());
 }

@@ -181,7 +181,6 @@ mod tests {
     /// One principal takes all that it can get of each resource in the table; another one still gets its share, and
     /// everything is given back.
     #[test]
-    #[ignore = "slow"]
     fn a_greedy_principal_leaves_others_their_share() {
         for &what in Held::ALL {
             let max = what.node_max();

@@ -200,3 +200,38 @@ impl Schema {
 fn argument<'a>(params: &'a Document<'_>, name: &Option<String>, constant: &'a str) -> &'a str {
     name.as_ref().and_then(|name| params.field(name)).unwrap_or(constant)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_procedure_that_cannot_work_is_refused_with_its_place() {
+        let fields = "service = 'a'\nfields.n = { type = 'integer' }\nfields.s = { type = 'string' }\n";
+        for (table, problem) in [
+            ("accept = [{ call = 'c', if = ['m > 0'] }]", "accept (c).if[0]: `m`"),
+            ("accept = [{ call = 'c', if = ['n > amount'] }]", "is not a number"),
+            (
+                "accept = [{ call = 'c', if = ['n > $a + 1'] }]",
+                "not the name of a parameter",
+            ),
+            ("accept = [{ on = 'put', if = ['$a > 1'] }]", "only a `call`"),
+            (
+                "accept = [{ call = 'c', ops = [{ op = 'inc', path = 's', param = 'a' }] }]",
+                "ops[0]: `inc s`",
+            ),
+            (
+                "accept = [{ call = 'c', ops = [{ op = 'add', path = 'n', value = 1 }] }]",
+                "not a list",
+            ),
+            (
+                "accept = [{ call = 'c', ops = [{ op = 'inc', path = 'n' }] }]",
+                "either `value` or `param`",
+            ),
+            ("compensation = [{ call = 'c', to = 'a' }]", "at least one operation"),
+        ] {
+            let error = Schema::parse(&format!("{fields}{table}")).unwrap_err().to_string();
+            assert!(error.contains(problem), "{table}: {error}");
+        }
+    }
+}

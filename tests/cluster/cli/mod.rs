@@ -85,6 +85,11 @@ fn changes_and_history() {
 }
 
 #[test]
+fn commits_and_pools() {
+    check("commits.txt");
+}
+
+#[test]
 fn hashed_keys() {
     check("hashed.txt");
 }

@@ -39,6 +39,7 @@ fn entities_work_together() {
         assert_eq!(column(&written["deliveries"], "state"), ["applied"; 21]);
         messages(web).await;
         reservations(web).await;
+        commits(web).await;
         index(web).await;
     });
 }
@@ -56,12 +57,33 @@ async fn messages(web: &Web) {
     assert_eq!(web.get("/v1/profile/p-00").await.json()["paused_because"], "rain");
     let told = web.get("/v1/campaign/c-1/messages").await.json();
     assert_eq!(column(&told["rejections"], "by"), ["profile/p-01"]);
-    // More refusals than a sender remembers.
-    let states = pause(1..21).await;
-    assert!(
-        states.iter().all(|state| state == "rejected" || state == "delivered"),
-        "{states:?}"
+    // More refusals than the list of the latest ones holds.
+    assert_eq!(pause(1..21).await, ["rejected"; 20]);
+}
+
+async fn commits(web: &Web) {
+    let line = "POST /v1/profile/p-00/commit";
+    let reserve = json!({"holder": "campaign/c-1", "resource": "budget", "amount": 5});
+    let commit = json!({"refund": [{"reservation": 2, "amount": 2}], "reserve": [reserve, reserve], "return": true});
+    let done = write(web, line, commit).await;
+    assert_eq!(
+        column(&done["reservations"], "state"),
+        ["tentative", "declined", "confirmed"]
     );
+    assert_eq!(column(&done["deliveries"], "state"), ["applied", "applied", "rejected"]);
+    assert_eq!([&done["reservation"], &done["document"]["reach"]], [4, 0]);
+    let declined = write(web, "POST /v1/profile/p-00/reservations", reserve).await;
+    assert_eq!(declined["deliveries"][0]["reason"], "0 of 10 are left");
+    for (condition, status) in [("reach > 0", 412), ("reech > 0", 422), ("reach", 400)] {
+        let answer = web
+            .ask(
+                line,
+                &with_type("application/json", &[]),
+                json!({"if": [condition]}).to_string(),
+            )
+            .await;
+        assert_eq!(answer.status, status, "{answer:?}");
+    }
 }
 
 async fn reservations(web: &Web) {

@@ -328,8 +328,8 @@ fn listing() -> Listing<'static, Reservation> {
         .column("UNTIL", "until", |known| known.operation.stage.word().1.map(timestamp))
         .column("SINCE", "since", |known| timestamp(known.operation.wall_ms))
         .column("REASON", "reason", |known| Cell::or_dash(&known.operation.reason))
-        .column("CONFIRMED", "confirmed", |known| known.confirmed)
-        .column("REFUNDED", "refunded", |known| known.refunded)
+        .wide("CONFIRMED", "confirmed", |known| known.confirmed)
+        .wide("REFUNDED", "refunded", |known| known.refunded)
 }
 
 fn print_operation(env: &Environment, entity: &Named, reservation: &Reservation, id: RequestId) -> Ended {

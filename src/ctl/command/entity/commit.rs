@@ -39,7 +39,7 @@ pub struct Edits {
     add: Vec<(Path, String)>,
     /// Remove a field or a list item (repeatable)
     #[arg(long, value_name = "PATH")]
-    remove: Vec<Path>,
+    remove: Vec<String>,
     /// Expire the entity after this time
     #[arg(long, value_parser = within(ENTITY_TTL), value_name = "SPAN")]
     ttl: Option<Duration>,
@@ -61,7 +61,12 @@ fn assignment(text: &str) -> Result<(Path, String), String> {
 
 /// A plain merge patch stays one, so that it works at every feature level.
 pub(super) fn patch(source: &PatchSource, edits: Edits) -> Result<Change, CtlError> {
-    let removals = edits.remove.into_iter().map(|path| (path, "null".to_owned())).collect();
+    let removals: Result<_, String> = edits
+        .remove
+        .iter()
+        .map(|path| Ok((path.parse()?, "null".to_owned())))
+        .collect();
+    let removals = removals.map_err(|why| CtlError::new(exit::USAGE, format!("--remove: {why}")))?;
     let mut commit = Commit::new();
     for (op, operands) in [
         (EditOp::Inc, edits.inc),

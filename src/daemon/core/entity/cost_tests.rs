@@ -20,11 +20,13 @@ use crate::limits::{MADE_BYTES_MAX, OUTBOX_ENTITY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::state::State;
 use isx_protocol::activity::{ActivityAction, Body, Returned};
 use isx_protocol::codec;
+use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, Position, RowKind, row_key};
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::{Change, Condition, DOCUMENT_BYTES_MAX, STALE_ENTRIES_MAX, Write};
+use isx_protocol::reservation::Settlement;
 use isx_protocol::schema::bundle::Ruleset;
 use isx_protocol::schema::{Schema, Versioned, index};
 use isx_protocol::tentative::Tentative;
@@ -232,6 +234,18 @@ pub(crate) fn worst() -> Vec<(&'static str, usize, Change)> {
             }),
         ),
         (
+            "a commit with all the reservations that it can have",
+            0,
+            Change::Commit((0..ITEMS_MAX).fold(Commit::new().returning(), |commit, nth| {
+                commit.reserve(
+                    Position::new("part", &long_key(nth)),
+                    &"r".repeat(100),
+                    1,
+                    std::time::Duration::from_secs(1),
+                )
+            })),
+        ),
+        (
             "an index anew",
             0,
             Change::Reindex {
@@ -415,6 +429,12 @@ fn a_parcel_makes_no_more_than_its_bound() {
             ttl_ms: 1,
         },
         Body::Confirm { operation: 1 },
+        Body::Settlement(Settlement::Refund {
+            operation: 1,
+            resource: name.clone(),
+            amount: 1,
+            period: 0,
+        }),
         Body::Cancel { operation: 1 },
         Body::Decided {
             operation: 1,

@@ -47,6 +47,13 @@ fn told() -> Vec<Told> {
     vec![
         of(campaign, patch("{}")),
         Told {
+            campaign: &[("\"budget\": 100", "\"budget\": 107")],
+            ..of(
+                campaign,
+                Change::Commit(isx_protocol::commit::Commit::new().inc("budget", 7)),
+            )
+        },
+        Told {
             campaign: &[("\"budget\": 100", "\"budget\": 7"), ("\"y\":1E2", "\"y\":2.50")],
             ..of(campaign, patch(r#"{"targets":{"y":2.50},"budget":7}"#))
         },

@@ -345,7 +345,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Written" | "Request" => WRITTEN,
         // The listing ends behind the item that fills it.
         "Listed" => LIST_BYTES_MAX + DOCUMENT_BYTES_MAX + 2 * ENTITY + FEW,
-        "Committed" => most_of("Written")? + DOCUMENT_BYTES_MAX,
+        // `outbox::check` counts each message with at least three times its size here, less 88 bytes.
+        "Committed" => (crate::limits::MADE_BYTES_MAX + 10_000 * 88) / 3 + ENTITY + FEW + DOCUMENT_BYTES_MAX,
         "MessageOutcome" => REASON_BYTES_MAX + FEW,
         "Reservations" => {
             (OPEN_OPERATIONS_MAX as usize + isx_protocol::reservation::OUTCOMES_KEPT)

@@ -75,7 +75,7 @@ impl Part {
                 amount,
                 ttl_ms,
             } => {
-                let (holder, resource, amount, ttl_ms) = (holder.clone(), resource.clone(), *amount, *ttl_ms);
+                let (holder, resource, amount, ttl_ms) = ((**holder).clone(), resource.clone(), *amount, *ttl_ms);
                 Tentative::Reserve {
                     holder,
                     resource,

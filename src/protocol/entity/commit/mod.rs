@@ -52,7 +52,7 @@ pub enum Part {
         body: Box<Body>,
     },
     Reserve {
-        holder: Position,
+        holder: Box<Position>,
         resource: String,
         amount: i64,
         ttl_ms: u64,
@@ -185,7 +185,7 @@ impl Commit {
     pub fn reserve(self, holder: Position, resource: &str, amount: i64, ttl: std::time::Duration) -> Self {
         let (resource, ttl_ms) = (resource.to_owned(), millis(ttl));
         self.with(Part::Reserve {
-            holder,
+            holder: Box::new(holder),
             resource,
             amount,
             ttl_ms,
@@ -242,7 +242,7 @@ impl Commit {
     pub fn receivers(&self) -> impl Iterator<Item = &Position> {
         self.parts.iter().flat_map(|part| match part {
             Part::Send { to, .. } => to.as_slice(),
-            Part::Reserve { holder, .. } => std::slice::from_ref(holder),
+            Part::Reserve { holder, .. } => std::slice::from_ref(&**holder),
             _ => &[],
         })
     }

@@ -131,7 +131,7 @@ fn message(item: &mut Object<'_>) -> Parsed<Part> {
 
 fn reservation(item: &mut Object<'_>) -> Parsed<Part> {
     Ok(Part::Reserve {
-        holder: item.required("holder", entity)?,
+        holder: Box::new(item.required("holder", entity)?),
         resource: item.required("resource", text)?,
         amount: item.required("amount", integer)?,
         ttl_ms: item
