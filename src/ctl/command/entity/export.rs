@@ -38,19 +38,22 @@ impl Sink {
     }
 }
 
-/// The names of a service's pools.
-pub(super) fn declared_pools(client: &Client, service: &str) -> Vec<String> {
-    let text = client
-        .cached_map()
-        .schemas
-        .into_iter()
-        .find(|text| text.service == service);
-    let schema = text.and_then(|text| text.parse().ok());
-    schema
-        .into_iter()
-        .flat_map(|schema| schema.pools)
-        .map(|pool| pool.field)
-        .collect()
+/// The ledger of an existing entity lists every declared pool. Reading the schema instead would need the directory's quorum.
+async fn may_have_pools(client: &Client, service: &str, items: &[ListItem]) -> Result<bool, CtlError> {
+    let Some(item) = items.first() else { return Ok(false) };
+    let holder = Position::new(service, &item.key);
+    if !pages(client, holder.clone(), holder.successor())
+        .await?
+        .pools
+        .is_empty()
+    {
+        return Ok(true);
+    }
+    // A deleted entity lists none.
+    Ok(client
+        .get(service, &item.key)
+        .await?
+        .is_none_or(|entity| entity.version != item.version))
 }
 
 /// What was taken from the pools of each entity. Without it, an import would grant a spent budget again.
@@ -96,10 +99,10 @@ pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out
         ..ListQuery::default()
     };
     let mut count = 0;
-    let has_pools = !declared_pools(&client, service).is_empty();
+
     loop {
         let page = client.list(&query).await?;
-        let pools = match has_pools {
+        let pools = match may_have_pools(&client, service, &page.items).await? {
             true => confirmed_sums(&client, service, &page.items).await?,
             false => Vec::new(),
         };

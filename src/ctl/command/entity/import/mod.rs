@@ -30,6 +30,7 @@ use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Change, Condition, Write, Written};
+use isx_protocol::schema::Pool;
 use lines::{Line, Lines, Place, ReadError};
 use mark::{Mark, Reached};
 use rejects::{Reject, Rejects};
@@ -132,6 +133,15 @@ pub(crate) async fn import(env: &Environment, mut plan: Plan) -> Ended {
     bar.set_message("import");
     let mut lines = lines.read_ahead();
     let mut flow = Flow::new(&client, &plan, bar, rejects);
+    // An import does not depend on the directory.
+    if let Ok(Ok(schema)) = tokio::time::timeout(
+        Duration::from_secs(2),
+        super::children::schema_of(&client, &plan.service),
+    )
+    .await
+    {
+        flow.pools = Some(schema.map(|schema| schema.pools).unwrap_or_default());
+    }
     flow.skip(&mut lines).await?;
     flow.run(&mut lines, mark.as_ref()).await?;
     flow.bar.finish_and_clear();
@@ -173,7 +183,9 @@ struct Flow<'a> {
     client: &'a Client,
     plan: &'a Plan,
     bar: Progress,
-    pools: Vec<String>,
+
+    /// The pools that the service declares, if its schema could be read.
+    pools: Option<Vec<Pool>>,
     rejects: Rejects,
     tally: Tally,
     under_way: JoinSet<Sent>,
@@ -198,7 +210,7 @@ impl<'a> Flow<'a> {
         Self {
             client,
             plan,
-            pools: super::export::declared_pools(client, &plan.service),
+            pools: None,
             bar,
             rejects,
             tally: Tally::default(),
@@ -365,7 +377,7 @@ impl<'a> Flow<'a> {
             Ok(Some(record)) => {
                 self.open.insert(number, start.clone());
                 self.waiting = Some(Ready {
-                    change: change(&record, &self.pools),
+                    change: change(&record, self.pools.as_deref()),
                     key: record.key,
                     line: Source {
                         number,
@@ -461,9 +473,12 @@ impl<'a> Flow<'a> {
 }
 
 /// Sums of pools that the service does not declare have no meaning there, and are left out.
-fn change(record: &record::Record, pools: &[String]) -> Change {
+fn change(record: &record::Record, pools: Option<&[Pool]>) -> Change {
     let document = record.document.clone();
-    let sums = record.confirmed.iter().filter(|(pool, _)| pools.contains(pool));
+    let sums = record
+        .confirmed
+        .iter()
+        .filter(|(name, _)| pools.is_none_or(|pools| pools.iter().any(|pool| pool.field == **name)));
     let commit = sums.fold(Commit::new(), |commit, (pool, &confirmed)| {
         commit.reset(pool, confirmed)
     });
