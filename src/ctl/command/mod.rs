@@ -124,6 +124,7 @@ impl Cli {
         let arguments: Vec<std::ffi::OsString> = arguments.into_iter().map(Into::into).collect();
         let matches = Self::command()
             .try_get_matches_from(&arguments)
+            .or_else(|error| reserved::without_later_verbs(&arguments).ok_or(error))
             .map_err(|error| with_layout(error, &arguments))?;
         check_written(&matches).map_err(|why| Self::command().error(ErrorKind::ArgumentConflict, why))?;
         let mut this = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut Self::command()))?;

@@ -9,6 +9,23 @@ use crate::render::shell::command;
 /// What lists call the cluster's own shard, where others have a service.
 pub(crate) const DIRECTORY: &str = "directory";
 
+/// Verbs of `entity` that an earlier release allowed as the name of a service.
+const LATER_VERBS: [&str; 1] = ["commit"];
+
+/// Parses a command line whose service has the name of a later verb.
+pub(super) fn without_later_verbs(arguments: &[std::ffi::OsString]) -> Option<clap::ArgMatches> {
+    let mut named = LATER_VERBS
+        .into_iter()
+        .filter(|verb| arguments.iter().any(|word| word == verb));
+    named.find_map(|verb| {
+        let hide = |entity: clap::Command| entity.mut_subcommand(verb, |verb| verb.name("\0"));
+        Cli::command()
+            .mut_subcommand("entity", hide)
+            .try_get_matches_from(arguments)
+            .ok()
+    })
+}
+
 /// Refuses a name with which `isxctl entity SERVICE VERB` could not be typed: SERVICE would be read as a verb.
 pub(crate) fn check_service(name: &str) -> Result<(), CtlError> {
     let mut root = Cli::command();
@@ -18,7 +35,7 @@ pub(crate) fn check_service(name: &str) -> Result<(), CtlError> {
         .is_some_and(|entity| entity.find_subcommand(name).is_some());
     let why = match name {
         DIRECTORY => "lists show the shard of the cluster itself under this name".to_owned(),
-        _ if is_verb => command!("`isxctl entity {}` is a command", name),
+        _ if is_verb && !LATER_VERBS.contains(&name) => command!("`isxctl entity {}` is a command", name),
         _ => return Ok(()),
     };
     Err(CtlError::new(
