@@ -304,11 +304,7 @@ impl Cursor {
         };
         Some(Self {
             prefix,
-            resumed_at: self
-                .pieces
-                .iter()
-                .filter_map(|(_, place)| *place)
-                .fold(self.resumed_at, u64::max),
+            resumed_at: self.resumed_at,
             ..Self::new(scope, self.pieces[0].1)
         })
     }

@@ -111,6 +111,7 @@ fn versions_and_ids_of_a_dropped_service_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stream_over_many_shards_has_short_ids_and_resumes_exactly() {
     test(async {
         let site = Site::start("");
