@@ -1,0 +1,178 @@
+"""The description of one atomic write. It does no I/O."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Generic, Literal, Self, TypeAlias, TypeVar, overload
+
+from ._json import Number, Object, dumps
+from ._results import Reservation
+
+Comparison: TypeAlias = Literal["=", "!=", "<", "<=", ">", ">=", "contains", "lacks"]
+Presence: TypeAlias = Literal["exists", "missing"]
+Condition: TypeAlias = tuple[str, Comparison, object] | tuple[str, Presence]
+Parameters = TypeVar("Parameters", bound=Mapping[str, object])
+
+
+@dataclass(frozen=True)
+class Message:
+    to: str | Sequence[str]
+    action: str
+    data: Mapping[str, object] | None = None
+
+
+@dataclass(frozen=True)
+class Call(Generic[Parameters]):
+    """Makes typed messages for a call that a schema accepts."""
+
+    service: str
+    action: str
+
+    def __call__(self, key: str, data: Parameters) -> Message:
+        return Message(f"{self.service}/{key}", self.action, data)
+
+
+class Commit:
+    """Conditions, changes, messages and reservations of one entity. All of it happens, or none.
+
+    Each method adds to this commit and returns it. A path is `a.b`, `lines[0].qty` or `m["a.b"]`.
+    """
+
+    def __init__(self) -> None:
+        self.body: Object = {}
+
+    def __repr__(self) -> str:
+        return f"Commit({self.body!r})"
+
+    @overload
+    def require(self, path: str, op: Presence, /) -> Self: ...
+    @overload
+    def require(self, path: str, op: Comparison, value: object, /) -> Self: ...
+    def require(self, *condition: object) -> Self:
+        """Fail with `ConditionFailed` unless this holds before the change."""
+        return self._add("if", predicate(condition))
+
+    def if_version(self, version: int) -> Self:
+        return self._once("ifVersion", version)
+
+    def if_exists(self) -> Self:
+        return self._once("ifExists", True)
+
+    def if_absent(self) -> Self:
+        return self._once("ifExists", False)
+
+    def put(self, document: Mapping[str, object]) -> Self:
+        return self._once("put", document)
+
+    def patch(self, patch: Mapping[str, object]) -> Self:
+        """Merge fields into the document. None removes a field."""
+        return self._once("patch", patch)
+
+    def delete(self) -> Self:
+        return self._once("delete", True)
+
+    def initial(self, document: Mapping[str, object]) -> Self:
+        """Start from this document if the entity does not exist."""
+        return self._once("initial", document)
+
+    def ttl(self, seconds: int | None) -> Self:
+        """Delete the entity after this time. None removes the limit."""
+        return self._once("ttlSeconds", seconds)
+
+    def returning(self) -> Self:
+        """Return the new document in `Written.document`."""
+        return self._once("return", True)
+
+    def set(self, path: str, value: object) -> Self:
+        return self._operation("set", path, value)
+
+    def remove(self, path: str) -> Self:
+        return self._add("ops", {"op": "remove", "path": path})
+
+    def inc(self, path: str, by: Number = 1) -> Self:
+        return self._operation("inc", path, by)
+
+    def dec(self, path: str, by: Number = 1) -> Self:
+        return self._operation("dec", path, by)
+
+    def min(self, path: str, value: object) -> Self:
+        """Keep the smaller of the field and `value`."""
+        return self._operation("min", path, value)
+
+    def max(self, path: str, value: object) -> Self:
+        """Keep the larger of the field and `value`."""
+        return self._operation("max", path, value)
+
+    def append(self, path: str, item: object) -> Self:
+        return self._operation("append", path, item)
+
+    def add(self, path: str, item: object) -> Self:
+        """Append `item` unless the list contains it."""
+        return self._operation("add", path, item)
+
+    def discard(self, path: str, item: object) -> Self:
+        """Remove `item` from the list, if it is there."""
+        return self._operation("discard", path, item)
+
+    @overload
+    def send(self, to: Message) -> Self: ...
+    @overload
+    def send(self, to: str | Sequence[str], action: str, data: Mapping[str, object] | None = None) -> Self: ...
+    def send(
+        self, to: Message | str | Sequence[str], action: str = "", data: Mapping[str, object] | None = None
+    ) -> Self:
+        """Send a message to `SERVICE/KEY`, exactly once. `action` is put, merge, delete or a call."""
+        message = to if isinstance(to, Message) else Message(to, action, data)
+        return self._item("send", to=message.to, action=message.action, data=message.data)
+
+    def reserve(self, holder: str, resource: str, amount: int, *, ttl_seconds: int | None = None) -> Self:
+        """Request an amount from a pool of the entity `holder` (`SERVICE/KEY`)."""
+        return self._item("reserve", holder=holder, resource=resource, amount=amount, ttlSeconds=ttl_seconds)
+
+    def confirm(self, reservation: Reservation | int, amount: int | None = None) -> Self:
+        """Take the reserved amount, or a part of it and release the rest."""
+        return self._decision("confirm", reservation, amount)
+
+    def cancel(self, reservation: Reservation | int) -> Self:
+        return self._decision("cancel", reservation)
+
+    def refund(self, reservation: Reservation | int, amount: int | None = None) -> Self:
+        """Give back the confirmed amount, or a part of it."""
+        return self._decision("refund", reservation, amount)
+
+    def forget(self, reservation: Reservation | int) -> Self:
+        """Drop the stored outcome of a finished reservation."""
+        return self._decision("forget", reservation)
+
+    def reset(self, resource: str, confirmed: int = 0) -> Self:
+        """Set the confirmed sum of this entity's own pool."""
+        return self._item("reset", resource=resource, confirmed=confirmed)
+
+    def _once(self, name: str, value: object) -> Self:
+        if self.body.setdefault(name, value) != value:
+            raise ValueError(f"the commit already has a different {name!r}")
+        return self
+
+    def _add(self, name: str, item: object) -> Self:
+        self.body.setdefault(name, []).append(item)
+        return self
+
+    def _item(self, name: str, **members: object) -> Self:
+        return self._add(name, {member: value for member, value in members.items() if value is not None})
+
+    def _operation(self, op: str, path: str, value: object) -> Self:
+        return self._add("ops", {"op": op, "path": path, "value": value})
+
+    def _decision(self, name: str, reservation: Reservation | int, amount: int | None = None) -> Self:
+        number = reservation.reservation if isinstance(reservation, Reservation) else reservation
+        return self._item(name, reservation=number, amount=amount)
+
+
+def predicate(condition: Sequence[object]) -> str:
+    match condition:
+        case (str(path), "exists" | "missing" as op):
+            return f"{path} {op}"
+        case (str(path), "=" | "!=" | "<" | "<=" | ">" | ">=" | "contains" | "lacks" as op, value):
+            return f"{path} {op} {dumps(value)}"
+    raise ValueError(
+        f"{condition!r} is not (path, operator, value); the operators are = != < <= > >= contains lacks exists missing"
+    )

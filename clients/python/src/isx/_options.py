@@ -1,0 +1,76 @@
+"""Keyword arguments that the sync and async clients share."""
+
+from collections.abc import Callable, Mapping, Sequence
+from os import PathLike
+from typing import Literal, TypedDict
+
+from ._commit import Condition
+from ._errors import IsxError
+
+
+class ClientOptions(TypedDict, total=False):
+    context: str
+    """An isxctl context. Without addresses, the default is $ISX_CONTEXT or the current context."""
+    ca: str | PathLike[str]
+    certificate: str | PathLike[str]
+    key: str | PathLike[str]
+    token: str | Callable[[], str]
+    """A function is called before each attempt, and must not block."""
+    server_name: str
+    """The name in the server's certificate. Default: isx.internal with `ca`, otherwise the address's host."""
+    timeout: float
+    """Seconds for all attempts of a call. Default: 10."""
+    discover: bool
+    """False restricts the client to the given addresses."""
+    decimals: bool
+    """Read every fraction as a Decimal. By default only those that a float would round are."""
+
+
+class RequestOptions(TypedDict, total=False):
+    idempotency_key: str | None
+    """Within ten minutes, the same write under the same key takes effect once. Default: a random key."""
+    wait: int | None
+    """Wait up to this many seconds (1 to 60) for the outcome of messages and reservations."""
+    dry_run: bool
+
+
+class WriteOptions(RequestOptions, total=False):
+    if_version: int | None
+
+
+class PutOptions(WriteOptions, total=False):
+    if_absent: bool
+    ttl_seconds: int | None
+
+
+class Query(TypedDict, total=False):
+    where: Mapping[str, object] | Sequence[Condition]
+    """`{"status": "active"}` for equality, or `[("spend", ">=", 5)]`."""
+    sort: str | Sequence[str]
+    """Field names. A leading `-` sorts in descending order."""
+    prefix: str
+    from_key: str
+    to_key: str
+    fields: Sequence[str]
+    limit: int | None
+    cursor: str | None
+
+
+class WatchOptions(TypedDict, total=False):
+    key: str
+    prefix: str
+    begin: Literal["now", "start"]
+    cursor: str | None
+    latest: bool
+    """Skip superseded changes, so that every change but a delete has its document."""
+    on_stall: Callable[[IsxError], None]
+    """Called before each reconnection. It must not block. If it raises an error, the watch ends."""
+    idle_timeout: float
+    """Seconds of silence after which a node counts as broken. Default: 25."""
+
+
+def check_names(options: Mapping[str, object], kind: type) -> None:
+    """Python does not check unpacked keywords, and a misspelt condition must not be ignored."""
+    for name in options:
+        if name not in kind.__annotations__:
+            raise TypeError(f"unknown option {name!r}; the options are {', '.join(kind.__annotations__)}")
