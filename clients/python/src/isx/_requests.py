@@ -1,0 +1,110 @@
+"""Turns arguments into paths, headers and bodies."""
+
+import re
+import secrets
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode
+
+from msgspec import convert
+
+from ._commit import predicate
+from ._errors import InvalidRequest
+from ._http import Answer
+from ._json import Object, dumps
+from ._options import Query, check_names
+from ._results import Entity, Written
+from ._transport import Request
+
+T = TypeVar("T")
+
+MAX_ITEMS = 1000
+MAX_BODY_BYTES = 1 << 20
+
+
+def path_of(*segments: str) -> str:
+    for segment in segments:
+        if not isinstance(segment, str) or not segment:
+            raise ValueError(f"a key or name must be a non-empty string, not {segment!r}")
+    return "/v1/" + "/".join(quote(segment, safe="") for segment in segments)
+
+
+def with_query(path: str, parameters: Mapping[str, object]) -> str:
+    given = {name: value for name, value in parameters.items() if value is not None}
+    query = urlencode(given, doseq=True, quote_via=quote)
+    return f"{path}?{query}" if query else path
+
+
+def comma_list(names: str | Sequence[str] | None) -> str | None:
+    return names if names is None or isinstance(names, str) else ",".join(names)
+
+
+def query_parameters(query: Query) -> Object:
+    check_names(query, Query)
+    where = query.get("where", ())
+    conditions = [(path, "=", value) for path, value in where.items()] if isinstance(where, Mapping) else where
+    return {
+        "where": [predicate(condition) for condition in conditions],
+        "sort": comma_list(query.get("sort") or None),
+        "prefix": query.get("prefix"),
+        "from": query.get("from_key"),
+        "to": query.get("to_key"),
+        "fields": comma_list(query.get("fields")),
+        "limit": query.get("limit"),
+        "continue": query.get("cursor"),
+    }
+
+
+def write_request(
+    method: str, path: str, body: object, options: Mapping[str, Any], decode: Callable[[Answer, str], T]
+) -> Request[T]:
+    key = _idempotency_key(options.get("idempotency_key"))
+    kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+    headers = {"idempotency-key": key, "content-type": kind}
+    if (version := options.get("if_version")) is not None:
+        headers["if-match"] = f'"{version:d}"'
+    if options.get("if_absent"):
+        headers["if-none-match"] = "*"
+    wait = options.get("wait") or 0
+    if isinstance(wait, bool) or wait not in range(61):
+        raise ValueError(f"wait must be a whole number of seconds up to 60, not {wait!r}")
+    content = None if method == "DELETE" else dumps(body).encode()
+    if content and len(content) > MAX_BODY_BYTES:
+        raise InvalidRequest(f"the request has {len(content)} bytes; the limit is {MAX_BODY_BYTES}")
+    is_dry = options.get("dry_run", False)
+    target = with_query(path, {"ttlSeconds": options.get("ttl_seconds"), "dryRun": "true" if is_dry else None})
+    return Request(
+        method,
+        target,
+        lambda answer: decode(answer, key),
+        content,
+        headers,
+        wait=int(wait),
+        is_write=not is_dry,
+        needs_current_node=target != path,
+    )
+
+
+def decode_written(answer: Answer, key: str) -> Written[Any]:
+    request_id = answer.response.headers["isx-request-id"]
+    return convert({"requestId": request_id, **answer.body, "idempotencyKey": key}, Written)
+
+
+def decode_entity(answer: Answer, key: str) -> Entity[Any]:
+    headers = answer.response.headers
+    version = int(headers.get("isx-version") or headers["etag"].strip('W/"'))
+    times = {"updated": headers["isx-updated"], "expires": headers.get("isx-expires")}
+    return convert({"key": key, "version": version, "document": answer.body, **times}, Entity)
+
+
+def _idempotency_key(given: str | None) -> str:
+    if given is None:
+        # A key in the form of a request id stays the same write if the token changes between attempts.
+        digits = "0123456789abcdefghjkmnpqrstvwxyz"
+        bits = secrets.randbits(128) << 2
+        return "r-" + "".join(digits[bits >> shift & 31] for shift in range(125, -1, -5))
+    if not re.fullmatch("[ -~]{1,255}", given) or given != given.strip(' "'):
+        raise ValueError(
+            "idempotency_key must be 1 to 255 printable ASCII characters, with no space or quote at either end"
+        )
+    return given
