@@ -1,0 +1,80 @@
+"""Client for isx. Start with `Client` or `AsyncClient`, and `Commit`."""
+
+from ._async import AsyncClient, AsyncService
+from ._commit import Call, Commit, Condition, Message
+from ._errors import (
+    AccessDenied,
+    CertificateError,
+    ConditionFailed,
+    ConfigurationError,
+    Conflict,
+    InvalidDocument,
+    InvalidRequest,
+    IsxError,
+    NotApplied,
+    NotFound,
+    Unavailable,
+    UnknownOutcome,
+)
+from ._json import Number, Object, dumps
+from ._options import ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
+from ._results import (
+    Change,
+    Child,
+    Delivery,
+    Details,
+    Entity,
+    LedgerItem,
+    Page,
+    Pool,
+    Reservation,
+    Reservations,
+    Written,
+)
+from ._sync import Client, Service, Watch
+from ._watch import AsyncWatch
+
+__all__ = [
+    "AccessDenied",
+    "AsyncClient",
+    "AsyncService",
+    "AsyncWatch",
+    "Call",
+    "CertificateError",
+    "Change",
+    "Child",
+    "Client",
+    "ClientOptions",
+    "Commit",
+    "Condition",
+    "ConditionFailed",
+    "ConfigurationError",
+    "Conflict",
+    "Delivery",
+    "Details",
+    "Entity",
+    "InvalidDocument",
+    "InvalidRequest",
+    "IsxError",
+    "LedgerItem",
+    "Message",
+    "NotApplied",
+    "NotFound",
+    "Number",
+    "Object",
+    "Page",
+    "Pool",
+    "PutOptions",
+    "Query",
+    "RequestOptions",
+    "Reservation",
+    "Reservations",
+    "Service",
+    "Unavailable",
+    "UnknownOutcome",
+    "Watch",
+    "WatchOptions",
+    "WriteOptions",
+    "Written",
+    "dumps",
+]

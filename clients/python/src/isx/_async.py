@@ -1,0 +1,252 @@
+"""The client for asyncio. The methods are documented on their blocking counterparts."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, Generic, Self, TypeVar, Unpack
+
+from msgspec import convert
+
+from ._bulk import Batch, get_many
+from ._commit import Commit
+from ._errors import (
+    NO_ENTITY,
+    AccessDenied,
+    Conflict,
+    IsxError,
+    NotApplied,
+    NotFound,
+    Unavailable,
+    UnknownOutcome,
+    unknown_outcome,
+)
+from ._http import Answer
+from ._json import Object
+from ._options import ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions, check_names
+from ._requests import (
+    MAX_ITEMS,
+    comma_list,
+    decode_entity,
+    decode_written,
+    path_of,
+    query_parameters,
+    with_query,
+    write_request,
+)
+from ._results import Child, D, Details, Entity, LedgerItem, Page, Reservations, Written
+from ._settings import Settings
+from ._transport import Request, Transport, settles_all_attempts
+from ._update import Update
+from ._watch import AsyncWatch
+
+T = TypeVar("T")
+Input = TypeVar("Input")
+Patch = TypeVar("Patch")
+
+
+class AsyncClient:
+    """`Client` for asyncio. Use it within one event loop, and close it."""
+
+    def __init__(self, addresses: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> None:
+        self._transport = Transport(Settings(addresses, options))
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        await self._transport.close()
+
+    def service(self, name: str) -> AsyncService[Object, Object, Object]:
+        return AsyncService(self, name)
+
+    async def get_many(
+        self, names: Iterable[str], *, fields: Sequence[str] | None = None
+    ) -> list[Entity[Object] | None]:
+        return await get_many(self._transport, key_list(names), fields)
+
+    async def batch(
+        self, commits: Iterable[tuple[str, Commit]], **options: Unpack[RequestOptions]
+    ) -> list[Written[Object] | IsxError]:
+        return await Batch(self._transport, commits, options).run()
+
+    async def resolve(self, unknown: UnknownOutcome) -> Written[Any]:
+        if unknown._retry is None:
+            raise ValueError("this error does not hold the write; send it again with its idempotency_key")
+        written: Written[Any] = await unknown._retry()
+        return written
+
+    async def cluster(self) -> Object:
+        return await self._transport.cluster()
+
+    async def openapi(self) -> Object:
+        return await self._transport.call(Request("GET", "/openapi.json", lambda answer: dict(answer.body)))
+
+    async def metrics(self) -> str:
+        return await self._transport.call(
+            Request("GET", "/metrics", lambda answer: convert(answer.body, str), headers={"accept": "text/plain"})
+        )
+
+
+class AsyncService(Generic[D, Input, Patch]):
+    """`Service` for asyncio."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        self._transport, self.name = client._transport, name
+
+    async def get(self, key: str, *, fields: Sequence[str] | None = None) -> Entity[D] | None:
+        return await _or_none(
+            self._read([key], lambda answer: decode_entity(answer, key), {"fields": comma_list(fields)})
+        )
+
+    async def get_many(
+        self, keys: Iterable[str], *, fields: Sequence[str] | None = None
+    ) -> builtins.list[Entity[D] | None]:
+        return await get_many(self._transport, [f"{self.name}/{key}" for key in key_list(keys)], fields)
+
+    async def page(self, **query: Unpack[Query]) -> Page[D]:
+        return await self._read([], lambda answer: convert(answer.body, Page), query_parameters(query))
+
+    async def list(self, **query: Unpack[Query]) -> AsyncIterator[Entity[D]]:
+        async for page in self._pages(query):
+            for entity in page:
+                yield entity
+
+    def watch(self, **options: Unpack[WatchOptions]) -> AsyncWatch[D]:
+        return AsyncWatch(self._transport, self.name, options)
+
+    async def post(
+        self, document: Input | D, *, ttl_seconds: int | None = None, **options: Unpack[RequestOptions]
+    ) -> Written[D]:
+        check_names(options, RequestOptions)
+        return await self._write("POST", [], document, {**options, "ttl_seconds": ttl_seconds})
+
+    async def put(self, key: str, document: Input | D, **options: Unpack[PutOptions]) -> Written[D]:
+        check_names(options, PutOptions)
+        return await self._write("PUT", [key], document, options)
+
+    async def patch(
+        self, key: str, patch: Patch, *, ttl_seconds: int | None = None, **options: Unpack[WriteOptions]
+    ) -> Written[D]:
+        check_names(options, WriteOptions)
+        return await self._write("PATCH", [key], patch, {**options, "ttl_seconds": ttl_seconds})
+
+    async def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written[D]:
+        check_names(options, WriteOptions)
+        return await self._write("DELETE", [key], None, options)
+
+    async def commit(self, key: str, commit: Commit, **options: Unpack[RequestOptions]) -> Written[D]:
+        check_names(options, RequestOptions)
+        return await self._write("POST", [key, "commit"], commit.body, options)
+
+    async def update(
+        self, key: str, change: Callable[[D], D | Awaitable[D | None] | None], *, initial: D | None = None
+    ) -> Written[D]:
+        update = Update(f"{self.name}/{key}", initial, self._transport.settings.timeout)
+        while True:
+            entity = await self.get(key)
+            result = change(document := update.document(entity))
+            changed = await result if inspect.isawaitable(result) else result
+            try:
+                return await self.commit(key, update.commit(entity, document if changed is None else changed))
+            except (Conflict, NotFound) as conflict:
+                await asyncio.sleep(update.pause_after(conflict))
+
+    async def outcome(self, key: str, idempotency_key: str) -> Written[D] | None:
+        try:
+            return await self._read(
+                [key, "requests", idempotency_key], lambda answer: decode_written(answer, idempotency_key)
+            )
+        except NotApplied as error:
+            if settles_all_attempts(error) and not isinstance(error, AccessDenied | Unavailable):
+                raise
+            if error.code == NO_ENTITY:
+                return None
+            raise unknown_outcome(error, idempotency_key, None) from error
+
+    async def details(self, key: str) -> Details[D] | None:
+        return await _or_none(self._read([key, "details"], lambda answer: convert(answer.body, Details)))
+
+    async def children(self, key: str, relation: str) -> AsyncIterator[Child]:
+        async for page in self._follow([key, "children", relation], "items"):
+            for item in page["items"]:
+                yield convert(page | item, Child)
+
+    async def reservations(self, key: str) -> Reservations:
+        return convert(await self._collect([key, "reservations"], "items"), Reservations)
+
+    async def ledger(self, key: str) -> AsyncIterator[LedgerItem]:
+        async for page in self._follow([key, "ledger"], "items"):
+            for item in page["items"]:
+                yield convert(item, LedgerItem)
+
+    async def messages(self, key: str) -> Object:
+        return await self._collect([key, "messages"], "partners")
+
+    async def history(self, key: str) -> Object:
+        return await self._collect([key, "history"], "versions")
+
+    async def _pages(self, query: Query) -> AsyncIterator[Sequence[Entity[D]]]:
+        left = query.get("limit")
+        while left != 0:
+            query["limit"] = MAX_ITEMS if left is None else min(left, MAX_ITEMS)
+            page = await self.page(**query)
+            yield page.items
+            if page.cursor is None:
+                return
+            query["cursor"] = page.cursor
+            left = None if left is None else left - len(page.items)
+
+    async def _follow(self, segments: Sequence[str], member: str) -> AsyncIterator[Object]:
+        def decode(answer: Answer) -> Object:
+            return {**answer.body, member: convert(answer.body[member], builtins.list[Object])}
+
+        cursor = None
+        while True:
+            page = await self._read(segments, decode, {"continue": cursor})
+            cursor = page.pop("continue", None)
+            yield page
+            if cursor is None:
+                return
+
+    async def _collect(self, segments: Sequence[str], member: str) -> Object:
+        pages = [page async for page in self._follow(segments, member)]
+        return pages[0] | {member: [item for page in pages for item in page[member]]}
+
+    async def _read(
+        self, segments: Sequence[str], decode: Callable[[Answer], T], parameters: Object | None = None
+    ) -> T:
+        return await self._call(
+            segments, Request("GET", with_query(path_of(self.name, *segments), parameters or {}), decode)
+        )
+
+    async def _write(
+        self, method: str, segments: Sequence[str], body: object, options: Mapping[str, object]
+    ) -> Written[D]:
+        return await self._call(
+            segments, write_request(method, path_of(self.name, *segments), body, options, decode_written)
+        )
+
+    async def _call(self, segments: Sequence[str], request: Request[T]) -> T:
+        request.entity = (self.name, segments[0]) if segments else None
+        return await self._transport.call(request)
+
+
+def key_list(keys: Iterable[str]) -> list[str]:
+    if isinstance(keys, str):
+        raise TypeError("pass a list of keys, not one string")
+    return list(keys)
+
+
+async def _or_none(read: Awaitable[T]) -> T | None:
+    try:
+        return await read
+    except NotFound as error:
+        if error.code == NO_ENTITY:
+            return None
+        raise

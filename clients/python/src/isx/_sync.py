@@ -1,0 +1,202 @@
+"""The blocking client."""
+
+from __future__ import annotations
+
+import builtins
+import contextlib
+import os
+import time
+import weakref
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from typing import Any, Generic, Self, Unpack
+
+from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
+from ._commit import Commit
+from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
+from ._json import Object
+from ._options import ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
+from ._results import Change, Child, D, Details, Entity, LedgerItem, Page, Reservations, Written
+from ._runner import Runner
+from ._update import Update
+from ._watch import AsyncWatch
+
+
+class Client:
+    """A connection to a cluster. Without arguments it uses the current isxctl context.
+
+    Create one and share it between threads. A forked process opens its own connections.
+    """
+
+    def __init__(self, addresses: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> None:
+        self._addresses, self._options = addresses, options
+        self._runners: dict[int, Runner] = {}
+        self._start()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        self._runner.close()
+
+    def service(self, name: str) -> Service[Object, Object, Object]:
+        return Service(self, name)
+
+    def get_many(self, names: Iterable[str], *, fields: Sequence[str] | None = None) -> list[Entity[Object] | None]:
+        """Read entities of any services by `SERVICE/KEY`, in the given order. It is not a snapshot."""
+        return self._runner.run(self._runner.client.get_many(key_list(names), fields=fields))
+
+    def batch(
+        self, commits: Iterable[tuple[str, Commit]], **options: Unpack[RequestOptions]
+    ) -> list[Written[Object] | IsxError]:
+        """Send up to 1,000 pairs of `SERVICE/KEY` and commit. It is not atomic: check each item of the result."""
+        return self._runner.run(self._runner.client.batch(list(commits), **options))
+
+    def resolve(self, unknown: UnknownOutcome) -> Written[Any]:
+        """Retry a write under its idempotency key. Nine minutes after the first attempt, it stays unknown."""
+        return self._runner.run(self._runner.client.resolve(unknown))
+
+    def cluster(self) -> Object:
+        """Read the nodes and shard leaders, and route by them from now on."""
+        return self._runner.run(self._runner.client.cluster())
+
+    def openapi(self) -> Object:
+        return self._runner.run(self._runner.client.openapi())
+
+    def metrics(self) -> str:
+        """Read one node's metrics in the Prometheus text format."""
+        return self._runner.run(self._runner.client.metrics())
+
+    @property
+    def _runner(self) -> Runner:
+        return self._runners.get(os.getpid()) or self._start()
+
+    def _start(self) -> Runner:
+        runner = Runner(AsyncClient(self._addresses, **self._options))
+        weakref.finalize(self, runner.close)
+        return self._runners.setdefault(os.getpid(), runner)
+
+
+class Service(Generic[D, Input, Patch]):
+    """The entities of one service. Any call may raise `NotApplied`, and a write also `UnknownOutcome`."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self._client, self.name = client, name
+
+    def get(self, key: str, *, fields: Sequence[str] | None = None) -> Entity[D] | None:
+        """Read an entity, or None if it does not exist."""
+        return self._run(self._async.get(key, fields=fields))
+
+    def get_many(self, keys: Iterable[str], *, fields: Sequence[str] | None = None) -> builtins.list[Entity[D] | None]:
+        """Read any number of entities, in the given order. It is not a snapshot."""
+        return self._run(self._async.get_many(key_list(keys), fields=fields))
+
+    def page(self, **query: Unpack[Query]) -> Page[D]:
+        """Read one page of a query, with at most `limit` entities (default 100)."""
+        return self._run(self._async.page(**query))
+
+    def list(self, **query: Unpack[Query]) -> Iterator[Entity[D]]:
+        """Iterate over all results of a query, or over the first `limit`."""
+        for page in self._client._runner.iterate(self._async._pages(query)):
+            yield from page
+
+    def watch(self, **options: Unpack[WatchOptions]) -> Watch[D]:
+        """Follow the changes that are committed after this call returns, or those after `cursor`."""
+        return Watch(self._client, self._run(self._async.watch(**options).__aenter__()))
+
+    def post(
+        self, document: Input | D, *, ttl_seconds: int | None = None, **options: Unpack[RequestOptions]
+    ) -> Written[D]:
+        """Create an entity under a new key."""
+        return self._run(self._async.post(document, ttl_seconds=ttl_seconds, **options))
+
+    def put(self, key: str, document: Input | D, **options: Unpack[PutOptions]) -> Written[D]:
+        """Create or replace an entity, including its time to live."""
+        return self._run(self._async.put(key, document, **options))
+
+    def patch(
+        self, key: str, patch: Patch, *, ttl_seconds: int | None = None, **options: Unpack[WriteOptions]
+    ) -> Written[D]:
+        """Merge fields into the document. None removes a field."""
+        return self._run(self._async.patch(key, patch, ttl_seconds=ttl_seconds, **options))
+
+    def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written[D]:
+        return self._run(self._async.delete(key, **options))
+
+    def commit(self, key: str, commit: Commit, **options: Unpack[RequestOptions]) -> Written[D]:
+        """Check conditions, change the entity and send messages, in one atomic write."""
+        return self._run(self._async.commit(key, commit, **options))
+
+    def update(self, key: str, change: Callable[[D], D | None], *, initial: D | None = None) -> Written[D]:
+        """Read, change and write a document. `change` edits it or returns a new one, and reruns after a conflict."""
+        update = Update(f"{self.name}/{key}", initial, self._async._transport.settings.timeout)
+        while True:
+            entity = self.get(key)
+            changed = change(document := update.document(entity))
+            try:
+                return self.commit(key, update.commit(entity, document if changed is None else changed))
+            except (Conflict, NotFound) as conflict:
+                time.sleep(update.pause_after(conflict))
+
+    def outcome(self, key: str, idempotency_key: str) -> Written[D] | None:
+        """Return an earlier write's answer, or raise its refusal. None means no record: it may still arrive."""
+        return self._run(self._async.outcome(key, idempotency_key))
+
+    def details(self, key: str) -> Details[D] | None:
+        """Read an entity with its aggregates and pools."""
+        return self._run(self._async.details(key))
+
+    def children(self, key: str, relation: str) -> Iterator[Child]:
+        yield from self._client._runner.iterate(self._async.children(key, relation))
+
+    def reservations(self, key: str) -> Reservations:
+        """Read the reservations that this entity has requested."""
+        return self._run(self._async.reservations(key))
+
+    def ledger(self, key: str) -> Iterator[LedgerItem]:
+        """Iterate over the open reservations of this entity's pools."""
+        yield from self._client._runner.iterate(self._async.ledger(key))
+
+    def messages(self, key: str) -> Object:
+        """Read the number of `pending` messages, the entity's `partners`, and recent `rejections`."""
+        return self._run(self._async.messages(key))
+
+    def history(self, key: str) -> Object:
+        """Read the entity's latest `versions` and `messages`."""
+        return self._run(self._async.history(key))
+
+    @property
+    def _async(self) -> AsyncService[D, Input, Patch]:
+        return AsyncService(self._client._runner.client, self.name)
+
+    def _run(self, call: Coroutine[Any, Any, T]) -> T:
+        return self._client._runner.run(call)
+
+
+class Watch(Generic[D]):
+    """Each key's changes, in order and at least once. It reconnects until it is closed, so use it with `with`."""
+
+    def __init__(self, client: Client, watch: AsyncWatch[D]) -> None:
+        # The client closes when its last reference is dropped.
+        self._client, self._runner, self._watch = client, client._runner, watch
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Change[D]:
+        if change := self._runner.next(self._watch):
+            return change
+        raise StopIteration
+
+    def close(self) -> None:
+        """End the iteration, also from another thread."""
+        with contextlib.suppress(ConfigurationError):
+            self._runner.run(self._watch.close())
