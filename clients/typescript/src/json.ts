@@ -1,0 +1,83 @@
+// JSON that never rounds a number.
+import { randomUUID } from "node:crypto";
+
+export type JsonObject = Record<string, unknown>;
+/** Read as a bigint only beyond `Number.MAX_SAFE_INTEGER`. */
+export type Integer = number | bigint;
+export type Numeric = number | bigint | Decimal;
+
+const NUMBER = /^-?(0|[1-9]\d*)(?:\.(\d+))?(?:[eE]([+-]?\d+))?$/;
+const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+const MAY_ROUND = /\d[\d.]{15}|\d[eE]/;
+// Node.js 20 has no JSON.rawJSON, so exact numbers pass through JSON as strings with this unguessable prefix.
+const MARK = randomUUID();
+const MARKED = new RegExp(`"${MARK}([^"]*)"`, "g");
+
+/** A number as text, for values that a `number` would round. Give `text` to a decimal library for arithmetic. */
+export class Decimal {
+  constructor(readonly text: string) {
+    if (!NUMBER.test(text)) throw new RangeError(`${JSON.stringify(text)} is not a JSON number`);
+    Object.freeze(this);
+  }
+
+  toString(): string {
+    return this.text;
+  }
+}
+
+/** Like `JSON.parse`, but a number that would be rounded becomes a bigint or a `Decimal`. */
+export function parse(text: string): unknown {
+  const rounded: unknown = JSON.parse(text);
+  if (!MAY_ROUND.test(text)) return rounded;
+  const marked = text.replace(STRING_OR_NUMBER, (token) =>
+    token.startsWith('"') || !MAY_ROUND.test(token) ? token : `"${MARK}${token}"`,
+  );
+  if (marked.length === text.length) return rounded;
+  return JSON.parse(marked, (_, value: unknown) =>
+    typeof value === "string" && value.startsWith(MARK) ? exact(value.slice(MARK.length)) : value,
+  );
+}
+
+/** Like `JSON.stringify`, with bigint and `Decimal`. It throws where that would silently write `null` or `{}`. */
+export function stringify(value: unknown): string {
+  if (value === undefined) throw new TypeError("JSON cannot hold undefined");
+  return JSON.stringify(value, encode).replace(MARKED, "$1");
+}
+
+function encode(this: JsonObject, name: string, value: unknown): unknown {
+  const original = this[name];
+  if (typeof original === "bigint" || original instanceof Decimal) return MARK + String(original);
+  const isInvalid = (typeof value === "number" || original instanceof Date) && !Number.isFinite(Number(original));
+  const isOpaque = value instanceof Map || value instanceof Set || value instanceof Promise;
+  if (isInvalid || isOpaque || (value === undefined && Array.isArray(this))) {
+    throw new RangeError(`${name || "the value"} is ${String(original)}, which JSON cannot hold`);
+  }
+  return value;
+}
+
+function exact(text: string): Numeric {
+  const near = Number(text);
+  if (/^-?\d+$/.test(text)) return Number.isSafeInteger(near) ? near : BigInt(text);
+  return Number.isFinite(near) && magnitude(String(near)) === magnitude(text) ? near : new Decimal(text);
+}
+
+/** One spelling for each absolute value. */
+function magnitude(text: string): string {
+  const [, whole = "", fraction = "", exponent = "0"] = NUMBER.exec(text) ?? [];
+  const digits = /[1-9](?:\d*[1-9])?/.exec(whole + fraction);
+  return digits ? `${digits[0]}e${Number(exponent) + whole.length - digits.index}` : "0";
+}
+
+/** Checks the members that identify an answer. */
+export function shaped<T = JsonObject>(value: unknown, members: Record<string, string> = {}): T {
+  if (kindOf(value) !== "object") throw new TypeError("the answer is not a JSON object");
+  for (const [name, kinds] of Object.entries(members)) {
+    if (!kinds.includes(kindOf((value as JsonObject)[name]))) throw new TypeError(`the answer has no valid "${name}"`);
+  }
+  return value as T;
+}
+
+function kindOf(value: unknown): string {
+  if (Array.isArray(value)) return "array";
+  return value === null ? "null" : typeof value;
+}

@@ -1,0 +1,74 @@
+import type { Condition } from "./commit.js";
+import type { IsxError } from "./errors.js";
+import type { JsonObject } from "./json.js";
+
+export interface ClientOptions {
+  /** Gateways, such as `https://10.0.0.1:8401`. Default: those of the context. */
+  addresses?: readonly string[];
+  /** An isxctl context. Without addresses, the default is $ISX_CONTEXT or the current context. */
+  context?: string;
+  /** The path of a PEM file, like `certificate` and `key`. */
+  ca?: string;
+  certificate?: string;
+  key?: string;
+  /** A function is called before each attempt. */
+  token?: string | (() => string);
+  /** The name in the server's certificate. Default: isx.internal with `ca`, otherwise the address's host. */
+  serverName?: string;
+  /** The time for all attempts of a call. Default: 10,000. */
+  timeoutMs?: number;
+  /** False restricts the client to the given addresses. */
+  discover?: boolean;
+}
+
+export interface ReadOptions {
+  /** Return only these top-level fields. */
+  fields?: readonly string[];
+}
+
+export interface RequestOptions {
+  /** Within ten minutes, the same write under the same key takes effect once. Default: a random key. */
+  idempotencyKey?: string;
+  /** Wait up to this long (1 to 60) for the outcome of messages and reservations. */
+  waitSeconds?: number;
+  dryRun?: boolean;
+}
+
+export interface PostOptions extends RequestOptions {
+  ttlSeconds?: number;
+}
+
+export interface DeleteOptions extends RequestOptions {
+  ifVersion?: number;
+}
+
+export interface PatchOptions extends PostOptions, DeleteOptions {}
+
+export interface PutOptions extends PatchOptions {
+  ifAbsent?: boolean;
+}
+
+export interface Query extends ReadOptions {
+  /** `{ status: "active" }` for equality, or `[["spend", ">=", 5]]`. */
+  where?: JsonObject | readonly Condition[];
+  /** Field names. A leading `-` sorts in descending order. */
+  sort?: string | readonly string[];
+  prefix?: string;
+  fromKey?: string;
+  toKey?: string;
+  limit?: number;
+  cursor?: string | null;
+}
+
+export interface WatchOptions {
+  key?: string;
+  prefix?: string;
+  begin?: "now" | "start";
+  cursor?: string | null;
+  /** Skip superseded changes, so that every change but a delete has its document. */
+  latest?: boolean;
+  /** Called before each reconnection. If it throws, the watch ends. */
+  onStall?: (error: IsxError) => void;
+  /** The silence after which a node counts as broken. Default: 25,000. */
+  idleTimeoutMs?: number;
+}

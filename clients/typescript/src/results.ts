@@ -1,0 +1,144 @@
+// What calls return. Times are RFC 3339 text.
+import type { Integer, JsonObject } from "./json.js";
+
+export interface Entity<D = JsonObject> {
+  key: string;
+  version: number;
+  document: D;
+  updated: string;
+  expires: string | null;
+}
+
+export interface Page<D = JsonObject> {
+  items: Entity<D>[];
+  /** Pass it to the same query for the next page. Only the last page has none; any page may be short. */
+  cursor: string | null;
+}
+
+export interface Written<D = JsonObject> {
+  key: string;
+  version: number;
+  committed?: string;
+  /** An earlier attempt took effect, and this is its answer. */
+  repeated: boolean;
+  idempotencyKey: string;
+  requestId: string;
+  messages: number;
+  /** Needs `Commit.returning`. */
+  document?: D | null;
+  /** Needs the option `waitSeconds`. */
+  deliveries: Delivery[];
+  reservations: Reservation[];
+  dryRun?: boolean;
+  wouldSend?: { to: string; action: string }[];
+}
+
+export interface Delivery {
+  to: string;
+  action: string;
+  /** `delivered`: the message arrived, but its outcome is no longer known. */
+  state: "applied" | "rejected" | "cancelled" | "pending" | "delivered";
+  reason: string | null;
+}
+
+export interface Reservation {
+  reservation: number;
+  holder: string;
+  resource: string;
+  amount: Integer;
+  /** `tentative`: the holder has granted it. `unknown`: it could not be read, and has only its number. */
+  state:
+    | "asked"
+    | "tentative"
+    | "declined"
+    | "confirming"
+    | "confirmed"
+    | "cancelling"
+    | "cancelled"
+    | "expired"
+    | "unknown";
+  until: string | null;
+  reason: string;
+  confirmed: Integer;
+  refunded: Integer;
+}
+
+export interface Reservations {
+  items: Reservation[];
+  /** The number of finished reservations that are no longer listed. */
+  forgotten: number;
+}
+
+/** An open reservation, as its holder stores it. */
+export interface LedgerItem {
+  requester: string;
+  reservation: number;
+  resource: string;
+  amount: Integer;
+  since: string;
+  until: string;
+}
+
+/** `total` and `available` are null while the document lacks the field. */
+export interface Pool {
+  total: Integer | null;
+  reserved: Integer;
+  confirmed: Integer;
+  available: Integer | null;
+  open: number;
+}
+
+export interface Details<D = JsonObject> extends Entity<D> {
+  aggregates: Record<string, Integer>;
+  pools: Record<string, Pool>;
+  schemaVersion: number;
+  /** The aggregates may be incomplete. */
+  rebuilding: boolean;
+}
+
+export interface Child {
+  service: string;
+  key: string;
+  attached: boolean;
+  /** The list of children may be incomplete. */
+  rebuilding: boolean;
+}
+
+export interface Change<D = JsonObject> {
+  key: string;
+  version: number;
+  deleted: boolean;
+  updated: string;
+  /** Earlier changes of this entity may be missing. */
+  afterGap: boolean;
+  cause: string | null;
+  document?: D;
+  /** Store it after you have handled this change. A watch that starts there misses no later change. */
+  cursor: string | null;
+}
+
+export interface Messages {
+  pending: number;
+  partners: { with: string; sent: number; pending: number; parked: number; cause: string | null; received: number }[];
+  rejections: { by: string; action: string; code: string; reason: string; updated: string }[];
+}
+
+export interface History {
+  versions: { version: number; updated: string; how: string; bytes: number; cause: string | null }[];
+  messages: {
+    sent: boolean;
+    with: string;
+    action: string | null;
+    state: string;
+    version: number | null;
+    updated: string | null;
+  }[];
+  more: boolean;
+}
+
+export interface Cluster {
+  cluster: string;
+  node: string;
+  nodes: { id: string; name: string; zone: string; url: string | null }[];
+  services: Record<string, { order: "ordered" | "hashed"; shards: { from: string; leader: string | null }[] }>;
+}
