@@ -1,0 +1,122 @@
+// Turns arguments into paths, headers and bodies.
+import { randomBytes } from "node:crypto";
+
+import { type Condition, predicate } from "./commit.js";
+import { InvalidRequest } from "./errors.js";
+import type { Answer } from "./http.js";
+import { type JsonObject, shaped, stringify } from "./json.js";
+import type { PutOptions, Query } from "./options.js";
+import type { Entity, Written } from "./results.js";
+import type { Request } from "./transport.js";
+
+export const MAX_ITEMS = 1000;
+export const MAX_BODY_BYTES = 1 << 20;
+export const REQUEST_OPTIONS = ["idempotencyKey", "waitSeconds", "dryRun"] as const;
+
+// isx remembers a write for ten minutes. A later retry could take effect twice.
+const RETRY_MS = 540_000;
+
+/** JavaScript callers have no type checker, and a misspelt condition must not be ignored. */
+export function checkNames<T extends object>(options: T, known: readonly (keyof T)[]): void {
+  const unknown = Object.keys(options).find((name) => !known.includes(name as keyof T));
+  if (unknown !== undefined) throw new TypeError(`unknown option "${unknown}"; the options are ${known.join(", ")}`);
+}
+
+export function pathOf(...segments: string[]): string {
+  for (const segment of segments) {
+    if (typeof segment !== "string" || !segment) {
+      throw new TypeError(`a key or name must be a non-empty string, not ${JSON.stringify(segment)}`);
+    }
+  }
+  return `/v1/${segments.map(encodeURIComponent).join("/")}`;
+}
+
+export function withQuery(path: string, parameters: JsonObject): string {
+  const pairs = Object.entries(parameters).flatMap(([name, values]) =>
+    [values ?? []].flat().map((value) => `${name}=${encodeURIComponent(String(value))}`),
+  );
+  return pairs.length > 0 ? `${path}?${pairs.join("&")}` : path;
+}
+
+export function queryParameters(query: Query): JsonObject {
+  checkNames(query, ["where", "sort", "prefix", "fromKey", "toKey", "fields", "limit", "cursor"]);
+  const { where = [], sort, prefix, fromKey, toKey, fields, limit, cursor } = query;
+  const conditions: Condition[] = Array.isArray(where)
+    ? where
+    : Object.entries(where).map(([path, value]) => [path, "=", value]);
+  return {
+    where: conditions.map(predicate),
+    sort: sort?.toString() || undefined,
+    prefix,
+    from: fromKey,
+    to: toKey,
+    fields: fields?.toString(),
+    limit,
+    continue: cursor,
+  };
+}
+
+export function writeRequest<T>(
+  method: string,
+  path: string,
+  content: unknown,
+  options: PutOptions,
+  decode: (answer: Answer, key: string) => T,
+): Request<T> {
+  const { idempotencyKey: key = randomKey(), waitSeconds = 0, dryRun, ttlSeconds, ifVersion, ifAbsent } = options;
+  if (typeof key !== "string" || !/^(?![ "])[ -~]{1,255}(?<![ "])$/.test(key)) {
+    throw new RangeError(
+      "idempotencyKey must be 1 to 255 printable ASCII characters, with no space or quote at either end",
+    );
+  }
+  if (!Number.isInteger(waitSeconds) || waitSeconds < 0 || waitSeconds > 60) {
+    throw new RangeError(`waitSeconds must be a whole number up to 60, not ${waitSeconds}`);
+  }
+  const kind = method === "PATCH" ? "application/merge-patch+json" : "application/json";
+  const headers: Record<string, string> = { "idempotency-key": key, "content-type": kind };
+  if (ifVersion !== undefined) headers["if-match"] = `"${BigInt(ifVersion)}"`;
+  if (ifAbsent) headers["if-none-match"] = "*";
+  if (waitSeconds) headers.prefer = `wait=${waitSeconds}`;
+  const body = method === "DELETE" ? undefined : stringify(content);
+  const bytes = Buffer.byteLength(body ?? "");
+  if (bytes > MAX_BODY_BYTES)
+    throw new InvalidRequest(`the request has ${bytes} bytes; the limit is ${MAX_BODY_BYTES}`);
+  const target = withQuery(path, { ttlSeconds, dryRun: dryRun || undefined });
+  return {
+    method,
+    path: target,
+    headers,
+    body,
+    decode: (answer) => decode(answer, key),
+    waitMs: 1000 * waitSeconds,
+    isWrite: !dryRun,
+    needsCurrentNode: target !== path,
+    expires: Date.now() + RETRY_MS,
+  };
+}
+
+export function decodeWritten<D>({ body, response }: Answer, idempotencyKey: string): Written<D> {
+  const defaults = { requestId: response.headers["isx-request-id"], deliveries: [], reservations: [] };
+  return shaped({ ...defaults, ...body, idempotencyKey }, { key: "string", version: "number", repeated: "boolean" });
+}
+
+export function decodeEntity<D>({ body, response: { headers } }: Answer, key: string): Entity<D> {
+  const version = Number(headers["isx-version"] ?? headers.etag?.replace(/[W/"]/g, "")) || undefined;
+  return checkEntity({
+    key,
+    version,
+    document: body,
+    updated: headers["isx-updated"],
+    expires: headers["isx-expires"] ?? null,
+  });
+}
+
+export function checkEntity<T>(value: unknown): T {
+  return shaped(value, { key: "string", version: "number", document: "object" });
+}
+
+/** A key in the form of a request id stays the same write if the token changes between attempts. */
+function randomKey(): string {
+  const digits = "0123456789abcdefghjkmnpqrstvwxyz";
+  return `r-${Array.from(randomBytes(26), (byte, at) => digits[byte & (at < 25 ? 0b11111 : 0b11100)]).join("")}`;
+}
