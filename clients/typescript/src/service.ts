@@ -1,0 +1,243 @@
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { getMany } from "./bulk.js";
+import { Commit } from "./commit.js";
+import {
+  AccessDenied,
+  Conflict,
+  fromProblem,
+  NO_ENTITY,
+  NotApplied,
+  NotFound,
+  settlesAllAttempts,
+  Unavailable,
+  unknownOutcome,
+} from "./errors.js";
+import type { Answer } from "./http.js";
+import { type JsonObject, parse, shaped, stringify } from "./json.js";
+import type {
+  DeleteOptions,
+  PatchOptions,
+  PostOptions,
+  PutOptions,
+  Query,
+  ReadOptions,
+  RequestOptions,
+  WatchOptions,
+} from "./options.js";
+import {
+  checkEntity,
+  checkNames,
+  decodeEntity,
+  decodeWritten,
+  MAX_ITEMS,
+  pathOf,
+  queryParameters,
+  REQUEST_OPTIONS,
+  withQuery,
+  writeRequest,
+} from "./requests.js";
+import type { Child, Details, Entity, History, LedgerItem, Messages, Page, Reservations, Written } from "./results.js";
+import type { Request, Transport } from "./transport.js";
+import { Watch } from "./watch.js";
+
+/** The entities of one service. Any call may throw `NotApplied`, and a write also `UnknownOutcome`. */
+export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
+  readonly name: string;
+  readonly #transport: Transport;
+
+  /** @internal */
+  constructor(transport: Transport, name: string) {
+    this.#transport = transport;
+    this.name = name;
+  }
+
+  /** Reads an entity, or null if it does not exist. */
+  async get(key: string, options: ReadOptions = {}): Promise<Entity<D> | null> {
+    checkNames(options, ["fields"]);
+    return this.#read([key], (answer) => decodeEntity<D>(answer, key), queryParameters(options)).catch(nullIfMissing);
+  }
+
+  /** Reads any number of entities, in the given order. It is not a snapshot. */
+  async getMany(keys: readonly string[], options: ReadOptions = {}): Promise<(Entity<D> | null)[]> {
+    const names = keys.map((key) => `${this.name}/${key}`);
+    return getMany(this.#transport, names, options);
+  }
+
+  /** Reads one page of a query, with at most `limit` entities (default 100). */
+  async page(query: Query = {}): Promise<Page<D>> {
+    const decode = ({ body }: Answer): Page<D> => {
+      const page = shaped<{ items: unknown[]; continue: string | null }>(body, {
+        items: "array",
+        continue: "string null",
+      });
+      return { items: page.items.map(checkEntity<Entity<D>>), cursor: page.continue };
+    };
+    return this.#read([], decode, queryParameters(query));
+  }
+
+  /** Iterates over all results of a query, or over the first `limit`. */
+  async *list(query: Query = {}): AsyncGenerator<Entity<D>, void> {
+    let { cursor, limit: left = Infinity } = query;
+    while (left !== 0) {
+      const page = await this.page({ ...query, cursor, limit: Math.min(left, MAX_ITEMS) });
+      yield* page.items;
+      if (page.cursor === null) return;
+      cursor = page.cursor;
+      left -= page.items.length;
+    }
+  }
+
+  /** Follows the changes that are committed after this promise resolves, or those after `cursor`. */
+  async watch(options: WatchOptions = {}): Promise<Watch<D>> {
+    return new Watch<D>(this.#transport, this.name, options).open();
+  }
+
+  /** Creates an entity under a new key. */
+  post(document: Input, options: PostOptions = {}): Promise<Written<D>> {
+    return this.#write("POST", [], document, options, ["ttlSeconds"]);
+  }
+
+  /** Creates or replaces an entity, including its time to live. */
+  put(key: string, document: Input, options: PutOptions = {}): Promise<Written<D>> {
+    return this.#write("PUT", [key], document, options, ["ttlSeconds", "ifVersion", "ifAbsent"]);
+  }
+
+  /** Merges fields into the document. Null removes a field. */
+  patch(key: string, patch: Patch, options: PatchOptions = {}): Promise<Written<D>> {
+    return this.#write("PATCH", [key], patch, options, ["ttlSeconds", "ifVersion"]);
+  }
+
+  delete(key: string, options: DeleteOptions = {}): Promise<Written<D>> {
+    return this.#write("DELETE", [key], undefined, options, ["ifVersion"]);
+  }
+
+  /** Checks conditions, changes the entity and sends messages, in one atomic write. */
+  commit(key: string, commit: Commit, options: RequestOptions = {}): Promise<Written<D>> {
+    return this.#write("POST", [key, "commit"], commit.body, options, []);
+  }
+
+  /** Reads, changes and writes a document. `change` edits it or returns a new one, and reruns after a conflict. */
+  async update(
+    key: string,
+    change: (document: D) => D | void | Promise<D | void>,
+    options: { initial?: D } = {},
+  ): Promise<Written<D>> {
+    checkNames(options, ["initial"]);
+    const deadline = performance.now() + this.#transport.settings.timeoutMs;
+    for (let pause = 10; ; pause = Math.min(2 * pause, 250)) {
+      const entity = await this.get(key);
+      if (!entity && !options.initial) {
+        throw fromProblem({ code: NO_ENTITY, status: 404, detail: `${this.name}/${key} does not exist` });
+      }
+      const document = entity?.document ?? (parse(stringify(options.initial)) as D);
+      const before = encodeFields(document);
+      const after = ((await change(document)) ?? document) as JsonObject;
+      const commit = entity ? difference(before, after).ifVersion(entity.version) : new Commit().put(after).ifAbsent();
+      try {
+        return await this.commit(key, commit.returning());
+      } catch (error) {
+        if (!(error instanceof Conflict || error instanceof NotFound) || performance.now() >= deadline) throw error;
+        await sleep(pause * Math.random());
+      }
+    }
+  }
+
+  /** Returns an earlier write's answer, or throws its refusal. Null means no record: it may still arrive. */
+  async outcome(key: string, idempotencyKey: string): Promise<Written<D> | null> {
+    try {
+      return await this.#read([key, "requests", idempotencyKey], (answer) => decodeWritten<D>(answer, idempotencyKey));
+    } catch (error) {
+      if (!(error instanceof NotApplied)) throw error;
+      if (settlesAllAttempts(error) && ![AccessDenied, Unavailable].some((kind) => error instanceof kind)) throw error;
+      if (error.code === NO_ENTITY) return null;
+      throw unknownOutcome(error, idempotencyKey);
+    }
+  }
+
+  /** Reads an entity with its aggregates and pools. */
+  details(key: string): Promise<Details<D> | null> {
+    return this.#read([key, "details"], ({ body }) => checkEntity<Details<D>>(body)).catch(nullIfMissing);
+  }
+
+  async *children(key: string, relation: string): AsyncGenerator<Child, void> {
+    for await (const { items, ...shared } of this.#follow([key, "children", relation], "items")) {
+      yield* (items as Child[]).map((item) => ({ ...shared, ...item }));
+    }
+  }
+
+  /** Reads the reservations that this entity has requested. */
+  reservations(key: string): Promise<Reservations> {
+    return this.#collect([key, "reservations"], "items");
+  }
+
+  /** Iterates over the open reservations of this entity's pools. */
+  async *ledger(key: string): AsyncGenerator<LedgerItem, void> {
+    for await (const { items } of this.#follow([key, "ledger"], "items")) yield* items as LedgerItem[];
+  }
+
+  messages(key: string): Promise<Messages> {
+    return this.#collect([key, "messages"], "partners");
+  }
+
+  history(key: string): Promise<History> {
+    return this.#collect([key, "history"], "versions");
+  }
+
+  async *#follow(segments: string[], member: string): AsyncGenerator<JsonObject, void> {
+    const decode = ({ body }: Answer): JsonObject => shaped(body, { [member]: "array" });
+    let cursor: unknown;
+    do {
+      const { continue: next, ...page } = await this.#read(segments, decode, { continue: cursor });
+      yield page;
+      cursor = next;
+    } while (cursor);
+  }
+
+  async #collect<T>(segments: string[], member: string): Promise<T> {
+    const pages: JsonObject[] = [];
+    for await (const page of this.#follow(segments, member)) pages.push(page);
+    return { ...pages[0], [member]: pages.flatMap((page) => page[member]) } as T;
+  }
+
+  async #read<T>(segments: string[], decode: (answer: Answer) => T, parameters: JsonObject = {}): Promise<T> {
+    return this.#call(segments, { method: "GET", path: withQuery(pathOf(this.name, ...segments), parameters), decode });
+  }
+
+  async #write(
+    method: string,
+    segments: string[],
+    body: unknown,
+    options: PutOptions,
+    allowed: (keyof PutOptions)[],
+  ): Promise<Written<D>> {
+    checkNames(options, [...REQUEST_OPTIONS, ...allowed]);
+    return this.#call(segments, writeRequest(method, pathOf(this.name, ...segments), body, options, decodeWritten<D>));
+  }
+
+  #call<T>([key]: string[], request: Request<T>): Promise<T> {
+    return this.#transport.call({ ...request, entity: key === undefined ? undefined : [this.name, key] });
+  }
+}
+
+function encodeFields(document: unknown): Map<string, string> {
+  if (Object.prototype.toString.call(document) !== "[object Object]") {
+    throw new TypeError("the function must return a document or nothing");
+  }
+  const fields = Object.entries(document as object).filter(([, value]) => value !== undefined);
+  return new Map(fields.map(([name, value]) => [name, stringify({ [name]: value })]));
+}
+
+/** A put would remove the time to live, and a merge patch cannot store null. */
+function difference(before: Map<string, string>, document: JsonObject): Commit {
+  const after = encodeFields(document);
+  const removed = [...before.keys()].filter((name) => !after.has(name));
+  const commit = new Commit().patch(Object.fromEntries(removed.map((name) => [name, null])));
+  for (const [name, text] of after) if (text !== before.get(name)) commit.set(`[${stringify(name)}]`, document[name]);
+  return commit;
+}
+
+function nullIfMissing(error: unknown): null {
+  if (error instanceof NotFound && error.code === NO_ENTITY) return null;
+  throw error;
+}
