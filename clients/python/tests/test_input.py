@@ -1,0 +1,59 @@
+import json
+import random
+from datetime import datetime
+from decimal import Decimal
+
+import isx
+import pytest
+from mocks import WRITTEN, Node, reply
+
+
+@pytest.mark.parametrize("decimals", [False, True])
+def test_numbers_survive_a_round_trip(decimals):
+    draw = random.Random(1).randrange
+    numbers = [f"{draw(-99, 99)}.{draw(10 ** draw(25))}e{draw(-400, 400)}" for _ in range(2000)]
+    text = f'{{"n":[0.1,9007199254740993,{"9" * 5000},{",".join(numbers)}]}}'
+    node = Node(reply(text), reply(WRITTEN))
+    service = isx.Client(node.url, decimals=decimals).service("s")
+    service.put("k", document := service.get("k").document)
+    assert document["n"][:2] == [Decimal("0.1") if decimals else 0.1, 9007199254740993]
+    exact = json.JSONDecoder(parse_float=Decimal, parse_int=Decimal).decode
+    assert exact(node.requests[1].body) == exact(text)
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda s: s.put("k", {}, if_verison=1), "if_verison"),
+        (lambda s: s.put("", {}), "non-empty"),
+        (lambda s: s.put("k", {"n": float("nan")}), "JSON"),
+        (lambda s: s.put("k", {"n": Decimal("Infinity")}), "Infinity"),
+        (lambda s: s.put("k", {"t": datetime(2026, 1, 1)}), "time zone"),
+        (lambda s: s.put("k", {"t": "x" * 2**20}), "limit"),
+        (lambda s: s.put("k", {}, idempotency_key="a\r\nb: c"), "idempotency_key"),
+        (lambda s: s.put("k", {}, wait=61), "wait"),
+        (lambda s: s.page(where=[("n", "==", 1)]), "operators"),
+        (lambda s: s.get_many("key"), "list of keys"),
+        (lambda s: s.watch(cursor="a\nb"), "cursor"),
+        (lambda s: s.commit("k", isx.Commit().patch({"a": 1}).patch({"b": 1})), "already"),
+    ],
+)
+def test_bad_input_is_named_and_not_sent(call, message):
+    node = Node(reply(WRITTEN))
+    with pytest.raises((ValueError, TypeError, isx.InvalidRequest), match=message):
+        call(isx.Client(node.url).service("s"))
+    assert not node.requests
+
+
+def test_configuration_errors_say_what_is_missing(tmp_path):
+    for message, file, text in [
+        ("dev up", "toml", "["),
+        ("cannot read", "toml", "current = 'a'"),
+        ("no context 'a'", "toml", "current = 'a'\ncontexts.a = {ca = 'ca.pem', certificate = 'c', key = 'k'}"),
+        ("context refresh", "gateways.json", '{"a":["nonsense"]}'),
+        ("not an address", "gateways.json", json.dumps({"a": [Node().url]})),
+        (f"cannot load {tmp_path}/ca.pem", "toml", ""),
+    ]:
+        with pytest.raises(isx.ConfigurationError, match=message):
+            isx.Client()
+        (tmp_path / f"contexts.{file}").write_text(text)
