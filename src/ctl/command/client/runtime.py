@@ -2,6 +2,7 @@
 import http.client
 import json
 import random
+import re
 import socket
 import ssl
 import time
@@ -21,6 +22,7 @@ _REPEAT_SECONDS = 540
 # A node gives these before it passes a request on.
 _AT_THE_DOOR = (400, 401, 403, 413, 415)
 _WORTH_A_RETRY = (429, 502, 503, 504)
+_BAD_CERTIFICATE = re.compile("CERTIFICATE|UNKNOWN_CA|ALERT_DECRYPT_ERROR|ALERT_ACCESS_DENIED")
 
 
 @dataclass(frozen=True)
@@ -50,9 +52,15 @@ class NotApplied(Exception):
 class UnknownOutcome(Exception):
     """The write may have taken effect. `resolve()` repeats it under the same id, for nine minutes from its first attempt."""
 
-    def __init__(self, detail: str, resolve: Callable[[], Written]) -> None:
+    def __init__(self, detail: str, resolve: Callable[[], Written], code: str | None = None) -> None:
         super().__init__(f"the write may have taken effect: {detail}")
         self.resolve = resolve
+        self.code = code
+
+
+def _rank(problem: dict[str, Any]) -> tuple[bool, ...]:
+    """Orders problems by how much they explain."""
+    return "code" in problem, problem.get("status") != 504, "certificate" in problem
 
 
 @dataclass
@@ -104,7 +112,9 @@ class Transport:
         request.may_be_applied = request.method != "GET"
         try:
             connection.sock.settimeout(timeout)
-            connection.request(request.method, request.path, request.body, request.headers)
+            # The node must give up first, so that its reason arrives.
+            headers = {**request.headers, "isx-timeout-ms": str(max(1, int(800 * timeout)))}
+            connection.request(request.method, request.path, request.body, headers)
             response = connection.getresponse()
             body = json.loads(response.read())
         except BaseException:
@@ -117,12 +127,17 @@ class Transport:
     def _call(self, request: _Request) -> tuple[http.client.HTTPResponse, Any]:
         deadline = time.monotonic() + self._timeout
         problem: dict[str, Any] = {"detail": "its time is up"}
+        best, unreachable = problem, 0
         while (left := min(deadline - time.monotonic(), request.expires - time.time())) > 0:
             was_open, pause = request.may_be_applied, random.uniform(0.02, 0.2)
             try:
                 response, body = self._attempt(request, min(left, _ATTEMPT_SECONDS))
             except (OSError, http.client.HTTPException, ValueError) as error:
                 problem = {"detail": f"no answer: {error}"}
+                if isinstance(error, ssl.SSLError) and _BAD_CERTIFICATE.search(str(error)):
+                    problem = {"detail": f"TLS failed: {error}", "certificate": True}
+                    request.may_be_applied, pause = was_open, 0
+                unreachable = unreachable + 1 if "certificate" in problem or isinstance(error, ConnectionRefusedError) else 0
             else:
                 if response.status < 300:
                     return response, body
@@ -133,15 +148,19 @@ class Transport:
                 elif is_ours and response.status in _AT_THE_DOOR:
                     request.may_be_applied = was_open
                 if response.status not in _WORTH_A_RETRY:
+                    best = problem
                     break
                 after = response.getheader("retry-after", "")
                 pause += int(after) if after.isdecimal() else 0
+            best = max(problem, best, key=_rank)
+            if "certificate" in best and unreachable >= len(self._addresses):
+                break
             self._turn += 1
             self.close()
             time.sleep(max(0, min(pause, deadline - time.monotonic())))
         if request.may_be_applied:
-            raise UnknownOutcome(problem["detail"], lambda: self._write(request))
-        raise NotApplied(problem)
+            raise UnknownOutcome(best["detail"], lambda: self._write(request), best.get("code"))
+        raise NotApplied(best)
 
     def _write(self, request: _Request) -> Written:
         _, body = self._call(request)

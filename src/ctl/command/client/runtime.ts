@@ -5,6 +5,7 @@ import type { IncomingHttpHeaders, IncomingMessage } from "node:http";
 import { Agent, request as send } from "node:https";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
+import type { TLSSocket } from "node:tls";
 
 const ATTEMPT_SECONDS = 3;
 // isx remembers a request for ten minutes. A later repeat could take effect twice.
@@ -12,6 +13,7 @@ const REPEAT_MS = 540_000;
 // A node gives these before it passes a request on.
 const AT_THE_DOOR = [400, 401, 403, 413, 415];
 const WORTH_A_RETRY = [429, 502, 503, 504];
+const CERTIFICATE_ALERT = /ALERT_.*(CERTIFICATE|UNKNOWN_CA|DECRYPT_ERROR|ACCESS_DENIED)/;
 
 export interface Entity<D> { key: string; version: number; document: D }
 /** `repeated`: an earlier attempt had taken effect, and this is its answer. */
@@ -20,7 +22,7 @@ export interface Written { key: string; version: number; repeated: boolean }
 export interface Options { ca: string; certificate: string; key: string; timeoutMs?: number }
 export interface Condition { ifVersion?: number; ifAbsent?: boolean }
 
-interface Problem { detail: string; code?: string; version?: number; outcome?: string; requestId?: string }
+interface Problem { detail: string; code?: string; version?: number; outcome?: string; requestId?: string; status?: number; badCertificate?: boolean }
 interface Call { method: string; path: string; headers?: Record<string, string>; body?: string; expires?: number; mayBeApplied?: boolean }
 interface Answer { status: number; headers: IncomingHttpHeaders; body: any }
 
@@ -30,6 +32,7 @@ export class NotApplied extends Error {
   readonly version?: number;
   constructor(problem: Problem) {
     super(problem.detail);
+    this.name = "NotApplied";
     this.code = problem.code;
     this.version = problem.version;
   }
@@ -38,9 +41,12 @@ export class NotApplied extends Error {
 /** The write may have taken effect. `resolve()` repeats it under the same id, for nine minutes from its first attempt. */
 export class UnknownOutcome extends Error {
   readonly resolve: () => Promise<Written>;
-  constructor(detail: string, resolve: () => Promise<Written>) {
+  readonly code?: string;
+  constructor(detail: string, resolve: () => Promise<Written>, code?: string) {
     super(`the write may have taken effect: ${detail}`);
+    this.name = "UnknownOutcome";
     this.resolve = resolve;
+    this.code = code;
   }
 }
 
@@ -68,10 +74,16 @@ export class Transport {
 
   async #attempt(call: Call, turn: number, timeoutMs: number): Promise<Answer> {
     const { method, path } = call;
-    const { headers } = call;
+    // The node must give up first, so that its reason arrives.
+    const headers = { ...call.headers, "isx-timeout-ms": String(Math.max(1, Math.floor(0.8 * timeoutMs))) };
     const options = { method, path, headers, agent: this.#agent, signal: AbortSignal.timeout(Math.ceil(timeoutMs)) };
     const response = await new Promise<IncomingMessage>((resolve, reject) => {
-      send(this.#addresses[turn % this.#addresses.length]!, options, resolve).on("error", reject).end(call.body);
+      const request = send(this.#addresses[turn % this.#addresses.length]!, options, resolve);
+      request.on("error", (error: NodeJS.ErrnoException) => {
+        const badCertificate = Boolean((request.socket as TLSSocket | null)?.authorizationError) || CERTIFICATE_ALERT.test(error.code ?? "");
+        reject(Object.assign(error, { badCertificate }));
+      });
+      request.end(call.body);
     });
     return { status: response.statusCode!, headers: response.headers, body: await json(response) };
   }
@@ -81,6 +93,8 @@ export class Transport {
     const deadline = performance.now() + this.#timeoutMs;
     const left = () => Math.max(0, Math.min(deadline - performance.now(), (call.expires ?? Infinity) - Date.now()));
     let problem: Problem = { detail: "its time is up" };
+    let best = problem;
+    let unreachable = 0;
     for (let turn = this.#turn; left() > 0; this.#turn = ++turn) {
       const wasOpen = call.mayBeApplied;
       let pause = 20 + 180 * Math.random();
@@ -91,17 +105,26 @@ export class Transport {
         problem = answer.body?.outcome ? answer.body : { detail: `status ${answer.status}, not from isx` };
         if (problem.outcome === "not-applied" && problem.requestId) call.mayBeApplied = false;
         else if (problem.outcome && AT_THE_DOOR.includes(answer.status)) call.mayBeApplied = wasOpen;
-        if (!WORTH_A_RETRY.includes(answer.status)) break;
+        if (!WORTH_A_RETRY.includes(answer.status)) {
+          best = problem;
+          break;
+        }
         pause += 1000 * (Number(answer.headers["retry-after"]) || 0);
       } catch (error) {
-        if (["connect", "getaddrinfo"].includes((error as NodeJS.ErrnoException).syscall ?? "")) call.mayBeApplied = wasOpen;
-        problem = { detail: `no answer: ${error}` };
+        const { syscall, badCertificate } = error as { syscall?: string; badCertificate?: boolean };
+        const isUnsent = badCertificate || syscall === "connect" || syscall === "getaddrinfo";
+        if (isUnsent) call.mayBeApplied = wasOpen;
+        if (badCertificate) pause = 0;
+        unreachable = isUnsent ? unreachable + 1 : 0;
+        problem = { detail: `${badCertificate ? "TLS failed" : "no answer"}: ${error}`, badCertificate };
       }
+      if (rank(problem) >= rank(best)) best = problem;
+      if (best.badCertificate && unreachable >= this.#addresses.length) break;
       if (pause >= left()) break;
       await sleep(pause);
     }
-    if (call.mayBeApplied) throw new UnknownOutcome(problem.detail, async () => (await this._call(call)).body);
-    throw new NotApplied(problem);
+    if (call.mayBeApplied) throw new UnknownOutcome(best.detail, async () => (await this._call(call)).body, best.code);
+    throw new NotApplied(best);
   }
 }
 
@@ -169,6 +192,12 @@ export class Service<D, P> {
     const call = { method, path, headers, body: JSON.stringify(document, onlyFinite), expires: Date.now() + REPEAT_MS };
     return (await this.#transport._call(call)).body;
   }
+}
+
+/** Orders problems by how much they explain. */
+function rank({ code, status, badCertificate }: Problem): number {
+  if (code) return status === 504 ? 2 : 3;
+  return badCertificate ? 1 : 0;
 }
 
 /** JSON would make null of NaN, and in a patch that removes the field. */
