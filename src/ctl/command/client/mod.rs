@@ -16,15 +16,20 @@ use source::{Language, Services};
 #[derive(Debug, Clone, Subcommand)]
 pub enum ClientCommand {
     /// Print a typed client for the cluster's services
-    #[command(before_help = "Examples:\n  isxctl client generate --lang python > isx.py")]
+    #[command(
+        before_help = "Examples:\n  isxctl client generate --lang python > isx.py\n  isxctl client generate --lang python --package > schema.py"
+    )]
     Generate {
         /// Language to generate
         #[arg(long, value_enum)]
         lang: Language,
+        /// Print types for the isx-client package instead of a standalone client
+        #[arg(long)]
+        package: bool,
     },
 }
 
-pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang }: ClientCommand) -> Ended {
+pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang, package }: ClientCommand) -> Ended {
     let client = env.connect().await?;
     let (known, map) = (records(&client, None).await, client.cached_map());
     client.close().await;
@@ -40,7 +45,7 @@ pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang }: Cli
         services.insert(record.schema.service, Some(schema));
     }
     services.retain(|name, _| index::parts(name).is_none());
-    let source = lang.source(&services);
+    let source = source::generate(lang, &services, package);
     if env.wants_document() {
         return env.print_json(&json!({"schema": "isx.client/1", "source": source}));
     }

@@ -2,7 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
-use isx_protocol::schema::{FieldType, Schema};
+use isx_protocol::schema::{ChildRelation, Field, FieldType, Raw, Schema};
 
 /// By name. A service without a schema takes any object.
 pub(super) type Services = BTreeMap<String, Option<Schema>>;
@@ -17,15 +17,40 @@ pub enum Language {
 }
 
 /// One field of a generated type.
-struct Member<'a> {
-    name: &'a str,
+#[derive(Clone)]
+struct Member {
+    name: String,
     kind: String,
     is_required: bool,
+}
+
+impl Member {
+    fn optional(name: &str, kind: String) -> Self {
+        Self {
+            name: name.to_owned(),
+            kind,
+            is_required: false,
+        }
+    }
 }
 
 /// Python's keywords, and what a client object has already or would be mistaken for.
 const RESERVED: &str = "and as assert async await break class close constructor continue def del elif else except finally for from global \
     if import in is lambda nonlocal not or pass property raise return then try while with yield";
+const RESERVED_BY_PACKAGE: &str = "batch cluster get_many isx metrics openapi resolve service";
+
+const PYTHON_HEAD: &str = r#""""Written by `isxctl client generate --package`. Generate it again when a schema changes."""
+# ruff: noqa
+from typing import Any, Literal, Required, TypedDict
+
+import isx
+
+AnyObject = dict[str, Any]
+"#;
+
+const TYPESCRIPT_HEAD: &str = r#"// Written by `isxctl client generate --package`. Generate it again when a schema changes.
+import * as isx from "isx-client";
+"#;
 
 /// Identifiers in use.
 struct Names(BTreeSet<String>);
@@ -37,6 +62,10 @@ impl Names {
             name.push('_');
         }
         name
+    }
+
+    fn of_member(&mut self, name: &str) -> String {
+        self.take(words(name).collect::<Vec<_>>().join("_"))
     }
 
     fn of_type(&mut self, parts: &[&str]) -> String {
@@ -57,87 +86,231 @@ fn literal(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
 
-impl Language {
-    /// The whole file.
-    pub(super) fn source(self, services: &Services) -> String {
-        let mut names = Names(RESERVED.split_whitespace().map(str::to_owned).collect());
-        let mut types = self
-            .pick(include_str!("runtime.py"), include_str!("runtime.ts"))
-            .to_owned();
-        let mut client = String::new();
-        for (service, schema) in services {
-            let (document, patch) = match schema {
-                Some(schema) => self.declare(schema, services, &mut names, &mut types),
-                None => (self.object(), self.object()),
+/// Where a value appears.
+#[derive(Clone, Copy, PartialEq)]
+enum Form {
+    /// In an answer, where defaults are filled in.
+    Stored,
+    Input,
+    Patch,
+    /// In a message, where the field's bounds do not apply.
+    Parameter,
+}
+
+struct Generator<'a> {
+    language: Language,
+    /// The file imports the client package instead of containing a client.
+    is_for_package: bool,
+    services: &'a Services,
+    names: Names,
+    /// The names of nested objects, by place and members, so that equal forms share a declaration.
+    objects: BTreeMap<String, String>,
+    types: String,
+}
+
+/// The whole file.
+pub(super) fn generate(language: Language, services: &Services, is_for_package: bool) -> String {
+    let reserved = [RESERVED, if is_for_package { RESERVED_BY_PACKAGE } else { "" }].join(" ");
+    let generator = Generator {
+        language,
+        is_for_package,
+        services,
+        names: Names(reserved.split_whitespace().map(str::to_owned).collect()),
+        objects: BTreeMap::new(),
+        types: String::new(),
+    };
+    generator.file()
+}
+
+impl Generator<'_> {
+    fn file(mut self) -> String {
+        let mut properties = Vec::new();
+        for (service, schema) in self.services {
+            let arguments = match schema {
+                Some(schema) => self.declare(schema),
+                None => vec![self.language.object(); 2 + usize::from(self.is_for_package)],
             };
-            let (name, service) = (
-                names.take(words(service).collect::<Vec<_>>().join("_")),
-                literal(service),
-            );
-            client += &self.pick(
-                format!("\n    @property\n    def {name}(self) -> Service[{document}, {patch}]:\n        return Service(self, {service})\n"),
-                format!("  readonly {name} = new Service<{document}, {patch}>(this, {service});\n"),
-            );
+            properties.push((self.names.of_member(service), arguments.join(", "), literal(service)));
         }
-        self.pick(
-            format!("{types}\n\nclass Client(Transport):\n    \"\"\"The cluster's services.\"\"\"\n{client}"),
-            format!("{types}\n/** The cluster's services. */\nexport class Client extends Transport {{\n{client}}}\n"),
-        )
+        let python = |class: &str, kind: &str| {
+            let lines = String::from_iter(properties.iter().map(|(name, arguments, service)| {
+                format!("\n    @property\n    def {name}(self) -> {kind}[{arguments}]:\n        return {kind}(self, {service})\n")
+            }));
+            format!("\n\nclass {class}:\n    \"\"\"The cluster's services.\"\"\"\n{lines}")
+        };
+        let typescript = |base: &str, make: &str, first: &str| {
+            let lines = String::from_iter(properties.iter().map(|(name, arguments, service)| {
+                format!("  readonly {name} = {make}<{arguments}>({first}{service});\n")
+            }));
+            format!("\n/** The cluster's services. */\nexport class Client extends {base} {{\n{lines}}}\n")
+        };
+        let (head, client) = match (self.language, self.is_for_package) {
+            (Language::Python, false) => (include_str!("runtime.py"), python("Client(Transport)", "Service")),
+            (Language::Typescript, false) => (
+                include_str!("runtime.ts"),
+                typescript("Transport", "new Service", "this, "),
+            ),
+            (Language::Python, true) => (
+                PYTHON_HEAD,
+                python("Client(isx.Client)", "isx.Service")
+                    + &python("AsyncClient(isx.AsyncClient)", "isx.AsyncService"),
+            ),
+            (Language::Typescript, true) => (TYPESCRIPT_HEAD, typescript("isx.Client", "this.service", "")),
+        };
+        [head, &self.types, &client].concat()
     }
 
-    /// Appends the types of one service. Returns the names for its documents and its patches.
-    fn declare(self, schema: &Schema, services: &Services, names: &mut Names, types: &mut String) -> (String, String) {
-        let mut members = self.members(schema, false);
-        for relation in &schema.children {
-            let mut child = self.object();
-            if let Some(Some(of)) = services.get(&relation.service) {
-                let mut members = self.members(of, false);
-                members.retain(|member| member.name != relation.key);
-                members.insert(
-                    0,
-                    Member {
-                        name: &relation.key,
-                        kind: self.text().to_owned(),
-                        is_required: true,
-                    },
-                );
-                child = names.of_type(&[&schema.service, &relation.field, "child"]);
-                *types += &self.record(&child, &members);
+    /// Declares the types of one service, and returns the type arguments of its `Service`.
+    fn declare(&mut self, schema: &Schema) -> Vec<String> {
+        let children = Vec::from_iter(schema.children.iter().map(|relation| self.children(schema, relation)));
+        let forms: &[_] = match self.is_for_package {
+            true => &[
+                ("document", Form::Stored),
+                ("input", Form::Input),
+                ("patch", Form::Patch),
+            ],
+            false => &[("document", Form::Input), ("patch", Form::Patch)],
+        };
+        let mut arguments = Vec::new();
+        for &(suffix, form) in forms {
+            let mut members = self.members(schema, form);
+            if form != Form::Stored {
+                members.extend_from_slice(&children);
             }
-            members.push(Member {
-                name: &relation.field,
-                kind: self.list(&child),
-                is_required: false,
-            });
+            arguments.push(self.record(&[&schema.service, suffix], &members));
         }
-        let [document, patch] = ["document", "patch"].map(|what| names.of_type(&[&schema.service, what]));
-        *types += &self.record(&document, &members);
-        *types += &self.record(&patch, &self.members(schema, true));
-        (document, patch)
+        if self.is_for_package {
+            self.calls(schema);
+        }
+        arguments
     }
 
-    /// Fields and parents. In a patch each may be absent, and null removes one that is not required.
-    fn members(self, schema: &Schema, is_patch: bool) -> Vec<Member<'_>> {
-        let fields = schema.document_fields().map(|field| Member {
-            name: &field.name,
-            kind: self.kind(&field.kind, is_patch) + self.or_null(is_patch && !field.required),
-            is_required: field.required && field.default.is_none() && !is_patch,
-        });
+    fn children(&mut self, parent: &Schema, relation: &ChildRelation) -> Member {
+        let mut child = self.language.object();
+        if let Some(Some(schema)) = self.services.get(&relation.service) {
+            let mut members = self.members(schema, Form::Input);
+            members.retain(|member| member.name != relation.key);
+            members.insert(0, Member::optional(&relation.key, self.language.text().to_owned()));
+            child = self.record(&[&parent.service, &relation.field, "child"], &members);
+        }
+        Member::optional(&relation.field, self.language.list(&child))
+    }
+
+    /// Declares a message constructor for each accepted call. Its parameters may differ by sender.
+    fn calls(&mut self, schema: &Schema) {
+        let mut calls = BTreeMap::<&str, Vec<String>>::new();
+        for accept in &schema.accepts {
+            let Some(call) = accept.call_name() else { continue };
+            let mut members = Vec::new();
+            for (name, kind, is_required) in schema.parameters(accept) {
+                let place = format!("{} {call} {name}", schema.service);
+                let kind = self.kind(&place, kind.unwrap_or(&FieldType::Json), Form::Parameter);
+                members.push(Member {
+                    name,
+                    kind,
+                    is_required,
+                });
+            }
+            let parameters = self.record(&[&schema.service, call, "parameters"], &members);
+            calls.entry(call).or_default().push(parameters);
+        }
+        for (call, parameters) in calls {
+            let name = self.names.of_member(&format!("{} {call}", schema.service));
+            let (parameters, service, call) = (parameters.join(" | "), literal(&schema.service), literal(call));
+            self.types += &self.language.pick(
+                format!("\n{name}: \"isx.Call[{parameters}]\" = isx.Call({service}, {call})\n"),
+                format!("\nexport const {name} = isx.call<{parameters}>({service}, {call});\n"),
+            );
+        }
+    }
+
+    /// Fields and parents.
+    fn members(&mut self, schema: &Schema, form: Form) -> Vec<Member> {
+        let mut members = Vec::from_iter(
+            schema
+                .document_fields()
+                .map(|field| self.member(&schema.service, field, form)),
+        );
+        let key = [self.language.text(), self.language.or_null(true)].concat();
         let parents = schema
             .parents
             .iter()
-            .filter(|parent| schema.fields.iter().all(|field| field.name != parent.field));
-        let parents = parents.map(|parent| Member {
-            name: &parent.field,
-            kind: [self.text(), self.or_null(true)].concat(),
-            is_required: false,
-        });
-        fields.chain(parents).collect()
+            .filter(|parent| schema.field(&parent.field).is_none());
+        members.extend(parents.map(|parent| Member::optional(&parent.field, key.clone())));
+        members
     }
 
-    fn record(self, name: &str, members: &[Member<'_>]) -> String {
-        let line = |member: &Member<'_>| {
-            let (name, kind) = (literal(member.name), &member.kind);
+    /// In a patch each field may be absent, and null removes one that is not required.
+    fn member(&mut self, place: &str, field: &Field, form: Form) -> Member {
+        let kind = self.kind(&format!("{place} {}", field.name), &field.kind, form);
+        Member {
+            name: field.name.clone(),
+            kind: kind + self.language.or_null(form == Form::Patch && !field.required),
+            is_required: match form {
+                Form::Stored => field.required || field.default.is_some(),
+                Form::Input | Form::Parameter => field.required && field.default.is_none(),
+                Form::Patch => false,
+            },
+        }
+    }
+
+    /// `place` has the words for the name of a nested object.
+    fn kind(&mut self, place: &str, kind: &FieldType, form: Form) -> String {
+        let language = self.language;
+        match kind {
+            FieldType::String { .. } | FieldType::Timestamp => language.text().to_owned(),
+            FieldType::Integer { min, max } => {
+                let is_small =
+                    form != Form::Parameter && is_safe_integer(min.as_ref()) && is_safe_integer(max.as_ref());
+                let is_wide = self.is_for_package && !is_small;
+                language
+                    .pick("int", if is_wide { "isx.Integer" } else { "number" })
+                    .to_owned()
+            }
+            FieldType::Number { .. } if self.is_for_package => language.pick("isx.Number", "isx.Numeric").to_owned(),
+            FieldType::Number { .. } => language.pick("float", "number").to_owned(),
+            FieldType::Boolean => language.pick("bool", "boolean").to_owned(),
+            FieldType::Json | FieldType::Index(_) => language.pick("Any", "unknown").to_owned(),
+            FieldType::Enum(values) => {
+                let values: Vec<String> = values.iter().map(|value| literal(value)).collect();
+                language.pick(format!("Literal[{}]", values.join(", ")), values.join(" | "))
+            }
+            // A patch replaces a list, and merges into a map or an object.
+            FieldType::List { items, .. } => language.list(&self.kind(place, items, Form::Input)),
+            FieldType::Map { items, .. } => {
+                let value = self.kind(place, items, form) + language.or_null(form == Form::Patch);
+                language.pick(format!("dict[str, {value}]"), format!("Record<string, {value}>"))
+            }
+            FieldType::Object(fields) => {
+                let members = Vec::from_iter(fields.iter().map(|field| self.member(place, field, form)));
+                let shape = language.record(place, &members);
+                if !self.objects.contains_key(&shape) {
+                    let suffix = if form == Form::Patch { "changes" } else { "value" };
+                    let name = self.record(&[place, suffix], &members);
+                    self.objects.insert(shape.clone(), name);
+                }
+                self.objects[&shape].clone()
+            }
+        }
+    }
+
+    /// Declares a type, and returns its name.
+    fn record(&mut self, words: &[&str], members: &[Member]) -> String {
+        let name = self.names.of_type(words);
+        self.types += &self.language.record(&name, members);
+        name
+    }
+}
+
+/// Whether a JavaScript number holds every integer up to this bound.
+fn is_safe_integer(bound: Option<&Raw>) -> bool {
+    bound.is_some_and(|bound| bound.0.parse::<i64>().is_ok_and(|bound| bound.unsigned_abs() < 1 << 53))
+}
+
+impl Language {
+    fn record(self, name: &str, members: &[Member]) -> String {
+        let line = |member: &Member| {
+            let (name, kind) = (literal(&member.name), &member.kind);
             match member.is_required {
                 true => self.pick(
                     format!("    {name}: Required[{kind}],\n"),
@@ -151,27 +324,6 @@ impl Language {
             format!("\n\n{name} = TypedDict(\"{name}\", {{\n{lines}}}, total=False)\n"),
             format!("\nexport interface {name} {{\n{lines}}}\n"),
         )
-    }
-
-    fn kind(self, kind: &FieldType, is_patch: bool) -> String {
-        match kind {
-            FieldType::String { .. } | FieldType::Timestamp => self.text().to_owned(),
-            FieldType::Integer { .. } => self.pick("int", "number").to_owned(),
-            FieldType::Number { .. } => self.pick("float", "number").to_owned(),
-            FieldType::Boolean => self.pick("bool", "boolean").to_owned(),
-            FieldType::Object(_) => self.object(),
-            FieldType::Json | FieldType::Index(_) => self.pick("Any", "unknown").to_owned(),
-            FieldType::Enum(values) => {
-                let values: Vec<String> = values.iter().map(|value| literal(value)).collect();
-                self.pick(format!("Literal[{}]", values.join(", ")), values.join(" | "))
-            }
-            // A patch replaces a list, and merges into a map.
-            FieldType::List { items, .. } => self.list(&self.kind(items, false)),
-            FieldType::Map { items, .. } => {
-                let value = self.kind(items, is_patch) + self.or_null(is_patch);
-                self.pick(format!("dict[str, {value}]"), format!("Record<string, {value}>"))
-            }
-        }
     }
 
     fn list(self, item: &str) -> String {
