@@ -1,4 +1,5 @@
 """A client for an isx cluster, written by `isxctl client generate`. Generate it again when a schema changes. Needs Python 3.11."""
+import contextlib
 import http.client
 import json
 import random
@@ -114,7 +115,9 @@ class Transport:
             connection.sock.settimeout(timeout)
             # The node must give up first, so that its reason arrives.
             headers = {**request.headers, "isx-timeout-ms": str(max(1, int(800 * timeout)))}
-            connection.request(request.method, request.path, request.body, headers)
+            # A node that rejects the certificate closes early. Its reason can still be read.
+            with contextlib.suppress(ssl.SSLEOFError, ConnectionError):
+                connection.request(request.method, request.path, request.body, headers)
             response = connection.getresponse()
             body = json.loads(response.read())
         except BaseException:
