@@ -92,9 +92,10 @@ fn http(minutes: Option<u64>) -> Result {
     let variables = [
         ("PATH", path.as_str()),
         ("PYTHONDONTWRITEBYTECODE", "1"),
+        ("PYTHONPATH", "clients/python/src"),
         ("ISX_BIN", "target/sweep"),
     ];
-    for tool in ["python3", "schemathesis", "playwright", "chromium"] {
+    for tool in ["python3", "pytest", "schemathesis", "playwright", "chromium"] {
         output(command(tool, "--version").envs(variables))
             .map_err(|error| format!("{error}; docs/internals/testing.md says how to install {tool}"))?;
     }
@@ -103,5 +104,8 @@ fn http(minutes: Option<u64>) -> Result {
         "test --no-run --profile sweep -p isx --test cluster --target-dir target",
     ))?;
     let script = |line: &str| execute(command("python3", &format!("{HTTP_SCRIPTS}/{line}")).envs(variables));
-    script(&format!("api.py {}", 60 * minutes.unwrap_or(1))).and(script("console.py"))
+    let sums = execute(command("pytest", "-s tests/cluster/http/packages/sweep.py").envs(variables));
+    script(&format!("api.py {}", 60 * minutes.unwrap_or(1)))
+        .and(script("console.py"))
+        .and(sums)
 }

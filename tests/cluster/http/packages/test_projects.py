@@ -1,0 +1,70 @@
+"""Each package is installed into a project outside the repository."""
+
+import code
+import json
+import re
+import shlex
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+
+import cluster
+from waiting import until
+
+
+def test_the_bank_and_python_types(local):
+    assert local.sh('ISX_PACKAGE=$(ls "$DIST"/isx*.whl) bank/run').endswith("total before: 800, after: 800")
+    output = local.sh("""cd bank; bank() { .venv/bin/python bank.py "$@"; }
+        bank open a 50; bank transfer a b 30; bank open b 0
+        bank transfer a b 30 --id 1; bank transfer a b 30 --id 1; bank balances""")
+    assert output.split()[:7] == ["refunded", "paid", "paid", "a", "20", "b", "30"]
+    local.sh('cd bank; cp "$HERE/typed.py" .; mypy --strict *.py; .venv/bin/python typed.py')
+
+
+def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
+    local.sh('cp "$HERE/typed.ts" ads; isxctl client generate --lang typescript > ads/standalone.ts')
+    env = local.env | {"PORT": "0", "ISX_PACKAGE": local.sh('ls "$DIST"/*.tgz')}
+    with subprocess.Popen([local.home / "ads/run"], env=env, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            line = server.stdout.readline()
+            assert line.startswith("Listening"), line + server.stdout.read()
+
+            def call(path, method="POST"):
+                return json.loads(local.sh(f"curl -sS --fail-with-body -X {method} {line.split()[-1]}{path}"))
+
+            query = {"topic": "hiking", "status": "active"}
+            until(lambda: len(list(client.service("ad").list(where=query))) == 2)
+            with ThreadPoolExecutor(6) as threads:
+                shown = sorted(threads.map(call, ["/show/hiking"] * 6), key=lambda ad: ad["ad"])
+            assert [ad["ad"] for ad in shown] == ["boots"] * 2 + ["tents"] * 4
+            assert [call(shown[0]["click"])["state"] for _ in range(2)] == ["confirmed", "duplicate"]
+            report = call("/report/boots", "GET")
+            assert (report["clicks"], report["budget"]["confirmed"]) == (1, 25)
+            assert call("/reset/boots")["budget"]["confirmed"] == 0
+            assert "boots: active, clicks 1\n" in server.stdout
+        finally:
+            server.terminate()
+    local.sh(f"node ads/dist/typed.js {shlex.quote(json.dumps(wrong_credentials))}")
+
+
+def test_the_tutorial_prints_what_it_shows(local, client, monkeypatch, capsys):
+    page = (cluster.REPO / "docs/app-tutorial.md").read_text()
+    console = code.InteractiveConsole()
+    for fence, text in re.findall(r"^```(.*?)\n(.*?)^```", page, re.DOTALL | re.MULTILINE):
+        match fence:
+            case "toml":
+                (local.home / text.split()[1]).write_text(text)
+            case 'sh no-run="run by .ci/clients"':
+                local.sh(text)
+                monkeypatch.syspath_prepend(local.home)
+            case "python":
+                if "where=" in text:
+                    until(lambda: client.service("order").messages("o-1")["pending"] == 0)
+                for line in text.splitlines():
+                    console.push(line)
+            case "text":
+                output, errors = capsys.readouterr()
+                # The prompt echoes the result of a bare write.
+                assert (errors, re.sub(r"(?m)^Written\(.*\n", "", output)) == ("", text)
+            case _:
+                assert fence == 'sh no-run="installs packages"'
+    local.sh("isxctl dev start n1")

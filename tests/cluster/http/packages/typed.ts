@@ -1,0 +1,74 @@
+// Calls every route through generated types. The argument lists credentials that must be rejected.
+import assert from "node:assert/strict";
+
+import { Commit, Decimal } from "isx-client";
+
+import { batch_add, Client } from "./schema.js";
+import * as standalone from "./standalone.js";
+
+async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
+  const found = [];
+  for await (const item of items) found.push(item);
+  return found;
+}
+
+const client = new Client({ timeoutMs: 60_000 });
+const { batch_: typed, campaign, profile, free } = client;
+const key = "ts/ +%ü?#😀";
+const wait = { waitSeconds: 30 };
+
+const changes = await typed.watch({ key });
+assert((await typed.put(key, {}, { dryRun: true })).dryRun);
+assert.deepEqual(
+  [await typed.get(key), await typed.details(key), await typed.outcome(key, "mine")],
+  [null, null, null],
+);
+const price = new Decimal("0.10000000000000000001");
+await typed.put(key, { count: 2n ** 60n, price, address: { city: "a" } }, { ttlSeconds: 600, idempotencyKey: "mine" });
+assert.equal((await typed.outcome(key, "mine"))?.version, 1);
+await typed.commit("ts", new Commit().put({}).send(batch_add(key, { amount: 1 })), wait);
+await Promise.all(
+  [1, 2, 3].map((n) => typed.update(key, (old) => ({ ...old, small: old.small + n, address: undefined }))),
+);
+await Promise.all(Array.from({ length: 200 }, () => typed.commit(key, new Commit().inc("count"))));
+const found = await typed.get(key);
+assert.deepEqual(found?.document, { count: 2n ** 60n + 201n, price, small: 6 });
+assert(found.expires);
+for await (const change of changes) if (change.version === found.version) break;
+
+// @ts-expect-error: the city is required.
+await assert.rejects(typed.patch(key, { address: { city: null } }), { name: "InvalidDocument" });
+// @ts-expect-error: the amount is required.
+batch_add(key, {});
+await assert.rejects(typed.delete(key, { ifVersion: 1 }), { name: "Conflict", version: found.version });
+await typed.delete((await typed.post({})).key);
+
+const edits = new Commit().initial({ x: 1 }).require("x", "exists").remove("x").inc("n", 0.3).dec("n", 0.1);
+edits.min("low", 1).max("high", 2).append("list", 1).add("list", 2).discard("list", 1).returning();
+assert.deepEqual((await free.commit(key, edits)).document, { n: 0.2, low: 1, high: 2, list: [2] });
+
+await campaign.put(key, { name: "a", budget: 100 });
+await campaign.patch(key, { profiles: [{ reach: 5 }] }, wait);
+const [child] = await all(campaign.children(key, "profiles"));
+const [held] = (await profile.commit(child.key, new Commit().reserve(`campaign/${key}`, "budget", 40), wait))
+  .reservations;
+assert.equal((await all(campaign.ledger(key)))[0].amount, 40);
+await profile.commit(child.key, new Commit().cancel(held), wait);
+assert.equal((await profile.reservations(child.key)).items[0].state, "cancelled");
+assert.equal((await campaign.messages(key)).partners.length, 1);
+assert((await campaign.history(key)).versions.length >= 2);
+
+const keys = Array.from({ length: 1100 }, (_, n) => `ts-${1000 + n}`);
+for (const part of [keys.slice(0, 1000), keys.slice(1000)])
+  await client.batch(part.map((key) => [`free/${key}`, new Commit().put({})]));
+for (const entities of [await free.getMany(keys), await all(free.list({ prefix: "ts-" }))]) {
+  assert.equal(entities.map((entity) => entity?.key).join(), keys.join());
+}
+assert((await client.openapi()).paths && (await client.metrics()).includes("isx_"));
+
+const gateways = (await client.cluster()).nodes.flatMap(({ url }) => url ?? []);
+for (const files of JSON.parse(process.argv[2])) {
+  const options = { ...files, timeoutMs: 3_600_000 };
+  await assert.rejects(new Client(options).free.post({}), { name: "CertificateError" });
+  await assert.rejects(new standalone.Client(gateways, options).free.post({}), { name: "NotApplied", message: /TLS/ });
+}
