@@ -59,10 +59,6 @@ impl Rules for Judge {
         self.level
     }
 
-    fn schema(&self) -> Option<&isx_protocol::schema::Schema> {
-        self.schema.as_ref().map(|rules| &*rules.own.schema)
-    }
-
     fn pools(&self) -> Vec<&str> {
         match &self.schema {
             Some(rules) => rules.own.schema.pools.iter().map(|pool| pool.field.as_str()).collect(),

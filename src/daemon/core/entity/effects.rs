@@ -25,7 +25,18 @@ pub trait Rules {
 
     /// The service's schema.
     fn schema(&self) -> Option<&Schema> {
-        None
+        self.ruleset().map(|rules| &*rules.own.schema)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `Rules::schema`")]
+    fn indexed(&self, field: &str, draft: &Draft<'_>) -> Result<Option<Option<String>>, Stop> {
+        let document = draft
+            .before
+            .map(|bytes| super::schema::parse(draft.position, bytes))
+            .transpose()?;
+        let field = self.schema().and_then(|schema| schema.index(field));
+        Ok(field.map(|field| field.indexed(&document?)))
     }
 
     /// The integer fields that others may reserve of.

@@ -132,10 +132,6 @@ impl Rules for BySchema<'_> {
         }
     }
 
-    fn schema(&self) -> Option<&isx_protocol::schema::Schema> {
-        Some(&self.0.own.schema)
-    }
-
     fn parks(&self, to: &Position, body: &Body) -> bool {
         if let Body::Call { action, .. } = body
             && self.0.own.schema.compensation(to.parts().0, action).is_some()
