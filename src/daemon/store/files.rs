@@ -191,12 +191,22 @@ fn open_log(path: &Path) -> Result<Segments, OpenError> {
     open::open_log(Box::new(file), path)
 }
 
+#[derive(Debug)]
+pub(crate) struct DirectoryLock(OsFile);
+
+impl Drop for DirectoryLock {
+    /// Closing is not enough: a child that another thread has just forked shares the lock until it calls exec.
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 /// Keeps a second isxd out even while the files are being made. The lock lies on the directory itself, so that no lock
 /// file is left behind, and ends with the process, however it ends.
-fn lock(dir: &Path) -> Result<OsFile, OpenError> {
+fn lock(dir: &Path) -> Result<DirectoryLock, OpenError> {
     let handle = OsFile::open(dir).map_err(told("open", dir))?;
     match handle.try_lock() {
-        Ok(()) => Ok(handle),
+        Ok(()) => Ok(DirectoryLock(handle)),
         Err(TryLockError::WouldBlock) => Err(OpenError::InUse { path: dir.to_owned() }),
         Err(TryLockError::Error(source)) => Err(told("lock", dir)(source)),
     }
@@ -322,5 +332,12 @@ mod tests {
             open(&place.path().join("nowhere"), CHECK).map(drop),
             Err(OpenError::Absent { .. })
         ));
+    }
+
+    #[test]
+    fn a_lock_ends_although_its_descriptor_is_shared() {
+        let dir = tempfile::tempdir().unwrap();
+        let _inherited = lock(dir.path()).unwrap().0.try_clone().unwrap();
+        lock(dir.path()).unwrap();
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct Files {
     /// How large they are together. Unit: bytes.
     pub(super) bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// The locked directory; unlocked when the last part of the store is dropped.
-    pub(super) _lock: Option<Arc<std::fs::File>>,
+    pub(super) _lock: Option<Arc<crate::files::DirectoryLock>>,
 }
 
 impl Files {
