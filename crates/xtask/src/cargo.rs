@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 
 use crate::Result;
 
-/// Selects the optimized simulator.
-pub const SIM: &str = "--profile sweep -p isx-sim --test sim";
+/// Selects the optimized simulator. With `--workspace`, all areas use the same features and share one build.
+pub const SIM: &str = "--profile sweep --workspace --test sim";
 /// Makes the simulator print one line per run: `outcome KIND SEED: RESULT`.
 pub const OUTCOMES: [&str; 3] = ["--ignored", "--nocapture", "sweep::outcomes"];
 

@@ -55,7 +55,7 @@ fn ignored(selection: &str, filter: &str) -> Command {
 }
 
 fn of_isx(program: &str) -> Command {
-    ignored(&format!("--profile sweep -p isx --test {program}"), "sweep::")
+    ignored(&format!("--profile sweep --workspace --test {program}"), "sweep::")
 }
 
 fn sim(minutes: Option<u64>) -> Result {
@@ -67,7 +67,7 @@ fn sim(minutes: Option<u64>) -> Result {
 }
 
 fn upgrade() -> Result {
-    let mut tests = ignored("--profile sweep -p isx --test cluster", UPGRADE_TESTS);
+    let mut tests = ignored("--profile sweep --workspace --test cluster", UPGRADE_TESTS);
     execute(tests.env("ISX_RELEASES", releases::build_all()?))
 }
 
@@ -101,7 +101,7 @@ fn http(minutes: Option<u64>) -> Result {
     }
     // The programs of the cluster tests. A plain build has other features, and would compile everything again.
     execute(&mut cargo(
-        "test --no-run --profile sweep -p isx --test cluster --target-dir target",
+        "test --no-run --profile sweep --workspace --test cluster --target-dir target",
     ))?;
     let script = |line: &str| execute(command("python3", &format!("{HTTP_SCRIPTS}/{line}")).envs(variables));
     let sums = execute(command("pytest", "-s tests/cluster/http/packages/sweep.py").envs(variables));
