@@ -57,16 +57,17 @@ def fill(local):
         channel = ("tv", "radio", "web")[week % 3]
         put(local, f"c-{1000 + week}", {"name": f"Offers of week {week}", "budget": 750 * week, "channel": channel})
     local.sh("isxctl service create event --presplit 5")
-    for workload, rate in (("mix", 40), ("mix", 90), ("get", 80), ("mix", 120), ("mix", 70)):
-        load = f"--workload {workload} --rate {rate} --duration {LOAD_SECONDS // 5}s"
-        local.sh(f"isxctl bench --service event --keys 200 --warmup 0s {load}")
+    bench = "isxctl bench --service event --keys 100 --warmup 0s"
+    local.sh(f"{bench} --workload mix --rate 20 --duration {LOAD_SECONDS + 90}s > /dev/null 2>&1 & echo $! > load")
+    for rate in (20, 50, 90, 60, 30):
+        local.sh(f"{bench} --workload get --rate {rate} --duration {LOAD_SECONDS // 5}s")
 
 
-def check_charts(page):
-    """The load has ended before the page was opened."""
+def check_charts(page, local):
     expect(page.locator("#charts path.write.tail")).to_have_attribute("d", re.compile("^M"))
     expect(page.get_by_text("campaign.by-channel")).to_be_hidden()
     look(page, "console")
+    local.sh("kill $(cat load)")
     page.hover(".chart >> nth=0")
     expect(page.locator(".marker")).to_be_attached()
     page.click("#indexes summary")
@@ -161,7 +162,6 @@ with cluster.running() as local, sync_playwright() as playwright:
     for address in (f"{page.url}/", page.url.removesuffix("console")):
         page.goto(address)
         shows(page, "#verdict", "All shards serve")
-    check_charts(page)
-    for check in (check_service, check_text_stays_text, check_entity, check_trouble):
+    for check in (check_charts, check_service, check_text_stays_text, check_entity, check_trouble):
         check(page, local)
     assert all("Failed to load" in error for error in errors), errors

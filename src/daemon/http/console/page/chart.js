@@ -2,7 +2,8 @@
 import { card, element, shape, show } from "./dom.js";
 import { clock } from "./format.js";
 
-const SPAN_MS = 600_000;
+// The axis of a young cluster grows in these steps.
+const SPAN_STEP_MS = 120_000;
 const SLOT_MS = 5000;
 const [TOP, BOTTOM, HEIGHT, LEFT, RIGHT_MARGIN] = [8, 148, 170, 56, 4];
 
@@ -41,9 +42,10 @@ export function chart(title, lines, format) {
   function draw() {
     const last = points.at(-1);
     if (!last) return show(svg, shape("text", { x: "50%", y: "50%", "text-anchor": "middle" }, "No measurements yet"));
+    const span = SPAN_STEP_MS * Math.ceil((last.at - points[0].at + SLOT_MS) / SPAN_STEP_MS);
     const right = svg.clientWidth - RIGHT_MARGIN;
     const top = ceiling(Math.max(1, ...points.flatMap((point) => lines.map(([figure]) => point[figure] ?? 0))));
-    const x = (/** @type {number} */ at) => right - ((last.at - at) / SPAN_MS) * (right - LEFT);
+    const x = (/** @type {number} */ at) => right - ((last.at - at) / span) * (right - LEFT);
     const y = (/** @type {number} */ value) => BOTTOM - (value / top) * (BOTTOM - TOP);
     const chosen = points.find((point) => x(point.at + SLOT_MS / 2) >= (pointerX ?? right)) ?? last;
     const grid = [0, top / 2, top].map((value) => [
@@ -51,11 +53,15 @@ export function chart(title, lines, format) {
       shape("text", { x: LEFT - 8, y: y(value) + 4, "text-anchor": "end" }, format(value)),
     ]);
     const times = ["end", "middle", "start"].map((anchor, half) => {
-      const at = last.at - (half * SPAN_MS) / 2;
+      const at = last.at - (half * span) / 2;
       return shape("text", { x: x(at), y: HEIGHT - 4, "text-anchor": anchor }, clock(at));
     });
-    const paths = lines.map(([figure, , style]) => shape("path", { class: style.replace(".", " "), d: path(points, figure, x, y) }));
-    const marker = pointerX !== undefined && shape("line", { class: "marker", x1: x(chosen.at), x2: x(chosen.at), y1: TOP, y2: BOTTOM });
+    const paths = lines.map(([figure, , style]) =>
+      shape("path", { class: style.replace(".", " "), d: path(points, figure, x, y) }),
+    );
+    const marker =
+      pointerX !== undefined &&
+      shape("line", { class: "marker", x1: x(chosen.at), x2: x(chosen.at), y1: TOP, y2: BOTTOM });
     show(svg, grid, times, paths.reverse(), marker);
     show(time, clock(chosen.at));
     const entries = lines.map(([figure, label, style]) => {

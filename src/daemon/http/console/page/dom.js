@@ -46,10 +46,12 @@ export const note = (...content) => element("p.dim", content);
 export const warning = (error) => element("p.warn", messageOf(error));
 
 /** @param {string} title @param {Content} content @param {Content} [aside] */
-export const card = (title, content, aside) => element("section", element("div.title", element("h2", title), aside), content);
+export const card = (title, content, aside) =>
+  element("section", element("div.title", element("h2", title), aside), content);
 
 /** @param {Record<string, string>} figures */
-export const tiles = (figures) => Object.entries(figures).map(([name, value]) => element("div", name, element("b", value)));
+export const tiles = (figures) =>
+  Object.entries(figures).map(([name, value]) => element("div", name, element("b", value)));
 
 /** @param {string} name A service, or SERVICE/KEY. @param {Record<string, string>} [parameters] */
 export function address(name, parameters = {}) {
@@ -58,11 +60,26 @@ export function address(name, parameters = {}) {
 }
 
 /** @param {string} name @param {Content} [label] @param {Record<string, string>} [parameters] */
-export const link = (name, label = name, parameters = {}) => Object.assign(element("a", label), { href: address(name, parameters) });
+export const link = (name, label = name, parameters = {}) =>
+  Object.assign(element("a", label), { href: address(name, parameters) });
 
 /** Returns false if there are no rows. @param {string[]} heads @param {Content[][]} rows */
 export function table(heads, rows) {
   /** @param {string} tag @param {Content[]} cells */
-  const row = (tag, cells) => element("tr", heads.map((_, index) => element(tag, cells[index] ?? element("span.dim", "–"))));
-  return rows.length > 0 && element("div.scroll", element("table", row("th", heads), rows.map((cells) => row("td", cells))));
+  const row = (tag, cells) =>
+    element(
+      "tr",
+      heads.map((_, index) => element(tag, cells[index] ?? element("span.dim", "–"))),
+    );
+  return (
+    rows.length > 0 &&
+    element(
+      "div.scroll",
+      element(
+        "table",
+        row("th", heads),
+        rows.map((cells) => row("td", cells)),
+      ),
+    )
+  );
 }

@@ -25,14 +25,21 @@ function pool([name, json]) {
   return [
     element("div.title", element("h3", name), element("span.dim", `${amount(values.get("total"))} in total`)),
     element("div.meter", bars),
-    element("div.legend", parts.map(([part, style]) => element("span", element(`i.${style}`), part, element("b", amount(values.get(part)))))),
+    element(
+      "div.legend",
+      parts.map(([part, style]) =>
+        element("span", element(`i.${style}`), part, element("b", amount(values.get(part)))),
+      ),
+    ),
   ];
 }
 
 /** @param {Map<string, string>} details */
 function computed(details) {
   const pools = [...members(details.get("pools"))].map(pool);
-  const sums = tiles(Object.fromEntries([...members(details.get("aggregates"))].map(([name, value]) => [name, amount(value)])));
+  const sums = tiles(
+    Object.fromEntries([...members(details.get("aggregates"))].map(([name, value]) => [name, amount(value)])),
+  );
   const rebuilding = details.get("rebuilding") === "true" && element("span.pill.warn", "being rebuilt");
   return [
     pools.length > 0 && card("Pools", element("div#pools", pools)),
@@ -51,10 +58,20 @@ async function listCard(title, path, member, columns) {
     const page = JSON.parse(text);
     const rows = [...members(members(text).get(member)).values()].map((item) => {
       // Numbers stay text, so that they stay exact.
-      const row = Object.fromEntries([...members(item)].map(([name, json]) => [name, /^[-\d]/.test(json) ? json : JSON.parse(json)]));
+      const row = Object.fromEntries(
+        [...members(item)].map(([name, json]) => [name, /^[-\d]/.test(json) ? json : JSON.parse(json)]),
+      );
       return Object.values(columns).map((column) => column(row, page));
     });
-    return rows.length > 0 && card(title, table(Object.keys(columns), rows), page.continue && element("span.dim", `The first ${rows.length}`));
+    const gaps = [
+      page.continue && `the first ${rows.length}`,
+      page.forgotten && `${page.forgotten} forgotten`,
+      page.rebuilding && "being rebuilt",
+    ].filter(Boolean);
+    return (
+      rows.length + gaps.length > 0 &&
+      card(title, table(Object.keys(columns), rows), element("span.dim", gaps.join(", ")))
+    );
   } catch (error) {
     return !(error instanceof NotFound) && card(title, warning(error));
   }
@@ -110,7 +127,10 @@ export function entityView(service, key, signal) {
     shown = text;
     const details = members(text);
     const json = details.get("document");
-    show(body, json ? formatted(json) : note(link(service, `Browse the keys that start with “${key}”`, { prefix: key })));
+    show(
+      body,
+      json ? formatted(json) : note(link(service, `Browse the keys that start with “${key}”`, { prefix: key })),
+    );
     show(figures, computed(details));
   }
 
@@ -134,7 +154,10 @@ export function entityView(service, key, signal) {
   });
 
   const raw = Object.assign(element("a", "Raw"), { href: url(path) });
-  const columns = [element("div.stack", card("Document", [problem, body], raw), history), element("div.stack", figures, related)];
+  const columns = [
+    element("div.stack", card("Document", [problem, body], raw), history),
+    element("div.stack", figures, related),
+  ];
   return {
     content: [
       element("div.title", element("h1", link(service), element("span.dim", " / "), key), state),

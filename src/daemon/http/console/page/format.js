@@ -34,6 +34,9 @@ export function size(bytes) {
 
 /** @param {number} ms */
 export function duration(ms) {
-  const [unit, length] = Object.entries({ d: 864e5, h: 36e5, min: 6e4 }).find(([, length]) => ms >= 2 * length) ?? ["s", 1e3];
+  const [unit, length] = Object.entries({ d: 864e5, h: 36e5, min: 6e4 }).find(([, length]) => ms >= 2 * length) ?? [
+    "s",
+    1e3,
+  ];
   return `${Math.floor(ms / length)} ${unit}`;
 }

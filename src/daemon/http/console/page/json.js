@@ -32,7 +32,8 @@ export function formatted(text) {
   const parts = [];
   let depth = 0;
   for (const [token, string, colon] of text.matchAll(TOKEN)) {
-    if (parts.length === TOKENS_SHOWN) return element("pre", parts, element("span.warn", "\n… The rest is under “Raw”."));
+    if (parts.length === TOKENS_SHOWN)
+      return element("pre", parts, element("span.warn", "\n… The rest is under “Raw”."));
     depth += nesting(token);
     const newLine = `\n${"  ".repeat(depth)}`;
     if (colon) parts.push([element("span.name", string), ": "]);

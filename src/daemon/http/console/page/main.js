@@ -35,9 +35,12 @@ function route() {
 function navigation(cluster) {
   const { service, parameters } = route();
   /** @param {string} name @param {Content} label */
-  const item = (name, label) => Object.assign(link(name, label), { ariaCurrent: name === service && !parameters.search ? "page" : null });
+  const item = (name, label) =>
+    Object.assign(link(name, label), { ariaCurrent: name === service && !parameters.search ? "page" : null });
   const services = cluster.services.filter((name) => !isIndex(name));
-  const items = services.map((name) => item(name, [element("span", name), element("small", totals(cluster, name).Entities)]));
+  const items = services.map((name) =>
+    item(name, [element("span", name), element("small", totals(cluster, name).Entities)]),
+  );
   return [item("", "Overview"), element("h2", "Services"), items];
 }
 

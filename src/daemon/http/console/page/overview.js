@@ -5,7 +5,18 @@ import { findings, gauges, total } from "./findings.js";
 import { age, duration, latency, number, plural, rounded, size } from "./format.js";
 import { shardCard, totals } from "./shards.js";
 
-const NODE_COLUMNS = ["Node", "State", "Zone", "Reported", "Leads", "Store", "Disk free", "Slowest sync", "Uptime", "Version"];
+const NODE_COLUMNS = [
+  "Node",
+  "State",
+  "Zone",
+  "Reported",
+  "Leads",
+  "Store",
+  "Disk free",
+  "Slowest sync",
+  "Uptime",
+  "Version",
+];
 const PAIRS_PER_CAUSE = 5;
 
 /** @param {Finding} finding */
@@ -14,11 +25,20 @@ const banner = ({ level, what, why, command }) =>
 
 /** @param {Member} node */
 function nodeRow({ name, zone, membership, answers, status }) {
-  const state = element(answers ? "span.pill.good" : "span.pill.bad", answers || membership === "pending" ? membership : "silent");
+  const state = element(
+    answers ? "span.pill.good" : "span.pill.bad",
+    answers || membership === "pending" ? membership : "silent",
+  );
   const head = [element("b", name), state, zone];
   if (!status) return [...head, "never"];
-  const disk = [size(status.storeBytes), size(status.freeBytes), latency(status.syncUs)];
-  const figures = [`${age(status.at)} ago`, `${status.leads} of ${status.replicas}`, ...disk, duration(status.uptimeMs), status.version];
+  const disk = [size(status.storeBytes), size(status.freeBytes), status.syncUs ? latency(status.syncUs) : "–"];
+  const figures = [
+    `${age(status.at)} ago`,
+    `${status.leads} of ${status.replicas}`,
+    ...disk,
+    duration(status.uptimeMs),
+    status.version,
+  ];
   return [...head, ...figures.map((text) => element(answers ? "span" : "i.dim", text))];
 }
 
@@ -27,7 +47,10 @@ function operations({ ops, opsAt, at }) {
   const rows = ops.map((op) => [
     element("h3", `${op.id}: ${op.goal}`),
     Object.assign(element("progress"), { max: op.total || 1, value: op.done }),
-    note(`${op.state}, ${op.done} of ${op.total} done, started by ${op.by}`, op.limitedBy && `, limited by ${op.limitedBy}`),
+    note(
+      `${op.state}, ${op.done} of ${op.total} done, started by ${op.by}`,
+      op.limitedBy && `, limited by ${op.limitedBy}`,
+    ),
   ]);
   return [
     opsAt !== at && warning(`The directory does not answer.${opsAt ? ` This is ${age(opsAt)} old.` : ""}`),
@@ -45,7 +68,9 @@ function messages(overview) {
     note(`${pending}; ${plural(total(overview, "tentative"), "open reservation")}.`),
     [...Map.groupBy(overview.parked, (pair) => pair.cause)].map(([cause, pairs]) => [
       element("h3.warn", `${plural(pairs.length, "pair")} parked: ${cause}`),
-      pairs.slice(0, PAIRS_PER_CAUSE).map((pair) => element("p", link(pair.from), " to ", link(pair.to), `, for ${age(pair.since)}`)),
+      pairs
+        .slice(0, PAIRS_PER_CAUSE)
+        .map((pair) => element("p", link(pair.from), " to ", link(pair.to), `, for ${age(pair.since)}`)),
     ]),
     unlisted > 0 && note(`${plural(unlisted, "more parked pair")}: isxctl activity list`),
   ];
@@ -55,17 +80,25 @@ function messages(overview) {
 export function overviewView() {
   const [source, figures, coverage] = [element("span.dim"), element("div#figures.tiles"), note()];
   const [found, nodes, ops, pending] = ["findings", "nodes", "ops", "messages"].map((id) => element(`div#${id}`));
-  const rates = chart("Requests per second", [
-    ["reads", "Reads", "read"],
-    ["writes", "Writes", "write"],
-    ["errors", "Errors", "bad"],
-  ], rounded);
-  const latencies = chart("Latency at the slowest node", [
-    ["readP50", "Read p50", "read"],
-    ["readP99", "p99", "read.tail"],
-    ["writeP50", "Write p50", "write"],
-    ["writeP99", "p99", "write.tail"],
-  ], latency);
+  const rates = chart(
+    "Requests per second",
+    [
+      ["reads", "Reads", "read"],
+      ["writes", "Writes", "write"],
+      ["errors", "Failed or retried", "bad"],
+    ],
+    rounded,
+  );
+  const latencies = chart(
+    "Latency at the slowest node",
+    [
+      ["readP50", "Read p50", "read"],
+      ["readP99", "p99", "read.tail"],
+      ["writeP50", "Write p50", "write"],
+      ["writeP99", "p99", "write.tail"],
+    ],
+    latency,
+  );
   const shards = shardCard();
   return {
     content: [
@@ -83,7 +116,10 @@ export function overviewView() {
       show(source, `Seen from ${location.host}, ${age(overview.at)} ago`);
       show(found, findings(overview).map(banner));
       show(figures, tiles({ "Nodes up": `${up} of ${all}`, ...totals(overview) }));
-      show(coverage, overview.timelineNodes < all && `The newest points include only ${overview.timelineNodes} of ${all} nodes.`);
+      show(
+        coverage,
+        overview.timelineNodes < all && `The newest points include only ${overview.timelineNodes} of ${all} nodes.`,
+      );
       show(nodes, table(NODE_COLUMNS, overview.nodes.map(nodeRow)));
       show(ops, operations(overview));
       show(pending, messages(overview));

@@ -14,18 +14,28 @@ async function matches(service, prefix) {
   // The first page of a hashed service may lack the exact key.
   const isKey = await get(v1(service, prefix)).then(Boolean, () => false);
   const exact = isKey && note("Exact match: ", link(`${service}/${prefix}`));
-  return [exact, rows || note("No match on the first page."), element("div.pages", link(service, "Browse this prefix", { prefix }))];
+  return [
+    exact,
+    rows || note("No match on the first page."),
+    element("div.pages", link(service, "Browse this prefix", { prefix })),
+  ];
 }
 
 /** @param {string[]} services @param {string} text */
 async function search(services, text) {
-  const named = table(["Name"], services.filter((name) => name.includes(text)).map((name) => [link(name)]));
-  const found = await Promise.all(services.slice(0, SERVICES_MAX).map((service) => matches(service, text).catch(warning)));
+  const named = table(
+    ["Name"],
+    services.filter((name) => name.includes(text)).map((name) => [link(name)]),
+  );
+  const found = await Promise.all(
+    services.slice(0, SERVICES_MAX).map((service) => matches(service, text).catch(warning)),
+  );
   return [
     named && card("Services", named),
     found.map((content, index) => content && card(services[index], content)),
     !found.some(Boolean) && note("No key starts with this text."),
-    services.length > SERVICES_MAX && warning(`Only the first ${SERVICES_MAX} services were searched. Enter service/key for the others.`),
+    services.length > SERVICES_MAX &&
+      warning(`Only the first ${SERVICES_MAX} services were searched. Enter service/key for the others.`),
   ];
 }
 
@@ -38,7 +48,13 @@ export function searchView(text) {
     async update({ services }) {
       if (hasStarted) return;
       hasStarted = true;
-      show(results, await search(services.filter((name) => !isIndex(name)), text));
+      show(
+        results,
+        await search(
+          services.filter((name) => !isIndex(name)),
+          text,
+        ),
+      );
     },
   };
 }

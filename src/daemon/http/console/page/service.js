@@ -7,8 +7,8 @@ import { shardCard, totals } from "./shards.js";
 
 const REFRESH_MS = 3000;
 const PAGE_SIZE = 15;
-const FIELDS_SHOWN = 6;
-const CELL_CHARACTERS = 40;
+const FIELDS_SHOWN = 5;
+const CELL_CHARACTERS = 28;
 const CHANGES_SHOWN = 10;
 // Nobody can read more, and each change costs the node work.
 const CHANGES_PER_SECOND_MAX = 200;
@@ -18,11 +18,14 @@ function cell(json) {
   if (json === undefined) return undefined;
   const isString = json.startsWith('"');
   const text = isString ? JSON.parse(json) : json;
-  return element(isString ? "span" : "code", text.length > CELL_CHARACTERS ? `${text.slice(0, CELL_CHARACTERS)}…` : text);
+  return element(
+    isString ? "span" : "code",
+    text.length > CELL_CHARACTERS ? `${text.slice(0, CELL_CHARACTERS)}…` : text,
+  );
 }
 
 /**
- * One page of entities, with a column for each of their first fields.
+ * One page of entities, with a column for each of their most common fields.
  * @param {string} service @param {Record<string, string>} parameters
  */
 export async function listEntities(service, parameters) {
@@ -30,8 +33,19 @@ export async function listEntities(service, parameters) {
   const text = await get(`${v1(service)}?${query}`);
   /** @type {{items: {key: string, version: number, updated: string}[], continue: string | null}} */
   const page = JSON.parse(text);
-  const documents = [...members(members(text).get("items")).values()].map((item) => members(members(item).get("document")));
-  const fields = [...new Set(documents.flatMap((found) => [...found.keys()]))].slice(0, FIELDS_SHOWN);
+  const documents = [...members(members(text).get("items")).values()].map((item) =>
+    members(members(item).get("document")),
+  );
+  const uses = [
+    ...Map.groupBy(
+      documents.flatMap((found) => [...found.keys()]),
+      String,
+    ).values(),
+  ];
+  const fields = uses
+    .sort((one, other) => other.length - one.length)
+    .slice(0, FIELDS_SHOWN)
+    .map(([name]) => name);
   const rows = page.items.map(({ key, version, updated }, index) => [
     link(`${service}/${key}`, key),
     ...fields.map((field) => cell(documents[index].get(field))),
@@ -44,8 +58,12 @@ export async function listEntities(service, parameters) {
 /** @param {string} service @param {Record<string, string>} parameters @param {AbortSignal} signal */
 function entitiesCard(service, { prefix = "", where = "", after = "" }, signal) {
   /** @param {string} id @param {string} label @param {string} value */
-  const input = (id, label, value) => Object.assign(element(`input#${id}`), { placeholder: label, ariaLabel: label, value, autocapitalize: "off" });
-  const [prefixInput, whereInput] = [input("prefix", "Key prefix", prefix), input("where", "Indexed field=value", where)];
+  const input = (id, label, value) =>
+    Object.assign(element(`input#${id}`), { placeholder: label, ariaLabel: label, value, autocapitalize: "off" });
+  const [prefixInput, whereInput] = [
+    input("prefix", "Key prefix", prefix),
+    input("where", "Indexed field=value", where),
+  ];
   const form = element("form", prefixInput, whereInput, element("button", "Filter"));
   form.onsubmit = (event) => {
     event.preventDefault();
@@ -53,7 +71,10 @@ function entitiesCard(service, { prefix = "", where = "", after = "" }, signal) 
   };
   async function load() {
     const { rows, next } = await listEntities(service, { prefix, where, continue: after, limit: String(PAGE_SIZE) });
-    const pages = [after && link(service, "First page", { prefix, where }), next && link(service, "Next page", { prefix, where, after: next })];
+    const pages = [
+      after && link(service, "First page", { prefix, where }),
+      next && link(service, "Next page", { prefix, where, after: next }),
+    ];
     return [rows || note(next ? "No entities on this page." : "No entities."), element("div.pages", pages)];
   }
   const list = element("div#entities", note("Loading"));
@@ -82,10 +103,15 @@ function changesCard(service, prefix, signal) {
   /** @param {MessageEvent<string>} event */
   function add({ data, timeStamp }) {
     changes = [JSON.parse(data), ...changes].slice(0, CHANGES_SHOWN);
-    const rows = changes.map((one) => [link(`${service}/${one.key}`, one.key), one.deleted ? "deleted" : String(one.version), clock(one.updated)]);
+    const rows = changes.map((one) => [
+      link(`${service}/${one.key}`, one.key),
+      one.deleted ? "deleted" : String(one.version),
+      clock(one.updated),
+    ]);
     show(list, table(["Key", "Version", "Time"], rows));
     arrivals = [...arrivals.filter((at) => timeStamp - at < 1000), timeStamp];
-    if (arrivals.length > CHANGES_PER_SECOND_MAX) stop(`Paused at ${CHANGES_PER_SECOND_MAX} changes per second. Filter by a longer prefix.`);
+    if (arrivals.length > CHANGES_PER_SECOND_MAX)
+      stop(`Paused at ${CHANGES_PER_SECOND_MAX} changes per second. Filter by a longer prefix.`);
   }
 
   function follow() {
@@ -93,8 +119,11 @@ function changesCard(service, prefix, signal) {
     stream = new EventSource(url(`${v1(service)}?prefix=${encodeURIComponent(prefix)}`));
     show(toggle, "Pause");
     show(state, "Connecting");
-    for (const type of ["open", "resumed"]) stream.addEventListener(type, () => show(state, `Following ${service}/${prefix}*`));
-    stream.addEventListener("stalled", ({ data }) => show(state, element("span.warn", `Stalled: ${JSON.parse(data).detail}`)));
+    for (const type of ["open", "resumed"])
+      stream.addEventListener(type, () => show(state, `Following ${service}/${prefix}*`));
+    stream.addEventListener("stalled", ({ data }) =>
+      show(state, element("span.warn", `Stalled: ${JSON.parse(data).detail}`)),
+    );
     stream.addEventListener("change", add);
     stream.onerror = (event) => {
       if (event instanceof MessageEvent) stop(JSON.parse(event.data).detail);
@@ -115,7 +144,8 @@ function changesCard(service, prefix, signal) {
 /** @param {Schema} schema */
 function schemaText(schema) {
   if (!schema) return note("No schema: the service accepts any JSON object.");
-  const styleOf = (/** @type {string} */ line) => (line.startsWith("#") ? "span.dim" : line.startsWith("[") ? "b.name" : "span");
+  const styleOf = (/** @type {string} */ line) =>
+    line.startsWith("#") ? "span.dim" : line.startsWith("[") ? "b.name" : "span";
   const lines = schema.text.split(/^/m).map((line) => element(styleOf(line), line));
   return [note(`Version ${schema.version}, applied by ${schema.by}`), element("pre", lines)];
 }

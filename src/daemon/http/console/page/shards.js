@@ -46,14 +46,18 @@ function strips(overview, shards) {
   return [...Map.groupBy(shards, (shard) => shard.service)].map(([service, group]) => {
     const bytes = sum(group, (shard) => shard.bytes + 1);
     // A third of the width is shared evenly, so that empty shards are visible.
-    const bars = group.map((shard) => bar(overview, shard, 1 / group.length + (2 * (shard.bytes + 1)) / bytes, shard.rate / hottest));
+    const bars = group.map((shard) =>
+      bar(overview, shard, 1 / group.length + (2 * (shard.bytes + 1)) / bytes, shard.rate / hottest),
+    );
     return element("div.strip", element("span", service), element("div.bars", bars));
   });
 }
 
 /** @param {string} [service] The default is all services. */
 export function shardCard(service) {
-  const [own, indexes, summary, caption] = ["div", "div", "summary", "p#shard.dim"].map((selector) => element(selector));
+  const [own, indexes, summary, caption] = ["div", "div", "summary", "p#shard.dim"].map((selector) =>
+    element(selector),
+  );
   const folded = element("details#indexes", summary, indexes);
   const content = card("Shards", element("div#shards", own, folded, caption));
   let selected = "";
@@ -73,7 +77,9 @@ export function shardCard(service) {
     update(overview) {
       const { shards, shardCount } = overview;
       const shown = shards.filter((shard) => !service || shard.service.split(".")[0] === service);
-      const { plain = [], indexed = [] } = Object.groupBy(shown, (shard) => (isIndex(shard.service) ? "indexed" : "plain"));
+      const { plain = [], indexed = [] } = Object.groupBy(shown, (shard) =>
+        isIndex(shard.service) ? "indexed" : "plain",
+      );
       const limit = `The page has ${number(shards.length)} of ${number(shardCount)} shards: those without a leader, and the busiest.`;
       show(own, strips(overview, plain), shards.length < shardCount && note(limit));
       show(indexes, strips(overview, indexed));

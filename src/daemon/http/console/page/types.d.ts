@@ -13,7 +13,17 @@ interface Overview {
   timelineNodes: number;
 }
 
-type Gauge = "pending" | "oldestMs" | "parked" | "tentative" | "replicas" | "leads" | "storeBytes" | "freeBytes" | "syncUs" | "uptimeMs";
+type Gauge =
+  | "pending"
+  | "oldestMs"
+  | "parked"
+  | "tentative"
+  | "replicas"
+  | "leads"
+  | "storeBytes"
+  | "freeBytes"
+  | "syncUs"
+  | "uptimeMs";
 
 interface Member {
   id: number;
