@@ -10,7 +10,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::header::{CONNECTION, HeaderValue};
 use hyper::{Request as HttpRequest, Response as HttpResponse, StatusCode};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::http::{self, Body, Held as Kept, Node, Problem};
 use crate::metrics::Outcome;
@@ -79,8 +79,7 @@ impl Caller {
         let read = read(&mut body, &mut holding).await;
         let is_whole = read.is_ok();
         if !is_whole {
-            // Many clients read no answer before all that they send is taken.
-            let _ = timeout(UNWANTED_TIMEOUT, discard(&mut body)).await;
+            discard(&mut body).await;
         }
         let answer = http::answer(&self, &head, read).await;
         if is_whole { answer } else { last(answer) }
@@ -255,10 +254,10 @@ async fn read(body: &mut Incoming, holding: &mut Holding) -> Result<Bytes, Probl
     }
 }
 
-/// Takes the rest of a body that is not wanted, as far as that is little.
-async fn discard(body: &mut Incoming) {
-    let mut left = UNWANTED_BYTES_MAX;
-    while let Some(Ok(frame)) = body.frame().await {
+/// Takes the rest of a body that is not wanted, as far as that is little. Many clients read no answer until they have sent it all.
+pub(super) async fn discard(body: &mut Incoming) {
+    let (mut left, deadline) = (UNWANTED_BYTES_MAX, Instant::now() + UNWANTED_TIMEOUT);
+    while let Ok(Some(Ok(frame))) = timeout_at(deadline, body.frame()).await {
         let taken = frame.into_data().map_or(0, |data| data.len());
         match left.checked_sub(taken) {
             Some(rest) => left = rest,

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::caller::{Caller, deliver, last};
+use super::caller::{Caller, deliver, discard, last};
 use crate::http::{self, Body, Problem};
 use crate::shell::Shared;
 use crate::shell::clients::session::{Line, Session};
@@ -41,8 +41,6 @@ const HEAD_BYTES_MAX: usize = 32 << 10;
 const HEADERS_MAX: usize = 64;
 /// A connection that waits for so long for the head of its next request, or for the rest of it, is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// A connection whose caller has proven nothing is closed after this.
-const STRANGER_STAYS: Duration = Duration::from_secs(15);
 /// Questions of one connection that have no answer yet: one, or those of a stream of changes.
 const IN_HAND_MAX: usize = 256;
 
@@ -55,9 +53,8 @@ pub(super) struct Remote {
 }
 
 enum Standing {
-    /// No request has come. There are more such places than for strangers: a pool opens many connections before it shows its token.
+    /// The caller is not identified. The connection is closed after its first request, unless that identifies it.
     New(Place),
-    Stranger(Place),
     Inside {
         pass: Pass,
         caller: Arc<Caller>,
@@ -77,8 +74,8 @@ impl Standing {
     /// Passes answers on, until the connection may not stand any longer.
     async fn lasts(&self, shared: &Shared) {
         match self {
-            Standing::New(place) | Standing::Stranger(place) => {
-                if timeout(STRANGER_STAYS, place.lost()).await.is_ok() {
+            Standing::New(place) => {
+                if timeout(HEAD_TIMEOUT, place.lost()).await.is_ok() {
                     count(&shared.counters.connections_shed);
                 }
             }
@@ -169,12 +166,11 @@ impl Connection {
                 }
             },
         };
-        if matches!(**self.lock(), Standing::New(_)) {
-            self.set(Standing::Stranger(
-                self.shared.places.stranger(self.remote.from.ip(), Transport::Http),
-            ));
+        discard(&mut request.into_body()).await;
+        match **self.lock() {
+            Standing::New(_) => last(answer),
+            Standing::Inside { .. } => answer,
         }
-        answer
     }
 
     fn identify(&self, headers: &HeaderMap) -> Result<Pass, WireError> {

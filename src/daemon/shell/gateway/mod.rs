@@ -1,7 +1,7 @@
 //! The HTTP gateway: sockets, who gets in, and what one caller can make the node hold. What requests mean is `http`'s.
 //!
 //! ```text
-//! TCP --> handshake on the door's thread --.   .-> nothing proven --> health, else 401; for seconds
+//! TCP --> handshake on the door's thread --.   .-> nothing proven --> health, else 401; then closed
 //! loopback or Unix socket, without TLS ----'---'-> certificate, token or login --> a session --> driver
 //! ```
 //! A caller has a session like a stream over QUIC, so the same rules hold: the principal's account, fair turns, rights, audit.
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -28,9 +28,7 @@ use tokio_rustls::server::TlsStream;
 use self::access::Pass;
 use self::connection::{Remote, serve};
 use super::clients::address_of;
-use super::net::door::{Pending, Welcome};
 use super::net::places::{Limits, Transport};
-use super::net::wire::GREETING_TIMEOUT;
 use super::os::open_files;
 use super::telemetry::{chain, count, limited};
 use super::{Shared, StartError};
@@ -41,6 +39,10 @@ use isx_security::tls::facts_of;
 
 /// Pause after the system has refused to accept a connection: it has no more files to give.
 const REFUSED_PAUSE: Duration = Duration::from_millis(100);
+/// A client with one thread finishes its first handshake only after it has begun those of its whole pool.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections that wait to be accepted. The kernel caps this at `net.core.somaxconn`.
+const BACKLOG: u32 = 4_096;
 
 /// A socket of the gateway.
 pub(super) enum Listener {
@@ -91,9 +93,13 @@ pub(super) fn start(shared: &Arc<Shared>, listeners: Vec<Listener>) {
 }
 
 fn bind_tcp(listen: SocketAddr) -> io::Result<TcpListener> {
-    let listener = std::net::TcpListener::bind(listen)?;
-    listener.set_nonblocking(true)?;
-    TcpListener::from_std(listener)
+    let socket = match listen {
+        SocketAddr::V4(_) => TcpSocket::new_v4()?,
+        SocketAddr::V6(_) => TcpSocket::new_v6()?,
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(listen)?;
+    socket.listen(BACKLOG)
 }
 
 fn bind_unix(path: &Path) -> io::Result<UnixListener> {
@@ -142,12 +148,7 @@ impl Listener {
         match self {
             Listener::Tls(listener) => {
                 let (stream, from) = listener.accept().await?;
-                match shared.door.welcome(true, false) {
-                    Welcome::Ignore => count(&shared.counters.connections_shed),
-                    _ => {
-                        tokio::spawn(greet(shared.clone(), stream, permit, from, shared.door.pending()));
-                    }
-                }
+                tokio::spawn(greet(shared.clone(), stream, permit, from));
             }
             Listener::Loopback(listener) => {
                 let (stream, from) = listener.accept().await?;
@@ -183,13 +184,7 @@ fn serve_plain(
 }
 
 /// Handshake of a caller; then it is served.
-async fn greet(
-    shared: Arc<Shared>,
-    stream: TcpStream,
-    permit: OwnedSemaphorePermit,
-    from: SocketAddr,
-    pending: Pending,
-) {
+async fn greet(shared: Arc<Shared>, stream: TcpStream, permit: OwnedSemaphorePermit, from: SocketAddr) {
     let place = shared.places.greet(from.ip(), Transport::Http);
     let _ = stream.set_nodelay(true);
     let acceptor = TlsAcceptor::from(shared.credentials.current().http.clone());
@@ -197,7 +192,7 @@ async fn greet(
     let handshake = async move { acceptor.accept(stream).await.map(|stream| (stream, permit)) };
     let handshake = shared.door.at_work(handshake);
     let greeted = tokio::select! {
-        greeted = timeout(GREETING_TIMEOUT, handshake) => greeted,
+        greeted = timeout(HANDSHAKE_TIMEOUT, handshake) => greeted,
         () = place.lost() => {
             count(&shared.counters.connections_shed);
             return;
@@ -209,7 +204,6 @@ async fn greet(
         Ok(Some(Err(error))) => return turned_away(&shared, from, &error.to_string()),
         Err(_) => return turned_away(&shared, from, "it was too slow with its handshake"),
     };
-    drop(pending);
     let remote = Remote {
         from,
         has_tls: true,

@@ -39,7 +39,6 @@ pub(in crate::shell) enum Transport {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::shell) struct Limits {
     greeted: usize,
-    strangers: usize,
     pub(in crate::shell) clients: usize,
     pub(in crate::shell) per_caller: usize,
 }
@@ -47,17 +46,15 @@ pub(in crate::shell) struct Limits {
 impl Limits {
     pub(in crate::shell) const FULL: Self = Self {
         greeted: GREETED_MAX,
-        strangers: STRANGERS_MAX,
         clients: CLIENTS_MAX,
         per_caller: CLIENTS_PER_CERTIFICATE_MAX,
     };
 
     fn within(sockets: usize) -> Self {
-        let (greeted, strangers) = (GREETED_MAX.min(sockets / 4), STRANGERS_MAX.min(sockets / 8));
-        let clients = CLIENTS_MAX.min(sockets - greeted - strangers - SOCKETS_IN_TRANSIT);
+        let greeted = GREETED_MAX.min(sockets / 4);
+        let clients = CLIENTS_MAX.min(sockets - greeted - SOCKETS_IN_TRANSIT);
         Self {
             greeted,
-            strangers,
             clients,
             per_caller: CLIENTS_PER_CERTIFICATE_MAX.min(clients * 3 / 4),
         }
@@ -77,6 +74,8 @@ pub(in crate::shell) struct Places {
 struct Taken {
     next: u64,
     greeted: Crowd,
+    /// Separate from `greeted`, so that a burst over HTTP displaces no peer.
+    http_greeted: Crowd,
     strangers: Crowd,
     clients: Clients,
     /// A subset of `clients`.
@@ -118,7 +117,7 @@ impl Drop for Place {
     fn drop(&mut self) {
         let mut taken = self.places.lock();
         match &self.kind {
-            Kind::Greeted(id) => drop(taken.greeted.remove(id)),
+            Kind::Greeted(id) => drop((taken.greeted.remove(id), taken.http_greeted.remove(id))),
             Kind::Stranger(id) => drop(taken.strangers.remove(id)),
             Kind::Client(name, transport) => {
                 taken.clients.remove(name);
@@ -162,17 +161,26 @@ impl Places {
     pub(in crate::shell) fn greet(self: &Arc<Self>, from: IpAddr, transport: Transport) -> Place {
         let mut taken = self.lock();
         let id = taken.id();
-        let most = self.limits(transport).greeted;
-        let notice = enter(&mut taken.greeted, id, from, most, most);
+        let (most, crowd) = match transport {
+            Transport::Quic => (GREETED_MAX, &mut taken.greeted),
+            Transport::Http => {
+                // A pool opens all its connections before it shows a token, so they borrow the places that clients leave free.
+                let free = self.http.clients - taken.http_clients.total;
+                (
+                    self.http.greeted + free.min(self.http.per_caller),
+                    &mut taken.http_greeted,
+                )
+            }
+        };
+        let notice = enter(crowd, id, from, most, most);
         self.place(Kind::Greeted(id), notice)
     }
 
-    /// For a caller without a certificate; in the same way.
-    pub(in crate::shell) fn stranger(self: &Arc<Self>, from: IpAddr, transport: Transport) -> Place {
+    /// For a QUIC caller without a certificate; in the same way.
+    pub(in crate::shell) fn stranger(self: &Arc<Self>, from: IpAddr) -> Place {
         let mut taken = self.lock();
         let id = taken.id();
-        let most = self.limits(transport).strangers;
-        let notice = enter(&mut taken.strangers, id, from, most, STRANGERS_PER_ADDRESS_MAX);
+        let notice = enter(&mut taken.strangers, id, from, STRANGERS_MAX, STRANGERS_PER_ADDRESS_MAX);
         self.place(Kind::Stranger(id), notice)
     }
 
@@ -308,13 +316,13 @@ mod tests {
     fn one_address_makes_room_for_itself_and_the_fullest_for_others() {
         let places = Arc::new(Places::new(0));
         let mut held: Vec<Place> = (0..STRANGERS_PER_ADDRESS_MAX)
-            .map(|_| places.stranger(address(1), Quic))
+            .map(|_| places.stranger(address(1)))
             .collect();
-        held.push(places.stranger(address(1), Quic));
+        held.push(places.stranger(address(1)));
         let count = |places: &Places, of: IpAddr| places.lock().strangers.values().filter(|(at, _)| *at == of).count();
         assert_eq!(count(&places, address(1)), STRANGERS_PER_ADDRESS_MAX);
         for last in 2..=60 {
-            held.push(places.stranger(address(last), Quic));
+            held.push(places.stranger(address(last)));
             assert!(places.lock().strangers.len() <= STRANGERS_MAX);
             assert_eq!(count(&places, address(last)), 1, "the newest is in");
         }
@@ -342,11 +350,21 @@ mod tests {
     }
 
     #[test]
+    fn a_whole_pool_can_connect_at_once_and_displaces_no_peer() {
+        let places = Arc::new(Places::new(10_000));
+        let _peer = places.greet(address(1), Quic);
+        let _pool: Vec<Place> = (0..1_500).map(|_| places.greet(address(1), Http)).collect();
+        let taken = places.lock();
+        assert_eq!(taken.greeted.len(), 1);
+        assert_eq!(taken.http_greeted.len(), GREETED_MAX + CLIENTS_PER_CERTIFICATE_MAX);
+    }
+
+    #[test]
     fn who_makes_room_is_told() {
         let places = Arc::new(Places::new(0));
-        let first = places.stranger(address(1), Quic);
+        let first = places.stranger(address(1));
         let _others: Vec<Place> = (0..STRANGERS_PER_ADDRESS_MAX)
-            .map(|_| places.stranger(address(1), Quic))
+            .map(|_| places.stranger(address(1)))
             .collect();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
@@ -365,10 +383,10 @@ mod tests {
             let fill = |name, transport| Vec::from_iter(std::iter::from_fn(|| places.client(name, transport).ok()));
             let held = ["a", "b", "c", "d"].map(|name| fill(name, Http));
             assert!(!held[1].is_empty(), "{sockets}");
-            let enter = |n: u32| [Places::greet, Places::stranger].map(|kind| kind(&places, address(n as u8), Http));
+            let enter = |n: u32| places.greet(address(n as u8), Http);
             let _crowd: Vec<_> = (0..300).map(enter).collect();
             let taken = places.lock();
-            let all = taken.clients.total + taken.greeted.len() + taken.strangers.len();
+            let all = taken.clients.total + taken.http_greeted.len();
             drop(taken);
             assert_eq!(all + SOCKETS_IN_TRANSIT, places.sockets.available_permits());
             assert!(places.client("e", Quic).is_ok());

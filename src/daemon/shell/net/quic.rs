@@ -170,7 +170,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             peers::converse(&shared, wire, it, hello.feature_level, key).await;
         }
         Admitted::Client(principal) if principal.role == Role::Nobody => {
-            let place = shared.places.stranger(from.ip(), Transport::Quic);
+            let place = shared.places.stranger(from.ip());
             let connection = wire.connection.clone();
             wire.frames.allow(STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX);
             tokio::select! {
