@@ -1,7 +1,7 @@
 //! Errors, as RFC 9457 has them.
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use hyper::{Response, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::body::Body;
 use isx_protocol::error::{Code, Knowledge, Proof, WireError};
@@ -116,6 +116,11 @@ impl Problem {
         Self { status, ..refused }
     }
 
+    /// A malformed request.
+    pub(super) fn bad_request(text: impl Into<String>) -> Self {
+        Self::request(StatusCode::BAD_REQUEST, text)
+    }
+
     /// Under another status than its code has.
     pub(crate) fn under(self, status: StatusCode) -> Self {
         Self { status, ..self }
@@ -151,21 +156,26 @@ impl Problem {
         &self.error.text
     }
 
-    /// The answer to the request of this id.
-    pub(crate) fn answer(self, id: Option<RequestId>) -> Response<Body> {
-        let Self {
-            status,
-            error,
-            may_be_done,
-            headers,
-        } = self;
+    /// Whether the same request may have another result if it is sent again.
+    pub(super) fn is_transient(&self) -> bool {
+        self.status.is_server_error() || self.status == StatusCode::TOO_MANY_REQUESTS
+    }
+
+    /// The problem document.
+    pub(super) fn document(&self, id: Option<RequestId>) -> Value {
+        let (status, error) = (self.status, &self.error);
+        let title = match status {
+            // Programs know 401 and 403 by the same code.
+            StatusCode::UNAUTHORIZED => "the credentials are missing, invalid or expired",
+            _ => error.code.title(),
+        };
         let mut problem = json!({
             "type": format!("urn:isx:error:{}", error.code),
-            "title": error.code.title(),
+            "title": title,
             "status": status.as_u16(),
             "detail": error.text,
             "code": error.code.to_string(),
-            "outcome": if may_be_done { "unknown" } else { "not-applied" },
+            "outcome": if self.may_be_done { "unknown" } else { "not-applied" },
         });
         if let Some(id) = id {
             problem["requestId"] = json!(id.to_string());
@@ -173,6 +183,15 @@ impl Problem {
         if let Some(version) = error.version {
             problem["version"] = json!(version);
         }
+        problem
+    }
+
+    /// The answer to the request of this id.
+    pub(crate) fn answer(self, id: Option<RequestId>) -> Response<Body> {
+        let problem = self.document(id);
+        let Self {
+            status, error, headers, ..
+        } = self;
         let mut response = Response::new(Body::from(format!("{problem}\n")));
         *response.status_mut() = status;
         let kept = response.headers_mut();

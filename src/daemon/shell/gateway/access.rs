@@ -1,8 +1,8 @@
 //! What a caller over HTTP can show in place of a certificate: a bearer token of the cluster, or a login to this node's console.
 //!
-//! A login is signed with a key that only this process has. So it needs no quorum, holds no memory, and ends with the process.
-use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
+//! A login is signed with a key that only this process has. So it needs no quorum, and ends with the process.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, PoisonError, RwLock};
 
 use ring::hmac;
 use serde::{Deserialize, Serialize};
@@ -17,6 +17,8 @@ use isx_security::token::token_hash;
 const LINK_MS: u64 = 5 * 60_000;
 /// How long a browser stays logged in. Unit: ms.
 const LOGIN_MS: u64 = 8 * 3_600_000;
+/// Links that are not opened yet. One more invalidates the oldest.
+const LINKS_MAX: usize = 4_096;
 /// Of HMAC-SHA-256. Unit: bytes.
 const SIGNATURE_BYTES: usize = 32;
 
@@ -37,6 +39,13 @@ struct Login {
     ends_ms: u64,
     /// `None` in a cookie. Links stay in histories and terminals, so they end sooner and never count as cookies.
     link_ends_ms: Option<u64>,
+    serial: u64,
+}
+
+#[derive(Default)]
+struct Links {
+    issued: u64,
+    unopened: BTreeSet<u64>,
 }
 
 /// The tokens that this node knows, and its key for logins.
@@ -44,6 +53,7 @@ pub(in crate::shell) struct Access {
     /// `None` until the node has a map.
     tokens: RwLock<Option<BTreeMap<TokenHash, HttpToken>>>,
     key: hmac::Key,
+    links: Mutex<Links>,
 }
 
 impl Access {
@@ -51,6 +61,7 @@ impl Access {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
         Self {
             tokens: RwLock::default(),
+            links: Mutex::default(),
             key: key.expect("the operating system gives randomness"),
         }
     }
@@ -82,7 +93,15 @@ impl Access {
     /// The secret of a login link, and its end. The login does not outlive the certificate that asked for it.
     pub(in crate::shell) fn link(&self, name: &str, certificate_ends_ms: u64, now_ms: u64) -> (String, u64) {
         let [link_ends_ms, ends_ms] = [LINK_MS, LOGIN_MS].map(|ms| certificate_ends_ms.min(now_ms + ms));
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        links.issued += 1;
+        let serial = links.issued;
+        links.unopened.insert(serial);
+        if links.unopened.len() > LINKS_MAX {
+            links.unopened.pop_first();
+        }
         let login = Login {
+            serial,
             name: name.to_owned(),
             ends_ms,
             link_ends_ms: Some(link_ends_ms),
@@ -90,10 +109,11 @@ impl Access {
         (self.sign(&login), link_ends_ms)
     }
 
-    /// Exchanges a link's secret for the value of a cookie.
+    /// Exchanges a link's secret for the value of a cookie, once.
     pub(in crate::shell) fn log_in(&self, link: &str, now_ms: u64) -> Option<String> {
         let mut login = self.verify(link)?;
-        (now_ms < login.link_ends_ms.take()?).then(|| self.sign(&login))
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        (now_ms < login.link_ends_ms.take()? && links.unopened.remove(&login.serial)).then(|| self.sign(&login))
     }
 
     /// Judges the value of a cookie. Browsers send cookies unasked, so one never allows a change.
@@ -143,16 +163,14 @@ mod tests {
         for certificate_ends_ms in [1_000, LINK_MS + 1_000, u64::MAX] {
             let (link, link_ends_ms) = access.link("ada", certificate_ends_ms, 0);
             assert_eq!(link_ends_ms, certificate_ends_ms.min(LINK_MS));
+            assert_eq!(access.log_in(&link, link_ends_ms), None);
             let cookie = access.log_in(&link, link_ends_ms - 1).expect("in time");
             let ends_ms = certificate_ends_ms.min(LOGIN_MS);
             assert_eq!(
                 access.cookie(&cookie, ends_ms - 1).map(|pass| pass.role),
                 Some(Role::Viewer)
             );
-            assert_eq!(
-                (access.log_in(&link, link_ends_ms), access.cookie(&cookie, ends_ms)),
-                (None, None)
-            );
+            assert_eq!((access.log_in(&link, 0), access.cookie(&cookie, ends_ms)), (None, None));
             assert_eq!((access.log_in(&cookie, 0), access.cookie(&link, 0)), (None, None));
             assert_eq!(Access::new().cookie(&cookie, 0), None);
         }

@@ -207,14 +207,14 @@ impl Connection {
             .as_str()
             .strip_prefix("/console?login=")?;
         let Some(value) = self.shared.access.log_in(link, now_ms()) else {
-            let text = "the link has ended, or the node has restarted since. Get a new one: isxctl console";
+            let text = "the link was already opened or has expired, or the node has restarted since. Get a new one: isxctl console";
             return Some(self.unauthorized(request, WireError::new(Code::Forbidden, text)));
         };
         let secure = if self.remote.has_tls { "; Secure" } else { "" };
         let cookie = format!("{}{value}; Path=/; HttpOnly; SameSite=Lax{secure}", self.cookie_name());
         let answer = Response::builder()
             .status(StatusCode::SEE_OTHER)
-            .header(LOCATION, "/console")
+            .header(LOCATION, "./console")
             .header(CACHE_CONTROL, "no-store")
             .header(SET_COOKIE, cookie);
         Some(answer.body(Body::default()).expect("the headers are ASCII"))
@@ -227,9 +227,13 @@ impl Connection {
 
     fn unauthorized(&self, request: &Request<Incoming>, error: WireError) -> Response<Body> {
         count(&self.shared.counters.nobody_refused);
+        let challenge = match request.headers().contains_key(AUTHORIZATION) {
+            true => r#"Bearer realm="isx", error="invalid_token""#,
+            false => r#"Bearer realm="isx""#,
+        };
         let problem = Problem::refused(error)
             .under(StatusCode::UNAUTHORIZED)
-            .with(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"isx\""));
+            .with(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         http::refuse(request.method(), request.headers(), problem)
     }
 
