@@ -123,6 +123,9 @@ pub enum ClientError {
     /// A token with which no watch can go on.
     #[error("the watch can't go on: {0}")]
     WatchToken(isx_protocol::change::TokenError),
+    /// A write of a batch was not sent, because the write at this index, to the same entity, has no final answer.
+    #[error("not sent: write {0} of the batch has to be retried first; nothing was changed")]
+    NotSent(usize),
 }
 
 impl ClientError {

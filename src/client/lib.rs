@@ -28,9 +28,11 @@
 //! waits to a new leader as soon as there is one, with the same request id: a node that took a request may have died,
 //! or may have handed it to one that did. A node that sends nothing at all for that long gets no new requests
 //! meanwhile.
+mod batch;
 mod commit;
 mod connection;
 pub mod context;
+mod details;
 mod dialler;
 mod error;
 mod index;
@@ -244,6 +246,23 @@ impl Client {
     /// Replaces the document, or creates the entity.
     pub async fn put(&self, service: &str, key: &str, document: impl Into<Bytes>) -> Result<Written, ClientError> {
         self.change(service, key, Change::Put(document.into())).await
+    }
+
+    /// Like [`Client::put`], and the entity expires after `ttl`. [`Write::with_ttl`] does the same for other writes.
+    pub async fn put_for(
+        &self,
+        service: &str,
+        key: &str,
+        document: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<Written, ClientError> {
+        let (document, ttl_ms) = (document.into(), u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+        self.change(service, key, Change::PutFor { document, ttl_ms }).await
+    }
+
+    /// A dry run: returns the answer that the write would get now, and changes nothing.
+    pub async fn try_write(&self, write: Write) -> Result<Written, ClientError> {
+        written(self.request(Request::TryWrite(write)).await?)
     }
 
     /// Creates an entity under a key of the cluster's choice.

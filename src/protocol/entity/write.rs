@@ -1,12 +1,16 @@
 //! One change of one entity.
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::activity::{ActivityAction, Body};
 use crate::commit::Commit;
+use crate::error::{Code, WireError};
 use crate::id::RequestId;
 use crate::key::Position;
 use crate::tentative::Tentative;
+use crate::units::ENTITY_TTL;
 
 /// One change of one entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +28,43 @@ pub struct Write {
 }
 
 impl Write {
+    /// An unconditional write with a random id. The key of a [`Change::Post`] is empty.
+    pub fn new(service: &str, key: &str, change: Change) -> Self {
+        Self {
+            service: service.to_owned(),
+            key: key.to_owned(),
+            id: RequestId::random(),
+            condition: Condition::Always,
+            change,
+        }
+    }
+
+    /// Lets the entity expire after `ttl`. Set the id first, because this fixes the key of a post.
+    ///
+    /// # Errors
+    /// If `ttl` is outside [`ENTITY_TTL`], or the change is not a put, post, patch or commit.
+    pub fn with_ttl(mut self, ttl: Duration) -> Result<Self, WireError> {
+        let invalid = |why| WireError::new(Code::BadRequest, format!("time to live: {why}"));
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        ENTITY_TTL.check(ttl_ms).map_err(invalid)?;
+        if matches!(self.change, Change::Post(_)) {
+            self.key = self.entity_key();
+            if self.condition == Condition::Always {
+                self.condition = Condition::IfAbsent;
+            }
+        }
+        self.change = match self.change {
+            Change::Put(document)
+            | Change::Post(document)
+            | Change::PutFor { document, .. }
+            | Change::PutUntil { document, .. } => Change::PutFor { document, ttl_ms },
+            Change::Patch(patch) => Change::Commit(Commit::new().patch(patch).ttl_ms(Some(ttl_ms))),
+            Change::Commit(commit) => Change::Commit(commit.ttl_ms(Some(ttl_ms))),
+            _ => return Err(invalid("only a put, post, patch or commit can set one".to_owned())),
+        };
+        Ok(self)
+    }
+
     /// The entity's key; a POST's follows from its id.
     pub fn entity_key(&self) -> String {
         match self.key.is_empty() {
