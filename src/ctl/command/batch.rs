@@ -5,6 +5,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
@@ -19,6 +20,7 @@ use crate::render::text::summary;
 use crate::render::visible::cell;
 use crate::{exit, journal};
 use isx_client::{Client, ClientError};
+use isx_protocol::commit::Commit;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{check_entity_key, check_service};
 use isx_protocol::request::{Change, Condition, Write, Written};
@@ -41,7 +43,17 @@ pub struct BatchArgs {
     resume_from: u64,
 }
 
-const FIELDS: [&str; 7] = ["op", "service", "key", "document", "ifVersion", "ifAbsent", "requestId"];
+const FIELDS: [&str; 9] = [
+    "op",
+    "service",
+    "key",
+    "document",
+    "ifVersion",
+    "ifAbsent",
+    "requestId",
+    "ttlSeconds",
+    "commit",
+];
 /// Lines that an error names.
 const WRONG_NAMED: usize = 10;
 
@@ -94,12 +106,22 @@ fn parse(line: u64, text: &str) -> Result<Item, String> {
     };
     let (op, service) = (string("op")?, string("service")?);
     let change = match op.as_str() {
+        other if other != "commit" && fields.field("commit").is_some() => {
+            return Err(format!("a {other} has no `commit`"));
+        }
         "put" => Change::Put(document()?),
         "post" if fields.field("key").is_some() => return Err("a post has no `key`: the router makes one".to_owned()),
         "post" => Change::Post(document()?),
         "patch" => Change::Patch(document()?),
         "delete" => Change::Delete,
-        other => return Err(format!("`op` is put, post, patch or delete, not `{other}`")),
+        "commit" if fields.field("document").or(fields.field("ttlSeconds")).is_some() => {
+            return Err("a commit has its document and `ttlSeconds` inside `commit`".to_owned());
+        }
+        "commit" => {
+            let commit = fields.field("commit").ok_or("`commit` must be an object")?;
+            Change::Commit(Commit::from_json(commit.as_bytes()).map_err(|error| error.text)?)
+        }
+        other => return Err(format!("`op` is put, post, patch, delete or commit, not `{other}`")),
     };
     let key = if op == "post" { String::new() } else { string("key")? };
     let condition = match (fields.field("ifVersion").map(str::parse), fields.field("ifAbsent")) {
@@ -118,13 +140,19 @@ fn parse(line: u64, text: &str) -> Result<Item, String> {
             .map_err(|error| error.to_string())
     });
     let named = named.transpose()?;
-    let write = Write {
+    let mut write = Write {
         service,
         key,
         id: named.unwrap_or_else(RequestId::random),
         condition,
         change,
     };
+    if let Some(seconds) = fields.field("ttlSeconds") {
+        let seconds = seconds.parse().map_err(|_| "`ttlSeconds` must be a whole number")?;
+        write = write
+            .with_ttl(Duration::from_secs(seconds))
+            .map_err(|error| error.text)?;
+    }
     check_service(&write.service)
         .and_then(|()| check_entity_key(&write.entity_key()))
         .map_err(|error| error.to_string())?;

@@ -267,8 +267,9 @@ pub enum Command {
     /// Run independent writes from a file
     #[command(
         before_help = "Examples:\n  isxctl batch -f writes.jsonl\n  isxctl batch -f writes.jsonl --stop-on-error --resume-from 120",
-        after_help = "A line is {\"op\":\"put\",\"service\":\"campaign\",\"key\":\"c-1\",\"document\":{...}}. op is put, post, patch or \
-                      delete. Optional members are ifVersion, ifAbsent and requestId, which makes a retry of the line \
+        after_help = "A line is {\"op\":\"put\",\"service\":\"campaign\",\"key\":\"c-1\",\"document\":{...}}. op is put, post, patch, \
+                      delete or commit; a commit is in the member `commit`. \
+                      Optional members are ifVersion, ifAbsent, ttlSeconds and requestId, which makes a retry of the line \
                       safe. If any line is malformed, nothing is written."
     )]
     Batch(batch::BatchArgs),

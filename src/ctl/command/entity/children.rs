@@ -16,7 +16,7 @@ use crate::render::visible;
 use isx_client::Client;
 use isx_protocol::activity::Sent;
 use isx_protocol::outcome::MessageState;
-use isx_protocol::request::{Entity, Request, Response, Written};
+use isx_protocol::request::{Child, Entity, Written};
 use isx_protocol::schema::{OnDelete, Schema};
 
 /// What is read along with an entity.
@@ -238,34 +238,6 @@ pub(crate) async fn schema_of(client: &Client, service: &str) -> Result<Option<S
     parsed.map_err(|error| CtlError::new(exit::SKEW, error.to_string()))
 }
 
-/// All children of an entity in one relation: key, and whether the child has said that it is one.
-async fn children_of(
-    client: &Client,
-    service: &str,
-    key: &str,
-    relation: &str,
-) -> Result<Vec<(String, bool)>, CtlError> {
-    let mut all: Vec<(String, bool)> = Vec::new();
-    loop {
-        let request = Request::Children {
-            service: service.to_owned(),
-            key: key.to_owned(),
-            relation: relation.to_owned(),
-            after: all.last().map_or_else(String::new, |(key, _)| key.clone()),
-        };
-        let Response::Children(page) = client.request(request).await? else {
-            return Err(CtlError::new(
-                exit::UNEXPECTED,
-                "a node gave an answer that does not fit the question",
-            ));
-        };
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page.into_iter().map(|child| (child.key, child.attached)));
-    }
-}
-
 /// Entities with their children, each as one object such as one puts.
 pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> Ended {
     let client = env.connect().await?;
@@ -286,9 +258,18 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
         let (mut told, mut pending) = (Vec::new(), Vec::new());
         for relation in &schema.children {
             let mut objects = Vec::new();
-            for (child, is_attached) in children_of(&client, service, key, &relation.field).await? {
-                let found = client.get(&relation.service, &child).await?;
-                let Some(found) = found.filter(|_| is_attached) else {
+            let children = client.children(service, key, &relation.field).await?;
+            let found = client
+                .get_many(children.iter().map(|child| (&relation.service, &child.key)))
+                .await;
+            for (
+                Child {
+                    key: child, attached, ..
+                },
+                found,
+            ) in children.into_iter().zip(found)
+            {
+                let Some(found) = found?.filter(|_| attached) else {
                     pending.push(format!("{}/{child}", relation.service));
                     continue;
                 };
@@ -298,7 +279,7 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
             }
             told.push(format!("{} {}", relation.field, objects.len()));
             let inner = format!("{{{}:[{}]}}", json!(relation.field), objects.join(","));
-            document = join(document.trim_end_matches('}'), &inner);
+            document = join(&document[..document.len() - 1], &inner);
         }
         if !pending.is_empty() {
             told.push(format!("not there yet {}", pending.join(" ")));
@@ -374,7 +355,7 @@ pub(crate) async fn before_delete(
     let mut text = String::new();
     let (mut count, mut items) = (0, Vec::new());
     for relation in &relations {
-        let children = children_of(&client, service, key, &relation.field).await?;
+        let children = client.children(service, key, &relation.field).await?;
         let what = match relation.on_delete {
             OnDelete::Cascade => "deleted",
             OnDelete::Detach => "left without a parent",
@@ -387,12 +368,12 @@ pub(crate) async fn before_delete(
             relation.field,
             relation.service
         );
-        let keys: Vec<&String> = children.iter().map(|(key, _)| key).collect();
+        let keys: Vec<&String> = children.iter().map(|child| &child.key).collect();
         items.push(
             json!({"relation": relation.field, "service": relation.service, "children": keys,
                           "onDelete": relation.on_delete}),
         );
-        for (child, _) in children.iter().take(SHOWN) {
+        for child in keys.iter().take(SHOWN) {
             text += &format!("    {}/{child}\n", relation.service);
         }
         if children.len() > SHOWN {

@@ -16,8 +16,9 @@ use isx_protocol::schema::document::Document;
 pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> Ended {
     let client = env.connect().await?;
     let (mut missing, mut items, mut text) = (Vec::new(), Vec::new(), String::new());
-    for key in keys {
-        let Some(entity) = client.get(service, key).await? else {
+    let found = client.get_many(keys.iter().map(|key| (service, key))).await;
+    for (key, found) in keys.iter().zip(found) {
+        let Some(entity) = found? else {
             missing.push(format!("{service}/{key}"));
             continue;
         };
