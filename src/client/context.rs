@@ -11,6 +11,9 @@
 //! key = "/etc/isx/prod/admin.key"
 //! ```
 //! Paths that are not absolute are relative to the file.
+//!
+//! HTTP clients find the gateways of each context in `contexts.gateways.json` beside it: `{"dev": ["https://127.0.0.1:8401"]}`. That is a
+//! second file because released programs refuse unknown keys in the first.
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -209,6 +212,31 @@ impl Contexts {
         Ok(result)
     }
 
+    /// The HTTP gateways that were last recorded for a context of the file at `path`.
+    pub fn gateways(path: &Path, name: &str) -> Vec<String> {
+        read_gateways(path).remove(name).unwrap_or_default()
+    }
+
+    /// Records the HTTP gateways of a context. An empty list removes the record.
+    pub fn set_gateways(path: &Path, name: &str, urls: Vec<String>) -> Result<(), ContextError> {
+        let (file, draft) = (path.with_extension(GATEWAYS), path.with_extension("gateways.new"));
+        // The lock of the contexts file covers both files.
+        let written = Self::update(path, |_| {
+            let mut all = read_gateways(path);
+            if all.insert(name.to_owned(), urls.clone()).unwrap_or_default() == urls {
+                return Ok(());
+            }
+            all.retain(|_, urls| !urls.is_empty());
+            std::fs::write(&draft, format!("{:#}\n", serde_json::json!(all)))?;
+            std::fs::rename(&draft, &file)
+        })?;
+        written.map_err(|source| ContextError::File {
+            what: "write",
+            path: file,
+            source,
+        })
+    }
+
     /// Writes the file, whole or not at all.
     pub fn write(&self, path: &Path) -> Result<(), ContextError> {
         let text = toml::to_string(self).map_err(|error| ContextError::Format {
@@ -249,6 +277,15 @@ impl Contexts {
         }
         Ok((name.to_owned(), context))
     }
+}
+
+/// The extension of the file of gateways.
+const GATEWAYS: &str = "gateways.json";
+
+/// The file is a cache, so a missing or damaged one counts as empty.
+fn read_gateways(path: &Path) -> BTreeMap<String, Vec<String>> {
+    let text = std::fs::read(path.with_extension(GATEWAYS)).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
 }
 
 mod cluster_text {

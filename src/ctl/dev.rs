@@ -38,6 +38,7 @@ use founding::context_of;
 
 pub(crate) use faults::edit_faults;
 pub use gateway::curl;
+pub(crate) use gateway::publish_gateways;
 
 pub use founding::{Cuts, NewNode, NewService, SERVICES, check, init, init_with, usual_services, usual_signers};
 
@@ -209,6 +210,7 @@ pub fn default_directory(variable: impl Fn(&str) -> Option<String>) -> PathBuf {
 /// Writes a context into the contexts file and makes it current.
 pub fn use_context(name: &str, mut context: Context) -> Result<PathBuf, DevError> {
     let path = Contexts::path(|variable| std::env::var(variable).ok())?;
+    let is_other = known_context(name)?.is_none_or(|known| known.cluster != context.cluster);
     Contexts::update(&path, |contexts| {
         // Programs of release be0e491 may share the file, and can only use endpoints without a node id.
         let known = contexts.contexts.get(name).map_or(&[][..], |known| &known.endpoints);
@@ -224,6 +226,10 @@ pub fn use_context(name: &str, mut context: Context) -> Result<PathBuf, DevError
         contexts.contexts.insert(name.to_owned(), context);
         contexts.current = Some(name.to_owned());
     })?;
+    // They may be those of the cluster that had this name before.
+    if is_other {
+        Contexts::set_gateways(&path, name, Vec::new())?;
+    }
     Ok(path)
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::json;
+use tokio::time::timeout;
 
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -12,7 +13,7 @@ use crate::link::gateway;
 use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use isx_client::context::{Context, Contexts};
-use isx_client::{Client, ConnectOptions};
+use isx_client::{Client, ConnectOptions, STATUS_LIMIT};
 
 /// Verbs on contexts.
 #[derive(Debug, Clone, Subcommand)]
@@ -91,14 +92,12 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
             if env.format() == Format::Name {
                 return env.print_name(&name);
             }
-            let http = tokio::time::timeout(GATEWAY_TIMEOUT, gateway_of(&context))
-                .await
-                .unwrap_or_default();
+            let (http, gateways) = gateways_of(&context, Contexts::gateways(&path, &name)).await;
             let value = json!({
                 "schema": "isx.context/1", "name": name, "file": path, "endpoints": context.endpoints,
                 "cluster": context.cluster.map(|id| id.to_string()), "http": http, "ca": context.ca,
                 "certificate": context.certificate, "key": context.key,
-                "protected": contexts.protected.contains(&name),
+                "protected": contexts.protected.contains(&name), "gateways": gateways,
             });
             env.print_json(&value)
         }
@@ -132,7 +131,7 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
                 certificate: absolute(certificate),
                 key: absolute(key),
             };
-            let context = learnt(context).await?;
+            let (context, gateways) = learnt(context, Vec::new()).await?;
             if !env.changes_here() {
                 return env.print(&format!("{name} can be added\n"));
             }
@@ -151,6 +150,7 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
             if !Contexts::update(&path, add)? {
                 return Err(is_there());
             }
+            Contexts::set_gateways(&path, &name, gateways)?;
             env.print(&command!("{} is added\nnext  isxctl --context {} status\n", name, name))
         }
         ContextCommand::Refresh { name, protect } => {
@@ -158,7 +158,7 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
             if protect == Some(false) && contexts.protected.contains(&name) {
                 env.type_name(&format!("end the protection of {name}"), &name)?;
             }
-            let endpoints = learnt(found).await?.endpoints;
+            let (Context { endpoints, .. }, gateways) = learnt(found, Contexts::gateways(&path, &name)).await?;
             let count = endpoints.len();
             if !env.changes_here() {
                 return env.print(&format!("{name}   {count} addresses: {}\n", endpoints.join(", ")));
@@ -175,6 +175,7 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
                 contexts.protected.contains(&name)
             };
             let is_protected = Contexts::update(&path, change)?;
+            Contexts::set_gateways(&path, &name, gateways)?;
             let protected = if is_protected { ", protected" } else { "" };
             env.print(&format!("{name}   {count} addresses{protected}\n"))
         }
@@ -194,6 +195,7 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
                 contexts.current.take_if(|current| *current == name);
             };
             Contexts::update(&path, remove)?;
+            Contexts::set_gateways(&path, &name, Vec::new())?;
             env.print(&format!("{name} is removed\n"))
         }
     }
@@ -202,19 +204,25 @@ pub(crate) async fn run(env: &Environment, command: ContextCommand) -> Ended {
 /// A context is shown also while its cluster is down.
 const GATEWAY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The base address of a gateway that is up now.
-async fn gateway_of(context: &Context) -> Option<String> {
-    let client = Client::connect(ConnectOptions::from(context.clone())).await.ok()?;
-    let found = gateway::find(&client, client.cached_map().nodes).await.ok()??;
-    found.urls.into_iter().next()
+/// The base address of a gateway that is up now, and those of all gateways.
+async fn gateways_of(context: &Context, known: Vec<String>) -> (Option<String>, Vec<String>) {
+    let Ok(Ok(client)) = timeout(GATEWAY_TIMEOUT, Client::connect(context.clone().into())).await else {
+        return (None, known);
+    };
+    let first = async {
+        let found = timeout(GATEWAY_TIMEOUT, gateway::find(&client, client.cached_map().nodes)).await;
+        found.ok()?.ok()??.urls.into_iter().next()
+    };
+    tokio::join!(first, gateway::list(&client, known, GATEWAY_TIMEOUT))
 }
 
-/// The context with what its cluster says: which one it is, and where its nodes are.
-async fn learnt(mut context: Context) -> Result<Context, CtlError> {
+/// The context with what its cluster says: which one it is, and where its nodes and gateways are.
+async fn learnt(mut context: Context, gateways: Vec<String>) -> Result<(Context, Vec<String>), CtlError> {
     let client = Client::connect(ConnectOptions::from(context.clone())).await?;
     let map = client.map().await?;
     context.cluster = Some(client.cluster());
+    let gateways = gateway::list(&client, gateways, STATUS_LIMIT).await;
     client.close().await;
     context.learn(&map.nodes);
-    Ok(context)
+    Ok((context, gateways))
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use super::founding::quoted;
 use super::{DevError, FIRST_PORT, LocalNode, file, write_file};
 use crate::render::shell::command;
+use isx_client::context::Contexts;
 use isx_security::tls::CLUSTER_NAME;
 
 /// Where a node listens on its usual port, its gateway's is so much higher. Other local clusters have neither, or one of them would take
@@ -45,12 +46,30 @@ pub(super) fn open(nodes: &[&LocalNode]) -> Result<(), DevError> {
     Ok(())
 }
 
-/// The file with which `curl` reaches the first node that has a gateway, as the local cluster's operator.
+impl LocalNode {
+    pub(crate) fn gateway(&self) -> Option<String> {
+        self.http.as_ref().map(|address| format!("https://{address}"))
+    }
+}
+
+/// Updates the files in which HTTP clients and `curl` find the local gateways. Returns what [`curl`] does.
+pub(crate) fn publish_gateways(directory: &Path) -> Result<Option<String>, DevError> {
+    let mut nodes = super::nodes(directory)?;
+    nodes.retain(|node| !node.has_left);
+    if let Some((name, _)) = super::context_to(directory)? {
+        let path = Contexts::path(|variable| std::env::var(variable).ok())?;
+        Contexts::set_gateways(&path, &name, nodes.iter().filter_map(LocalNode::gateway).collect())?;
+    }
+    curl(directory, &nodes)
+}
+
+/// The file with which `curl` reaches the first running node that has a gateway, as the local cluster's operator.
 const CURL: &str = "curl";
 
 /// Writes the settings of `curl` for the local cluster; returns a command that uses them, or `None` where no node has a gateway.
 pub fn curl(directory: &Path, nodes: &[LocalNode]) -> Result<Option<String>, DevError> {
-    let Some(address) = nodes.iter().find_map(|node| node.http.as_ref()) else {
+    let running = nodes.iter().filter(|node| node.pid.is_some());
+    let Some(address) = running.chain(nodes).find_map(|node| node.http.as_ref()) else {
         return Ok(None);
     };
     let of = |name: &str| quoted(&directory.join(name).display().to_string());

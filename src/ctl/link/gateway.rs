@@ -19,6 +19,31 @@ pub(crate) struct Gateway {
     pub(crate) login_ends_ms: u64,
 }
 
+/// The HTTPS gateways of all members. If one does not answer within `limit`, the `known` addresses stay at the end of the list.
+pub(crate) async fn list(client: &Client, mut known: Vec<String>, limit: Duration) -> Vec<String> {
+    let members = client
+        .cached_map()
+        .nodes
+        .into_iter()
+        .filter(|node| node.membership.is_member());
+    let ask = |node: NodeInfo| {
+        let client = client.clone();
+        tokio::spawn(async move { tokio::time::timeout(limit, client.ask(node.id, Request::Gateway)).await })
+    };
+    let asked: Vec<_> = members.map(ask).collect();
+    let (mut found, mut is_complete) = (Vec::new(), !asked.is_empty());
+    for answer in asked {
+        match answer.await {
+            Ok(Ok(Ok(Response::Gateway { urls, .. }))) => {
+                found.extend(urls.into_iter().find(|url| url.starts_with("https:")))
+            }
+            _ => is_complete = false,
+        }
+    }
+    known.retain(|url| !is_complete && !found.contains(url));
+    [found, known].concat()
+}
+
 /// The gateway of the first of these nodes that has one. It fails only if no node answers.
 pub(crate) async fn find(client: &Client, nodes: Vec<NodeInfo>) -> Result<Option<Gateway>, ClientError> {
     let mut asked = JoinSet::new();

@@ -274,7 +274,7 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && event != "messages_per_s"
             && !NodeLevels::owns_counter(event)
     };
-    for (event, count) in status.counters.iter().filter(|(event, _)| counts(event)) {
+    for (event, count) in status.counts().filter(|(event, _)| counts(event)) {
         text.sample(name, &[("event", event)], count);
     }
 }

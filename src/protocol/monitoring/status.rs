@@ -47,6 +47,26 @@ pub struct NodeStatus {
     pub load: NodeLoad,
 }
 
+/// The gateway's address travels in the name of a counter, because released clients cannot decode a new field.
+const GATEWAY: &str = "gateway=";
+
+impl NodeStatus {
+    /// The base address of its HTTPS gateway. `None` if it has none, or runs a release that does not report it.
+    pub fn gateway(&self) -> Option<&str> {
+        self.counters.iter().find_map(|(name, _)| name.strip_prefix(GATEWAY))
+    }
+
+    /// Sets what [`NodeStatus::gateway`] returns. Call it at most once.
+    pub fn set_gateway(&mut self, url: &str) {
+        self.counters.push((format!("{GATEWAY}{url}"), 0));
+    }
+
+    /// The counters, without the one that carries the gateway's address.
+    pub fn counts(&self) -> impl Iterator<Item = &(String, u64)> {
+        self.counters.iter().filter(|(name, _)| !name.starts_with(GATEWAY))
+    }
+}
+
 /// Makes [`NodeStatus::FIGURES`]. All fields have to be named, so that a new one does not compile until it is a figure or is said
 /// to be none.
 macro_rules! figures {

@@ -154,6 +154,7 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
                     )
                 })
                 .column("LOG", "log", |node| (node.log.display().to_string(), json!(node.log)))
+                .column("GATEWAY", "gateway", LocalNode::gateway)
                 .with(dev::nodes(&directory)?);
             env.print_listing(&listing)
         }
@@ -202,6 +203,7 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
 
 /// Says how a node's process is now.
 fn told(env: &Environment, node: &LocalNode, is_running: bool, text: &str) -> Ended {
+    dev::publish_gateways(node.cluster_directory())?;
     let document =
         json!({"schema": "isx.dev.node/1", "node": node.name, "address": node.address, "running": is_running});
     let ended = env.print_either(&document, text)?;
@@ -376,6 +378,7 @@ async fn up(
         .iter()
         .map(|node| format!("{} {}", node.name, node.address))
         .collect();
+    let curl = dev::publish_gateways(&directory)?.map_or_else(String::new, |curl| format!("  {curl}\n"));
     let seconds = began.elapsed().as_secs_f64();
     if env.wants_document() {
         let items: Vec<Value> = nodes
@@ -384,7 +387,6 @@ async fn up(
             .collect();
         return env.print_json(&json!({"schema": "isx.dev.up/1", "seconds": seconds, "items": items}));
     }
-    let curl = dev::curl(&directory, &nodes)?.map_or_else(String::new, |curl| format!("  {curl}\n"));
     env.print(&format!(
         "{} up and serving after {seconds:.1} s: {}\n\nnext\n\
          \x20 isxctl campaign put c-1001 --data '{{\"name\":\"spring\",\"budget\":100}}'\n\

@@ -166,7 +166,9 @@ fn listing(cluster: &Cluster) -> Listing<'_, Seen<'_>> {
             value.map(|value| (figure(name, value), value))
         });
     }
-    listing
+    listing.wide("GATEWAY", "gateway", |seen| {
+        seen.status.and_then(NodeStatus::gateway).map(str::to_owned)
+    })
 }
 
 fn seen(cluster: &Cluster) -> Vec<Seen<'_>> {
@@ -241,8 +243,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
     };
     if env.wants_document() {
         let counters: serde_json::Map<String, Value> = status
-            .counters
-            .iter()
+            .counts()
             .map(|(name, count)| (name.clone(), json!(count)))
             .collect();
         let replicas: Vec<Value> = status
@@ -258,7 +259,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             "schema": "isx.node.show/1", "node": node.name, "id": node.id.to_string(), "address": node.address,
             "zone": node.zone, "version": status.version, "findings": status.findings, "counters": counters,
             "certificateEnds": certificate_ends_ms(status).map(timestamp), "replicas": replicas,
-            "certificateEndsMs": status.certificate_ends_ms,
+            "certificateEndsMs": status.certificate_ends_ms, "gateway": status.gateway(),
         });
         for (name, of) in NodeStatus::FIGURES {
             object[camel(name)] = json!(of(status));
@@ -285,6 +286,9 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
     if status.certificate_ends_ms > 0 {
         text += &format!("certificate  good until {}\n", timestamp(status.certificate_ends_ms));
     }
+    if let Some(url) = status.gateway() {
+        text += &format!("gateway  {url}\n");
+    }
     for peer in &status.peers {
         let heard = peer
             .heard_ms_ago
@@ -292,11 +296,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
         let link = if peer.connected { "connected" } else { "not connected" };
         text += &format!("peer  {}   {link}   {heard}\n", cluster.node_name(peer.node));
     }
-    let counters: Vec<String> = status
-        .counters
-        .iter()
-        .map(|(name, count)| format!("{name} {count}"))
-        .collect();
+    let counters: Vec<String> = status.counts().map(|(name, count)| format!("{name} {count}")).collect();
     text += &format!("counters  {}\n", counters.join("  "));
     for finding in &status.findings {
         text += &format!("finding  {finding}\n");

@@ -204,6 +204,9 @@ impl Driver {
             status.findings.extend(self.shared.credentials.findings());
             status.waits = isx_core::waits::told(&self.waits().0);
             status.load = self.load();
+            if let Some(url) = self.shared.urls.iter().find(|url| url.starts_with("https:")) {
+                status.set_gateway(url);
+            }
         }
     }
 
