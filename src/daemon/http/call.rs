@@ -1,17 +1,19 @@
 //! One request on its way: its id, how long it may take, and its attempts.
+use std::cell::RefCell;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Response as HttpResponse, StatusCode};
+use hyper::{Method, Response as HttpResponse, StatusCode, Uri};
 use mediatype::{MediaTypeList, ReadParams as _, names};
 use ring::digest;
+use ring::rand::{SecureRandom as _, SystemRandom};
 
 use super::body::{Body, Held};
 use super::problem::Problem;
 use super::retries::Retries;
 use super::{Node, target};
-use isx_protocol::error::{Class, Code, Knowledge};
+use isx_protocol::error::{Class, Code, Knowledge, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
@@ -20,7 +22,7 @@ use isx_protocol::trace::{TraceParent, TraceSpan};
 /// How long a request may take that does not say.
 const LIMIT: Duration = Duration::from_secs(10);
 /// ... and that says. Unit: s.
-const LIMIT_S_MAX: u64 = 60;
+pub(super) const LIMIT_S_MAX: u64 = 60;
 /// Pause before another attempt, where the node does not say how long.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Longest `Idempotency-Key`. Unit: bytes.
@@ -29,6 +31,7 @@ pub(super) const KEY_BYTES_MAX: usize = 255;
 /// A request over HTTP, and what it has taken so far.
 pub(super) struct Call<'a, N> {
     node: &'a N,
+    pub(super) uri: &'a Uri,
     pub(super) headers: &'a HeaderMap,
     /// Names it for ever.
     pub(super) id: RequestId,
@@ -36,34 +39,89 @@ pub(super) struct Call<'a, N> {
     pub(super) is_given: bool,
     began: Instant,
     limit: Duration,
-    /// The caller has set the limit.
-    waits: bool,
+    /// How long the caller waits for the messages of its write.
+    wait: Option<Duration>,
     held: Vec<Held>,
     /// The caller's span, and the id of this request's own.
     trace: Option<(TraceParent, u64)>,
 }
 
+/// What a task needs to run one item of a batch.
+pub(super) struct Subcall<N> {
+    pub(super) id: RequestId,
+    node: N,
+    /// Both are empty: an item has neither parameters nor headers.
+    head: (Uri, HeaderMap),
+    is_given: bool,
+    began: Instant,
+    limit: Duration,
+    wait: Option<Duration>,
+    trace: Option<(TraceParent, u64)>,
+}
+
+impl<N> Subcall<N> {
+    pub(super) fn call(&self) -> Call<'_, N> {
+        Call {
+            node: &self.node,
+            uri: &self.head.0,
+            headers: &self.head.1,
+            id: self.id,
+            is_given: self.is_given,
+            began: self.began,
+            limit: self.limit,
+            wait: self.wait,
+            held: Vec::new(),
+            trace: self.trace,
+        }
+    }
+}
+
 impl<'a, N: Node> Call<'a, N> {
     pub(super) fn new(node: &'a N, head: &'a Parts) -> Result<Self, Problem> {
         let key = text_of(&head.headers, "idempotency-key")?;
-        let wait = text_of(&head.headers, "prefer")?.and_then(wait_of);
+        let wait = head
+            .headers
+            .get_all("prefer")
+            .iter()
+            .find_map(|value| wait_of(value.to_str().ok()?));
+        let limit = text_of(&head.headers, "isx-timeout-ms")?.map(limit_of).transpose()?;
         let parent = text_of(&head.headers, "traceparent")
             .unwrap_or_default()
             .and_then(TraceParent::parse);
         Ok(Self {
             node,
             trace: parent.map(|parent| (parent, fastrand::u64(1..))),
+            uri: &head.uri,
             headers: &head.headers,
             id: match key {
                 Some(key) => id_of(&node.principal().name, key)?,
-                None => RequestId::random(),
+                None => random_id(),
             },
             is_given: key.is_some(),
             began: Instant::now(),
-            limit: wait.unwrap_or(LIMIT),
-            waits: wait.is_some(),
+            limit: limit.or(wait).unwrap_or(LIMIT),
+            wait,
             held: Vec::new(),
         })
+    }
+
+    /// The item at this index, which has the same id in every retry of the request.
+    pub(super) fn subcall(&self, index: usize) -> Subcall<N> {
+        Subcall {
+            id: hashed_id(&format!("isx batch item 1\0{}\0{index}", self.id)),
+            node: self.node.clone(),
+            head: Default::default(),
+            is_given: self.is_given,
+            began: self.began,
+            limit: self.limit,
+            wait: self.wait,
+            trace: self.trace,
+        }
+    }
+
+    /// The request id for an `Idempotency-Key` of this caller.
+    pub(super) fn id_of(&self, key: &str) -> Result<RequestId, Problem> {
+        id_of(&self.node.principal().name, key)
     }
 
     /// The way into the node.
@@ -112,9 +170,18 @@ impl<'a, N: Node> Call<'a, N> {
         self.held.pop();
     }
 
+    /// Counts bytes of an unfinished answer against the caller. Fails if that exceeds its share.
+    pub(super) fn hold(&mut self, bytes: usize) -> Result<(), WireError> {
+        self.node.hold(bytes).map(|held| self.held.push(held))
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.began.elapsed() >= self.limit
+    }
+
     /// Until when the caller waits for the messages of its write, if it does.
     pub(super) fn waits_until(&self) -> Option<Instant> {
-        self.waits.then(|| self.began + self.limit)
+        self.wait.map(|wait| self.began + wait.min(self.limit))
     }
 
     /// Whether half of its time limit has passed.
@@ -196,7 +263,7 @@ fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Pr
     let wrong = |why: &str| Problem::request(StatusCode::BAD_REQUEST, format!("the header `{name}` {why}"));
     let mut values = headers.get_all(name).iter();
     let first = values.next();
-    if values.next().is_some() && name != "prefer" {
+    if values.next().is_some() {
         return Err(wrong("is there twice"));
     }
     let text = first.map(|value| value.to_str().map_err(|_| wrong("holds other characters than ASCII")));
@@ -212,6 +279,32 @@ fn wait_of(prefer: &str) -> Option<Duration> {
     seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, LIMIT_S_MAX)))
 }
 
+fn limit_of(text: &str) -> Result<Duration, Problem> {
+    let most = LIMIT_S_MAX * 1_000;
+    let limit = text
+        .parse()
+        .ok()
+        .filter(|ms| (1..=most).contains(ms))
+        .map(Duration::from_millis);
+    limit.ok_or_else(|| Problem::bad_request(format!("isx-timeout-ms is 1 to {most}, and not `{text}`")))
+}
+
+/// Like [`RequestId::random`], with one system call for many ids.
+fn random_id() -> RequestId {
+    thread_local! {
+        static UNUSED: RefCell<Vec<[u8; 16]>> = const { RefCell::new(Vec::new()) };
+    }
+    UNUSED.with_borrow_mut(|unused| {
+        if unused.is_empty() {
+            unused.resize(64, [0; 16]);
+            SystemRandom::new()
+                .fill(unused.as_flattened_mut())
+                .expect("the operating system gives randomness");
+        }
+        RequestId::unnumbered(u128::from_be_bytes(unused.pop().expect("just filled")))
+    })
+}
+
 /// The request id that an `Idempotency-Key` stands for: itself where it is one, else one that only the same caller's same key gives.
 fn id_of(who: &str, key: &str) -> Result<RequestId, Problem> {
     let key = key
@@ -225,12 +318,13 @@ fn id_of(who: &str, key: &str) -> Result<RequestId, Problem> {
     if let Ok(id) = key.parse() {
         return Ok(id);
     }
-    let digest = digest::digest(
-        &digest::SHA256,
-        format!("isx idempotency key 1\0{who}\0{key}").as_bytes(),
-    );
+    Ok(hashed_id(&format!("isx idempotency key 1\0{who}\0{key}")))
+}
+
+fn hashed_id(text: &str) -> RequestId {
+    let digest = digest::digest(&digest::SHA256, text.as_bytes());
     let half = digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
-    Ok(RequestId::unnumbered(u128::from_be_bytes(*half)))
+    RequestId::unnumbered(u128::from_be_bytes(*half))
 }
 
 /// Now. Unit: ms since 1970.

@@ -1,46 +1,53 @@
 //! One entity: `/v1/{service}/{key}`.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use bytes::Bytes;
 use headers::{ETag, Header as _, HeaderMapExt as _, IfNoneMatch};
-use hyper::header::{ETAG, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
+use hyper::header::{ETAG, HeaderName, HeaderValue, IF_NONE_MATCH, LOCATION};
 use hyper::{Response as HttpResponse, StatusCode};
 use serde_json::{Value, json};
 
 use super::body::Body;
-use super::call::{Call, address_of, json};
+use super::call::{Call, address_of, json, name_of};
+use super::condition::{self, Precondition};
+use super::options::WriteOptions;
 use super::problem::Problem;
-use super::{Node, delivery};
+use super::target::Target;
+use super::{Node, delivery, list};
 use isx_protocol::change::{Trace, Version};
+use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::generation::is_first_version;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Condition, Request, Response, Write, Written};
+use isx_protocol::request::{Change, Condition, Entity, Request, Response, Write, Written};
 use isx_protocol::units::instant_text;
 
 /// What a patch has to be (RFC 7396).
 const MERGE_PATCH: &str = "application/merge-patch+json";
 /// When an entity was last written, by its leader's clock.
 const UPDATED: HeaderName = HeaderName::from_static("isx-updated");
+/// The version again, because proxies change `ETag`s.
+const VERSION: HeaderName = HeaderName::from_static("isx-version");
+const EXPIRES: HeaderName = HeaderName::from_static("isx-expires");
 
 pub(super) type Answer = Result<HttpResponse<Body>, Problem>;
 
-pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {
+pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str, target: &Target) -> Answer {
     let known = call
         .header(IF_NONE_MATCH.as_str())?
         .and_then(|_| call.headers.typed_get::<IfNoneMatch>());
-    let request = Request::Get {
-        service: service.to_owned(),
-        key: key.to_owned(),
-    };
-    let entity = match call.ask(request).await? {
-        Response::Entity(Some(entity)) => entity,
-        Response::Entity(None) => {
-            let text = format!("there is no `{key}` in {service}");
-            return Err(Problem::refused(WireError::new(Code::NotFound, text)));
-        }
-        other => return Err(unexpected(&other)),
-    };
+    let mut entity = read(call, service, key).await?;
+    condition::check_read(call, entity.version)?;
+    // Other parameters are ignored: callers add them to get past caches.
+    let fields = target.query.iter().filter(|(name, _)| name == "fields");
+    let fields: BTreeSet<&str> = fields.flat_map(|(_, names)| names.split(',')).collect();
+    if !fields.is_empty() {
+        entity.document = list::only(&fields, &entity.document);
+    }
     let etag = etag(entity.version);
-    let current = ETag::decode(&mut std::iter::once(&etag)).expect("a quoted number");
-    let is_known = known.is_some_and(|known| !known.precondition_passes(&current));
+    let current = || ETag::decode(&mut std::iter::once(&etag)).expect("a quoted number");
+    let is_known = known.is_some_and(|known| !known.precondition_passes(&current()));
     let mut response = match is_known {
         true => {
             let mut response = HttpResponse::new(Body::default());
@@ -52,16 +59,43 @@ pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str
     let headers = response.headers_mut();
     headers.insert(ETAG, etag);
     headers.insert(UPDATED, text(&instant_text(entity.updated_ms)));
+    headers.insert(VERSION, entity.version.into());
+    if let Some(expires_ms) = entity.expires_ms {
+        headers.insert(EXPIRES, text(&instant_text(expires_ms)));
+    }
     Ok(response)
+}
+
+/// Fails with 404 if there is no such entity.
+pub(super) async fn read(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Result<Entity, Problem> {
+    let request = Request::Get {
+        service: service.to_owned(),
+        key: key.to_owned(),
+    };
+    match call.ask(request).await? {
+        Response::Entity(entity) => entity.ok_or_else(|| {
+            let text = format!("there is no `{key}` in {service}");
+            Problem::refused(WireError::new(Code::NotFound, text))
+        }),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// An entity as the members of a JSON object. They are text, so that numbers in the document keep their spelling.
+pub(super) fn members(service: &str, key: &str, entity: &Entity) -> String {
+    format!(
+        r#""service":{},"key":{},"version":{},"updated":"{}","expires":{},"document":{}"#,
+        json!(service),
+        json!(key),
+        entity.version,
+        instant_text(entity.updated_ms),
+        json!(entity.expires_ms.map(instant_text)),
+        String::from_utf8_lossy(&entity.document),
+    )
 }
 
 pub(super) async fn put(call: &mut Call<'_, impl Node>, service: &str, key: &str, body: Bytes) -> Answer {
     call.expects("application/json")?;
-    if call.header(IF_MATCH.as_str())? == Some("*") {
-        let text =
-            "a PUT can't ask for any existing version: name the one in If-Match, or send a PATCH, which needs one";
-        return Err(Problem::request(StatusCode::BAD_REQUEST, text));
-    }
     write(call, service, key, Change::Put(body)).await
 }
 
@@ -72,17 +106,23 @@ pub(super) async fn post(call: &mut Call<'_, impl Node>, service: &str, body: By
 
 pub(super) async fn patch(call: &mut Call<'_, impl Node>, service: &str, key: &str, body: Bytes) -> Answer {
     let accepted = || HeaderValue::from_static(MERGE_PATCH);
-    call.expects(MERGE_PATCH)
+    call.expects("application/json")
+        .or_else(|_| call.expects(MERGE_PATCH))
         .map_err(|problem| problem.with(HeaderName::from_static("accept-patch"), accepted()))?;
     write(call, service, key, Change::Patch(body)).await
 }
 
-pub(super) async fn delete(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {
+pub(super) async fn delete(call: &mut Call<'_, impl Node>, service: &str, key: &str, body: &[u8]) -> Answer {
+    if !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
+        return Err(Problem::bad_request(
+            "a DELETE has no body: use If-Match for a condition, and ?dryRun=true for a dry run",
+        ));
+    }
     write(call, service, key, Change::Delete).await
 }
 
 pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &str, change: Change) -> Answer {
-    let condition = condition(call)?;
+    let options = WriteOptions::of(call)?;
     let is_post = matches!(change, Change::Post(_));
     let is_put = matches!(change, Change::Put(_));
     let is_delete = change.deletes();
@@ -95,77 +135,144 @@ pub(super) async fn write(call: &mut Call<'_, impl Node>, service: &str, key: &s
         service: service.to_owned(),
         key: key.to_owned(),
         id: call.id,
-        condition,
-        change: change.clone(),
+        condition: Condition::Always,
+        change,
     };
-    let (written, returned) = match call.ask(Request::write(write, call.span()).with_chosen_id()).await? {
-        Response::Written(written) => (written, None),
-        Response::Committed(done) => (done.written, Some(done.document)),
-        other => return Err(unexpected(&other).may_be_done()),
+    let write = with_options(write, &options)?;
+    let must_be_absent = write.condition == Condition::IfAbsent;
+    let applied = match &options.precondition {
+        Precondition::AnyOf(versions) => Box::pin(apply_at_any(call, write, versions, options.is_dry_run)).await,
+        _ => apply(call, write, options.is_dry_run).await,
     };
-    // A later first version, behind a delete, can't be told from an overwrite.
-    let is_new = is_post
-        || is_put && (condition == Condition::IfAbsent || isx_protocol::generation::is_first_version(written.version));
-    let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
-    let mut body = told(service, &written);
-    if let Some(number) = written
-        .sent
-        .iter()
-        .filter(|sent| sent.action == "reserve")
-        .find_map(|sent| sent.operation)
-    {
-        body["reservation"] = number.into();
+    let (written, members) = applied.map_err(|problem| match problem.code() {
+        Code::NotFound if is_put => problem.under(StatusCode::PRECONDITION_FAILED),
+        _ => problem,
+    })?;
+    let mut response = json(StatusCode::OK, ["{", &members, "}\n"].concat());
+    if options.is_dry_run {
+        return Ok(response);
     }
-    let mut members = delivery::members(call, service, &change, &written, call.waits_until()).await;
-    if let Some(document) = returned {
-        members += &format!(
-            r#","document":{}"#,
-            String::from_utf8_lossy(document.as_deref().unwrap_or(b"null"))
-        );
-    }
-    let body = body.to_string();
-    let mut response = json(status, format!("{}{members}}}\n", &body[..body.len() - 1]));
+    response.headers_mut().insert(VERSION, written.version.into());
     if !is_delete {
         response.headers_mut().insert(ETAG, etag(written.version));
     }
-    if is_new {
+    // A later first version, behind a delete, can't be told from an overwrite.
+    if is_post || is_put && (must_be_absent || is_first_version(written.version)) {
+        *response.status_mut() = StatusCode::CREATED;
         let address = address_of(service, &written.key);
         response.headers_mut().insert(LOCATION, text(&address));
     }
     Ok(response)
 }
 
-fn told(service: &str, written: &Written) -> Value {
-    json!({
-        "service": service,
-        "key": written.key,
-        "version": written.version,
-        "committed": instant_text(written.updated_ms),
-        "repeated": written.repeated,
-        "messages": written.sent.len(),
-    })
+fn with_options(mut write: Write, options: &WriteOptions) -> Result<Write, Problem> {
+    if options.ttl_seconds.is_some() && matches!(write.change, Change::Commit(_)) {
+        return Err(Problem::bad_request("in a commit, ttlSeconds belongs in the body"));
+    }
+    match (&options.precondition, &mut write.change) {
+        (Precondition::Plain(condition), _) => write.condition = *condition,
+        (Precondition::Exists, Change::Put(document)) => {
+            write.change = Change::Commit(Commit::new().if_exists().put(document.clone()));
+        }
+        (Precondition::Exists, Change::Commit(commit)) => *commit = commit.clone().if_exists(),
+        // Other changes need an existing entity anyway.
+        _ => {}
+    }
+    match options.ttl_seconds {
+        Some(seconds) => write.with_ttl(Duration::from_secs(seconds)).map_err(Problem::refused),
+        None => Ok(write),
+    }
 }
 
-/// What the headers demand (RFC 9110, 13.1).
-fn condition(call: &Call<'_, impl Node>) -> Result<Condition, Problem> {
-    let wrong = |text: String| Err(Problem::request(StatusCode::BAD_REQUEST, text));
-    match (call.header(IF_MATCH.as_str())?, call.header(IF_NONE_MATCH.as_str())?) {
-        (None, None) => Ok(Condition::Always),
-        (None, Some("*")) => Ok(Condition::IfAbsent),
-        (None, Some(other)) => wrong(format!("a write takes If-None-Match: * only, and not `{other}`")),
-        // Patches and deletes need an entity anyway.
-        (Some("*"), None) => Ok(Condition::Always),
-        (Some(tag), None) => {
-            let version = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
-            match version.and_then(|version| version.parse().ok()) {
-                Some(version) => Ok(Condition::IfVersion(version)),
-                None => wrong(format!(
-                    "If-Match takes one ETag as an answer had it, such as \"7\", and not `{tag}`"
-                )),
-            }
-        }
-        (Some(_), Some(_)) => wrong("give either If-Match or If-None-Match, not both".to_owned()),
+/// Runs a write. Returns the members of its answer too.
+pub(super) async fn apply(
+    call: &mut Call<'_, impl Node>,
+    write: Write,
+    is_dry_run: bool,
+) -> Result<(Written, String), Problem> {
+    let (service, change) = (write.service.clone(), write.change.clone());
+    let request = match is_dry_run {
+        true => Request::TryWrite(write),
+        false => Request::write(write, call.span()).with_chosen_id(),
+    };
+    let (written, document) = match call.look(request).await? {
+        Response::Written(written) => (written, None),
+        Response::Committed(committed) => (committed.written, Some(committed.document)),
+        other => return Err(unexpected(&other).may_be_done()),
+    };
+    let mut members = written_members(&service, &written);
+    if let Some(document) = document {
+        members += ",\"document\":";
+        members += &String::from_utf8_lossy(document.as_deref().unwrap_or(b"null"));
+        // The write is done, so it is answered even beyond the caller's share.
+        let _ = call.hold(members.len());
     }
+    if is_dry_run {
+        let sent = written
+            .sent
+            .iter()
+            .map(|sent| json!({"to": name_of(&sent.to), "action": sent.action}));
+        members += &format!(",\"dryRun\":true,\"wouldSend\":{}", sent.collect::<Value>());
+    } else {
+        let deadline = call.waits_until();
+        members += &delivery::members(call, &service, &change, &written, deadline).await;
+    }
+    Ok((written, members))
+}
+
+/// Runs a write if the entity is at one of these versions. A write carries one version, so this reads the entity first.
+async fn apply_at_any(
+    call: &mut Call<'_, impl Node>,
+    write: Write,
+    versions: &[u64],
+    is_dry_run: bool,
+) -> Result<(Written, String), Problem> {
+    let request = Request::Get {
+        service: write.service.clone(),
+        key: write.entity_key(),
+    };
+    let mut candidates = versions.to_vec();
+    if let Response::Entity(Some(entity)) = call.look(request).await? {
+        candidates.sort_by_key(|&version| version == entity.version);
+    }
+    loop {
+        let condition = Condition::IfVersion(candidates.pop().expect("the last candidate returns"));
+        match apply(
+            call,
+            Write {
+                condition,
+                ..write.clone()
+            },
+            is_dry_run,
+        )
+        .await
+        {
+            // An earlier attempt may have chosen another version.
+            Err(problem) if problem.code() == Code::RequestIdReused && !candidates.is_empty() => {}
+            result => return result,
+        }
+    }
+}
+
+pub(super) fn written_members(service: &str, written: &Written) -> String {
+    let mut members = format!(
+        r#""service":{},"key":{},"version":{},"committed":"{}","repeated":{},"messages":{}"#,
+        json!(service),
+        json!(written.key),
+        written.version,
+        instant_text(written.updated_ms),
+        written.repeated,
+        written.sent.len(),
+    );
+    if let Some(number) = written
+        .sent
+        .iter()
+        .filter(|sent| sent.action == "reserve")
+        .find_map(|sent| sent.operation)
+    {
+        members += &format!(",\"reservation\":{number}");
+    }
+    members
 }
 
 pub(super) async fn history(call: &mut Call<'_, impl Node>, service: &str, key: &str) -> Answer {

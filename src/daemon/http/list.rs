@@ -155,7 +155,7 @@ pub(super) async fn list(
 }
 
 /// A document with these fields only, each spelt as it was put.
-fn only(fields: &BTreeSet<&str>, document: &[u8]) -> Bytes {
+pub(super) fn only(fields: &BTreeSet<&str>, document: &[u8]) -> Bytes {
     let whole = Document::parse(document).unwrap_or_else(|_| Document::empty());
     let mut part = Document::empty();
     for (name, value) in whole.fields().filter(|(name, _)| fields.contains(name)) {

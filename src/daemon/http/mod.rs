@@ -8,6 +8,11 @@
 //! | `target.rs` | paths and queries: what is percent-encoded, and which words there are |
 //! | `call.rs` | one request on its way: its id, its time limit, further attempts |
 //! | `entity.rs` | `/v1/{service}/{key}`, `POST /v1/{service}`, `.../history` |
+//! | `options.rs`, `condition.rs` | the parameters of a write; `If-Match` |
+//! | `details.rs` | `.../details`, `.../children`, `.../ledger`, `.../requests` |
+//! | `batch.rs` | `/v1/_get`, `/v1/_batch` |
+//! | `cluster.rs` | `/v1/_cluster` |
+//! | `proxy.rs` | headers for caches and reverse proxies |
 //! | `activity.rs` | `.../messages`, `.../reservations` |
 //! | `delivery.rs` | `Prefer: wait=N`: what became of the messages of a write |
 //! | `list.rs` | `GET /v1/{service}` |
@@ -19,39 +24,47 @@
 //! | `problem.rs` | errors: one status for each code, and what is known of the outcome |
 //! | `body.rs` | bodies of answers, which count against their caller until they are sent |
 mod activity;
+mod batch;
 mod body;
 mod call;
+mod cluster;
 mod commit;
+mod condition;
 mod console;
 mod delivery;
+mod details;
 mod entity;
 mod events;
 mod find;
 mod list;
 mod openapi;
+mod options;
 mod problem;
+mod proxy;
 mod retries;
 mod target;
 
 use bytes::Bytes;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{ALLOW, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Response as HttpResponse, StatusCode};
+use hyper::{Method, Response as HttpResponse, StatusCode, Version};
 
 use crate::metrics::Outcome;
-use isx_protocol::id::{ClusterId, RequestId};
+use isx_protocol::error::WireError;
+use isx_protocol::id::{ClusterId, NodeId, RequestId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request as Asked, Response};
 
 pub(crate) use self::body::{Body, Held};
 use self::call::Call;
+pub(crate) use self::cluster::Gateways;
 pub(crate) use self::console::Overview;
 pub(crate) use self::problem::Problem;
 use self::target::Target;
 use isx_protocol::trace::TraceSpan;
 
 /// The header that names a request in every answer.
-pub(crate) const REQUEST_ID: &str = "isx-request-id";
+pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("isx-request-id");
 
 /// The way into the node, for one caller.
 pub(crate) trait Node: Clone + Send + Sync + 'static {
@@ -60,6 +73,13 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     /// The feature level that every node of the cluster supports.
     fn required_level(&self) -> u32;
+
+    fn id(&self) -> NodeId;
+
+    fn gateways(&self) -> &Gateways;
+
+    /// Counts bytes against the caller until the result is dropped. Unlike unsent answers, they do not pause its session.
+    fn hold(&self, bytes: usize) -> Result<Held, WireError>;
 
     /// Who asks.
     fn principal(&self) -> &Principal;
@@ -85,6 +105,12 @@ pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, P
     };
     let answered = async {
         let (target, body) = (Target::parse(&head.uri)?, body?);
+        if head.version == Version::HTTP_11 && call.header(HOST.as_str())?.is_none() {
+            return Err(Problem::bad_request("an HTTP/1.1 request needs a Host header"));
+        }
+        if !head.method.is_safe() {
+            options::check_representation(&call)?;
+        }
         dispatch(&mut call, &head.method, target, body).await
     };
     let answered = answered.await;
@@ -98,6 +124,7 @@ pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, P
         problem.answer(Some(call.id))
     });
     response.headers_mut().insert(REQUEST_ID, call.id_header());
+    proxy::adapt(head, response.headers_mut());
     call.end_span(&head.method, response.status());
     response.body_mut().hold(call.take_held());
     response
@@ -126,15 +153,20 @@ async fn dispatch(
 ) -> Result<HttpResponse<Body>, Problem> {
     let segments: Vec<&str> = target.segments.iter().map(String::as_str).collect();
     match (segments.as_slice(), method) {
+        (["v1", "_cluster"], &Method::GET | &Method::HEAD) => cluster::describe(call.node(), &target).await,
+        (["v1", "_cluster"], _) => Err(not_allowed("GET, HEAD")),
+        (["v1", "_get"], &Method::POST) => batch::get(call, &target, &body).await,
+        (["v1", "_batch"], &Method::POST) => batch::write(call, &body).await,
+        (["v1", "_get" | "_batch"], _) => Err(not_allowed("POST")),
         (["v1", service], &Method::GET) if call.accepts(events::EVENTS) => events::follow(call, service, &target).await,
         (["v1", service], &Method::GET | &Method::HEAD) => list::list(call, service, &target).await,
         (["v1", service], &Method::POST) => entity::post(call, service, body).await,
         (["v1", _], _) => Err(not_allowed("GET, HEAD, POST")),
         (["v1", service, key], method) => match *method {
-            Method::GET | Method::HEAD => entity::get(call, service, key).await,
+            Method::GET | Method::HEAD => entity::get(call, service, key, &target).await,
             Method::PUT => entity::put(call, service, key, body).await,
             Method::PATCH => entity::patch(call, service, key, body).await,
-            Method::DELETE => entity::delete(call, service, key).await,
+            Method::DELETE => entity::delete(call, service, key, &body).await,
             _ => Err(not_allowed("GET, HEAD, PUT, PATCH, DELETE")),
         },
         (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
@@ -159,6 +191,13 @@ async fn below(
     body: &[u8],
 ) -> entity::Answer {
     let change = match (rest, method) {
+        (["details"], &Method::GET | &Method::HEAD) => return details::details(call, service, key).await,
+        (["ledger"], &Method::GET | &Method::HEAD) => return details::ledger(call, service, key, target).await,
+        (["children", relation], &Method::GET | &Method::HEAD) => {
+            return details::children(call, (service, key), relation, target).await;
+        }
+        (["requests", id], &Method::GET | &Method::HEAD) => return details::request(call, service, key, id).await,
+        (["details" | "ledger"] | ["children" | "requests", _], _) => return Err(not_allowed("GET, HEAD")),
         (["history"], &Method::GET | &Method::HEAD) => return entity::history(call, service, key).await,
         (["messages"], &Method::GET | &Method::HEAD) => return activity::messages(call, service, key, target).await,
         (["reservations"], &Method::GET | &Method::HEAD) => return activity::reservations(call, service, key).await,

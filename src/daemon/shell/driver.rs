@@ -673,6 +673,7 @@ impl Driver {
         if let Some(translator) = &session.translator {
             response = translator.after_core(tag, response, self.node.map());
         }
+        let hint = session.pass_hint(hint);
         let frame = ResponseFrame { tag, response, hint };
         if session.answer(&self.shared.counters, &frame) == Appended::First {
             self.answered.push(session);

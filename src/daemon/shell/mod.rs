@@ -326,6 +326,7 @@ pub(crate) struct Shared {
     overview: crate::http::Overview,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
+    gateways: crate::http::Gateways,
     /// What callers hold of this node's memory.
     accounts: Accounts,
     sending: Semaphore,
@@ -534,6 +535,7 @@ fn start(
         health: Health::default(),
         overview: Default::default(),
         access: gateway::access::Access::new(),
+        gateways: Default::default(),
         urls: http
             .iter()
             .filter_map(|listener| listener.url(&config.advertise))

@@ -152,7 +152,7 @@ async fn ask(node: &impl Node, request: Request) -> Response {
     )
 }
 
-async fn ask_all(node: &impl Node, questions: &[Request]) -> Vec<Response> {
+pub(super) async fn ask_all(node: &impl Node, questions: &[Request]) -> Vec<Response> {
     let mut answers = Vec::new();
     for part in questions.chunks(ASKED_AT_ONCE) {
         let mut asked = JoinSet::new();

@@ -1,5 +1,5 @@
 //! One stream of a client: what it has in hand, and the answers that wait to be sent.
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
@@ -16,8 +16,10 @@ use isx_core::input::SessionId;
 use isx_core::shares::{Held, SHARE_RETRY_MS};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::NodeId;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Response, ResponseFrame};
+use isx_protocol::shard_map::RouteHint;
 use isx_security::tls::{CertificateFacts, facts_of_peer};
 
 /// While more than this of a session's requests waits for its turn, no more are read: reading and decoding ahead would take
@@ -49,6 +51,8 @@ pub(in crate::shell) struct Session {
     pub(in crate::shell) translator: Option<Translator>,
     /// Refusals for which it asked too much at a time, and that its reader has not paused for yet.
     refused: AtomicUsize,
+    /// Over HTTP: the leader that the latest answer named, or 0.
+    leader: AtomicU64,
     answers: Mutex<Answers>,
     wake: Notify,
     line: Line,
@@ -112,12 +116,26 @@ impl Session {
             account,
             translator: None,
             refused: AtomicUsize::new(0),
+            leader: AtomicU64::new(0),
             in_hand: Unread::new(in_hand_max),
             unread: Unread::new(UNREAD_BYTES_MAX),
             answers: Mutex::default(),
             wake: Notify::new(),
             line,
         }
+    }
+
+    /// Returns the hint to send with an answer. The gateway needs only the leader, so it is spared decoding the shard's descriptor.
+    pub(in crate::shell) fn pass_hint(&self, hint: Option<Box<RouteHint>>) -> Option<Box<RouteHint>> {
+        let Line::Http = self.line else { return hint };
+        let leader = hint.and_then(|hint| hint.leader).map_or(0, |(_, node)| node.0);
+        self.leader.store(leader, Ordering::Relaxed);
+        None
+    }
+
+    /// The leader that the latest request over HTTP was forwarded to.
+    pub(in crate::shell) fn take_leader(&self) -> Option<NodeId> {
+        Some(NodeId(self.leader.swap(0, Ordering::Relaxed))).filter(|node| node.0 != 0)
     }
 
     /// Adds an answer to what is sent next.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::{Request as HttpRequest, Response as HttpResponse, StatusCode};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -23,7 +23,7 @@ use crate::shell::telemetry::{chain, limited};
 use isx_core::shares::Held;
 use isx_protocol::codec::{self, CodecError, DOCUMENT_BYTES_MAX};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::ClusterId;
+use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame};
 use isx_protocol::trace::TraceSpan;
@@ -38,6 +38,8 @@ const UNWANTED_TIMEOUT: Duration = Duration::from_secs(2);
 const GRACE: Duration = Duration::from_secs(5);
 /// What a request takes beside its document, about. Unit: bytes.
 const REQUEST_BYTES: usize = 128;
+/// Names the node that a request was forwarded to.
+const LEADER: HeaderName = HeaderName::from_static("isx-leader");
 
 /// Nothing more is read from this connection behind the answer.
 pub(super) fn last(mut answer: HttpResponse<Body>) -> HttpResponse<Body> {
@@ -81,7 +83,15 @@ impl Caller {
         if !is_whole {
             discard(&mut body).await;
         }
-        let answer = http::answer(&self, &head, read).await;
+        let first = self.next.load(Ordering::Relaxed);
+        let mut answer = http::answer(&self, &head, read).await;
+        // After several questions, the leader may be that of another entity.
+        if let Some(leader) = self.session.take_leader()
+            && self.next.load(Ordering::Relaxed) == first + 1
+        {
+            let name = HeaderValue::try_from(leader.to_string()).expect("letters and digits");
+            answer.headers_mut().insert(LEADER, name);
+        }
         if is_whole { answer } else { last(answer) }
     }
 
@@ -97,6 +107,20 @@ impl Node for Arc<Caller> {
 
     fn required_level(&self) -> u32 {
         self.shared.required_level.load(Ordering::Relaxed)
+    }
+
+    fn id(&self) -> NodeId {
+        self.shared.node
+    }
+
+    fn gateways(&self) -> &http::Gateways {
+        &self.shared.gateways
+    }
+
+    fn hold(&self, bytes: usize) -> Result<Kept, WireError> {
+        let mut holding = Holding::new(&self.session.account, Held::Frames);
+        holding.set(bytes)?;
+        Ok(Some(Box::new(holding)))
     }
 
     fn principal(&self) -> &Principal {
@@ -121,9 +145,10 @@ impl Node for Arc<Caller> {
         self.lock().insert(tag, sender);
         let _waits = Waits { caller: self, tag };
         let bytes = match &request {
-            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-                write.change.size() + REQUEST_BYTES
-            }
+            Request::Write(write)
+            | Request::TracedWrite(write, _)
+            | Request::ChosenIdWrite(write, _)
+            | Request::TryWrite(write) => write.change.size() + REQUEST_BYTES,
             _ => REQUEST_BYTES,
         };
         let frame = RequestFrame {
@@ -222,8 +247,11 @@ fn next_answer(chunk: &mut BytesMut) -> Result<Option<(ResponseFrame, usize)>, C
 
 /// The body of a request. What has arrived counts as the caller's until the request is handed in.
 async fn read(body: &mut Incoming, holding: &mut Holding) -> Result<Bytes, Problem> {
+    if body.is_end_stream() {
+        return Ok(Bytes::new());
+    }
     let too_large = || {
-        let text = format!("a document has at most {DOCUMENT_BYTES_MAX} bytes, and this one has more");
+        let text = format!("a body has at most {DOCUMENT_BYTES_MAX} bytes, and this one has more");
         Problem::refused(WireError::new(Code::TooLarge, text))
     };
     if body.size_hint().lower() > DOCUMENT_BYTES_MAX as u64 {

@@ -185,9 +185,10 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
 fn request_bytes(request: &isx_protocol::request::Request) -> usize {
     use isx_protocol::request::Request;
     match request {
-        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
-            write.change.size()
-        }
+        Request::Write(write)
+        | Request::TracedWrite(write, _)
+        | Request::ChosenIdWrite(write, _)
+        | Request::TryWrite(write) => write.change.size(),
         _ => 0,
     }
 }
@@ -197,6 +198,7 @@ pub(in crate::shell) fn response_bytes(response: &isx_protocol::request::Respons
     use isx_protocol::request::Response;
     match response {
         Response::Entity(Some(entity)) => entity.document.len(),
+        Response::Committed(committed) => committed.document.as_ref().map_or(0, bytes::Bytes::len),
         Response::Changed(changed) => changed
             .items
             .iter()
