@@ -1,5 +1,6 @@
 //! `/openapi.json`: the cluster's services as they are now, each with the documents that its schema allows.
 mod bodies;
+mod commit;
 mod paths;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,9 @@ use super::entity::unexpected;
 use super::problem::Problem;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::validate::check_value;
-use isx_protocol::schema::{FieldType, Raw, Schema, index};
+use isx_protocol::schema::{ChildRelation, FieldType, Raw, Schema, index};
+
+type Services<'a> = BTreeMap<&'a str, Option<&'a Schema>>;
 
 pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpResponse<Body>, Problem> {
     let map = match call.look(Request::Map).await? {
@@ -39,15 +42,31 @@ pub(super) async fn describe(call: &mut Call<'_, impl Node>) -> Result<HttpRespo
 
 /// The description of services with their schemas.
 fn document<'a>(services: impl Iterator<Item = (&'a str, Option<&'a Schema>)>) -> Value {
-    let (mut all, mut schemas) = (Map::new(), bodies::all());
+    let (mut all, mut schemas) = (paths::of_cluster(), bodies::all());
+    let services: Services<'_> = services.collect();
     // An index is read with `where`.
-    for (name, schema) in services.filter(|(name, _)| index::parts(name).is_none()) {
-        let mut stored = documents(schema);
-        schemas[format!("{name}.document")] = stored.clone();
-        schemas[format!("{name}.patch")] = patches(schema);
+    for (&name, &schema) in services.iter().filter(|(name, _)| index::parts(name).is_none()) {
+        let own = |kind| reference(&format!("{name}.{kind}"));
+        let (mut document, mut patch) = (documents(schema), patches(schema));
         // `fields` may leave any out, and a document may be older than the schema.
+        let mut stored = document.clone();
         (stored["required"], stored["additionalProperties"]) = (json!([]), json!(true));
-        schemas[format!("{name}.stored")] = stored;
+        for relation in schema.iter().flat_map(|schema| &schema.children) {
+            for body in [&mut document, &mut patch] {
+                body["properties"][&relation.field] = children(name, relation, &services);
+            }
+        }
+        for (kind, value) in [
+            ("document", document),
+            ("patch", patch),
+            ("stored", stored),
+            ("page", bodies::page(&own("stored"))),
+            ("details", bodies::details(&own("stored"))),
+            ("commit", commit::schema(&own("document"), &own("patch"))),
+            ("committed", bodies::written(&own("stored"))),
+        ] {
+            schemas[format!("{name}.{kind}")] = value;
+        }
         all.extend(paths::of(name, schema));
     }
     json!({
@@ -62,10 +81,26 @@ fn document<'a>(services: impl Iterator<Item = (&'a str, Option<&'a Schema>)>) -
     })
 }
 
+fn reference(name: &str) -> Value {
+    json!({"$ref": format!("#/components/schemas/{name}")})
+}
+
+/// The children in a put or patch of their parent.
+fn children(parent: &str, relation: &ChildRelation, services: &Services<'_>) -> Value {
+    let schema = services.get(&*relation.service).copied().flatten();
+    let mut child = documents(schema);
+    child["properties"][&relation.key] =
+        json!({"type": "string", "description": "The child's key; generated if absent"});
+    if let Some(parent) = schema.and_then(|schema| schema.parent_field(parent)) {
+        child["properties"][&parent.field] = json!({"description": "Set to the parent's key"});
+    }
+    json!({"type": "array", "items": child, "description": format!("Its children, entities of {}", relation.service)})
+}
+
 /// What a service's documents may be.
 fn documents(schema: Option<&Schema>) -> Value {
     let Some(schema) = schema else {
-        return json!({"type": "object"});
+        return bodies::any_object();
     };
     let required = schema
         .fields
@@ -75,8 +110,9 @@ fn documents(schema: Option<&Schema>) -> Value {
     let required: Vec<String> = required.collect();
     let properties = properties(schema, |kind, default| {
         let mut value = value(kind);
-        if let Some(default) = default.and_then(number) {
-            value["default"] = default;
+        if let Some(default) = default {
+            // Generators make a property with the keyword `default` required.
+            value["description"] = json!(format!("Default: {default}"));
         }
         value
     });
@@ -112,18 +148,30 @@ fn example(kind: &FieldType) -> Option<Value> {
 /// What a merge patch of them may be: any of the fields, and null takes one away.
 fn patches(schema: Option<&Schema>) -> Value {
     let Some(schema) = schema else {
-        return json!({"type": "object"});
+        return bodies::any_object();
     };
-    let properties = properties(schema, |kind, _| match kind {
-        // Null is among anything.
-        FieldType::Json => json!({}),
-        // It is merged too, so its size is that of the result.
-        FieldType::Map { items, .. } => {
-            json!({"type": ["object", "null"], "additionalProperties": {"anyOf": [value(items), {"type": "null"}]}})
-        }
-        kind => json!({"anyOf": [value(kind), {"type": "null"}]}),
-    });
-    json!({"type": "object", "properties": properties, "additionalProperties": {"type": "null"}})
+    object_patch(&properties(schema, |kind, _| patch(kind)))
+}
+
+/// Generators apply `additionalProperties` to declared properties too, so this uses the keyword that they ignore.
+fn object_patch(properties: &Map<String, Value>) -> Value {
+    json!({"type": "object", "properties": properties, "unevaluatedProperties": {"type": "null"}})
+}
+
+/// Objects are merged at every depth, so their limits apply only to the result.
+fn patch(kind: &FieldType) -> Value {
+    let value = match kind {
+        FieldType::Json => return json!({}),
+        FieldType::Map { items, .. } => json!({"type": "object", "additionalProperties": patch(items)}),
+        FieldType::Object(fields) => object_patch(
+            &fields
+                .iter()
+                .map(|field| (field.name.clone(), patch(&field.kind)))
+                .collect(),
+        ),
+        kind => value(kind),
+    };
+    json!({"anyOf": [value, {"type": "null"}]})
 }
 
 fn properties(schema: &Schema, of: impl Fn(&FieldType, Option<&Raw>) -> Value) -> Map<String, Value> {
@@ -137,17 +185,7 @@ fn properties(schema: &Schema, of: impl Fn(&FieldType, Option<&Raw>) -> Value) -
             json!({"type": ["string", "null"], "description": says}),
         )
     });
-    let children = schema.children.iter().map(|child| {
-        let says = format!(
-            "Its children, entities of {}; `{}` is the key of each",
-            child.service, child.key
-        );
-        (
-            child.field.clone(),
-            json!({"type": "array", "items": {"type": "object"}, "description": says}),
-        )
-    });
-    parents.chain(children).chain(fields).collect()
+    parents.chain(fields).collect()
 }
 
 fn value(kind: &FieldType) -> Value {
@@ -223,7 +261,7 @@ mod tests {
         let of = &told["components"]["schemas"]["campaign.document"];
         assert_eq!(of["required"], json!(["name"]));
         assert_eq!(of["properties"]["name"], json!({"type": "string", "maxLength": 9}));
-        assert_eq!(of["properties"]["status"]["default"], "on");
+        assert_eq!(of["properties"]["status"]["description"], r#"Default: "on""#);
         assert_eq!(of["properties"]["budget"]["minimum"], 0);
         assert!(told["paths"]["/v1/plain/{key}"]["patch"].is_object());
         // Whatever is referred to is there.

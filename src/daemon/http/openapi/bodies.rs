@@ -1,13 +1,46 @@
 //! Schemas of the bodies that are the same for every service.
 use serde_json::{Value, json};
 
-use crate::http::activity::RESERVED_S;
+use super::{commit, reference};
+use crate::http::batch::ITEMS_MAX;
+use isx_protocol::commit::RESERVATION_TTL_S;
+use isx_protocol::units::ENTITY_TTL;
 
 /// An object with these properties, all required but the `optional` ones.
-fn object(properties: &Value, optional: &[&str]) -> Value {
+pub(super) fn object(properties: &Value, optional: &[&str]) -> Value {
     let names = properties.as_object().into_iter().flat_map(|all| all.keys());
     let required: Vec<&String> = names.filter(|name| !optional.contains(&name.as_str())).collect();
     json!({"type": "object", "properties": properties, "required": required, "additionalProperties": false})
+}
+
+/// Generators read a bare `object` as one without members.
+pub(super) fn any_object() -> Value {
+    json!({"type": "object", "additionalProperties": true})
+}
+
+pub(super) fn entity_name() -> Value {
+    json!({"type": "string", "pattern": "^[a-z][a-z0-9_-]*/[^\\x00-\\x1f]+$", "examples": ["campaign/c-1"]})
+}
+
+pub(super) fn positive() -> Value {
+    json!({"type": "integer", "format": "int64", "minimum": 1})
+}
+
+pub(super) fn ttl_seconds() -> Value {
+    json!({"type": "integer", "minimum": 1, "maximum": ENTITY_TTL.most_ms / 1_000})
+}
+
+fn map(values: &Value) -> Value {
+    json!({"type": "object", "additionalProperties": values})
+}
+
+/// An object's schema with more required properties.
+fn extended(mut schema: Value, more: &Value) -> Value {
+    for (name, property) in more.as_object().expect("properties") {
+        schema["properties"][name] = property.clone();
+        schema["required"].as_array_mut().expect("a list").push(json!(name));
+    }
+    schema
 }
 
 fn list(properties: &Value) -> Value {
@@ -25,19 +58,126 @@ fn scalars() -> [Value; 5] {
     ]
 }
 
+fn item(document: &Value) -> Value {
+    let [text, maybe, integer, _, time] = scalars();
+    object(
+        &json!({"key": text, "version": integer, "updated": time, "expires": maybe, "document": document}),
+        &[],
+    )
+}
+
 /// One answer to a listing.
 pub(super) fn page(document: &Value) -> Value {
-    let [text, maybe, integer, _, time] = scalars();
-    let items = list(&json!({"key": text, "version": integer, "updated": time, "document": document}));
+    let [text, maybe, ..] = scalars();
+    let items = json!({"type": "array", "items": item(document)});
     object(&json!({"service": text, "items": items, "continue": maybe}), &[])
+}
+
+pub(super) fn details(document: &Value) -> Value {
+    let [text, _, integer, boolean, _] = scalars();
+    let more = json!({
+        "service": text, "schemaVersion": integer, "aggregates": map(&integer), "rebuilding": boolean, "pools": map(&reference("Pool")),
+    });
+    extended(item(document), &more)
+}
+
+/// The answer to a write.
+pub(super) fn written(document: &Value) -> Value {
+    let [text, maybe, integer, boolean, time] = scalars();
+    let unread = object(&json!({"reservation": integer, "state": {"const": "unknown"}}), &[]);
+    let state = json!({"enum": ["applied", "rejected", "cancelled", "pending", "delivered"]});
+    let properties = json!({
+        "service": text, "key": text, "version": integer, "committed": time, "messages": integer, "reservation": integer,
+        "repeated": {"type": "boolean", "description": "The answer to an earlier request with the same id"},
+        "deliveries": list(&json!({"to": text, "action": text, "state": state, "reason": maybe})),
+        "reservations": {"type": "array", "items": {"anyOf": [reference("Reservation"), unread]}},
+        "document": {"anyOf": [document, {"type": "null"}]},
+        "dryRun": boolean, "wouldSend": list(&json!({"to": text, "action": text})),
+    });
+    object(
+        &properties,
+        &[
+            "reservation",
+            "deliveries",
+            "reservations",
+            "document",
+            "dryRun",
+            "wouldSend",
+        ],
+    )
 }
 
 /// By name.
 pub(super) fn all() -> Value {
+    let groups = [
+        of_entities(),
+        of_state(),
+        of_cluster(),
+        Value::from_iter(commit::parts()),
+    ];
+    groups
+        .iter()
+        .filter_map(Value::as_object)
+        .flat_map(Clone::clone)
+        .collect()
+}
+
+fn of_cluster() -> Value {
+    let [text, maybe, ..] = scalars();
+    let (any, ok) = (any_object(), json!({"const": 200}));
+    let bounded = |items| json!({"type": "array", "items": items, "maxItems": ITEMS_MAX});
+    let outcomes = |good| {
+        object(
+            &json!({"items": bounded(json!({"anyOf": [good, reference("Problem")]}))}),
+            &[],
+        )
+    };
+    let write = object(
+        &json!({"entity": entity_name(), "commit": commit::schema(&any, &any)}),
+        &[],
+    );
+    let service =
+        json!({"order": {"enum": ["ordered", "hashed"]}, "shards": list(&json!({"from": text, "leader": maybe}))});
+    json!({
+        "Keys": object(&json!({"keys": bounded(entity_name()), "fields": {"type": "array", "items": text}}), &["fields"]),
+        "Entities": outcomes(extended(item(&any), &json!({"status": ok, "service": text}))),
+        "Batch": object(&json!({"items": bounded(write)}), &[]),
+        "Outcomes": outcomes(extended(written(&any), &json!({"status": ok, "requestId": text}))),
+        "Cluster": object(&json!({
+            "cluster": text, "node": text, "services": map(&object(&service, &[])),
+            "nodes": list(&json!({"id": text, "name": text, "zone": text, "url": maybe})),
+        }), &[]),
+    })
+}
+
+fn of_state() -> Value {
     let [text, maybe, integer, boolean, time] = scalars();
-    let entity =
-        json!({"type": "string", "pattern": "^[a-z][a-z0-9_-]*/[^\\x00-\\x1f]+$", "examples": ["campaign/c-1"]});
-    let name = json!({"type": "string", "minLength": 1});
+    let declared =
+        json!({"type": ["integer", "null"], "description": "Null if the schema no longer declares the pool"});
+    json!({
+        "Pool": object(&json!({"total": declared, "reserved": integer, "confirmed": integer, "available": declared, "open": integer}), &[]),
+        "Children": object(&json!({
+            "service": text, "items": list(&json!({"key": text, "attached": boolean})), "rebuilding": boolean, "continue": maybe,
+        }), &[]),
+        "Ledger": object(&json!({
+            "items": list(&json!({"requester": text, "reservation": integer, "resource": text, "amount": integer, "since": time, "until": time})),
+            "continue": maybe,
+        }), &[]),
+        "Reservation": object(&json!({
+            "reservation": integer, "holder": text, "resource": text, "amount": integer, "state": text, "until": maybe, "reason": text,
+            "confirmed": integer, "refunded": integer,
+        }), &[]),
+        "ChangeEvent": object(&json!({
+            "key": text, "version": integer, "deleted": boolean, "updated": time, "afterGap": boolean, "cause": maybe,
+            "document": any_object(),
+        }), &["document"]),
+        "StreamProblem": object(&json!({"code": text, "detail": text}), &[]),
+    })
+}
+
+fn of_entities() -> Value {
+    let [text, maybe, integer, boolean, time] = scalars();
+    let (entity, name) = (entity_name(), json!({"type": "string", "minLength": 1}));
     json!({
         "Problem": object(&json!({
             "type": {"type": "string", "format": "uri"}, "title": text, "status": integer, "detail": text,
@@ -45,11 +185,7 @@ pub(super) fn all() -> Value {
             "version": {"type": "integer", "description": "The entity's current one"},
             "outcome": {"enum": ["not-applied", "unknown"], "description": "`unknown`: repeat it with the same Idempotency-Key"},
         }), &["requestId", "version"]),
-        "Written": object(&json!({
-            "service": text, "key": text, "version": integer, "committed": time, "messages": integer, "reservation": integer,
-            "repeated": {"type": "boolean", "description": "The answer to an earlier request with the same id"},
-            "deliveries": list(&json!({"to": text, "action": text, "state": text, "reason": maybe})),
-        }), &["reservation", "deliveries"]),
+        "Written": written(&any_object()),
         "History": object(&json!({
             "service": text, "key": text, "more": boolean,
             "versions": list(&json!({"version": integer, "updated": time, "how": text, "bytes": integer, "cause": maybe})),
@@ -65,16 +201,14 @@ pub(super) fn all() -> Value {
             "rejections": list(&json!({"by": text, "action": text, "code": text, "reason": text, "updated": time})),
         }), &[]),
         "Reservations": object(&json!({
-            "items": list(&json!({
-                "reservation": integer, "holder": text, "resource": text, "amount": integer, "state": text, "until": maybe, "reason": text,
-            })),
+            "items": {"type": "array", "items": reference("Reservation")}, "forgotten": integer,
         }), &[]),
         "Send": object(&json!({
-            "to": {"type": "array", "items": entity, "minItems": 1}, "action": name, "data": {"type": "object"},
+            "to": {"type": "array", "items": entity, "minItems": 1}, "action": name, "data": any_object(),
         }), &["data"]),
         "Reserve": object(&json!({
-            "holder": entity, "resource": name, "amount": {"type": "integer", "format": "int64", "minimum": 1},
-            "ttlSeconds": {"type": ["integer", "null"], "minimum": 1, "default": RESERVED_S},
+            "holder": entity, "resource": name, "amount": positive(),
+            "ttlSeconds": {"type": ["integer", "null"], "minimum": 1, "description": format!("Default: {RESERVATION_TTL_S}")},
         }), &["ttlSeconds"]),
         "Decision": object(&json!({"holder": entity}), &[]),
     })

@@ -1,56 +1,78 @@
-//! The addresses of one service.
+//! The routes of each service, and those of the cluster.
 use serde_json::{Map, Value, json};
 
-use super::bodies;
-use crate::http::call::KEY_BYTES_MAX;
+use super::{bodies, reference};
+use crate::http::call::{KEY_BYTES_MAX, LIMIT_S_MAX};
+use crate::http::events::EVENTS;
 use isx_protocol::key::ENTITY_KEY_BYTES_MAX;
 use isx_protocol::request::LIST_ITEMS_MAX;
 use isx_protocol::schema::Schema;
 
 const JSON: &str = "application/json";
 
-/// Method, path below the service, name, summary, and the schema of a read's answer or of a write's body. A schema that begins with a dot is
-/// the service's own.
+/// Method, path, name, summary, and the schemas of the body and the answer. A schema that begins with a dot is the service's own.
+type Route = [&'static str; 6];
+
 #[rustfmt::skip]
-const OPERATIONS: [[&str; 5]; 13] = [
-    ["get", "", "list", "Lists entities, in key order unless the service is hashed; with `Accept: text/event-stream` it follows their changes", ".stored"],
-    ["post", "", "post", "Creates an entity; the answer has its key", ".document"],
-    ["get", "/{key}", "get", "Reads an entity; its ETag is its version", ".stored"],
-    ["put", "/{key}", "put", "Replaces an entity, or creates it", ".document"],
-    ["patch", "/{key}", "patch", "Changes fields of an entity", ".patch"],
-    ["delete", "/{key}", "delete", "Deletes an entity", ""],
-    ["get", "/{key}/history", "history", "Shows how its latest versions were made", "History"],
-    ["get", "/{key}/messages", "messages", "Shows what it sends to others and has received", "Messages"],
-    ["post", "/{key}/messages", "send", "Sends `put`, `merge`, `delete`, or an action of the receivers' schema", "Send"],
-    ["get", "/{key}/reservations", "reservations", "Lists its open and latest reservations", "Reservations"],
-    ["post", "/{key}/reservations", "reserve", "Asks a holder to set an amount aside", "Reserve"],
-    ["post", "/{key}/reservations/{number}/confirm", "confirm", "Takes what was set aside", "Decision"],
-    ["post", "/{key}/reservations/{number}/cancel", "cancel", "Gives it back", "Decision"],
+const OF_SERVICE: [Route; 18] = [
+    ["get", "", "list", "Lists or queries entities; with `Accept: text/event-stream` it follows their changes", "", ".page"],
+    ["post", "", "post", "Creates an entity; the answer has its key", ".document", "Written"],
+    ["get", "/{key}", "get", "Reads an entity; its ETag is its version", "", ".stored"],
+    ["put", "/{key}", "put", "Replaces an entity, or creates it", ".document", "Written"],
+    ["patch", "/{key}", "patch", "Changes fields of an entity", ".patch", "Written"],
+    ["delete", "/{key}", "delete", "Deletes an entity", "", "Written"],
+    ["post", "/{key}/commit", "commit", "Checks conditions, changes an entity and sends messages, atomically", ".commit", ".committed"],
+    ["get", "/{key}/details", "details", "Reads an entity with its aggregates and pools", "", ".details"],
+    ["get", "/{key}/children/{relation}", "children", "Lists its children", "", "Children"],
+    ["get", "/{key}/ledger", "ledger", "Lists the open reservations of its pools", "", "Ledger"],
+    ["get", "/{key}/requests/{id}", "request", "Shows the outcome of a write", "", "Written"],
+    ["get", "/{key}/history", "history", "Shows how its latest versions were made", "", "History"],
+    ["get", "/{key}/messages", "messages", "Shows what it sends to others and has received", "", "Messages"],
+    ["post", "/{key}/messages", "send", "Sends `put`, `merge`, `delete`, or an action of the receivers' schema", "Send", "Written"],
+    ["get", "/{key}/reservations", "reservations", "Lists the reservations that it has requested", "", "Reservations"],
+    ["post", "/{key}/reservations", "reserve", "Asks a holder to set an amount aside", "Reserve", "Written"],
+    ["post", "/{key}/reservations/{number}/confirm", "confirm", "Takes what was set aside", "Decision", "Written"],
+    ["post", "/{key}/reservations/{number}/cancel", "cancel", "Gives it back", "Decision", "Written"],
 ];
+
+#[rustfmt::skip]
+const OF_CLUSTER: [Route; 3] = [
+    ["post", "/v1/_get", "getMany", "Reads many entities, each with its own outcome", "Keys", "Entities"],
+    ["post", "/v1/_batch", "batch", "Runs many commits, each with its own outcome; it is not atomic", "Batch", "Outcomes"],
+    ["get", "/v1/_cluster", "cluster", "Lists the gateways, and the leader of each key range", "", "Cluster"],
+];
+
+const STREAM: &str = "Server-sent events. The data of `change` is a ChangeEvent. The data of `stalled` and `error` is a StreamProblem. \
+                      `resumed` ends a stall, and `error` ends the stream.";
+
+pub(super) fn of_cluster() -> Map<String, Value> {
+    let describe = |route @ [method, path, ..]: Route| (path.to_owned(), json!({method: operation("_cluster", route)}));
+    OF_CLUSTER.into_iter().map(describe).collect()
+}
 
 pub(super) fn of(service: &str, schema: Option<&Schema>) -> Map<String, Value> {
     let mut paths = Map::new();
-    for [method, path, name, summary, body] in OPERATIONS {
-        let owner = if body.starts_with('.') { service } else { "" };
-        let body = reference(&format!("{owner}{body}"));
-        let mut operation = json!({
-            "operationId": format!("{service}.{name}"), "summary": summary, "tags": [service],
-            "parameters": parameters(method, path, name),
-            "responses": responses(method, name, &body),
-        });
-        if !["get", "delete"].contains(&method) {
-            let kind = if method == "patch" {
-                "application/merge-patch+json"
-            } else {
-                JSON
-            };
-            operation["requestBody"] = json!({"required": true, "content": {kind: {"schema": body}}});
+    let relations: Vec<_> = schema
+        .iter()
+        .flat_map(|schema| &schema.children)
+        .map(|child| &child.field)
+        .collect();
+    for route @ [method, path, name, ..] in OF_SERVICE {
+        let mut operation = operation(service, route);
+        if name == "children" {
+            if relations.is_empty() {
+                continue;
+            }
+            let relation = parameter(
+                "path",
+                "relation",
+                &json!({"type": "string", "enum": relations}),
+                "A child relation",
+            );
+            operation["parameters"].as_array_mut().expect("a list").push(relation);
         }
         if ["put", "post"].contains(&name) {
-            for [_, _, next, ..] in OPERATIONS
-                .iter()
-                .filter(|[_, path, ..]| !path.is_empty() && !path.contains("{number}"))
-            {
+            for [_, _, next, ..] in OF_SERVICE.iter().filter(|[_, path, ..]| path.matches('{').count() == 1) {
                 operation["responses"]["201"]["links"][next] = link(service, next, "key");
             }
         }
@@ -66,8 +88,24 @@ pub(super) fn of(service: &str, schema: Option<&Schema>) -> Map<String, Value> {
     paths
 }
 
-fn reference(name: &str) -> Value {
-    json!({"$ref": format!("#/components/schemas/{name}")})
+fn operation(service: &str, [method, path, name, summary, body, answer]: Route) -> Value {
+    let content = |schema: &str| {
+        let owner = if schema.starts_with('.') { service } else { "" };
+        json!({"schema": reference(&format!("{owner}{schema}"))})
+    };
+    let mut operation = json!({
+        "operationId": format!("{service}.{name}"), "summary": summary, "tags": [service],
+        "parameters": parameters(method, path, name),
+        "responses": responses(name, &content(answer)),
+    });
+    if name == "patch" {
+        operation["requestBody"]["content"]["application/merge-patch+json"] = content(body);
+    }
+    if !body.is_empty() {
+        operation["requestBody"]["content"][JSON] = content(body);
+        operation["requestBody"]["required"] = json!(true);
+    }
+    operation
 }
 
 /// Leads to an operation on the entity whose key is in this field of the answer.
@@ -75,52 +113,84 @@ fn link(service: &str, name: &str, field: &str) -> Value {
     json!({"operationId": format!("{service}.{name}"), "parameters": {"key": format!("$response.body#/{field}")}})
 }
 
-fn responses(method: &str, name: &str, body: &Value) -> Value {
-    let answer =
-        |says: &str, kind: &str, schema: &Value| json!({"description": says, "content": {kind: {"schema": schema}}});
-    let written = |says| answer(says, JSON, &reference("Written"));
-    let mut all = match (method, name) {
-        (_, "list") => json!({"200": answer("One page; `continue` is null on the last", JSON, &bodies::page(body))}),
-        (_, "get") => json!({"200": answer("The document", JSON, body), "304": {"description": "It has not changed"}}),
-        ("get", _) => json!({"200": answer("What the entity knows", JSON, body)}),
-        (_, "post") => json!({"201": written("It was created")}),
-        (_, "put") => json!({"200": written("It was replaced"), "201": written("It was created")}),
-        _ => json!({"200": written("It was done")}),
+fn responses(name: &str, content: &Value) -> Value {
+    let answer = |description| json!({"description": description, "content": {JSON: content}});
+    let mut all = match name {
+        "list" => json!({"200": answer("One page; `continue` is null on the last")}),
+        "get" => json!({"200": answer("The document"), "304": {"description": "It has not changed"}}),
+        "post" => json!({"200": answer("A dry run"), "201": answer("It was created")}),
+        "put" => json!({"200": answer("It was replaced"), "201": answer("It was created")}),
+        _ => json!({"200": answer("Success")}),
     };
+    match name {
+        "list" => {
+            all["200"]["content"][EVENTS] = json!({"schema": {"type": "string", "description": STREAM}});
+        }
+        "get" => {
+            let time = json!({"schema": {"type": "string", "format": "date-time"}});
+            let version = json!({"required": true, "schema": {"type": "integer"}});
+            all["200"]["headers"] = json!({"isx-version": version, "isx-updated": time, "isx-expires": time});
+        }
+        _ => {}
+    }
     for class in ["4XX", "5XX"] {
-        all[class] = answer(
-            "An error; `outcome` says what is known",
-            "application/problem+json",
-            &reference("Problem"),
-        );
+        let content = json!({"application/problem+json": {"schema": reference("Problem")}});
+        all[class] = json!({"description": "An error; `outcome` says what is known", "content": content});
     }
     all
 }
 
 fn parameters(method: &str, path: &str, name: &str) -> Value {
-    let (text, is_list, is_write) = (&json!({"type": "string"}), name == "list", method != "get");
+    let (is_list, is_write, has_key) = (
+        name == "list",
+        method != "get" && name != "getMany",
+        path.contains("{key}"),
+    );
+    let has_pages = ["list", "messages", "children", "ledger"].contains(&name);
+    let (text, one_of) = (
+        &json!({"type": "string"}),
+        |words: &[&str]| json!({"type": "string", "enum": words}),
+    );
     let key = &json!({"type": "string", "minLength": 1, "maxLength": ENTITY_KEY_BYTES_MAX, "examples": ["c-1"]});
     let limit = &json!({"type": "integer", "minimum": 1, "maximum": LIST_ITEMS_MAX, "default": 100});
     let own_key = &json!({"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX});
-    let etag = &json!({"type": "string", "pattern": r#"^("[0-9]+"|\*)$"#});
+    let etag = &json!({"type": "string", "pattern": r#"^((W/)?"[^,]*"(\s*,\s*(W/)?"[^,]*")*|\*)$"#});
+    let conditions = &json!({"anyOf": [{"type": "array", "items": text}, text]});
+    let timeout = &json!({"type": "integer", "minimum": 1, "maximum": LIMIT_S_MAX * 1_000});
     #[rustfmt::skip]
     let all = [
-        (!path.is_empty(), "path", "key", key, "Percent-encoded as one segment, whatever it holds"),
+        (has_key, "path", "key", key, "Percent-encoded as one segment, whatever it holds"),
         (path.contains("{number}"), "path", "number", &json!({"type": "integer", "minimum": 1}), "Of the reservation"),
+        (name == "request", "path", "id", own_key, "The request id or Idempotency-Key of the write"),
         (is_list, "query", "prefix", text, "Only keys that begin with this"),
         (is_list, "query", "from", text, "Only keys from this one on"),
         (is_list, "query", "to", text, "Only keys before this one"),
-        (is_list, "query", "where", text, "FIELD=VALUE, for a field with an index"),
-        (is_list, "query", "fields", text, "Only these fields of each document, separated by commas"),
+        (is_list, "query", "where", conditions, "PATH OP VALUE, such as `spend >= 5`; one condition or the sort needs an index"),
+        (is_list, "query", "sort", text, "Fields separated by commas; a leading `-` sorts in descending order"),
+        (is_list || name == "get", "query", "fields", text, "Only these fields of each document, separated by commas"),
         (is_list, "query", "limit", limit, "Entities in one answer at most"),
-        (is_list || name == "messages", "query", "continue", text, "Where the answer before ended"),
+        (has_pages, "query", "continue", text, "Where the answer before ended"),
+        (is_list, "query", "key", text, "Streams only: follow this entity"),
+        (is_list, "query", "begin", &one_of(&["now", "start"]), "Streams only: `start` begins with the latest change of every entity"),
+        (is_list, "query", "document", &one_of(&["latest"]), "Streams only: leave out superseded changes, which have no document"),
+        (is_list, "header", "Last-Event-ID", text, "Streams only: resume after this event"),
+        (name == "cluster", "query", "service", text, "Only the shards of this service"),
+        (is_write, "query", "dryRun", &json!({"type": "boolean"}), "Answer as the write would, and change nothing"),
+        (is_write && has_key, "query", "ifVersion", &json!({"type": "integer", "minimum": 0}), "The version that the entity must have"),
+        (["put", "post", "patch"].contains(&name), "query", "ttlSeconds", &bodies::ttl_seconds(), "The time to live; a PUT without it removes it"),
         (is_write, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
         (is_write, "header", "Prefer", text, "`wait=N`: wait up to N seconds for the messages of the write"),
-        (is_write && !path.is_empty(), "header", "If-Match", etag, "The ETag that the entity must have"),
-        (name == "put", "header", "If-None-Match", &json!({"type": "string", "enum": ["*"]}), "The entity must not exist"),
+        (is_write && has_key || name == "get", "header", "If-Match", etag, "The ETag that the entity must have"),
+        (["put", "commit"].contains(&name), "header", "If-None-Match", &one_of(&["*"]), "The entity must not exist"),
         (name == "get", "header", "If-None-Match", text, "An ETag that the caller has"),
+        (name != "cluster", "header", "isx-timeout-ms", timeout, "The time limit of the request"),
     ];
-    all.into_iter().filter(|&(applies, ..)| applies).map(|(_, place, name, schema, says)| {
-json!({"name": name, "in": place, "required": place == "path", "schema": schema, "description": says})
-}).collect()
+    let applicable = all.into_iter().filter(|&(applies, ..)| applies);
+    applicable
+        .map(|(_, place, name, schema, description)| parameter(place, name, schema, description))
+        .collect()
+}
+
+fn parameter(place: &str, name: &str, schema: &Value, description: &str) -> Value {
+    json!({"name": name, "in": place, "required": place == "path", "schema": schema, "description": description})
 }
