@@ -11,12 +11,16 @@ use isx::security::ca::{Authority, read_key, write_certificate, write_key};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+mod batches;
 pub mod clients;
+mod details;
+mod discovery;
 mod doors;
 mod events;
 mod families;
 mod host;
 mod metrics;
+mod semantics;
 mod site;
 mod tokens;
 mod traces;
@@ -262,7 +266,11 @@ async fn mistakes(web: &Web) {
         .await;
     assert_problem(&other, 415, "ISX-1303", "not-applied");
     let patch = web
-        .ask("PATCH /v1/campaign/c-9", &with_type("application/json", &[]), "{}")
+        .ask(
+            "PATCH /v1/campaign/c-9",
+            &with_type("application/json-patch+json", &[]),
+            "{}",
+        )
         .await;
     assert_problem(&patch, 415, "ISX-1303", "not-applied");
     assert_eq!(patch.header("accept-patch"), PATCH);
@@ -458,7 +466,7 @@ async fn described(cluster: &Cluster, web: &Web) {
     assert_eq!(told["openapi"], "3.1.0");
     assert_eq!(
         told["components"]["schemas"]["profile.document"],
-        json!({"type": "object"})
+        json!({"type": "object", "additionalProperties": true})
     );
     let schema = NewSchema {
         service: "campaign".to_owned(),

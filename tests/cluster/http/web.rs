@@ -101,6 +101,12 @@ impl Web {
         self.ask(&format!("GET {path}"), &[], "").await
     }
 
+    /// A request with a JSON body.
+    pub async fn send(&self, line: &str, headers: &[(&str, &str)], body: Value) -> Answer {
+        self.ask(line, &with_type("application/json", headers), body.to_string())
+            .await
+    }
+
     pub async fn put(&self, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
         self.ask(
             &format!("PUT {path}"),
