@@ -107,5 +107,7 @@ fn http(minutes: Option<u64>) -> Result {
     let sums = execute(command("pytest", "-s tests/cluster/http/packages/sweep.py").envs(variables));
     script(&format!("api.py {}", 60 * minutes.unwrap_or(1)))
         .and(script("console.py"))
+        .and(script("proxy.py"))
+        .and(script("openapi_types.py"))
         .and(sums)
 }

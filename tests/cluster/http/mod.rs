@@ -277,7 +277,8 @@ async fn mistakes(web: &Web) {
     let method = web.ask("OPTIONS /v1/campaign/c-9", &[], "").await;
     assert_problem(&method, 405, "ISX-1303", "not-applied");
     assert_eq!(method.header("allow"), "GET, HEAD, PUT, PATCH, DELETE");
-    assert_problem(&web.get("/").await, 404, "ISX-1303", "not-applied");
+    assert_eq!(web.get("/").await.header("location"), "console");
+    assert_problem(&web.get("/nothing").await, 404, "ISX-1303", "not-applied");
     assert_problem(
         &web.put("/v1/campaign/c-9", &[], "{").await,
         400,
