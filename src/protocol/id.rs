@@ -157,7 +157,9 @@ impl RequestId {
 
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("r-{}", base32().encode(&self.0.to_be_bytes())))
+        let mut text = *b"r-00000000000000000000000000";
+        base32().encode_mut(&self.0.to_be_bytes(), &mut text[2..]);
+        f.pad(str::from_utf8(&text).expect("base 32 is ASCII"))
     }
 }
 

@@ -34,8 +34,9 @@ impl Body {
     }
 
     /// Counts against its caller until what is there is handed to the connection.
-    pub(crate) fn hold(&mut self, held: Vec<Held>) {
-        self.held.extend(held);
+    pub(crate) fn hold(&mut self, mut held: Vec<Held>) {
+        held.append(&mut self.held);
+        self.held = held;
     }
 }
 

@@ -1,8 +1,9 @@
 //! One request on its way: its id, how long it may take, and its attempts.
 use std::cell::RefCell;
+use std::fmt::Display;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use hyper::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderValue};
+use hyper::header::{ACCEPT, AsHeaderName, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode, Uri};
 use mediatype::{MediaTypeList, ReadParams as _, names};
@@ -27,6 +28,11 @@ pub(super) const LIMIT_S_MAX: u64 = 60;
 const PAUSE: Duration = Duration::from_millis(50);
 /// Longest `Idempotency-Key`. Unit: bytes.
 pub(super) const KEY_BYTES_MAX: usize = 255;
+
+static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+static PREFER: HeaderName = HeaderName::from_static("prefer");
+static TIMEOUT: HeaderName = HeaderName::from_static("isx-timeout-ms");
+static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// A request over HTTP, and what it has taken so far.
 pub(super) struct Call<'a, N> {
@@ -78,14 +84,14 @@ impl<N> Subcall<N> {
 
 impl<'a, N: Node> Call<'a, N> {
     pub(super) fn new(node: &'a N, head: &'a Parts) -> Result<Self, Problem> {
-        let key = text_of(&head.headers, "idempotency-key")?;
+        let key = text_of(&head.headers, &IDEMPOTENCY_KEY)?;
         let wait = head
             .headers
-            .get_all("prefer")
+            .get_all(&PREFER)
             .iter()
             .find_map(|value| wait_of(value.to_str().ok()?));
-        let limit = text_of(&head.headers, "isx-timeout-ms")?.map(limit_of).transpose()?;
-        let parent = text_of(&head.headers, "traceparent")
+        let limit = text_of(&head.headers, &TIMEOUT)?.map(limit_of).transpose()?;
+        let parent = text_of(&head.headers, &TRACEPARENT)
             .unwrap_or_default()
             .and_then(TraceParent::parse);
         Ok(Self {
@@ -210,7 +216,7 @@ impl<'a, N: Node> Call<'a, N> {
     }
 
     /// What a header says, if it is there.
-    pub(super) fn header(&self, name: &str) -> Result<Option<&'a str>, Problem> {
+    pub(super) fn header(&self, name: impl AsHeaderName + Display + Copy) -> Result<Option<&'a str>, Problem> {
         text_of(self.headers, name)
     }
 
@@ -226,7 +232,7 @@ impl<'a, N: Node> Call<'a, N> {
 
     /// Checks that the body is of this kind. Browsers send others to foreign servers without asking, certificate and all.
     pub(super) fn expects(&self, kind: &'static str) -> Result<(), Problem> {
-        let found = self.header(CONTENT_TYPE.as_str())?.unwrap_or_default();
+        let found = self.header(&CONTENT_TYPE)?.unwrap_or_default();
         let essence = found.split(';').next().unwrap_or_default().trim();
         if essence.eq_ignore_ascii_case(kind) {
             return Ok(());
@@ -241,7 +247,7 @@ impl<'a, N: Node> Call<'a, N> {
     }
 
     pub(super) fn id_header(&self) -> HeaderValue {
-        HeaderValue::try_from(self.id.to_string()).expect("letters and digits")
+        HeaderValue::from_str(&self.id.to_string()).expect("letters and digits")
     }
 }
 
@@ -259,7 +265,7 @@ fn lists_media_type(accept: &str, kind: &str) -> bool {
     })
 }
 
-fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Problem> {
+fn text_of(headers: &HeaderMap, name: impl AsHeaderName + Display + Copy) -> Result<Option<&str>, Problem> {
     let wrong = |why: &str| Problem::request(StatusCode::BAD_REQUEST, format!("the header `{name}` {why}"));
     let mut values = headers.get_all(name).iter();
     let first = values.next();
@@ -336,6 +342,8 @@ pub(super) fn wall_ms() -> u64 {
 pub(super) fn json(status: StatusCode, body: impl Into<Body>) -> HttpResponse<Body> {
     let mut response = HttpResponse::new(body.into());
     *response.status_mut() = status;
+    // Room for all headers of an entity, so that the map never grows.
+    response.headers_mut().reserve(8);
     let kind = HeaderValue::from_static("application/json");
     response.headers_mut().insert(CONTENT_TYPE, kind);
     response

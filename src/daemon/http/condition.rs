@@ -24,11 +24,7 @@ impl Precondition {
     pub(super) const NONE: Self = Self::Plain(Condition::Always);
 
     pub(super) fn of_write(call: &Call<'_, impl Node>, if_version: Option<u64>) -> Result<Self, Problem> {
-        match (
-            call.header(IF_MATCH.as_str())?,
-            call.header(IF_NONE_MATCH.as_str())?,
-            if_version,
-        ) {
+        match (call.header(&IF_MATCH)?, call.header(&IF_NONE_MATCH)?, if_version) {
             (None, None, None) => Ok(Self::NONE),
             (None, None, Some(version)) => Ok(Self::Plain(Condition::IfVersion(version))),
             (Some(tags), None, None) => Self::if_match(tags),
@@ -75,7 +71,7 @@ fn unquote(tag: &str) -> Option<&str> {
 
 /// Checks the `If-Match` of a read that found this version.
 pub(super) fn check_read(call: &Call<'_, impl Node>, version: u64) -> Result<(), Problem> {
-    let Some(header) = call.header(IF_MATCH.as_str())? else {
+    let Some(header) = call.header(&IF_MATCH)? else {
         return Ok(());
     };
     match Precondition::if_match(header)? {

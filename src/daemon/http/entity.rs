@@ -35,7 +35,7 @@ pub(super) type Answer = Result<HttpResponse<Body>, Problem>;
 
 pub(super) async fn get(call: &mut Call<'_, impl Node>, service: &str, key: &str, target: &Target) -> Answer {
     let known = call
-        .header(IF_NONE_MATCH.as_str())?
+        .header(&IF_NONE_MATCH)?
         .and_then(|_| call.headers.typed_get::<IfNoneMatch>());
     let mut entity = read(call, service, key).await?;
     condition::check_read(call, entity.version)?;

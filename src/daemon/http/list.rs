@@ -39,11 +39,7 @@ pub(super) struct Page {
 /// Returns the query and the value of `fields`.
 fn parameters(service: &str, target: &Target) -> Result<(Query, Option<String>), Problem> {
     let (conditions, others) = target.query.iter().cloned().partition(|(name, _)| name == "where");
-    let others = Target {
-        path: String::new(),
-        segments: Vec::new(),
-        query: others,
-    };
+    let others = Target { query: others };
     let [prefix, from, to, limit, next, _, sort, fields] =
         others.parameters(["prefix", "from", "to", "limit", "continue", "where", "sort", "fields"])?;
     let mut query = Query::new(service).sort(sort.unwrap_or_default());

@@ -47,7 +47,7 @@ mod target;
 use bytes::Bytes;
 use hyper::header::{ALLOW, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Response as HttpResponse, StatusCode, Version};
+use hyper::{Method, Response as HttpResponse, StatusCode, Uri, Version};
 
 use crate::metrics::Outcome;
 use isx_protocol::error::WireError;
@@ -105,7 +105,7 @@ pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, P
     };
     let answered = async {
         let (target, body) = (Target::parse(&head.uri)?, body?);
-        if head.version == Version::HTTP_11 && call.header(HOST.as_str())?.is_none() {
+        if head.version == Version::HTTP_11 && call.header(&HOST)?.is_none() {
             return Err(Problem::bad_request("an HTTP/1.1 request needs a Host header"));
         }
         if !head.method.is_safe() {
@@ -151,8 +151,31 @@ async fn dispatch(
     target: Target,
     body: Bytes,
 ) -> Result<HttpResponse<Body>, Problem> {
-    let segments: Vec<&str> = target.segments.iter().map(String::as_str).collect();
-    match (segments.as_slice(), method) {
+    let segments = target::segments(call.uri)?;
+    match &segments[..] {
+        [version, service, key] if version == "v1" => match *method {
+            Method::GET | Method::HEAD => entity::get(call, service, key, &target).await,
+            Method::PUT => entity::put(call, service, key, body).await,
+            Method::PATCH => entity::patch(call, service, key, body).await,
+            Method::DELETE => entity::delete(call, service, key, &body).await,
+            _ => Err(not_allowed("GET, HEAD, PUT, PATCH, DELETE")),
+        },
+        // Boxed, because the future of every request has the size of the largest route, and is moved several times.
+        _ => {
+            let segments: Vec<&str> = segments.iter().map(AsRef::as_ref).collect();
+            Box::pin(other_routes(call, method, &segments, target, body)).await
+        }
+    }
+}
+
+async fn other_routes(
+    call: &mut Call<'_, impl Node>,
+    method: &Method,
+    segments: &[&str],
+    target: Target,
+    body: Bytes,
+) -> entity::Answer {
+    match (segments, method) {
         (["v1", "_cluster"], &Method::GET | &Method::HEAD) => cluster::describe(call.node(), &target).await,
         (["v1", "_cluster"], _) => Err(not_allowed("GET, HEAD")),
         (["v1", "_get"], &Method::POST) => batch::get(call, &target, &body).await,
@@ -162,22 +185,17 @@ async fn dispatch(
         (["v1", service], &Method::GET | &Method::HEAD) => list::list(call, service, &target).await,
         (["v1", service], &Method::POST) => entity::post(call, service, body).await,
         (["v1", _], _) => Err(not_allowed("GET, HEAD, POST")),
-        (["v1", service, key], method) => match *method {
-            Method::GET | Method::HEAD => entity::get(call, service, key, &target).await,
-            Method::PUT => entity::put(call, service, key, body).await,
-            Method::PATCH => entity::patch(call, service, key, body).await,
-            Method::DELETE => entity::delete(call, service, key, &body).await,
-            _ => Err(not_allowed("GET, HEAD, PUT, PATCH, DELETE")),
-        },
         (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
         (["openapi.json"], &Method::GET | &Method::HEAD) => openapi::describe(call).await,
         (["metrics"], &Method::GET | &Method::HEAD) => metrics(call).await,
         ([""], &Method::GET | &Method::HEAD) => Ok(console::redirect()),
         (["console", "schema", service], &Method::GET | &Method::HEAD) => console::schema(call, service).await,
         (["console", "overview"], &Method::GET | &Method::HEAD) => console::overview(call.node()).await,
-        (["console", file @ ..], &Method::GET | &Method::HEAD) => console::file(file).ok_or_else(|| not_found(&target)),
+        (["console", file @ ..], &Method::GET | &Method::HEAD) => {
+            console::file(file).ok_or_else(|| not_found(call.uri))
+        }
         (["openapi.json" | "metrics"] | ["console", ..], _) => Err(not_allowed("GET, HEAD")),
-        _ => Err(not_found(&target)),
+        _ => Err(not_found(call.uri)),
     }
 }
 
@@ -211,16 +229,16 @@ async fn below(
         (["history"], _) => return Err(not_allowed("GET, HEAD")),
         (["messages" | "reservations"], _) => return Err(not_allowed("GET, HEAD, POST")),
         (["reservations", _, "confirm" | "cancel"], _) => return Err(not_allowed("POST")),
-        _ => return Err(not_found(target)),
+        _ => return Err(not_found(call.uri)),
     };
     call.expects("application/json")?;
     entity::write(call, service, key, change?).await
 }
 
-fn not_found(target: &Target) -> Problem {
+fn not_found(uri: &Uri) -> Problem {
     let text = format!(
         "there is nothing at `{}`. Entities are at /v1/SERVICE/KEY; a `/` in a key is written %2F",
-        target.path
+        uri.path()
     );
     Problem::request(StatusCode::NOT_FOUND, text)
 }

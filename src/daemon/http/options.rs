@@ -20,8 +20,8 @@ pub(super) struct WriteOptions {
 
 impl WriteOptions {
     pub(super) fn of(call: &Call<'_, impl Node>) -> Result<Self, Problem> {
-        let target = call.uri.query().map(|_| Target::parse(call.uri)).transpose()?;
-        let [dry_run, if_version, ttl] = target.as_ref().map_or(Ok([None; 3]), parameters)?;
+        let target = Target::parse(call.uri)?;
+        let [dry_run, if_version, ttl] = parameters(&target)?;
         Ok(Self {
             is_dry_run: parse("dryRun", dry_run, "true or false")?.unwrap_or(false),
             ttl_seconds: parse("ttlSeconds", ttl, "a whole number of seconds")?,

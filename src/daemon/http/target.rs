@@ -1,31 +1,22 @@
 //! Paths and queries. A key may hold anything but control characters, so each segment is taken apart before it is decoded.
+use std::borrow::Cow;
+
 use hyper::{StatusCode, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::problem::Problem;
 use isx_protocol::spelling::nearest;
 
-/// What a request is about.
+/// The query of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Target {
-    /// The path as it came.
-    pub(super) path: String,
-    /// Its segments, decoded.
-    pub(super) segments: Vec<String>,
     /// Names and values, decoded.
     pub(super) query: Vec<(String, String)>,
 }
 
 impl Target {
     pub(super) fn parse(uri: &Uri) -> Result<Self, Problem> {
-        let wrong = |what: &str| {
-            let text =
-                format!("`{what}` is not percent-encoded UTF-8: `%` and two hexadecimal digits stand for a byte");
-            Problem::request(StatusCode::BAD_REQUEST, text)
-        };
-        let decoded = |text: &str| decode(text).ok_or_else(|| wrong(text));
-        let path = uri.path();
-        let segments = path.strip_prefix('/').unwrap_or(path).split('/').map(decoded);
+        let decoded = |text: &str| decode(text).map(Cow::into_owned);
         let pairs = uri
             .query()
             .unwrap_or_default()
@@ -37,8 +28,6 @@ impl Target {
             Ok((decoded(&name.replace('+', " "))?, decoded(&value.replace('+', " "))?))
         });
         Ok(Self {
-            path: path.to_owned(),
-            segments: segments.collect::<Result<_, _>>()?,
             query: query.collect::<Result<_, Problem>>()?,
         })
     }
@@ -65,11 +54,21 @@ impl Target {
     }
 }
 
+/// The decoded segments of the path.
+pub(super) fn segments(uri: &Uri) -> Result<Vec<Cow<'_, str>>, Problem> {
+    let path = uri.path();
+    path.strip_prefix('/').unwrap_or(path).split('/').map(decode).collect()
+}
+
 /// Rejects a stray `%` and invalid UTF-8. Lenient decoding would address a key that the caller did not mean.
-fn decode(text: &str) -> Option<String> {
-    let decoded = percent_decode_str(text).decode_utf8().ok()?;
-    // Each valid escape shortens the text by two bytes.
-    (decoded.len() + 2 * text.matches('%').count() == text.len()).then(|| decoded.into_owned())
+fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
+    match percent_decode_str(text).decode_utf8() {
+        // Each valid escape shortens the text by two bytes.
+        Ok(decoded) if decoded.len() + 2 * text.matches('%').count() == text.len() => Ok(decoded),
+        _ => Err(Problem::bad_request(format!(
+            "`{text}` is not percent-encoded UTF-8: `%` and two hexadecimal digits stand for a byte"
+        ))),
+    }
 }
 
 /// One segment of a path.
@@ -84,14 +83,18 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<Target, Problem> {
-        Target::parse(&text.parse().expect("a URI"))
+        let uri = text.parse().expect("a URI");
+        segments(&uri).and(Target::parse(&uri))
     }
 
     #[test]
     fn whatever_a_key_holds_is_one_segment() {
         for key in ["a", "a/b", "100%", "%2F", "ü 漢", "a?b#c&d=e+f", "..", "/", " "] {
-            let target = parse(&format!("/v1/campaign/{}?from={}", encode(key), encode(key))).expect("well-formed");
-            assert_eq!(target.segments, ["v1", "campaign", key]);
+            let uri = format!("/v1/campaign/{}?from={}", encode(key), encode(key))
+                .parse()
+                .expect("a URI");
+            let target = Target::parse(&uri).expect("well-formed");
+            assert_eq!(segments(&uri).expect("well-formed"), ["v1", "campaign", key]);
             assert_eq!(target.parameters(["from"]).expect("known"), [Some(key)]);
         }
         for wrong in ["/v1/%", "/v1/%2", "/v1/%zz", "/v1/%ff", "/v1?a=%ff"] {

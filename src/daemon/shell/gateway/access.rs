@@ -78,16 +78,16 @@ impl Access {
 
     /// Whether a pass has neither ended nor been revoked.
     pub(in crate::shell) fn honours(&self, pass: &Pass, now_ms: u64) -> bool {
-        now_ms < pass.ends_ms && pass.token.is_none_or(|hash| self.token(hash).is_some())
+        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        now_ms < pass.ends_ms
+            && pass
+                .token
+                .is_none_or(|hash| tokens.as_ref().is_some_and(|all| all.contains_key(&hash)))
     }
 
     /// Judges the value of an `Authorization` header.
     pub(in crate::shell) fn bearer(&self, header: &str, now_ms: u64) -> Option<Pass> {
-        let (_, secret) = header
-            .split_once(' ')
-            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
-        let hash = token_hash(secret.trim())?;
-        self.token(hash).filter(|pass| now_ms < pass.ends_ms)
+        self.token(bearer_hash(header)?).filter(|pass| now_ms < pass.ends_ms)
     }
 
     /// The secret of a login link, and its end. The login does not outlive the certificate that asked for it.
@@ -151,6 +151,14 @@ impl Access {
         hmac::verify(&self.key, content, signature).ok()?;
         codec::decode(content).ok()
     }
+}
+
+/// The hash of the token in an `Authorization` header.
+pub(super) fn bearer_hash(header: &str) -> Option<TokenHash> {
+    let (_, secret) = header
+        .split_once(' ')
+        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
+    token_hash(secret.trim())
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! The requests of one session over HTTP. Its answers are frames in the session's buffer, and [`deliver`] takes them to the requests that wait.
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub(super) struct Caller {
     shared: Arc<Shared>,
     session: Arc<Session>,
     /// Who waits for which answer.
-    waiting: Mutex<HashMap<u64, oneshot::Sender<(Response, Kept)>>>,
+    waiting: Mutex<BTreeMap<u64, oneshot::Sender<(Response, Kept)>>>,
     next: AtomicU64,
 }
 
@@ -89,13 +89,13 @@ impl Caller {
         if let Some(leader) = self.session.take_leader()
             && self.next.load(Ordering::Relaxed) == first + 1
         {
-            let name = HeaderValue::try_from(leader.to_string()).expect("letters and digits");
+            let name = HeaderValue::from_str(&leader.to_string()).expect("letters and digits");
             answer.headers_mut().insert(LEADER, name);
         }
         if is_whole { answer } else { last(answer) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<(Response, Kept)>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, oneshot::Sender<(Response, Kept)>>> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -159,9 +159,10 @@ impl Node for Arc<Caller> {
         // As over QUIC: a caller that was refused a moment ago is not heard at once.
         self.session.pause_for_refusals().await;
         let ahead = &self.shared.read_ahead;
-        ahead
-            .load(&self.session.account, ahead.rows_of([&frame.request].into_iter()))
-            .await;
+        let rows = ahead.rows_of([&frame.request].into_iter());
+        if !rows.is_empty() {
+            Box::pin(ahead.load(&self.session.account, rows)).await;
+        }
         hand_in(&self.shared, &self.session, vec![(frame, bytes as u32)], bytes);
         let limit = Duration::from_millis(timeout_ms.into()) + GRACE;
         match timeout(limit, answer).await {

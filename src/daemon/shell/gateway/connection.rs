@@ -24,7 +24,7 @@ use crate::http::{self, Body, Problem};
 use crate::shell::Shared;
 use crate::shell::clients::session::{Line, Session};
 use crate::shell::clients::{address_of, next_session};
-use crate::shell::gateway::access::Pass;
+use crate::shell::gateway::access::{Pass, bearer_hash};
 use crate::shell::gateway::steady::Steady;
 use crate::shell::net::end::END_CHECKED_EVERY;
 use crate::shell::net::places::{Place, Transport};
@@ -124,6 +124,7 @@ pub(super) async fn serve(
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_buf_size(HEAD_BYTES_MAX)
+        .writev(false)
         .max_headers(HEADERS_MAX)
         .serve_connection(TokioIo::new(Steady::new(stream)), answer);
     // Answers are passed on first, so that they leave in the same poll.
@@ -148,6 +149,11 @@ impl Connection {
 
     async fn answer(&self, request: Request<Incoming>) -> Response<Body> {
         let open = health::answer(&self.shared, request.uri().path()).or_else(|| self.log_in(&request));
+        if open.is_none()
+            && let Some(caller) = self.same_bearer(request.headers())
+        {
+            return caller.answer(request).await;
+        }
         let answer = match open.ok_or_else(|| self.identify(request.headers())) {
             Ok(answer) => answer,
             Err(Err(error)) if error.code == Code::NotServing => {
@@ -171,6 +177,15 @@ impl Connection {
             Standing::New(_) => last(answer),
             Standing::Inside { .. } => answer,
         }
+    }
+
+    /// The present session, if the request shows its token and that is still valid.
+    fn same_bearer(&self, headers: &HeaderMap) -> Option<Arc<Caller>> {
+        let hash = bearer_hash(headers.get(AUTHORIZATION)?.to_str().ok()?)?;
+        let Standing::Inside { pass, caller, .. } = &**self.lock() else {
+            return None;
+        };
+        (pass.token == Some(hash) && self.shared.access.honours(pass, now_ms())).then(|| caller.clone())
     }
 
     fn identify(&self, headers: &HeaderMap) -> Result<Pass, WireError> {
