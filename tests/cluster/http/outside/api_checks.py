@@ -1,6 +1,17 @@
 """Checks that schemathesis adds to its own."""
 import schemathesis
 
+CONDITIONS = {"If-Match", "If-None-Match", "ifVersion", "Idempotency-Key", "isx-timeout-ms", "continue", "key", "begin", "document"}
+
+
+@schemathesis.hook
+def before_load_schema(ctx, raw_schema):
+    """Random conditions get most requests refused before their bodies count, so only one service keeps them."""
+    for path, operations in raw_schema["paths"].items():
+        if not path.startswith("/v1/advertiser"):
+            for operation in operations.values():
+                operation["parameters"] = [each for each in operation["parameters"] if each["required"] or each["name"] not in CONDITIONS]
+
 
 @schemathesis.check
 def errors_have_an_outcome(ctx, response, case):
