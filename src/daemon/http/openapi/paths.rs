@@ -42,8 +42,9 @@ const OF_CLUSTER: [Route; 3] = [
     ["get", "/v1/_cluster", "cluster", "Lists the gateways, and the leader of each key range", "", "Cluster"],
 ];
 
-const STREAM: &str = "Server-sent events. The data of `change` is a ChangeEvent. The data of `stalled` and `error` is a StreamProblem. \
-                      `resumed` ends a stall, and `error` ends the stream.";
+const LIST: &str = "One page; `continue` is null on the last. With `Accept: text/event-stream`, server-sent events instead. \
+                    The data of `change` is a ChangeEvent. The data of `stalled` and `error` is a StreamProblem. \
+                    `resumed` ends a stall, and `error` ends the stream.";
 
 pub(super) fn of_cluster() -> Map<String, Value> {
     let describe = |route @ [method, path, ..]: Route| (path.to_owned(), json!({method: operation("_cluster", route)}));
@@ -116,7 +117,6 @@ fn link(service: &str, name: &str, field: &str) -> Value {
 fn responses(name: &str, content: &Value) -> Value {
     let answer = |description| json!({"description": description, "content": {JSON: content}});
     let mut all = match name {
-        "list" => json!({"200": answer("One page; `continue` is null on the last")}),
         "get" => json!({"200": answer("The document"), "304": {"description": "It has not changed"}}),
         "post" => json!({"200": answer("A dry run"), "201": answer("It was created")}),
         "put" => json!({"200": answer("It was replaced"), "201": answer("It was created")}),
@@ -124,7 +124,9 @@ fn responses(name: &str, content: &Value) -> Value {
     };
     match name {
         "list" => {
-            all["200"]["content"][EVENTS] = json!({"schema": {"type": "string", "description": STREAM}});
+            // As a second media type under `content`, it would make generated clients type each page as "page or string".
+            all["200"]["x-stream"][EVENTS] = json!({"schema": {"type": "string"}});
+            all["200"]["description"] = json!(LIST);
         }
         "get" => {
             let time = json!({"schema": {"type": "string", "format": "date-time"}});
