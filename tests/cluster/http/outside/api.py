@@ -19,6 +19,8 @@ seconds, *options = sys.argv[1:] or ["80"]
 
 with cluster.running() as local:
     local.apply_schemas()
+    # The key in the document's examples.
+    local.sh("""isxctl campaign put c-1 --data '{"name":"spring","budget":100,"profiles":[{"key":"c-1"}]}'""")
     url = local.json("console n1")["links"][0].split("/console")[0]
     token = local.sh("isxctl token create --http --role writer --ttl 1d")
     command = ["schemathesis", "run", f"{url}/openapi.json", "--tls-verify", local.json("context show")["ca"],
