@@ -108,3 +108,17 @@ def test_concurrent_updates_reach_a_watch(local):
             assert (await free.get("u")).document == {"n": 8}
 
     asyncio.run(main())
+
+
+def test_a_lost_quorum_is_reported_with_its_code(local):
+    context = local.json("context show")
+    files = {name: context[name] for name in ("ca", "certificate", "key")}
+    local.sh("isxctl client generate --lang python > standalone.py; isxctl dev kill n1; isxctl dev kill n3")
+    standalone = runpy.run_path(local.home / "standalone.py")
+    with pytest.raises(isx.UnknownOutcome) as unknown:
+        (client := isx.Client(timeout=4)).service("free").put("outage", {})
+    with pytest.raises(standalone["NotApplied"]) as failed:
+        standalone["Client"](context["gateways"], timeout=4, **files).free.get("outage")
+    local.sh("isxctl dev start n1; isxctl dev start n3; isxctl entity free put outage-over --data {} --timeout 60s")
+    assert unknown.value.code and failed.value.code == "ISX-1001"
+    assert client.resolve(unknown.value).version == 1
