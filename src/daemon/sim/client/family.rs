@@ -48,8 +48,7 @@ pub struct Combined {
 
 impl Client {
     pub(super) fn start_family(&mut self, turn: &mut Turn<'_>) {
-        let evolves =
-            turn.stage.is_in_effect && super::schemas::evolve(&turn.stage.schemas) && self.rng.u32(..150) == 0;
+        let evolves = turn.stage.is_in_effect && super::schemas::evolve(&turn.stage.schemas) && self.rng.u32(..50) == 0;
         if !turn.stage.is_in_effect || evolves {
             if self.family.version > 0 && !evolves {
                 return self.rest(turn);
