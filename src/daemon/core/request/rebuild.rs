@@ -12,10 +12,13 @@ use crate::entity::{derived, machine};
 use crate::schemas::judge_to_read;
 use crate::state::{State, StateError};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::key::{Position, RowKind, split_partner_rest, split_row_key, work_start};
+use isx_protocol::key::{
+    Position, RowKind, check_entity_key, check_key, split_partner_rest, split_row_key, work_start,
+};
 use isx_protocol::request::Response;
 use isx_protocol::schema::rebuild::{Pass, RebuildStep, RebuildTask, TASKS_MAX, TaskKind, source_and_target};
 use isx_protocol::schema::{Schema, index};
+use isx_protocol::text::RESUME_BYTES_MAX;
 use isx_protocol::{codec, level};
 
 /// A rebuild pauses while a shard has this many messages outstanding.
@@ -80,7 +83,7 @@ impl Survey<'_> {
         };
         let mut next = Ok(range.end.parts().1.map(|_| range.end.0.clone()));
         rows.scan(&start, &end, &mut |row, value| {
-            if rows.is_spent() || self.work >= TASKS_MAX {
+            if (rows.is_spent() || self.work >= TASKS_MAX) && row.len() <= RESUME_BYTES_MAX {
                 next = Ok(Some(row.slice(start.len() - from.0.len()..)));
             } else if let Err(error) = self.visit(pass, row, value) {
                 next = Err(error);
@@ -141,6 +144,12 @@ impl Survey<'_> {
     }
 
     fn add(&mut self, entity: Position, other: &str, kind: TaskKind, work: usize) {
+        // A document can name a parent by a text that is no key. Every request about it would be refused, and the rebuild never end.
+        let is_valid = check_entity_key(entity.parts().1.unwrap_or_default()).is_ok()
+            && (kind == TaskKind::Resend || check_key(other, index::ENTRY_KEY_BYTES_MAX).is_ok());
+        if !is_valid {
+            return;
+        }
         let other = other.to_owned();
         self.tasks.push(RebuildTask { entity, other, kind });
         self.work += work;

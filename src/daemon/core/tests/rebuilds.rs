@@ -334,3 +334,15 @@ fn a_timestamp_index_of_level_1_gains_instants_and_keeps_its_texts() {
     assert_eq!(entries[0], "2026-03-01T10:00:00Z a");
     assert_eq!(cluster.entity("campaign.by-v", &entries[1]), None);
 }
+
+#[test]
+fn a_parent_name_that_is_no_key_does_not_block_a_rebuild() {
+    let mut cluster = Cluster::conducted(1);
+    let parent = "service = 'campaign'\nchild_relation.parts.service = 'profile'\n";
+    cluster.apply_schemas(&[parent, "service = 'profile'\nparent_relation.x.service = 'campaign'"]);
+    cluster.until_rebuilt();
+    cluster.write_all("profile", one("control", json!({"x": "a\n"})));
+    cluster.write_all("profile", one("long", json!({"x": "a".repeat(700)})));
+    cluster.apply_schemas(&[&format!("{parent}aggregate.total = {{ of = 'parts', count = true }}")]);
+    cluster.until_rebuilt();
+}
