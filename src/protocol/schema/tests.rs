@@ -101,7 +101,7 @@ fn a_text_that_is_no_schema_is_told_where() {
         ),
         (
             "service = 'x'\nfields.a = { type = 'json', index = true }",
-            "fields.a.index: lists, maps and json",
+            "fields.a.index: the type json cannot be indexed",
         ),
         (
             "service = 'x'\nfields.a = { type = 'list', items = { type = 'no' } }",
