@@ -24,7 +24,7 @@ use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord};
 use isx_protocol::schema::check::{Schemas, check_all};
 use isx_protocol::schema::diff::Change;
-use isx_protocol::schema::rebuild::describe;
+use isx_protocol::schema::rebuild::{describe, outdated_links};
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema, diff, index};
 
@@ -666,6 +666,12 @@ async fn left_to_do(
         ..ListQuery::default()
     };
     let state = client.index_state(&after.service).await?;
+    if state.level < level::QUERIES && before.is_some() && !outdated_links(before, after).is_empty() {
+        commands.push(command!(
+            "isxctl upgrade finalize      rebuilds the aggregates and links of {}",
+            after.service
+        ));
+    }
     let missing: Vec<&String> = new
         .iter()
         .filter(|name| state.unbuilt.contains(name) || !old.contains(*name))

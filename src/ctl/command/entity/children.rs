@@ -248,6 +248,7 @@ pub(crate) async fn get(env: &Environment, service: &str, keys: &[String]) -> En
         let text = format!("the schema of {service} has no children");
         return Err(CtlError::new(exit::USAGE, text).next(command!("isxctl schema show {}", service)));
     };
+    super::read::say_if_relinking(env, &client, service);
     let (mut items, mut missing) = (Vec::new(), Vec::new());
     for key in keys {
         let Some(entity) = client.get(service, key).await? else {
