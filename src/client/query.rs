@@ -31,6 +31,7 @@ impl Client {
     }
 
     /// Whether the service's aggregates and lists of children were being rebuilt when the map was last read.
+    #[doc(hidden)]
     pub fn is_relinking(&self, service: &str) -> bool {
         self.shared.state().map.policy.is_relinking(service)
     }

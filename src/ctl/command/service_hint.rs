@@ -5,6 +5,7 @@ use clap::CommandFactory;
 use clap::error::{ContextKind, ContextValue};
 
 use super::Cli;
+use crate::render::shell::command;
 use isx_protocol::key::check_service;
 
 /// Suggests `isxctl entity` if the unknown subcommand reads as a service there.
@@ -12,7 +13,8 @@ pub(super) fn add(mut error: clap::Error, arguments: &[OsString]) -> clap::Error
     if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
         && let Some(verb) = entity_verb(name, arguments)
     {
-        let tip = format!("if '{name}' is a service, use 'isxctl entity {name} {verb}'");
+        let line = command!("isxctl entity {} {}", name, verb);
+        let tip = format!("if '{name}' is a service, use '{line}'");
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error

@@ -24,7 +24,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(3);
 
 /// The address that each node last reported, and when to ask it again.
 #[derive(Default)]
-pub(crate) struct Gateways(Mutex<BTreeMap<NodeId, (Option<String>, Option<Instant>)>>);
+pub(crate) struct Gateways(Mutex<BTreeMap<NodeId, Known>>);
+
+type Known = (Option<String>, Option<Instant>);
 
 pub(super) async fn describe(node: &impl Node, target: &Target) -> Answer {
     let [service] = target.parameters(["service"])?;

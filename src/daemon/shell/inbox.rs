@@ -20,10 +20,6 @@ use isx_store::Trim;
 const REPORTS_KEPT: usize = 1_024;
 
 /// One thing to take in.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "most reports are inputs: a box for each costs more than the room in a short queue"
-)]
 pub(super) enum Report {
     /// A client's stream is ready for requests.
     SessionOpened(Arc<Session>),

@@ -156,7 +156,7 @@ mod tests {
                 let cursor = cursor(places);
                 let token = cursor.bounded_token(CLUSTER, |at| shard_at(at).filter(|shard| shard.0 % unnamed > 0));
                 assert!(token.len() <= CHARACTERS_MAX);
-                let start_of = |shard: ShardId| (shard.0 % merged > 0).then(|| start(shard.0));
+                let start_of = |shard: ShardId| (!shard.0.is_multiple_of(merged)).then(|| start(shard.0));
                 let resumed = Cursor::resolve_token(&token, CLUSTER, start_of).expect("a token");
                 for (start, place) in cursor.pieces {
                     let end = start.successor();
