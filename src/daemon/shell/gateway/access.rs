@@ -39,7 +39,6 @@ struct Login {
     ends_ms: u64,
     /// `None` in a cookie. Links stay in histories and terminals, so they end sooner and never count as cookies.
     link_ends_ms: Option<u64>,
-    serial: u64,
 }
 
 #[derive(Default)]
@@ -101,26 +100,25 @@ impl Access {
             links.unopened.pop_first();
         }
         let login = Login {
-            serial,
             name: name.to_owned(),
             ends_ms,
             link_ends_ms: Some(link_ends_ms),
         };
-        (self.sign(&login), link_ends_ms)
+        (self.sign(&login, serial), link_ends_ms)
     }
 
     /// Exchanges a link's secret for the value of a cookie, once.
     pub(in crate::shell) fn log_in(&self, link: &str, now_ms: u64) -> Option<String> {
-        let mut login = self.verify(link)?;
+        let (mut login, serial) = self.verify(link)?;
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        (now_ms < login.link_ends_ms.take()? && links.unopened.remove(&login.serial)).then(|| self.sign(&login))
+        (now_ms < login.link_ends_ms.take()? && links.unopened.remove(&serial)).then(|| self.sign(&login, serial))
     }
 
     /// Judges the value of a cookie. Browsers send cookies unasked, so one never allows a change.
     pub(in crate::shell) fn cookie(&self, value: &str, now_ms: u64) -> Option<Pass> {
-        let login = self
+        let (login, _) = self
             .verify(value)
-            .filter(|login| login.link_ends_ms.is_none() && now_ms < login.ends_ms)?;
+            .filter(|(login, _)| login.link_ends_ms.is_none() && now_ms < login.ends_ms)?;
         Some(Pass {
             name: login.name,
             role: Role::Viewer,
@@ -140,12 +138,12 @@ impl Access {
         })
     }
 
-    fn sign(&self, login: &Login) -> String {
-        let content = codec::encode(login);
+    fn sign(&self, login: &Login, serial: u64) -> String {
+        let content = codec::encode(&(login, serial));
         base32().encode(&[hmac::sign(&self.key, &content).as_ref(), &content].concat())
     }
 
-    fn verify(&self, text: &str) -> Option<Login> {
+    fn verify(&self, text: &str) -> Option<(Login, u64)> {
         let bytes = base32().decode(text.as_bytes()).ok()?;
         let (signature, content) = bytes.split_at_checked(SIGNATURE_BYTES)?;
         hmac::verify(&self.key, content, signature).ok()?;
