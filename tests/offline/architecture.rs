@@ -232,6 +232,23 @@ const NEVER: &[(&str, &str)] = &[
     ("core/directory/tokens.rs", OPERATORS),
     ("core/directory/users.rs", OPERATORS),
     ("daemon/http/entity.rs", "answers a read, which changes nothing"),
+    (
+        "protocol/entity/outcome.rs",
+        "names a code of messages, not of requests",
+    ),
+    ("core/request/rebuild.rs", "answers a read, which changes nothing"),
+    (
+        "daemon/http/batch.rs",
+        "marks the outcome unknown if the caller gave the key",
+    ),
+    (
+        "daemon/http/condition.rs",
+        "answers a read, or judges a header that no version can match",
+    ),
+    (
+        "daemon/http/details.rs",
+        "answers a read, and marks the write's outcome unknown",
+    ),
     ("daemon/http/problem.rs", "gives each code its status"),
     ("daemon/shell/gateway/caller.rs", "judges the length of a body alone"),
 ];
