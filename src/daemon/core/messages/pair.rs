@@ -62,14 +62,17 @@ impl Standing {
                 self.stage = Stage::Resting;
             }
         }
+        let done_before = self.done;
         self.done = self.done.max(partner.acked);
         self.active = now;
         if partner.acked != self.partner.acked || self.partner.outstanding() == 0 {
             self.waits_since = now;
         }
         let was_held = self.partner.held.is_some();
+        // A new leader may try to send messages whose acknowledgement is still in its log.
+        let has_progressed = partner.acked > done_before;
         self.partner = partner;
-        if again || (was_held && self.partner.held.is_none()) {
+        if again || has_progressed || (was_held && self.partner.held.is_none()) {
             self.attempts = 0;
         }
     }

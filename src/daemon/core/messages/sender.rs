@@ -230,7 +230,9 @@ impl Sender {
     fn put_off(&mut self, pair: Pair, now: Time) {
         if let Some(standing) = self.pairs.get_mut(&pair) {
             standing.stage = Stage::Resting;
-            standing.attempts = (standing.attempts + 1).min(BACKOFF_DOUBLINGS_MAX);
+            if standing.has_more() && standing.partner.held.is_none() {
+                standing.attempts = (standing.attempts + 1).min(BACKOFF_DOUBLINGS_MAX);
+            }
             self.consider(pair, now);
         }
     }
@@ -501,5 +503,29 @@ mod tests {
     fn a_pair_that_is_crowded_out_comes_back_soon() {
         assert_eq!(pause_after(Receipt::Crowded), Some(Time(0) + Span::millis(400)));
         assert_eq!(pause_after(Receipt::Later), Some(Time(0) + Span::millis(25_600)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entity::message::Partner;
+
+    #[test]
+    fn failed_attempts_end_with_an_acknowledgement_from_the_log() {
+        let (pair, now) = ((Position::new("a", "1"), Position::new("b", "1")), Time::default());
+        let mut sender = Sender::new(1, &KeyRange::all_of("a"), Span::secs(5));
+        let row = |acked| Partner {
+            session: 1,
+            next: 2,
+            acked,
+            ..Partner::default()
+        };
+        sender.pairs.entry(pair.clone()).or_default().learn(row(0), false, now);
+        sender.put_off(pair.clone(), now);
+        assert_eq!(sender.pairs[&pair].attempts, 1);
+        sender.pairs.get_mut(&pair).unwrap().learn(row(1), false, now);
+        sender.put_off(pair.clone(), now);
+        assert_eq!(sender.pairs[&pair].attempts, 0);
     }
 }
