@@ -59,6 +59,8 @@ pub(crate) async fn run(env: &Environment, args: MetricsArgs) -> Ended {
             Err(error) => silent.push((node.name, error)),
         }
     }
+    // The exit code must not depend on which timer fired last. A node that was reached tells the most.
+    silent.sort_by_key(|(_, error)| error.exit != exit::UNREACHABLE);
     if figures.is_empty()
         && let Some((_, error)) = silent.pop()
     {
