@@ -17,6 +17,8 @@ const FUNCTIONS: &str = r#"set -o pipefail
 exits() { local code=0; "${@:2}" || code=$?; [ $code = $1 ] || { echo "exit $code, not $1"; return 1; }; }
 has() { grep -F "$1" > /dev/null; }
 is() { isxctl node list -o plain --columns NODE,MEMBERSHIP | has "$1"$'\t'"$2"; }
+# The next command may take its map from any node.
+pending() { for at in $(grep -oE '127.0.0.1:[0-9]+' contexts.toml); do ISX_ENDPOINT=$at is $1 pending || return; done; }
 join() { isxd join "$(grep -om1 "isx-join:[^'\" ]*" line)" --name $1 --listen $SPARE --dir $1; }
 if [ $RELEASE = be0e491 ]; then APPROVE=--approve; confirm() { :; }; else confirm() { echo --confirm $1; }; fi"#;
 

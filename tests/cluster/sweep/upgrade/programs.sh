@@ -65,8 +65,8 @@ isxctl node maintenance on n3 --for 1m; isxctl node maintenance off n3
 isxctl node drain n3 --yes; isxctl node undrain n3; isxctl node stay n3
 isxctl token create | has isx-join:
 isxctl dev add --zone c; await 'is n4 active && serving && idle'
-isxctl node add --name n8 $APPROVE > line; join n8 & await 'is n8 pending'; isxctl node reject n8 --yes; exits 78 wait $!
-isxctl node add --name n9 $APPROVE > line; join n9 & await 'is n9 pending'; isxctl node approve n9 --yes; wait $!
+isxctl node add --name n8 $APPROVE > line; join n8 & await 'pending n8'; isxctl node reject n8 --yes; exits 78 wait $!
+isxctl node add --name n9 $APPROVE > line; join n9 & await 'pending n9'; isxctl node approve n9 --yes; wait $!
 isxctl node forget n9 --yes $(confirm n9)
 isxctl shard move s-2 --from n3 --to n4 --yes
 isxctl replica add s-2 --on n3 --because test --yes $(confirm s-2) --dry-run
