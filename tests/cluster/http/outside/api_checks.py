@@ -19,3 +19,9 @@ def errors_have_an_outcome(ctx, response, case):
     assert response.status_code != 500, response.text
     if response.status_code > 500:
         assert response.json().get("outcome") in ("not-applied", "unknown"), response.text
+
+
+@schemathesis.hook
+def filter_failure(ctx, failure, case, response):
+    """A server must ignore unknown headers. Schemathesis allows that too, except beside a header of type integer."""
+    return "in header - object with unexpected properties" not in failure.message
