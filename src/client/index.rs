@@ -102,7 +102,20 @@ impl Client {
 
     /// Whether an index is still to be built: entities that are older than it may have no entry.
     pub async fn is_unbuilt(&self, index: &str) -> Result<bool, ClientError> {
-        // Other nodes may not have heard of it yet.
+        // Unlike a question to one node, this is retried after a lost connection or a new leader.
+        if let Some((service, _)) = index::parts(index) {
+            match self
+                .request(Request::ShowIndexes {
+                    service: service.to_owned(),
+                })
+                .await
+            {
+                Ok(Response::Indexes(state)) => return Ok(state.unbuilt.iter().any(|name| name == index)),
+                Err(ClientError::Refused(_)) => {}
+                other => return other.and(Err(unexpected("indexes"))),
+            }
+        }
+        // A level 1 node has only its map. Other nodes than the leader may not have heard of the index yet.
         let leaders = self.cached_map().leaders;
         let leader = leaders.iter().find(|(shard, ..)| *shard == DIRECTORY_SHARD);
         let view = match leader {
