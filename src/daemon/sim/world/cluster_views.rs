@@ -142,7 +142,7 @@ impl World {
         }
         for entry in entries
             .iter()
-            .filter(|entry| entry.error.is_none() && entry.who != "isx")
+            .filter(|entry| entry.error.is_none() && !["isx", "checker"].contains(&entry.who.as_str()))
         {
             counts.entry((entry.node, &entry.who, &entry.call)).or_default()[1] += 1;
         }

@@ -50,7 +50,7 @@ impl World {
         self.judges.operators.asked((LOOKER.0, tag), request, now);
         let principal = Principal {
             name: "checker".to_owned(),
-            role: Role::Writer,
+            role: Role::Writer.max(request.role()),
             from: None,
         };
         self.input(

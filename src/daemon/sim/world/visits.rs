@@ -4,6 +4,9 @@ use super::ending::BACK;
 use crate::check::{Property, Violation, remains};
 use crate::client::{Mode, VISITED};
 use isx_core::time::Span;
+use isx_protocol::id::RequestId;
+use isx_protocol::op::NodeChange;
+use isx_protocol::request::Request;
 
 impl World {
     /// Ends the service that comes and goes for good, looks for what is left of it, and has it once more.
@@ -20,6 +23,14 @@ impl World {
             is_busy(world).then(|| String::from("the operator is busy"))
         })?;
         self.run_to(self.schedule.now() + Span::secs(1))?;
+        // An operation that needs a replica on a drained node waits, and blocks the drop.
+        for node in Vec::from_iter(self.living().map(|machine| machine.id)) {
+            self.look(&Request::ChangeNode {
+                node,
+                change: NodeChange::Undrain,
+                id: RequestId(node.0.into()),
+            })?;
+        }
         self.tell(operator, Mode::DropOut);
         self.run_until(Property::CatchUp, DROPPED, |world| {
             is_busy(world).then(|| format!("{VISITED} is not dropped: {}", world.clients[operator].in_the_way()))
