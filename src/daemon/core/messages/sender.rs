@@ -485,6 +485,7 @@ const ACKNOWLEDGE_AGAIN_AFTER: Span = Span::secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::entity::message::Partner;
     use isx_protocol::key::Position;
 
     /// A pair with one message gets the same receipt twenty times.
@@ -504,12 +505,6 @@ mod tests {
         assert_eq!(pause_after(Receipt::Crowded), Some(Time(0) + Span::millis(400)));
         assert_eq!(pause_after(Receipt::Later), Some(Time(0) + Span::millis(25_600)));
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::entity::message::Partner;
 
     #[test]
     fn failed_attempts_end_with_an_acknowledgement_from_the_log() {
