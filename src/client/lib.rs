@@ -187,7 +187,25 @@ impl Client {
         let client = Self { shared, trace: None };
         // Any node answers this from what it knows; without it the first requests would only take a hop more.
         let deadline = deadline.max(Instant::now() + Duration::from_millis(500));
-        let _ = client.ask_on(&first, &Request::Map, deadline).await;
+        let map = client.ask_on(&first, &Request::Map, deadline).await;
+        // If that node has died meanwhile, the client would know no other.
+        if matches!(map, Err(ClientError::TimedOut { .. } | ClientError::Unreachable { .. }))
+            && let Ok(other) = first_to_answer(&client.shared.dialler, &client.shared.options).await
+            && other.cluster == first.cluster
+        {
+            let link = Link {
+                up: Some(other.clone()),
+                ..Link::new(Instant::now())
+            };
+            client.shared.state().links.insert(other.node, link);
+            _ = client
+                .ask_on(
+                    &other,
+                    &Request::Map,
+                    Instant::now() + client.shared.options.connect_timeout,
+                )
+                .await;
+        }
         Ok(client)
     }
 
