@@ -34,5 +34,5 @@ use self::entity::{scan, write};
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, trace, verify, waits};
 #[doc(hidden)]
-pub use self::rpc::v1;
+pub use self::rpc::{backup, v1};
 pub use self::rpc::{calls, client_record, endpoint, hello, message, request, stranger, target, trial};

@@ -14,6 +14,10 @@ pub use crate::principal::CallerAddress;
 pub const AUDIT_KEPT: usize = 1_000;
 /// Of these, what was refused or is not known: a caller that makes refusals can't make what was done be forgotten. Unit: entries.
 pub const AUDIT_REFUSED_KEPT: usize = 500;
+/// The `call` of an entry that counts deletes: `about` is the service, and `times` the count from `wall_ms` on.
+pub const DELETES: &str = "Delete";
+/// The most of those entries that the directory keeps, so that they cannot displace all others.
+pub const AUDIT_DELETES_KEPT: usize = 250;
 /// Entries in one report of a node. Unit: entries.
 pub const AUDIT_REPORT_MAX: usize = 32;
 /// Longest text of an entry. Unit: bytes. With [`AUDIT_KEPT`] it bounds the whole trail to about 700 kB.

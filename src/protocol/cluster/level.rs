@@ -42,6 +42,11 @@ pub const QUERIES: u32 = 2;
 /// Dropping a service never lowers the revision of the schemas.
 pub const MONOTONIC_REVISIONS: u32 = 2;
 
+/// The directory records backups, restores them, and keeps counts of deletes. A backup itself needs only binaries of this level.
+pub const BACKUPS: u32 = 2;
+
+/// The format of backups that this build writes. It reads all earlier ones.
+pub const BACKUP_FORMAT: u32 = 1;
 /// The newest format of `state.redb`.
 pub const STATE_FORMAT: u32 = state_format(NEWEST);
 /// The format of `log.wal`.
@@ -57,7 +62,7 @@ pub fn version_text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         format!(
             "{}\nfeature levels: {BASE} to {NEWEST}\nprotocol: {PROTOCOL_NEWEST} (serves clients of 1)\n\
-             state formats: {} to {STATE_FORMAT} (converts 2)\nlog format: {LOG_FORMAT}",
+             state formats: {} to {STATE_FORMAT} (converts 2)\nlog format: {LOG_FORMAT}\nbackup format: {BACKUP_FORMAT}",
             env!("CARGO_PKG_VERSION"),
             state_format(BASE),
         )
@@ -79,6 +84,7 @@ impl Request {
             Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
             Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
+            Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
             Request::Order {
                 order: Order::Finalize { .. },
                 ..

@@ -85,7 +85,20 @@ pub struct ShardDescriptor {
 /// part in this many others.
 pub const ABSORBED_KEPT: usize = 128;
 
+impl Frozen {
+    /// Marks a shard that is being restored. Released clients see a freeze that ends in the year 9999.
+    pub const RESTORING: Self = Self {
+        until_ms: u64::MAX,
+        ends_ms: 253_370_764_800_000,
+    };
+}
+
 impl ShardDescriptor {
+    /// Whether a restore has yet to open the shard. Until then it serves no reads or writes, and sends no messages.
+    pub fn is_restoring(&self) -> bool {
+        self.frozen == Some(Frozen::RESTORING)
+    }
+
     /// Whether an operator keeps writes away, by the label that people read.
     pub fn is_frozen(&self, wall_ms: u64) -> bool {
         self.frozen.is_some_and(|frozen| frozen.ends_ms > wall_ms)

@@ -66,6 +66,20 @@ impl ShardClock {
         self.join();
     }
 
+    /// Gives the entities in `range` the times of another clock. The shard's own time continues.
+    pub fn adopt(&mut self, other: &ShardClock, range: &crate::key::KeyRange) {
+        let mut other = other.clone().split_off(&range.start);
+        other.split_off(&range.end);
+        other.further.truncate(PARTS_MAX);
+        let shift = (other.now_ms as i64).saturating_sub(self.now_ms as i64);
+        self.first_ms = other.first_ms.saturating_add(shift);
+        self.further = other
+            .further
+            .into_iter()
+            .map(|(from, ahead)| (from, ahead.saturating_add(shift)))
+            .collect();
+    }
+
     /// Gives away the entities from this position on, with the clock that they go on with.
     pub fn split_off(&mut self, at: &Position) -> Self {
         let first_ms = self.ahead_ms(at);

@@ -101,6 +101,14 @@ pub fn check_first_copies(replicas: u32, nodes: usize) -> Result<(), String> {
     }
 }
 
+/// The replicas of a restored service: as many as it had, or the most that the cluster allows.
+pub fn restored_copies(replicas: u32, nodes: usize) -> u32 {
+    (1..=replicas.min(7))
+        .rev()
+        .find(|&copies| copies == replicas && copies as usize <= nodes || check_first_copies(copies, nodes).is_ok())
+        .unwrap_or(0)
+}
+
 /// The default number of replicas.
 pub fn usual_copies(nodes: usize) -> u32 {
     nodes.clamp(1, 3) as u32

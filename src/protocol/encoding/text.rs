@@ -116,6 +116,9 @@ rules! {
     "DirectoryCommand::Rebuilt" "name": 1, POSITION_BYTES_MAX, Service;
     "DirectoryCommand::SetService" "name": 1, POSITION_BYTES_MAX, Service;
     "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
+    "DirectoryStep::Begin" "backup": 1, WORD_BYTES_MAX, Word;
+    "DirectoryStep::Record" "backup": 1, WORD_BYTES_MAX, Word;
+    "DirectoryStep::SetSchemas" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Edit" "value": 1, DOCUMENT_BYTES_MAX, Any;
     "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
     "Goal::scatter" "service": 1, POSITION_BYTES_MAX, Service;
@@ -198,6 +201,7 @@ rules! {
     "ServiceInfo" "kept_because": 0, REASON_BYTES_MAX, Any;
     "ServiceInfo" "name": 1, POSITION_BYTES_MAX, Service;
     "Settlement::Refund" "resource": 0, NAME_BYTES_MAX, Line;
+    "ShardStep::Load" "records": 0, crate::backup::RECORDS_BYTES_MAX, Any;
     "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
     "Trial::SetService" "name": 0, POSITION_BYTES_MAX, Service;
     "Trial::StartOp" "because": 0, REASON_BYTES_MAX, Line;

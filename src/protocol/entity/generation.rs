@@ -1,4 +1,4 @@
-//! Generations keep a service apart from dropped services of the same name.
+//! Generations keep a service apart from dropped services of the same name, and a restored service from its source.
 //!
 //! Each generation owns a block of epochs, a block of places in the change history, and a block of versions. A drop moves the name's
 //! first epoch to the next block. A new shard derives its first place from that epoch, and a new entity its first version from its
@@ -16,7 +16,12 @@ const _: () = assert!((LAST + 1) * EPOCHS < 1 << 48 && (LAST + 1) * VERSIONS < 1
 
 /// The first epoch of the generation that follows this epoch's.
 pub fn next_epoch(epoch: Epoch) -> Epoch {
-    epoch.max(Epoch((epoch.0 / EPOCHS + 1).min(LAST) * EPOCHS))
+    later_epoch(epoch, 1)
+}
+
+/// The first epoch of a later generation.
+pub fn later_epoch(epoch: Epoch, generations: u64) -> Epoch {
+    epoch.max(Epoch((epoch.0 / EPOCHS).saturating_add(generations).min(LAST) * EPOCHS))
 }
 
 /// The place at which the history of a new service's shard starts.
@@ -31,7 +36,8 @@ pub fn origin(place: u64) -> u64 {
 
 /// The version that a change at `place` makes. `current` is 0 for a key that was never written.
 pub fn next_version(current: u64, place: u64) -> u64 {
-    current.max(place / PLACES * VERSIONS) + 1
+    // A restored entity enters the generation without taking the version that means "created".
+    current.max(place / PLACES * VERSIONS + u64::from(current > 0)) + 1
 }
 
 /// The first version of this version's generation.
@@ -52,8 +58,9 @@ pub fn check_place(service: &str, place: u64, current: u64) -> Result<(), WireEr
     if place == 0 || place >= origin(current) {
         return Ok(());
     }
-    let text =
-        format!("the watched service `{service}` was dropped and created again: watch the new one from its start");
+    let text = format!(
+        "the watched service `{service}` was dropped and created again, or restored: watch the new one from its start"
+    );
     Err(WireError::new(Code::NoService, text))
 }
 

@@ -445,6 +445,18 @@ pub enum RowKind {
     BodyUses = 21,
 }
 
+impl RowKind {
+    /// The kind with this byte.
+    pub fn of(byte: u8) -> Option<Self> {
+        use RowKind::*;
+        let all = [
+            Head, Request, Directory, Source, Relation, Tentative, Rejected, Parked, Skipped, Tally, Partner, Timer,
+            Outbox, Body, BodyUses,
+        ];
+        all.into_iter().find(|&kind| kind as u8 == byte)
+    }
+}
+
 /// The rest of a row that an entity has about the entity at `other`. Rows of one kind lie in the order of the others'
 /// positions.
 pub fn partner_rest(other: &Position) -> Vec<u8> {

@@ -145,6 +145,9 @@ calls! {
     Scan { from, to, backward, .. }: Read, Viewer, scan_start(from, to, *backward), None, "list";
     ShowIndexes { .. }: Operator, Viewer, DIRECTORY, None, "admin";
     Rebuild(step): Read, Node, Target::Position(step.position()), None, "admin";
+    BackupShard { at, .. }: Shard, Admin, Target::Position(at.clone()), None, "admin";
+    BackupDirectory(step): Operator, step.role(), DIRECTORY, None, "admin";
+    BackupNode { .. }: Local, Admin, Target::Any, None, "admin";
 }
 
 impl Request {

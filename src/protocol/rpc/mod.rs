@@ -1,4 +1,5 @@
 //! Connections, requests, responses and peer messages.
+pub mod backup;
 pub mod calls;
 pub mod client_record;
 pub mod endpoint;

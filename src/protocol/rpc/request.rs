@@ -515,6 +515,24 @@ pub enum Request {
     },
     /// Between nodes only: a read for a rebuild.
     Rebuild(Box<crate::schema::rebuild::RebuildStep>),
+    /// A step of a backup or a restore, at one shard.
+    BackupShard {
+        /// A position in the shard.
+        at: Position,
+        /// A shard below this epoch is outdated, and is not meant.
+        epoch: Epoch,
+        /// The step.
+        step: crate::backup::ShardStep,
+    },
+    /// A step of a backup or a restore, at the directory.
+    BackupDirectory(Box<crate::backup::DirectoryStep>),
+    /// A step of a backup, at the node that is asked.
+    BackupNode {
+        /// The caller's random name for the cut.
+        cut: u64,
+        /// The step.
+        step: crate::backup::NodeStep,
+    },
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -665,6 +683,8 @@ pub enum Response {
         /// The row that follows, unless the service ends.
         next: Option<Bytes>,
     },
+    /// To the steps of a backup or a restore.
+    Backup(Box<crate::backup::BackupResponse>),
 }
 
 /// What a joining host gets.

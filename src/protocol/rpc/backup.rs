@@ -1,0 +1,180 @@
+//! The steps of a backup and of a restore. docs/internals/backup.md explains their order. Every step can be repeated.
+#![allow(
+    missing_docs,
+    reason = "only isxctl and isxd use these; each variant explains its fields"
+)]
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Epoch, NodeId, ShardId};
+use crate::key::{KeyRange, Position};
+use crate::principal::Role;
+use crate::request::Response;
+use crate::schema::bundle::SchemaRecord;
+use crate::shard_clock::ShardClock;
+use crate::shard_map::ServiceInfo;
+
+/// The longest time for which one request pauses a shard's messages.
+pub const HOLD_MS_MAX: u64 = 30_000;
+/// The most bytes of records in one request. Only a single record may need this many.
+pub const RECORDS_BYTES_MAX: usize = 7 << 20;
+/// The counter in a node's status that gives the time of the last backup, in ms since 1970.
+pub const LAST_BACKUP_COUNTER: &str = "backup.last_ms";
+
+/// Names one uninterrupted hold: the leader's term, and its clock when the hold began.
+pub type HoldToken = (u64, u64);
+
+/// A step at the leader of one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ShardStep {
+    /// Wakes the shard and returns its state.
+    Probe,
+    /// Stops accepting messages and acknowledgements until `Cut`, or for `for_ms`.
+    Hold { cut: u64, for_ms: u64 },
+    /// Keeps a view of the rows on the leader's node, and ends the hold. Fails if the hold was interrupted.
+    Cut { cut: u64, token: HoldToken },
+    /// Adds records to a shard that has exactly `first` of them. `revision_offset` is that of [`RestoreState`].
+    Load {
+        first: u64,
+        revision_offset: u64,
+        records: Bytes,
+    },
+    /// Starts to serve, once the shard has all `records` and the schemas of `revision`.
+    Open {
+        records: u64,
+        revision: u64,
+        clock: ShardClock,
+    },
+}
+
+/// A step at the directory. `restore` is the number in [`RestoreState`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DirectoryStep {
+    /// Returns services, schemas, users and settings.
+    Catalog,
+    /// Records a complete backup. A `max_age_ms` of 0 turns the overdue finding off, and `None` keeps the setting.
+    Record {
+        backup: String,
+        cut_ms: u64,
+        max_age_ms: Option<u64>,
+    },
+    /// Drops all services, provided that `services` are their numbers. New shards start `generations` after `epoch`.
+    Begin {
+        backup: String,
+        services: Vec<u64>,
+        epoch: Epoch,
+        generations: u64,
+    },
+    /// Creates a service whose shards serve nothing until they are opened.
+    AddService {
+        restore: u64,
+        service: ServiceInfo,
+        cuts: Vec<Position>,
+    },
+    /// Sets all schemas, and starts to build the `unbuilt` indexes. With `recheck` it checks all derived data.
+    SetSchemas {
+        restore: u64,
+        schemas: Vec<SchemaRecord>,
+        unbuilt: Vec<String>,
+        recheck: bool,
+    },
+    /// Moves the restore to a later phase.
+    Advance { restore: u64, phase: RestorePhase },
+}
+
+/// A step at the node that keeps views of a cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeStep {
+    /// Returns one page of a shard's records. Pages count from 0.
+    Read { shard: ShardId, page: u32 },
+    /// Postpones the expiry of the views.
+    Renew,
+    /// Ends the cut's holds and drops its views.
+    Release,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RestorePhase {
+    /// Nothing is served, and another restore may replace this one.
+    Loading,
+    /// All records are loaded.
+    Opening,
+    Done,
+}
+
+/// A cluster's latest restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreState {
+    pub backup: String,
+    pub number: u64,
+    pub phase: RestorePhase,
+    /// The first epoch of its shards.
+    pub epoch: Epoch,
+    /// Added to the backup's schema revisions, because nodes ignore revisions below those that they have seen.
+    pub revision_offset: u64,
+}
+
+/// A shard, as its leader has applied it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardState {
+    pub id: ShardId,
+    pub node: NodeId,
+    pub range: KeyRange,
+    pub epoch: Epoch,
+    /// Term and index of the last applied entry.
+    pub position: (u64, u64),
+    pub clock: ShardClock,
+    /// An estimate, for progress bars.
+    pub entities: u64,
+    /// The number of records so far, while the shard is being restored.
+    pub loaded: Option<u64>,
+    /// After `Cut`: how long the hold lasted.
+    pub paused_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackupResponse {
+    Shard(ShardState),
+    Held(HoldToken),
+    /// `catalog` is JSON as in a manifest. `starts` are where shards began when the directory last heard of them.
+    Catalog {
+        catalog: Bytes,
+        starts: Vec<Position>,
+        restore: Option<RestoreState>,
+        wall_ms: u64,
+    },
+    Restore(RestoreState),
+    /// JSON lines, and how many existing entities they hold.
+    Page {
+        records: Bytes,
+        entities: u64,
+        is_last: bool,
+    },
+}
+
+impl From<BackupResponse> for Response {
+    fn from(response: BackupResponse) -> Self {
+        Response::Backup(Box::new(response))
+    }
+}
+
+impl DirectoryStep {
+    pub(crate) fn role(&self) -> Role {
+        match self {
+            Self::Catalog => Role::Viewer,
+            _ => Role::Admin,
+        }
+    }
+
+    /// Its line in the audit trail.
+    pub(crate) fn about(&self) -> String {
+        match self {
+            Self::Catalog => "read the catalog".to_owned(),
+            Self::Record { backup, .. } => format!("backup {backup} is complete"),
+            Self::Begin { backup, .. } => format!("restore backup {backup}"),
+            Self::AddService { service, .. } => format!("restore service {}", service.name),
+            Self::SetSchemas { schemas, .. } => format!("restore {} schemas", schemas.len()),
+            Self::Advance { phase, .. } => format!("restore: {phase:?}").to_lowercase(),
+        }
+    }
+}
