@@ -128,6 +128,15 @@ pub enum Command {
     ChosenIdWrite(Write, Option<TraceParent>),
     /// First in each entry that release be0e491 wrote. The other commands of the entry follow the rules of that release.
     Legacy,
+    /// Adds restored rows.
+    Load {
+        /// The shard must have exactly this many already.
+        first: u64,
+        /// Keys and values.
+        rows: Vec<(Bytes, Bytes)>,
+    },
+    /// Ends the restore of the shard. Its entities continue with the times of this clock.
+    Open(isx_protocol::shard_clock::ShardClock),
 }
 
 impl Payload {
@@ -154,6 +163,7 @@ impl Command {
             | Command::Due(_)
             | Command::Legacy
             | Command::Level(_)
+            | Command::Load { .. }
             | Command::Verify { .. } => true,
             Command::Split { .. }
             | Command::ChangeReplicas { .. }
@@ -165,6 +175,7 @@ impl Command {
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Schema(_)
+            | Command::Open(_)
             | Command::Directory(_) => false,
         }
     }
@@ -217,6 +228,7 @@ impl Command {
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Level(_)
+            | Command::Open(_)
             | Command::Schema(_) => true,
             Command::Write(_)
             | Command::TracedWrite(..)
@@ -226,6 +238,7 @@ impl Command {
             | Command::Directory(_)
             | Command::Deliver(_)
             | Command::Acknowledge(_)
+            | Command::Load { .. }
             | Command::Due(_) => false,
         }
     }
@@ -238,6 +251,8 @@ impl Command {
                 write.change.size() + write.key.len() + write.service.len() + 70
             }
             Command::Split { .. } => 600,
+            Command::Load { rows, .. } => rows.iter().map(|(row, value)| row.len() + value.len() + 6).sum(),
+            Command::Open(clock) => codec::length(clock),
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

@@ -90,6 +90,15 @@ pub enum Effect {
         /// Why, for the log.
         reason: String,
     },
+    /// Keep the rows of the range, exactly as they are now, for `Request::BackupNode`.
+    KeepView {
+        /// The backup's cut.
+        cut: u64,
+        /// The shard.
+        shard: ShardId,
+        /// Its range.
+        range: KeyRange,
+    },
 }
 
 /// An answer, with a correction of the asker's map.

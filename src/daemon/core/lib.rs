@@ -6,6 +6,8 @@
 //! `docs/glossary.md` defines the terms that this crate uses.
 #[doc(hidden)]
 mod aliases;
+#[doc(hidden)]
+pub mod backup;
 mod broken;
 mod budget;
 pub mod changes;

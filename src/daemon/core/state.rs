@@ -259,17 +259,32 @@ impl Recovered {
             .iter()
             .map(|meta| (meta.shard.id, meta.hard_state.clone()))
             .collect();
-        for (_, batch) in &self.log {
-            for write in &batch.shards {
+        let replaced_at: BTreeMap<ShardId, LogSeq> = self
+            .replicas
+            .iter()
+            .map(|meta| (meta.shard.id, meta.log_from))
+            .collect();
+        let mut ends = BTreeMap::new();
+        for (seq, batch) in &self.log {
+            for write in batch
+                .shards
+                .iter()
+                .filter(|write| replaced_at.get(&write.shard).is_none_or(|from| seq > from))
+            {
                 let state = states.entry(write.shard).or_default();
-                if let Some(newer) = &write.hard_state {
-                    *state = newer.clone();
+                if let Some(newer) = write.hard_state.as_ref().filter(|newer| newer.term >= state.term) {
+                    *state = HardState {
+                        commit: state.commit.max(newer.commit),
+                        ..newer.clone()
+                    };
                 }
-                if let Some(last) = write.entries.last() {
-                    state.commit = state.commit.max(last.index);
-                    state.term = state.term.max(last.term);
-                }
+                // A later write may shorten the log, and a later vote must not hide its end.
+                ends.extend(write.entries.last().map(|last| (write.shard, (last.term, last.index))));
             }
+        }
+        for (shard, (term, index)) in ends {
+            let state = states.entry(shard).or_default();
+            (state.term, state.commit) = (state.term.max(term), state.commit.max(index));
         }
         let shards = states.into_iter().map(|(shard, hard_state)| ShardWrite {
             shard,

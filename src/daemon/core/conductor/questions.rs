@@ -8,6 +8,7 @@ use crate::directory::ledger::LedgerCommand;
 use crate::limits::HEARS_WITHIN;
 use crate::placement::check;
 use crate::replica::Waiting;
+use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{OpId, RequestId};
 use isx_protocol::op::{Goal, NodeChange, Op, OpAction, OpState, Scope};
@@ -57,6 +58,10 @@ impl Conductor {
             } => match NewService::draft(see.map, name, replicas, cuts)? {
                 new if dry_run => Verdict::Try(DirectoryCommand::CreateService(new)),
                 new => Verdict::Propose(DirectoryCommand::CreateService(new)),
+            },
+            Request::BackupDirectory(step) => match *step {
+                DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),
+                _ => Verdict::Propose(see.directory.draft_backup_step(step)?),
             },
             Request::ShowIndexes { service } => {
                 Verdict::Answer(Response::Indexes(Box::new(see.directory.index_state(&service))))

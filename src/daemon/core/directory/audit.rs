@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use super::rows::{put, remove};
 use crate::state::State;
+use isx_protocol::audit::{AUDIT_DELETES_KEPT, DELETES};
 use isx_protocol::audit::{AUDIT_KEPT, AUDIT_REFUSED_KEPT, AUDIT_REPORT_MAX, AuditEntry};
 use isx_protocol::codec;
 
@@ -47,6 +48,11 @@ impl Audit {
         for _ in AUDIT_REFUSED_KEPT..refused {
             let oldest = self.entries.iter().find(|(_, entry)| is_refused(entry));
             self.forget(oldest.map(|(name, _)| *name), state);
+        }
+        // Only nodes at feature level 2 report these.
+        let deletes = self.entries.iter().rev().filter(|(_, entry)| entry.call == DELETES);
+        for name in Vec::from_iter(deletes.skip(AUDIT_DELETES_KEPT).map(|(name, _)| *name)) {
+            self.forget(Some(name), state);
         }
         while self.entries.len() > AUDIT_KEPT {
             self.forget(self.entries.keys().next().copied(), state);

@@ -73,11 +73,7 @@ impl NewService {
         if !(1..=7).contains(&replicas) || replicas.is_multiple_of(2) {
             return bad(format!("{replicas} copies: 1, 3, 5 or 7 can be kept"));
         }
-        let is_inside = |cut: &Position| {
-            let (service, key) = cut.parts();
-            service == name && key.is_some_and(|key| !key.is_empty()) && cut.is_cut_in(KeyOrder::of(&cuts))
-        };
-        if cuts.len() >= FIRST_SHARDS_MAX || !cuts.iter().all(is_inside) || !cuts.is_sorted_by(|a, b| a < b) {
+        if cuts.len() >= FIRST_SHARDS_MAX || !are_cuts_of(&name, &cuts) {
             return bad(format!(
                 "a service begins with up to {FIRST_SHARDS_MAX} shards, cut at keys in order"
             ));
@@ -90,6 +86,11 @@ impl NewService {
             let text = format!("{replicas} copies are wanted and there are {} nodes", copies.len());
             return Err(WireError::new(Code::UnsafeOp, text));
         }
+        Ok(Self::spread(name, replicas, cuts, copies))
+    }
+
+    /// Chooses the nodes, without the checks of [`NewService::place`].
+    pub(super) fn spread(name: String, replicas: u32, cuts: Vec<Position>, copies: &mut CopiesByNode<'_>) -> Self {
         let mut all = Vec::new();
         for _ in 0..=cuts.len() {
             let mut chosen: Vec<NodeId> = Vec::new();
@@ -106,13 +107,22 @@ impl NewService {
             chosen.sort();
             all.push(chosen);
         }
-        Ok(Self {
+        Self {
             name,
             replicas,
             cuts,
             nodes: all,
-        })
+        }
     }
+}
+
+/// Whether these are ascending boundaries inside the service, all of one key order.
+pub(super) fn are_cuts_of(name: &str, cuts: &[Position]) -> bool {
+    let is_inside = |cut: &Position| {
+        let (service, key) = cut.parts();
+        service == name && key.is_some_and(|key| !key.is_empty()) && cut.is_cut_in(KeyOrder::of(cuts))
+    };
+    cuts.iter().all(is_inside) && cuts.is_sorted_by(|a, b| a < b)
 }
 
 /// Copies of shards by node, and the node's zone.
@@ -176,7 +186,9 @@ impl Directory {
                 newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
                 replicas,
                 sealed: None,
-                frozen: None,
+                frozen: self
+                    .unfinished_restore()
+                    .map(|_| isx_protocol::shard_map::Frozen::RESTORING),
                 absorbed: Vec::new(),
                 quarantined: Vec::new(),
             });

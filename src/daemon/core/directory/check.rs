@@ -155,6 +155,10 @@ impl Directory {
             self.history,
             rows.history
         );
+        broken!(
+            self.backups != rows.backups,
+            "the state of backups differs from its row"
+        );
         broken!(self.rebuilds != rows.rebuilds, "the rebuilds differ from their rows");
         broken!(self.audit != rows.audit, "the audit trail is another one by the rows");
         broken!(self.journal != rows.journal, "the journal is another one by the rows");

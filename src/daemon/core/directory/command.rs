@@ -133,6 +133,17 @@ pub enum DirectoryCommand {
         /// Where to continue, or `None` at the end.
         cursor: Option<isx_protocol::schema::rebuild::Cursor>,
     },
+    /// A step of a backup or a restore.
+    Backup(Box<isx_protocol::backup::DirectoryStep>),
+    /// Creates a service of a restore.
+    RestoreService {
+        /// The restore's number.
+        restore: u64,
+        /// Its shards and their nodes.
+        new: NewService,
+        /// The service as the backup has it.
+        service: Box<ServiceInfo>,
+    },
 }
 
 impl DirectoryCommand {
@@ -150,6 +161,8 @@ impl DirectoryCommand {
             | DirectoryCommand::Join { .. }
             | DirectoryCommand::ChangeNode { .. }
             | DirectoryCommand::CreateService(_)
+            | DirectoryCommand::Backup(_)
+            | DirectoryCommand::RestoreService { .. }
             | DirectoryCommand::BeginDrop { .. }
             | DirectoryCommand::Catalog(_)
             | DirectoryCommand::Order { .. }
@@ -175,7 +188,8 @@ impl DirectoryCommand {
     pub fn size(&self) -> usize {
         match self {
             DirectoryCommand::Catalog(command) => command.size(),
-            DirectoryCommand::CreateService(new) => new.size(),
+            DirectoryCommand::CreateService(new) | DirectoryCommand::RestoreService { new, .. } => new.size(),
+            DirectoryCommand::Backup(step) => isx_protocol::codec::length(step),
             DirectoryCommand::Audit(entries) => entries.len() * 3 * AUDIT_TEXT_MAX,
             _ => 1000,
         }

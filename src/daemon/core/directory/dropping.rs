@@ -74,10 +74,8 @@ impl Directory {
         if self.map.services.get(name).filter(is_it).is_none() {
             return Response::Error(gone(name));
         }
-        let of_name = |shard: &&ShardDescriptor| shard.id != DIRECTORY_SHARD && shard.range.service() == name;
-        let shards: Vec<ShardDescriptor> = self.map.shards().filter(of_name).cloned().collect();
         let mut at = Position::new(name, "");
-        for shard in &shards {
+        for shard in &self.shards_of(name) {
             if shard.range.start != at || !is_closed_for(shard, drop) {
                 let text = format!("{} is not known to be closed; nothing was changed", shard.id);
                 return Response::Error(WireError::new(Code::NotFrozenYet, text));
@@ -88,6 +86,18 @@ impl Directory {
             let text = format!("nobody is known to hold {at}; nothing was changed");
             return Response::Error(WireError::new(Code::NotFrozenYet, text));
         }
+        self.forget_service(name, state);
+        Response::Asked
+    }
+
+    fn shards_of(&self, name: &str) -> Vec<ShardDescriptor> {
+        let of_name = |shard: &&ShardDescriptor| shard.id != DIRECTORY_SHARD && shard.range.service() == name;
+        self.map.shards().filter(of_name).cloned().collect()
+    }
+
+    /// Removes a service with its schema and its shards, whatever they hold.
+    pub(super) fn forget_service(&mut self, name: &str, state: &mut dyn State) {
+        let shards = self.shards_of(name);
         for shard in &shards {
             let id = shard.id;
             if let Some(op) = self.ledger.tasks.get(&id).map(|task| task.op) {
@@ -137,7 +147,6 @@ impl Directory {
         self.index_is_complete(name, state);
         self.map.learn_dropped(name, dropped);
         self.configured(format!("service {name} was dropped"), state);
-        Response::Asked
     }
 
     pub(super) fn cancel_drop(&mut self, name: &str, drop: u64, because: &str, state: &mut dyn State) -> Response {

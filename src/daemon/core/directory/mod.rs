@@ -3,6 +3,7 @@
 //! Nothing on the data path needs it: nodes and clients have copies of the map, and a shard's own log is the truth about
 //! its range and members. The directory gives out ids, remembers nodes, and is where one asks first.
 pub mod audit;
+mod backups;
 pub mod birth;
 pub mod catalog;
 mod check;
@@ -85,6 +86,7 @@ pub struct Directory {
     next_id: u64,
     /// The feature level, once one was recorded.
     level: Option<u32>,
+    backups: backups::Backups,
     /// The derived data that is being rebuilt, by name.
     pub(crate) rebuilds: BTreeMap<String, rebuilds::Rebuild>,
     /// Shards that were learnt since the rows were read, and the version that brought each.
@@ -124,6 +126,7 @@ impl Directory {
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
         let mut level = None;
+        let mut backups = Default::default();
         let mut rebuilds = BTreeMap::new();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
@@ -149,6 +152,7 @@ impl Directory {
                 Some(&rebuilds::TABLE) => codec::decode(value).map(|(name, rebuild)| {
                     rebuilds.insert(name, rebuild);
                 }),
+                Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
@@ -202,6 +206,7 @@ impl Directory {
             next_id,
             level,
             rebuilds,
+            backups,
             wall_ms: 0,
             learnt: BTreeMap::new(),
         })
@@ -308,6 +313,18 @@ impl Directory {
             return Response::Error(error);
         }
         let response = match command {
+            DirectoryCommand::CreateService(_) | DirectoryCommand::BeginDrop { .. } | DirectoryCommand::Catalog(_)
+                if self.unfinished_restore().is_some() =>
+            {
+                Response::Error(WireError::new(
+                    Code::OpConflict,
+                    "services and schemas cannot change during a restore",
+                ))
+            }
+            DirectoryCommand::Backup(step) => self.apply_backup_step(step, state).unwrap_or_else(Response::Error),
+            DirectoryCommand::RestoreService { restore, new, service } => self
+                .restore_service(*restore, new, service, state)
+                .unwrap_or_else(Response::Error),
             DirectoryCommand::Found {
                 nodes,
                 services,

@@ -38,7 +38,7 @@ pub struct Head {
 }
 
 /// Which schema a document was judged by; all zero: none.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct SchemaMark {
     /// The service's version.
     pub version: u64,
@@ -47,7 +47,7 @@ pub struct SchemaMark {
 }
 
 /// When an entity ends by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expiry {
     /// By the shard's clock. Unit: ms.
     pub due_ms: u64,

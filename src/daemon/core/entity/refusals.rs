@@ -17,8 +17,9 @@ use isx_protocol::{codec, level};
 /// Session and number. A sender never uses a session twice, even for another receiver.
 type Name = (u64, u64);
 
-#[derive(Serialize, Deserialize)]
-struct Archive {
+/// The list of archived refusals.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Archive {
     /// Oldest first, each with the sender's version at which it was archived.
     kept: VecDeque<(Name, u64)>,
     /// No refusal is missing for messages that this or a later version sent.

@@ -24,12 +24,12 @@ pub struct Timer {
 }
 
 /// The entity's own end.
-pub(super) fn of_entity() -> Bytes {
+pub(crate) fn of_entity() -> Bytes {
     Bytes::from_static(&[ENTITY])
 }
 
 /// The end of what was set aside for an operation.
-pub(super) fn of_operation(requester: &Position, operation: u64) -> Bytes {
+pub(crate) fn of_operation(requester: &Position, operation: u64) -> Bytes {
     let mut what = vec![OPERATION];
     what.extend_from_slice(&message_rest(requester, operation));
     what.into()
@@ -45,7 +45,7 @@ pub(crate) fn operation(what: &Bytes) -> Option<(Position, u64)> {
 }
 
 /// Key of a timer's row.
-pub(super) fn timer_row(entity: &Position, what: &[u8]) -> Bytes {
+pub(crate) fn timer_row(entity: &Position, what: &[u8]) -> Bytes {
     work_key(entity, RowKind::Timer, what)
 }
 

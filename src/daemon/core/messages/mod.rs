@@ -204,7 +204,7 @@ impl Messages {
     /// A replica's role may have changed.
     pub(crate) fn watch_leadership(&mut self, replica: &Replica, close_after: Span) {
         let (shard, term) = (replica.shard.id, replica.term());
-        if !replica.is_leader() || replica.blocked().is_some() {
+        if !replica.is_leader() || replica.blocked().is_some() || replica.shard.is_restoring() {
             self.senders.remove(&shard);
         } else if self.senders.get(&shard).is_none_or(|sender| sender.term != term) {
             let sender = Sender::new(term, &replica.shard.range, close_after);

@@ -206,6 +206,8 @@ impl Node {
                 return self.apply_write(replica, entry, (write, *trace, has_chosen_id), wall_ms, state, effects);
             }
             Command::Legacy => Response::Asked,
+            Command::Load { first, rows } => self.apply_load(replica, *first, rows, state)?,
+            Command::Open(clock) => self.apply_open(replica, clock),
             Command::Level(level) if *level > level::NEWEST => {
                 return Err(StateError::Malformed(format!(
                     "feature level {level} needs a newer isxd"

@@ -35,6 +35,7 @@ use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 mod apply;
+mod backup;
 mod clockwork;
 mod config;
 mod damage;
@@ -86,6 +87,7 @@ pub struct Node {
     pub(super) messages: Messages,
     /// Schemas as read, and on their way into logs.
     schemas: Schemas,
+    backups: backup::Backups,
 }
 
 impl Node {
@@ -125,6 +127,7 @@ impl Node {
             conductor: Conductor::default(),
             messages: Messages::new(first_batch),
             schemas: Schemas::default(),
+            backups: Default::default(),
             config,
         };
         for founder in &node.config.founders {
@@ -337,6 +340,7 @@ impl Node {
         }
         // Last, and only here: snapshots and checkpoints speak of the rows as they are when the driver takes the effects,
         // so nothing may be applied behind them.
+        self.take_cuts(effects);
         self.shards.start_snapshots(&self.registry, &mut turn!(self, effects));
         let turn = &mut turn!(self, effects);
         self.shards
@@ -651,6 +655,7 @@ impl Node {
 
     /// Tells the directory what belongs in the audit trail.
     fn report_audit(&mut self, state: &mut dyn State, effects: &mut Effects) {
+        self.requests.trail.counts_deletes = self.levels.progress().active >= isx_protocol::level::BACKUPS;
         let entries = self.requests.trail.report(&mut turn!(self, effects));
         let Some(number) = entries.last().map(|last| last.number) else {
             return;
@@ -802,6 +807,7 @@ impl Node {
             self.tend_with_report(effects);
         }
         self.tend_levels();
+        self.end_holds(None);
         self.shards.tend_births(&self.map, &mut turn!(self, effects));
         self.messages.tick(&mut self.shards, &mut self.map, now);
         let (shards, requests) = (&mut self.shards, &mut self.requests);

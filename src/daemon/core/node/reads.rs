@@ -148,6 +148,10 @@ impl Node {
         state: &dyn State,
         effects: &mut Effects,
     ) -> Result<(), StateError> {
+        if matches!(read.request, Request::BackupShard { .. }) {
+            self.backups.confirmed.push((replica.shard.id, read));
+            return Ok(());
+        }
         if read.request.call().kind == Kind::Operator {
             self.requests.confirm(read);
             return Ok(());

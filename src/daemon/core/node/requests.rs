@@ -13,6 +13,7 @@ use crate::request::{Asked, admit, intake};
 use crate::shards::{freeze, membership, merge, seal, split, unseal};
 use crate::state::State;
 use crate::turn::turn;
+use isx_protocol::backup::NodeStep;
 use isx_protocol::calls::Kind;
 use isx_protocol::client_record::looks_numbered;
 use isx_protocol::error::{Code, WireError};
@@ -67,6 +68,11 @@ impl Node {
             Request::Map => Response::Map(self.map.part(None)),
             Request::MapFrom { from } => Response::Map(self.map.part(Some(from))),
             Request::Status => Response::Status(Box::new(self.status())),
+            // The driver keeps the views, and has answered the steps about them.
+            Request::BackupNode { cut, step } => {
+                self.end_holds((*step == NodeStep::Release).then_some(*cut));
+                Response::Asked
+            }
             Request::StatusOf(node) if *node == self.config.node => Response::Status(Box::new(self.status())),
             _ => {
                 let asked = Asked {
@@ -191,7 +197,8 @@ impl Node {
         effects: &mut Effects,
     ) {
         if let Some(replica) = self.shards.replicas.get_mut(&shard) {
-            let refusal = intake::has_too_many(replica, &self.config, &self.map);
+            let restoring = freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard);
+            let refusal = restoring.or_else(|| intake::has_too_many(replica, &self.config, &self.map));
             if let Some(error) = refusal.or_else(|| quarantine::refusal(replica)) {
                 return self.reply(waiting, Response::Error(error), None, None, effects);
             }
@@ -211,6 +218,11 @@ impl Node {
                 self.write_here(shard, waiting, (write, trace), true, state, effects)
             }
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
+            Request::BackupShard { .. } => {
+                if let Some(result) = self.backup_step(shard, waiting, request).transpose() {
+                    self.reply(waiting, result.unwrap_or_else(Response::Error), None, None, effects);
+                }
+            }
             Request::VerifyShard { .. } => self.integrity.verify(shard, waiting, &self.shards, self.clock.now),
             Request::TransferLeader { to, .. } => self.transfer_here(shard, to, waiting, effects),
             Request::TryShard { trial, .. } => {

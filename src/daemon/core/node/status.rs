@@ -3,6 +3,7 @@ use super::Node;
 use crate::integrity::{blocked, quarantine};
 use crate::request::status;
 use crate::waits::Reasons;
+use isx_protocol::backup::LAST_BACKUP_COUNTER;
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::waits::WaitCode;
@@ -59,6 +60,8 @@ impl Node {
         ailments.extend(self.shards.seal_findings(self.clock.now));
         ailments.extend(self.integrity.incomplete_finding());
         ailments.extend(self.recovery_findings());
+        let led = self.directory.as_ref().filter(|_| self.shards.lead_directory());
+        ailments.extend(led.and_then(|directory| directory.backup_finding(self.clock.wall_ms)));
         let overview = status::Overview {
             clock: self.clock,
             started: self.life.started(),
@@ -71,6 +74,10 @@ impl Node {
             counters: &self.counters,
         };
         let mut status = overview.status(ailments);
+        let last_backup = self.directory.as_ref().and_then(|directory| directory.last_backup_ms());
+        status
+            .counters
+            .extend(last_backup.map(|cut_ms| (LAST_BACKUP_COUNTER.to_owned(), cut_ms)));
         let recounting = self.replicas().filter(|replica| replica.needs_recount());
         self.levels()
             .add_to(&mut status, recounting.map(|replica| replica.shard.id));

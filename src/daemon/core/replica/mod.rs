@@ -19,6 +19,7 @@ mod election;
 mod expiry;
 pub(crate) mod gaps;
 pub mod hibernate;
+mod hold;
 mod level;
 mod load;
 pub mod log_view;
@@ -119,6 +120,7 @@ pub struct Replica {
     dirty: bool,
     /// Commands to be proposed when the step settles.
     queue: Vec<Queued>,
+    backup_hold: Option<Box<hold::Hold>>,
     /// What they, and entries that are proposed and not applied, will write.
     making: Making,
     /// Proposed, by index: the term they were proposed in, and when.
@@ -275,6 +277,7 @@ impl Replica {
             log_from: meta.log_from,
             dirty: true,
             queue: Vec::new(),
+            backup_hold: None,
             making: Making::default(),
             proposed: BTreeMap::new(),
             out_of_sight: Vec::new(),

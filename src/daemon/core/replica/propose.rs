@@ -110,7 +110,7 @@ impl Replica {
     pub fn propose_making(&mut self, made: u64, command: Command, waiting: Waiting) {
         self.serve();
         self.making.queue(made);
-        self.queue.push(Queued { command, waiting, made });
+        self.queue_for(&command).push(Queued { command, waiting, made });
     }
 
     /// Turns queued commands into entries and queued reads into a round.

@@ -8,6 +8,7 @@ use crate::replica::Waiter;
 use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::about::about;
+use isx_protocol::audit::DELETES;
 use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, Repeated};
 use isx_protocol::error::Code;
 use isx_protocol::message::{Principal, Role};
@@ -35,6 +36,11 @@ pub(crate) struct Trail {
     pub(crate) is_due: bool,
     /// Entries ever made by this process.
     numbered: u64,
+    /// Whether the cluster's level allows entries that count deletes.
+    pub(crate) counts_deletes: bool,
+    /// Deletes without an answer yet. The bounds on waiting requests limit them.
+    deleting: BTreeMap<(SessionId, u64), AuditEntry>,
+    deletes: super::deletes::Deletes,
 }
 
 /// How often a refusal came again.
@@ -51,6 +57,19 @@ impl Trail {
         let Waiter::Client { session, tag, .. } = waiter else {
             return;
         };
+        match request {
+            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
+                if self.counts_deletes && write.change.deletes() =>
+            {
+                self.deleting.insert(
+                    (session, tag),
+                    entry_of(turn, principal, DELETES, write.service.clone()),
+                );
+            }
+            // A backup or a restore has thousands of these. Its steps at the directory are in the trail.
+            Request::BackupShard { .. } | Request::BackupNode { .. } => return,
+            _ => {}
+        }
         // Reads and writes of entities have their own history, and what only looks changes nothing: both take less than an admin.
         // Nor does a dry run, which comes before many a change.
         if request.role() < Role::Admin || request.is_dry_run() {
@@ -101,6 +120,16 @@ impl Trail {
 
     /// The answer to a caller leaves.
     pub(super) fn answered(&mut self, session: SessionId, tag: u64, response: &Response, turn: &mut Turn) {
+        if let Some(entry) = self.deleting.remove(&(session, tag)) {
+            let is_new = match response {
+                Response::Written(written) => !written.repeated,
+                Response::Committed(committed) => !committed.written.repeated,
+                _ => false,
+            };
+            if is_new && let Some(surplus) = self.deletes.add(entry, turn.now()) {
+                self.record(surplus, turn);
+            }
+        }
         let Some(mut entry) = self.open.remove(&(session, tag)) else {
             return;
         };
@@ -114,6 +143,9 @@ impl Trail {
     pub(crate) fn report(&mut self, turn: &mut Turn) -> Vec<AuditEntry> {
         if !std::mem::take(&mut self.is_due) {
             return Vec::new();
+        }
+        for entry in self.deletes.take_due(turn.now()) {
+            self.record(entry, turn);
         }
         self.tell_repeats(turn);
         self.tell_unreported(turn);

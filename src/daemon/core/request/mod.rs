@@ -4,6 +4,7 @@ pub(crate) mod admit;
 mod answered;
 mod audit;
 pub(crate) mod confirmed;
+mod deletes;
 mod forward;
 pub(crate) mod intake;
 mod rebuild;

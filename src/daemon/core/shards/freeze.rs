@@ -14,11 +14,19 @@ use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::shard_map::{Frozen, ShardDescriptor, ShardMap};
 use isx_protocol::units::FREEZE;
 
+/// The refusal of a shard that a restore has yet to open.
+pub(crate) fn restoring(shard: &ShardDescriptor) -> Option<WireError> {
+    shard.is_restoring().then(|| WireError {
+        retry_after_ms: 500,
+        ..WireError::new(Code::ShardHeld, format!("{} is being restored from a backup", shard.id))
+    })
+}
+
 /// The refusal of a write, where the shard is frozen at this moment of its clock.
 pub(crate) fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<WireError> {
     let left_ms = shard.frozen?.until_ms.saturating_sub(shard_time_ms);
-    if left_ms == 0 {
-        return None;
+    if left_ms == 0 || shard.is_restoring() {
+        return restoring(shard);
     }
     let text = format!(
         "an operator has frozen {} for {} s more: it takes no writes; nothing was changed",
@@ -43,7 +51,7 @@ pub(crate) fn refusal_now(replica: &Replica, now: Time) -> Option<WireError> {
 
 /// Whether the leader may propose a freeze, or its end (0).
 pub(crate) fn check_proposal(shard: &ShardDescriptor, for_ms: u64, map: &ShardMap) -> Result<(), WireError> {
-    if let Some(error) = busy(shard) {
+    if let Some(error) = busy(shard).or_else(|| restoring(shard)) {
         return Err(error);
     }
     if shard.id == DIRECTORY_SHARD {
@@ -73,7 +81,7 @@ pub(crate) fn apply(
     map: &mut ShardMap,
     turn: &mut Turn,
 ) -> Result<bool, WireError> {
-    if let Some(error) = busy(&replica.shard) {
+    if let Some(error) = busy(&replica.shard).or_else(|| restoring(&replica.shard)) {
         return Err(error);
     }
     let frozen = (for_ms > 0).then(|| Frozen {

@@ -35,7 +35,7 @@ pub(crate) fn check(
     if shard.epoch != epoch {
         return Err(stale_epoch(shard, epoch));
     }
-    if let Some(error) = busy(shard) {
+    if let Some(error) = busy(shard).or_else(|| super::freeze::restoring(shard)) {
         return Err(error);
     }
     let Some(halves) = shard.range.split(at) else {

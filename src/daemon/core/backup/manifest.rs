@@ -1,0 +1,138 @@
+//! What a backup holds besides records.
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use isx_protocol::backup::ShardState;
+use isx_protocol::id::{Epoch, ShardId};
+use isx_protocol::key::{KeyOrder, KeyRange, Position};
+use isx_protocol::op::Settings;
+use isx_protocol::operator::{PlacementRule, RouterSettings};
+use isx_protocol::schema::bundle::SchemaRecord;
+use isx_protocol::schema::index;
+use isx_protocol::shard_clock::ShardClock;
+use isx_protocol::shard_map::ServiceInfo;
+use isx_protocol::user::User;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: u32,
+    pub id: String,
+    pub cluster: String,
+    /// Every write that was acknowledged before this time is included, unless the backup comes from a recovery. In ms since 1970.
+    pub cut_ms: u64,
+    pub is_recovery: bool,
+    /// The longest pause of one shard's messages.
+    pub paused_ms: u64,
+    pub catalog: Catalog,
+    /// In key order.
+    pub shards: Vec<Shard>,
+}
+
+/// The part of the directory that does not depend on the cluster's nodes.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// The directory's version. Recovery takes the newest catalog.
+    pub version: u64,
+    /// The revision of the last change of any schema.
+    pub revision: u64,
+    /// In the order of their names.
+    pub services: Vec<ServiceInfo>,
+    pub hashed: Vec<String>,
+    /// By service: shards with lower ids belong to a dropped service of that name.
+    pub dropped: BTreeMap<String, u64>,
+    /// The current schema of each service.
+    pub schemas: Vec<SchemaRecord>,
+    /// Indexes and links that were being built.
+    pub unbuilt: Vec<String>,
+    /// All derived data needs to be checked, and stays in use meanwhile.
+    pub recheck: bool,
+    pub users: Vec<User>,
+    pub rules: Vec<PlacementRule>,
+    pub settings: Settings,
+    pub router: RouterSettings,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Shard {
+    pub id: ShardId,
+    pub range: KeyRange,
+    pub epoch: Epoch,
+    /// Term and index of the last log entry that the records include.
+    pub position: (u64, u64),
+    pub clock: ShardClock,
+    pub entities: u64,
+    pub chunks: Vec<Chunk>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Chunk {
+    pub name: String,
+    pub records: u64,
+    /// Its size at the destination.
+    pub bytes: u64,
+}
+
+impl From<&ShardState> for Shard {
+    fn from(state: &ShardState) -> Self {
+        Self {
+            id: state.id,
+            range: state.range.clone(),
+            epoch: state.epoch,
+            position: state.position,
+            clock: state.clock.clone(),
+            ..Self::default()
+        }
+    }
+}
+
+impl Shard {
+    pub fn records(&self) -> u64 {
+        self.chunks.iter().map(|chunk| chunk.records).sum()
+    }
+}
+
+impl Manifest {
+    pub fn shards_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Shard> {
+        self.shards.iter().filter(move |shard| shard.range.service() == service)
+    }
+
+    pub fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        self.shards.iter().flat_map(|shard| &shard.chunks)
+    }
+
+    /// Index entries do not count.
+    pub fn entities(&self) -> u64 {
+        let shards = self
+            .shards
+            .iter()
+            .filter(|shard| index::parts(shard.range.service()).is_none());
+        shards.map(|shard| shard.entities).sum()
+    }
+}
+
+impl Catalog {
+    pub fn order(&self, service: &str) -> KeyOrder {
+        match self.hashed.iter().any(|name| name == service) {
+            true => KeyOrder::Hashed,
+            false => KeyOrder::Ordered,
+        }
+    }
+
+    /// Checks that these ranges, in this order, cover each service exactly once.
+    pub fn check_coverage<'a>(&self, mut ranges: impl Iterator<Item = &'a KeyRange>) -> Result<(), String> {
+        for service in &self.services {
+            let mut next = Position::new(&service.name, "");
+            while next != Position::end_of(&service.name) {
+                let range = ranges.next().filter(|range| range.start == next && range.end > next);
+                next = range
+                    .ok_or_else(|| format!("the shards have a gap or an overlap at {next}"))?
+                    .end
+                    .clone();
+            }
+        }
+        ranges
+            .next()
+            .map_or(Ok(()), |range| Err(format!("{range} belongs to no service")))
+    }
+}

@@ -1,0 +1,320 @@
+//! Restores a backup into an empty cluster. The cluster keeps all progress, so a new run continues where another one stopped.
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState, ShardState, ShardStep};
+use isx_protocol::error::{Class, Code, WireError};
+use isx_protocol::id::RequestId;
+use isx_protocol::key::Position;
+use isx_protocol::operator::Order;
+use isx_protocol::request::{Request, Response};
+use isx_protocol::schema::bundle::{Bundle, SchemaRecord};
+
+use super::cut::find_shards;
+use super::manifest::{Catalog, Manifest, Shard};
+use super::{Cluster, Survey, answer, directory_step, in_rounds, json, shard_state, shard_step, survey, unexpected};
+
+/// A leader parses one request's records without a break.
+const LOAD_BYTES: usize = 512 << 10;
+/// How long the empty shards refuse writes if the restore stops before it has replaced them.
+const FREEZE_MS: u64 = 600_000;
+/// The source cluster may have dropped and created a service this often after the backup.
+const GENERATIONS_MIN: u64 = 16;
+
+pub struct Restore<'a, C> {
+    cluster: &'a C,
+    manifest: &'a Manifest,
+    state: RestoreState,
+    /// For each shard of the manifest: how many records it has, or `None` if it is open.
+    pub loaded: Vec<Option<u64>>,
+}
+
+/// Checks that the backup can be restored into this cluster. Returns the state of an earlier run for the same backup.
+pub async fn check(cluster: &impl Cluster, target: &Survey, backup: &str) -> Result<Option<RestoreState>, WireError> {
+    match &target.restore {
+        Some(earlier) if earlier.backup == backup => Ok(Some(earlier.clone())),
+        Some(other) if other.phase == RestorePhase::Loading => Ok(None),
+        Some(other) if other.phase == RestorePhase::Opening => Err(WireError::new(
+            Code::OpConflict,
+            format!(
+                "backup {} is loaded and partly in use: finish that restore",
+                other.backup
+            ),
+        )),
+        _ => check_empty(cluster, &target.catalog).await.map(|()| None),
+    }
+}
+
+async fn check_empty(cluster: &impl Cluster, catalog: &Catalog) -> Result<(), WireError> {
+    for name in catalog.services.iter().map(|service| &service.name) {
+        let mut start = Some(Position::new(name, ""));
+        while let Some(from) = start {
+            let list = Request::List {
+                from,
+                to: Position::end_of(name),
+                limit: 1,
+                documents: false,
+            };
+            let Response::Listed { items, next } = cluster.ask(list).await? else {
+                return Err(unexpected());
+            };
+            if let Some(item) = items.first() {
+                return Err(WireError::new(
+                    Code::UnsafeOp,
+                    format!("the cluster is not empty: it has {}", Position::new(name, &item.key)),
+                ));
+            }
+            start = next;
+        }
+    }
+    Ok(())
+}
+
+async fn freeze(cluster: &impl Cluster, shards: &[ShardState], for_ms: u64) -> Result<(), WireError> {
+    let requests = shards.iter().map(|shard| Request::HoldShard {
+        shard: shard.id,
+        for_ms,
+        id: RequestId(0),
+    });
+    for (shard, result) in shards.iter().zip(cluster.ask_all(requests.collect(), None).await) {
+        if !matches!(result?, Response::Shard(frozen) if frozen.range == shard.range) {
+            return Err(super::interrupted(format!("{} was split or merged", shard.id)));
+        }
+    }
+    Ok(())
+}
+
+/// Drops the target's empty services. Their shards are frozen first, so that no acknowledged write is dropped with them.
+async fn replace_services(
+    cluster: &impl Cluster,
+    target: &Survey,
+    manifest: &Manifest,
+) -> Result<RestoreState, WireError> {
+    let mut frozen = Vec::new();
+    let begun = async {
+        if target
+            .restore
+            .as_ref()
+            .is_none_or(|other| other.phase == RestorePhase::Done)
+        {
+            frozen = find_shards(cluster, target).await?;
+            freeze(cluster, &frozen, FREEZE_MS).await?;
+            check_empty(cluster, &target.catalog).await?;
+        }
+        let age_s = target.wall_ms.saturating_sub(manifest.cut_ms) / 1_000;
+        let begin = DirectoryStep::Begin {
+            backup: manifest.id.clone(),
+            services: target.catalog.services.iter().map(|service| service.number).collect(),
+            epoch: manifest
+                .shards
+                .iter()
+                .map(|shard| shard.epoch)
+                .max()
+                .unwrap_or_default(),
+            // A later restore of the same backup must not repeat the versions of this one.
+            generations: GENERATIONS_MIN + age_s.isqrt(),
+        };
+        answer(cluster.ask(directory_step(begin)).await)
+    };
+    match begun.await {
+        Ok(BackupResponse::Restore(state)) => Ok(state),
+        Ok(_) => Err(unexpected()),
+        Err(error) => {
+            // After any other error, `Begin` may still take effect. A freeze that is not lifted expires.
+            if error.class() == Class::Refused {
+                _ = freeze(cluster, &frozen, 0).await;
+            }
+            Err(error)
+        }
+    }
+}
+
+impl<'a, C: Cluster> Restore<'a, C> {
+    /// Creates the backup's services and schemas, unless an earlier run has.
+    pub async fn begin(cluster: &'a C, manifest: &'a Manifest) -> Result<Self, WireError> {
+        let target = survey(cluster).await?;
+        let state = match check(cluster, &target, &manifest.id).await? {
+            Some(state) => state,
+            None => replace_services(cluster, &target, manifest).await?,
+        };
+        let mut this = Self {
+            cluster,
+            manifest,
+            state,
+            loaded: vec![None; manifest.shards.len()],
+        };
+        if this.state.phase == RestorePhase::Loading {
+            this.create_services().await?;
+        }
+        if this.state.phase != RestorePhase::Done {
+            let probes = manifest.shards.iter().map(|shard| this.step(shard, ShardStep::Probe));
+            this.loaded = in_rounds(cluster, probes.collect())
+                .await?
+                .iter()
+                .map(|shard| shard.loaded)
+                .collect();
+        }
+        Ok(this)
+    }
+
+    async fn create_services(&self) -> Result<(), WireError> {
+        let (restore, catalog) = (self.state.number, &self.manifest.catalog);
+        for service in catalog.services.iter().cloned() {
+            let cuts = self
+                .manifest
+                .shards_of(&service.name)
+                .skip(1)
+                .map(|shard| shard.range.start.clone())
+                .collect();
+            self.cluster
+                .ask(directory_step(DirectoryStep::AddService { restore, service, cuts }))
+                .await?;
+        }
+        let schemas = DirectoryStep::SetSchemas {
+            restore,
+            schemas: self.schemas(),
+            unbuilt: catalog.unbuilt.clone(),
+            recheck: catalog.recheck,
+        };
+        self.cluster.ask(directory_step(schemas)).await.map(drop)
+    }
+
+    fn schemas(&self) -> Vec<SchemaRecord> {
+        let mut schemas = self.manifest.catalog.schemas.clone();
+        for record in &mut schemas {
+            record.schema.revision += self.state.revision_offset;
+        }
+        schemas
+    }
+
+    fn step(&self, shard: &Shard, step: ShardStep) -> Request {
+        shard_step(&shard.range.start, self.state.epoch, step)
+    }
+
+    /// Loads one chunk, which follows `first` records of its shard. Every run divides a chunk into the same requests.
+    pub async fn load(&self, shard: &Shard, mut first: u64, mut chunk: Bytes) -> Result<(), WireError> {
+        while !chunk.is_empty() {
+            let (mut length, mut count) = (0, 0);
+            for line in json::lines(&chunk) {
+                if count > 0 && length + line.len() > LOAD_BYTES {
+                    break;
+                }
+                (length, count) = (length + line.len(), count + 1);
+            }
+            let load = ShardStep::Load {
+                first,
+                revision_offset: self.state.revision_offset,
+                records: chunk.split_to(length),
+            };
+            first += count;
+            let loaded = shard_state(self.cluster.ask(self.step(shard, load)).await)?.loaded;
+            if let Some(loaded) = loaded.filter(|&loaded| loaded < first) {
+                return Err(WireError::new(
+                    Code::OpConflict,
+                    format!("{} has {loaded} records instead of {first}", shard.range),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Restores settings, rules and users, and then opens the loaded shards. Returns what the cluster has refused.
+    /// The user `operator` is never removed, because it runs the restore.
+    pub async fn finish(&self, operator: &str) -> Result<Vec<String>, WireError> {
+        let mut skipped = Vec::new();
+        if self.state.phase == RestorePhase::Loading {
+            let target = survey(self.cluster).await?.catalog;
+            for (what, request) in configuration(&self.manifest.catalog, &target, operator) {
+                match self.cluster.ask(request).await {
+                    Err(error) if error.class() == Class::Refused => {
+                        skipped.push(format!("{what} was not restored: {}", error.text))
+                    }
+                    other => drop(other?),
+                }
+            }
+        }
+        let advance = |phase| {
+            self.cluster.ask(directory_step(DirectoryStep::Advance {
+                restore: self.state.number,
+                phase,
+            }))
+        };
+        advance(RestorePhase::Opening).await?;
+        let schemas: BTreeMap<_, _> = self
+            .schemas()
+            .into_iter()
+            .map(|record| (record.schema.service.clone(), record.schema))
+            .collect();
+        let (mut revisions, mut opens) = (BTreeMap::new(), Vec::new());
+        for (shard, _) in self
+            .manifest
+            .shards
+            .iter()
+            .zip(&self.loaded)
+            .filter(|(_, loaded)| loaded.is_some())
+        {
+            let service = shard.range.service();
+            let revision = *revisions
+                .entry(service)
+                .or_insert_with(|| Bundle::of(service, &schemas).map_or(0, |bundle| bundle.revision));
+            opens.push(self.step(
+                shard,
+                ShardStep::Open {
+                    records: shard.records(),
+                    revision,
+                    clock: shard.clock.clone(),
+                },
+            ));
+        }
+        in_rounds(self.cluster, opens).await?;
+        advance(RestorePhase::Done).await?;
+        Ok(skipped)
+    }
+}
+
+/// The requests that give `target` the configuration of `source`.
+fn configuration(source: &Catalog, target: &Catalog, operator: &str) -> Vec<(String, Request)> {
+    let id = RequestId(0);
+    let mut requests = vec![(
+        "the cluster's configuration".to_owned(),
+        Request::SetSettings {
+            settings: source.settings.clone(),
+            id,
+        },
+    )];
+    let mut order = |what: String, order| requests.push((what, Request::Order { order, id }));
+    order("the router's configuration".to_owned(), Order::SetRouter(source.router));
+    for rule in source.rules.iter().filter(|rule| !target.rules.contains(rule)) {
+        order(
+            format!("rule {}", rule.name),
+            Order::SetRule {
+                rule: rule.clone(),
+                unmet: true,
+            },
+        );
+    }
+    for user in &source.users {
+        let name = || user.name.clone();
+        if !target
+            .users
+            .iter()
+            .any(|known| (&known.name, known.role) == (&user.name, user.role))
+        {
+            order(
+                format!("user {}", user.name),
+                Order::CreateUser {
+                    name: name(),
+                    role: user.role,
+                },
+            );
+        }
+        if user.removed_ms.is_some() && user.name != operator {
+            order(
+                format!("the removal of user {}", user.name),
+                Order::RemoveUser { name: name() },
+            );
+        }
+    }
+    requests
+}

@@ -1,0 +1,239 @@
+//! Serves the steps of backups and restores at a shard's leader, and applies those of a restore.
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, ShardStep};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
+use isx_protocol::key::split_row_key;
+use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_clock::ShardClock;
+use isx_protocol::{generation, level};
+
+use super::Node;
+use crate::backup::manifest::Catalog;
+use crate::backup::{interrupted, load};
+use crate::changes::Changes;
+use crate::command::Command;
+use crate::directory::Directory;
+use crate::effect::{Effect, Effects};
+use crate::replica::{Read, Replica, Waiting, not_leader};
+use crate::request::serve;
+use crate::state::{State, StateError};
+use crate::time::Span;
+
+#[derive(Default)]
+pub(super) struct Backups {
+    held: BTreeSet<ShardId>,
+    /// Probes and cuts for which a majority has confirmed the leader.
+    pub(super) confirmed: Vec<(ShardId, Read)>,
+}
+
+fn later(code: Code, text: String) -> WireError {
+    WireError {
+        retry_after_ms: 50,
+        ..WireError::new(code, text)
+    }
+}
+
+fn state_of(replica: &Replica) -> Response {
+    BackupResponse::Shard(replica.backup_state()).into()
+}
+
+impl Node {
+    /// The catalog, if this node has a replica of the directory.
+    #[doc(hidden)]
+    pub fn backup_catalog(&self) -> Option<Catalog> {
+        self.directory.as_ref().map(Directory::backup_catalog)
+    }
+
+    /// Returns `None` if the answer comes later.
+    pub(super) fn backup_step(
+        &mut self,
+        shard: ShardId,
+        waiting: Waiting,
+        request: Request,
+    ) -> Result<Option<Response>, WireError> {
+        let (now, replica) = (
+            self.clock.now,
+            self.shards.replicas.get_mut(&shard).ok_or_else(not_leader)?,
+        );
+        let (Request::BackupShard { epoch, step, .. }, false) = (&request, shard == DIRECTORY_SHARD) else {
+            return Err(WireError::new(Code::BadRequest, "the directory has no records"));
+        };
+        if replica.shard.epoch < *epoch {
+            return Err(later(
+                Code::StaleRoute,
+                format!("{shard} has not reached epoch {epoch}"),
+            ));
+        }
+        let command = match (step, load::loaded(replica)) {
+            (ShardStep::Probe | ShardStep::Cut { .. }, _) => {
+                replica.read(
+                    now,
+                    false,
+                    Read {
+                        waiting,
+                        request,
+                        by: String::new(),
+                    },
+                );
+                self.touch(shard);
+                return Ok(None);
+            }
+            (&ShardStep::Hold { cut, for_ms }, _) => {
+                let token = replica.begin_hold(cut, now, now + Span::millis(for_ms.min(HOLD_MS_MAX)));
+                self.backups.held.insert(shard);
+                self.touch(shard);
+                return Ok(Some(BackupResponse::Held(token).into()));
+            }
+            _ if generation::first_place(*epoch) != generation::origin(replica.history) => {
+                return Err(WireError::new(
+                    Code::OpConflict,
+                    "another restore has replaced this one",
+                ));
+            }
+            (_, None) => return Ok(Some(state_of(replica))),
+            (ShardStep::Load { first, .. }, Some(loaded)) if *first < loaded => return Ok(Some(state_of(replica))),
+            (
+                ShardStep::Load {
+                    first,
+                    revision_offset,
+                    records,
+                },
+                _,
+            ) => {
+                if self.disks.has_no_room_for(replica, &self.peers, now) {
+                    return Err(WireError::new(
+                        Code::DiskFull,
+                        format!("the disks of {shard} are nearly full"),
+                    ));
+                }
+                if self.checkpoint.is_full(self.config.memory) || !replica.may_make(records.len() as u64) {
+                    return Err(later(Code::Busy, format!("{shard} is still writing earlier records")));
+                }
+                let rows = load::rows(replica, *first, *revision_offset, records)
+                    .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
+                Command::Load { first: *first, rows }
+            }
+            (
+                ShardStep::Open {
+                    records,
+                    revision,
+                    clock,
+                },
+                Some(loaded),
+            ) => {
+                if loaded != *records || replica.schema.revision < *revision {
+                    return Err(later(
+                        Code::NotCaughtUp,
+                        format!("{shard} has {loaded} of {records} records, or lacks its schema"),
+                    ));
+                }
+                Command::Open(clock.clone())
+            }
+        };
+        self.require_level(shard, "a restore", level::BACKUPS)?;
+        let replica = self.shards.replicas.get_mut(&shard).ok_or_else(not_leader)?;
+        replica.propose_making(command.size() as u64, command, waiting);
+        self.touch(shard);
+        Ok(None)
+    }
+
+    /// Answers probes and cuts. Nothing may be applied between this and the driver's taking of the views.
+    pub(super) fn take_cuts(&mut self, effects: &mut Effects) {
+        for (shard, read) in std::mem::take(&mut self.backups.confirmed) {
+            let response = self
+                .take_cut(shard, &read.request, effects)
+                .unwrap_or_else(Response::Error);
+            let hint = self
+                .shards
+                .replicas
+                .get(&shard)
+                .and_then(|replica| self.hint_back(replica, read.waiting.waiter, None));
+            self.reply(read.waiting, response, hint, None, effects);
+        }
+    }
+
+    fn take_cut(&mut self, shard: ShardId, request: &Request, effects: &mut Effects) -> Result<Response, WireError> {
+        let replica = self
+            .shards
+            .replicas
+            .get_mut(&shard)
+            .filter(|replica| replica.is_leader())
+            .ok_or_else(not_leader)?;
+        serve::refusal(replica).map_or(Ok(()), Err)?;
+        match *request {
+            Request::BackupShard {
+                step: ShardStep::Cut { cut, token },
+                ..
+            } => {
+                let taken = replica.take_cut(cut, token, self.clock.now);
+                let (state, is_new) = taken.ok_or_else(|| {
+                    interrupted(format!(
+                        "the hold of {shard} has expired, or its leader or range has changed"
+                    ))
+                })?;
+                if is_new {
+                    effects.push(Effect::KeepView {
+                        cut,
+                        shard,
+                        range: state.range.clone(),
+                    });
+                    self.touch(shard);
+                }
+                Ok(BackupResponse::Shard(state).into())
+            }
+            Request::BackupShard { ref at, .. } if replica.shard.range.contains(at) => Ok(state_of(replica)),
+            _ => Err(later(Code::StaleRoute, format!("{shard} was split"))),
+        }
+    }
+
+    /// Ends the holds that have expired, and those of the `released` cut.
+    pub(super) fn end_holds(&mut self, released: Option<u64>) {
+        self.backups.held.retain(|&shard| {
+            let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+                return false;
+            };
+            let remains = replica.tend_hold(released, self.clock.now);
+            if !remains {
+                self.shards.touch(shard);
+            }
+            remains
+        });
+    }
+
+    pub(super) fn apply_load(
+        &self,
+        replica: &mut Replica,
+        first: u64,
+        rows: &[(Bytes, Bytes)],
+        state: &mut dyn State,
+    ) -> Result<Response, StateError> {
+        if load::loaded(replica) == Some(first) {
+            for (row, value) in rows {
+                // After a restart, a half that was split off later may already have newer rows from a snapshot.
+                if split_row_key(row).is_some_and(|(entity, ..)| self.router().local_shard(&entity).is_none()) {
+                    load::put(row, value, replica, state)?;
+                }
+            }
+            replica.history += rows.len() as u64;
+        }
+        Ok(state_of(replica))
+    }
+
+    pub(super) fn apply_open(&mut self, replica: &mut Replica, clock: &ShardClock) -> Response {
+        if replica.shard.is_restoring() {
+            replica.shard.frozen = None;
+            replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
+            replica.clock.adopt(clock, &replica.shard.range);
+            replica.changes = Changes::behind(replica.history);
+            self.map.learn_shard(&replica.shard);
+            self.messages
+                .watch_leadership(replica, self.config.close_sessions_after);
+            self.clockwork.report_with_tick();
+        }
+        state_of(replica)
+    }
+}
