@@ -88,6 +88,10 @@ kinds! {
     FullDisks: 4, 30;
     /// Commits transfer money between accounts, and confirm and refund parts of a budget.
     Bank: 10, 20;
+    /// The bank is backed up again and again, and restored on another number of nodes.
+    Backups: 6, 6;
+    /// The same with families, indexes and parked messages, or with plain messages and expiries.
+    OtherBackups: 4, 8;
 }
 
 impl Kind {
@@ -186,6 +190,15 @@ impl Kind {
                 hurries: seed % 2 == 1,
                 hashed: seed.is_multiple_of(5),
                 ..usual
+            },
+            Kind::Backups => Options {
+                backs_up: true,
+                follows: false,
+                ..Kind::Bank.run(usual)
+            },
+            Kind::OtherBackups => Options {
+                backs_up: true,
+                ..[Kind::Parking, Kind::Indexes, Kind::Faults, Kind::Visits][seed as usize % 4].run(usual)
             },
             Kind::Upgrade => upgrading(usual),
             Kind::Hashed => Options {

@@ -17,6 +17,12 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("writes not done", sum(|run| run.hedged[1]), 0),
             ("unknown outcomes", sum(|run| run.hedged[2]), 0),
         ],
+        Kind::Backups | Kind::OtherBackups => vec![
+            ("backups under faults", sum(|run| run.backups[0]), runs),
+            ("pending messages in backups", sum(|run| run.backups[1]), runs),
+            ("failed cuts", sum(|run| run.backups[2]), 0),
+            ("moves", sum(|run| run.operations[0] as u64), 0),
+        ],
         Kind::Hashed => vec![("merges", merges, 0)],
         Kind::Stragglers => {
             let complete = sum(|run| {
@@ -88,4 +94,13 @@ fn finalizing_overlaps_splits_merges_snapshots_and_crashes() {
     });
     println!("of {} runs, while finalizing: {counts:?}", reports.len());
     assert!(counts.iter().all(|&(_, count)| count > reports.len() / 20));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn backups_under_faults_restore_exactly() {
+    let reports = assert_all_pass(seeds(2_000).map(|seed| (Kind::Backups, Kind::Backups.of(seed))));
+    let counts = counts(Kind::Backups, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

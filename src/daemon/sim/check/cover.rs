@@ -18,6 +18,8 @@ pub struct Cover {
     ended: BTreeMap<String, u64>,
     /// How often a service was dropped.
     pub dropped: u64,
+    /// A restore drops shards that it has frozen instead of closed.
+    pub drops_frozen: bool,
     changed: bool,
 }
 
@@ -72,7 +74,8 @@ impl Cover {
         let is_of = |shard: &&ShardDescriptor| shard.range.service() == service && shard.id.0 < below;
         let ended: Vec<ShardDescriptor> = self.newest.values().filter(is_of).cloned().collect();
         for shard in ended {
-            if shard.sealed.is_none_or(|sealed| sealed.into != DIRECTORY_SHARD) {
+            let is_frozen = self.drops_frozen && shard.frozen.is_some();
+            if !is_frozen && shard.sealed.is_none_or(|sealed| sealed.into != DIRECTORY_SHARD) {
                 let text = format!(
                     "{node} says that {service} was dropped, and {} is not closed: {shard:?}",
                     shard.id

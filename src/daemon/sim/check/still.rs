@@ -75,7 +75,8 @@ impl Seen {
     fn stands_still(&self, replica: &Replica) -> Result<(), String> {
         let (history, clock_ms) = (replica.history, replica.clock.now_ms());
         let is_sealed = self.shard.sealed.is_some();
-        let is_frozen = self.shard.frozen.is_some_and(|frozen| clock_ms < frozen.until_ms);
+        let is_frozen =
+            self.shard.frozen.is_some_and(|frozen| clock_ms < frozen.until_ms) && !self.shard.is_restoring();
         if (is_sealed || is_frozen) && history != self.history {
             let before = self.history;
             return Err(format!(

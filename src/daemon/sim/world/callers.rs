@@ -57,6 +57,7 @@ impl World {
             return Ok(());
         }
         self.judges.operators.answered((session.0, tag), &response, now)?;
+        self.backups.hear(tag, &response);
         if session == super::looking::LOOKER {
             if tag == self.looked.0 {
                 self.looked.1 = Some(*response);

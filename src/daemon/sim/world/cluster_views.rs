@@ -132,8 +132,10 @@ impl World {
         for audited in self.audited.values() {
             let owner = &self.machines[audited.machine];
             let [least, _, most] = counts.entry((owner.id, &audited.who, audited.call)).or_default();
+            // The answer to a repeated delete is not counted.
             *least += usize::from(
                 audited.is_done
+                    && audited.call != isx_protocol::audit::DELETES
                     && owner.boot == audited.boot
                     && entries.len() < AUDIT_KEPT
                     && !self.is_lost(audited.machine),
@@ -144,7 +146,7 @@ impl World {
             .iter()
             .filter(|entry| entry.error.is_none() && !["isx", "checker"].contains(&entry.who.as_str()))
         {
-            counts.entry((entry.node, &entry.who, &entry.call)).or_default()[1] += 1;
+            counts.entry((entry.node, &entry.who, &entry.call)).or_default()[1] += entry.times as usize;
         }
         // After a burst the trail says itself how many entries are in a node's log only. Each of them excuses one that is missing.
         for gap in entries

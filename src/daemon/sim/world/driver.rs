@@ -251,6 +251,7 @@ impl World {
                     range,
                     attempt,
                 } => self.send_snapshot(machine, to, header.raft, &range, attempt)?,
+                Effect::KeepView { cut, shard, range } => self.keep_view(machine, cut, shard, &range),
                 Effect::Unstage(copy) => {
                     if let Some(process) = &self.machines[machine].process {
                         process.store.staging().release(&copy);
@@ -271,7 +272,10 @@ impl World {
                     if let CoreEvent::Quarantined { .. } = &event {
                         self.judge_damage(id, &event)?;
                     }
-                    self.judges.mail.see(&event)?;
+                    // Restored messages were recorded in another cluster.
+                    if !self.backups.is_target {
+                        self.judges.mail.see(&event)?;
+                    }
                     if !self.stage.schemas.is_empty() && !self.stage.is_bank {
                         self.judges.family.see(&event)?;
                         self.judges.parking.see(&event)?;

@@ -40,6 +40,9 @@ pub fn story(options: &Options) -> Vec<String> {
 
 impl World {
     fn run_whole(&mut self, span: Span) -> Result<Report, Violation> {
+        if self.backs_up {
+            self.back_up_until(Time(0) + span)?;
+        }
         while self.schedule.now() < Time(0) + span + self.leapt {
             self.run_to(Time(0) + span + self.leapt)?;
         }
@@ -61,7 +64,11 @@ impl World {
         judge_history(&records)?;
         let listings = self.judge_entity_views(&records)?;
         self.judge_cluster_views(&listings)?;
-        Ok(self.report(&records))
+        let report = self.report(&records);
+        if self.backs_up {
+            self.restore_elsewhere()?;
+        }
+        Ok(report)
     }
 
     /// L1 BACK: every shard answers; then clients come to their end.
@@ -258,6 +265,7 @@ impl World {
             struck: self.counts.struck.clone(),
             marks: isx_core::marks::take(),
             frames: self.frames,
+            backups: self.backups.counts,
             while_finalizing: self
                 .upgrade
                 .iter()

@@ -27,6 +27,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
             ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect Scan ShowIndexes")
                 || is_among("Reservations MessageOutcome")
+                || matches!(request, Request::BackupDirectory(step) if **step == isx_protocol::backup::DirectoryStep::Catalog)
                 || matches!(request, Request::SignCertificate { user: None, .. })
         }
         Role::Writer => is_among("Write TryWrite TracedWrite ChosenIdWrite") || may_ask(Role::Viewer, request),

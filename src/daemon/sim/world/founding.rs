@@ -219,6 +219,8 @@ impl World {
             losing: false,
             tails: Default::default(),
             upgrade: options.upgrades.then(Default::default),
+            backs_up: options.backs_up,
+            backups: Default::default(),
             lost: None,
             sick: Sick::default(),
             stragglers: Default::default(),

@@ -9,7 +9,7 @@
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
-//! | `upgrade.rs` | a rolling upgrade |
+//! | `upgrade.rs`, `backups.rs` | a rolling upgrade; backups and a restore |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -33,6 +33,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::{Message, Principal, Role, SliceSum};
 use isx_protocol::request::{Request, Response, RouteHint};
 
+mod backups;
 mod callers;
 mod cluster_views;
 mod copying;
@@ -117,6 +118,8 @@ pub struct World {
     lost: Option<Loss>,
     sick: Sick,
     upgrade: Option<upgrade::Upgrade>,
+    backs_up: bool,
+    backups: backups::Backups,
     stragglers: stragglers::Stragglers,
     /// By client and tag.
     audited: BTreeMap<(usize, u64), cluster_views::Audited>,
@@ -345,8 +348,14 @@ impl World {
                     return self.lost(client, tag, false);
                 }
                 self.asked.insert((client, tag), machine);
-                if request.role() >= Role::Admin && !request.is_dry_run() {
-                    let (boot, who, call) = (self.machines[machine].boot, principal.name.clone(), request.call().name);
+                let deletes = matches!(&*request, Request::Write(write) | Request::TracedWrite(write, _) if write.change.deletes());
+                if deletes || request.role() >= Role::Admin && !request.is_dry_run() {
+                    let call = if deletes {
+                        isx_protocol::audit::DELETES
+                    } else {
+                        request.call().name
+                    };
+                    let (boot, who) = (self.machines[machine].boot, principal.name.clone());
                     self.audited.insert(
                         (client, tag),
                         cluster_views::Audited {

@@ -52,6 +52,8 @@ pub struct Options {
     pub hashed: bool,
     /// The cluster starts at feature level 1 and is upgraded.
     pub upgrades: bool,
+    /// Backups are taken during the run, and the last one is restored into another cluster.
+    pub backs_up: bool,
     /// Print every line to standard error.
     pub print: bool,
 }
@@ -79,6 +81,7 @@ impl Options {
             hurries: false,
             hashed: false,
             upgrades: false,
+            backs_up: false,
             print: false,
         }
     }
@@ -152,6 +155,8 @@ pub struct Report {
     pub marks: Reached,
     /// Frames that nodes sent each other.
     pub frames: u64,
+    /// Complete backups, the pending messages in them, and cuts that failed.
+    pub backups: [u64; 3],
     /// What happened while an upgrade was being finalized.
     pub while_finalizing: BTreeSet<&'static str>,
     /// How often a process died in each crash window.
