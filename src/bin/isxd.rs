@@ -138,10 +138,13 @@ struct Inspect {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Print this service's entities as JSON lines that `isxctl SERVICE import` reads
-    #[arg(long, value_name = "SERVICE")]
+    #[arg(long, value_name = "SERVICE", group = "output")]
     export: Option<String>,
-    /// Write the export to a new file
-    #[arg(long, value_name = "FILE", requires = "export")]
+    /// Print all replicas for `isxctl recover`; implies --assume-committed
+    #[arg(long, group = "output", conflicts_with = "json")]
+    salvage: bool,
+    /// Write the export or the salvage to a new file
+    #[arg(long, value_name = "FILE", requires = "output")]
     out: Option<PathBuf>,
     /// Apply log entries that are not known to be committed
     #[arg(long)]
@@ -338,7 +341,7 @@ fn load(path: &Path) -> Result<Config, RunError> {
 }
 
 fn inspect(wanted: &Inspect) -> Result<(), RunError> {
-    let tail = if wanted.assume_committed {
+    let tail = if wanted.assume_committed || wanted.salvage {
         Tail::Apply
     } else {
         Tail::LeaveOut
@@ -350,6 +353,9 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
         (None, None) => unreachable!("one of the two is required by the command line"),
     };
     let inspection = Inspection::open(&dir, config.as_ref(), tail)?;
+    if wanted.salvage {
+        return write_to(wanted.out.as_deref(), |out| inspection.salvage(out));
+    }
     let Some(service) = &wanted.export else {
         let found = inspection.found()?;
         return answer(&match wanted.json {
@@ -360,24 +366,30 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
             false => found.text().to_string(),
         });
     };
-    let exported = match &wanted.out {
-        Some(path) => {
-            let failed = |source| RunError::Write {
-                path: path.clone(),
-                source,
-            };
-            let mut out = Draft::new_file(path).map_err(failed)?;
-            let exported = inspection.export(service, &mut out)?;
-            out.finish().map_err(failed)?;
-            exported
-        }
-        None => inspection.export(service, &mut std::io::BufWriter::new(std::io::stdout().lock()))?,
-    };
+    let exported = write_to(wanted.out.as_deref(), |out| inspection.export(service, out))?;
     tell!("{} entities of {service} exported", exported.count);
     for left in &exported.left {
         tell!("not exported: {left}");
     }
     Ok(())
+}
+
+/// Writes to a new file, or without a path to standard output.
+fn write_to<T>(
+    path: Option<&Path>,
+    write: impl FnOnce(&mut dyn io::Write) -> Result<T, InspectError>,
+) -> Result<T, RunError> {
+    let Some(path) = path else {
+        return Ok(write(&mut io::BufWriter::new(io::stdout().lock()))?);
+    };
+    let failed = |source| RunError::Write {
+        path: path.to_owned(),
+        source,
+    };
+    let mut out = Draft::new_file(path).map_err(failed)?;
+    let written = write(&mut out)?;
+    out.finish().map_err(failed)?;
+    Ok(written)
 }
 
 /// The join line: a file's content, or what comes through standard input. A person at a terminal is asked for it.

@@ -3,6 +3,8 @@
 //! For an operator who has lost the majority of a shard and has one node's disk left. The directory is opened as a
 //! start would open it (a file that a crash left open is repaired), its log
 //! is replayed in memory, and nothing else is written: the start is not counted, no vote is given, no peer is asked.
+mod salvage;
+
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -86,6 +88,7 @@ pub struct Inspection {
     store: Store,
     /// Shards of which only log entries are here: no checkpoint was written since they came.
     unreadable: Vec<ShardId>,
+    log_times: std::collections::BTreeMap<ShardId, salvage::LogTimes>,
 }
 
 /// One shard's copy in a data directory.
@@ -162,6 +165,7 @@ impl Inspection {
         }
         unreadable.sort();
         unreadable.dedup();
+        let log_times = salvage::log_times(&recovered);
         if tail == Tail::Apply {
             recovered.commit_all();
         }
@@ -199,6 +203,7 @@ impl Inspection {
             node,
             store,
             unreadable,
+            log_times,
         })
     }
 

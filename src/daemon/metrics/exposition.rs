@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use super::text::{Format, Text, seconds};
 use super::{Histogram, OUTCOMES, Requests, process};
+use isx_protocol::backup::LAST_BACKUP_COUNTER;
 use isx_protocol::hello::PROTOCOL_NEWEST;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
@@ -71,6 +72,16 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         "Shards of the cluster of which this node hears no majority of voters.",
         sources.shards_without_quorum,
     );
+    let last_backup = status.counters.iter().find(|(name, _)| name == LAST_BACKUP_COUNTER);
+    let name = "isx_backup_age_seconds";
+    text.family(
+        name,
+        "gauge",
+        "Age of the last complete backup, on the nodes that hold the directory.",
+    );
+    if let Some(&(_, cut_ms)) = last_backup {
+        text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
+    }
     messages(&mut text, status);
     peers(&mut text, status);
     text.family(
@@ -272,6 +283,7 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && event != "shell.tasks"
             && !MESSAGES.iter().any(|row| row.0 == event)
             && event != "messages_per_s"
+            && event != LAST_BACKUP_COUNTER
             && !NodeLevels::owns_counter(event)
     };
     for (event, count) in status.counts().filter(|(event, _)| counts(event)) {

@@ -43,6 +43,7 @@ use isx_protocol::message::Message;
 use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame, RouteHint};
 use isx_store::Store;
 
+mod backups;
 mod logins;
 mod measuring;
 mod serving;
@@ -93,6 +94,7 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     node: Node,
     store: Store,
+    spool: super::spool::Spool,
     disk: Disk,
     notifier: Arc<Notifier>,
     joins: Joins,
@@ -140,6 +142,7 @@ impl Driver {
             joins: Joins::new(shared.cluster, shared.authority.clone()),
             measured: Measured::new(&shared.config, clock::monotonic()),
             watched: Default::default(),
+            spool: super::spool::Spool::new(shared.config.data_dir.clone()),
             faults,
             shared,
             node,
@@ -342,6 +345,7 @@ impl Driver {
                     self.step(clock, Input::Connected { peer, up: false });
                 }
             }
+            Report::Spooled(session, tag, bytes, response) => self.answer(session, tag, *response, None, bytes),
             Report::Removed => {
                 tracing::error!("{} has left the cluster for good: a peer says so", self.shared.node);
                 self.ended = Some(StopReason::Removed);
@@ -431,6 +435,9 @@ impl Driver {
             && let Some(response) = translator.before_core(session.principal.role, tag, &mut request, self.node.map())
         {
             return self.answer(session.id, tag, response, None, bytes);
+        }
+        if self.spool_answers(session, (tag, bytes), &request) {
+            return;
         }
         let call = request.call().name;
         let intercepted = match request {
@@ -554,6 +561,7 @@ impl Driver {
                         self.ended = Some(StopReason::Disk(format!("reading {range} failed: {error}")));
                     }
                 },
+                Effect::KeepView { cut, shard, range } => self.keep_view(cut, shard, &range),
                 Effect::HashSlice { shard, index } => {
                     if let Some(slice) = self.store.take_kept(shard, index) {
                         let shared = self.shared.clone();

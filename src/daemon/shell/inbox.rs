@@ -48,6 +48,8 @@ pub(super) enum Report {
     },
     /// Anything that the core takes as it is.
     Input(Input),
+    /// The spool's answer to the request of this session, tag and size.
+    Spooled(SessionId, u64, u32, Box<isx_protocol::request::Response>),
     /// From the disk threads.
     Disk(DiskReport),
     /// A request to stop the node: gracefully, or at once.

@@ -23,6 +23,7 @@ pub(crate) mod os;
 mod peers;
 mod pki;
 mod read_ahead;
+mod spool;
 mod sync;
 mod telemetry;
 #[cfg(test)]

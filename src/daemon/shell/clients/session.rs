@@ -353,6 +353,8 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Samples(_)
             | Response::Inspected(_)
             | Response::Indexes(_)
+// Every step can be repeated.
+| Response::Backup(_)
             | Response::Rebuild { .. }
             | Response::Ops(_)
             | Response::Pair(_)

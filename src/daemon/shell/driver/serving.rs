@@ -271,9 +271,11 @@ fn weight(request: &Request) -> u32 {
     match request {
         // They wait as long as their caller likes, and have bounds of their own.
         Request::Changes { .. } | Request::VerifyShard { .. } => 0,
-        Request::List { .. } | Request::ListActivities { .. } | Request::Ledger { .. } | Request::Children { .. } => {
-            WEIGHT_OF_LISTINGS
-        }
+        Request::List { .. }
+        | Request::ListActivities { .. }
+        | Request::Ledger { .. }
+        | Request::Children { .. }
+        | Request::BackupNode { .. } => WEIGHT_OF_LISTINGS,
         _ => 1,
     }
 }

@@ -189,6 +189,7 @@ fn request_bytes(request: &isx_protocol::request::Request) -> usize {
         | Request::TracedWrite(write, _)
         | Request::ChosenIdWrite(write, _)
         | Request::TryWrite(write) => write.change.size(),
+        Request::BackupShard { .. } | Request::BackupDirectory(_) => isx_protocol::codec::length(request),
         _ => 0,
     }
 }
@@ -198,6 +199,7 @@ pub(in crate::shell) fn response_bytes(response: &isx_protocol::request::Respons
     use isx_protocol::request::Response;
     match response {
         Response::Entity(Some(entity)) => entity.document.len(),
+        Response::Backup(_) => isx_protocol::codec::length(response),
         Response::Committed(committed) => committed.document.as_ref().map_or(0, bytes::Bytes::len),
         Response::Changed(changed) => changed
             .items

@@ -1,0 +1,148 @@
+//! `isxd inspect --salvage`: every replica of a stopped node as backup records, for `isxctl recover`.
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use isx_core::backup::json;
+use isx_core::backup::manifest::Shard;
+use isx_core::backup::record::{Data, Record};
+use isx_core::backup::salvage::{Salvage, SalvagedReplica};
+use isx_core::command::Payload;
+use isx_core::replica::Replica;
+use isx_core::state::Recovered;
+use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
+use isx_protocol::level::BACKUP_FORMAT;
+
+use super::{InspectError, Inspection};
+
+/// The most keys of one replica that are listed as possibly uncommitted.
+const UNCOMMITTED_MAX: usize = 10_000;
+
+/// Times of a shard's log entries, in ms since 1970.
+#[derive(Clone, Copy, Default)]
+pub(super) struct LogTimes {
+    last_committed: u64,
+    /// The first entry that is not known to be committed.
+    tail: Option<u64>,
+}
+
+pub(super) fn log_times(recovered: &Recovered) -> BTreeMap<ShardId, LogTimes> {
+    let metas: BTreeMap<_, _> = recovered.replicas.iter().map(|meta| (meta.shard.id, meta)).collect();
+    let mut logs = BTreeMap::new();
+    for (seq, batch) in &recovered.log {
+        for write in batch
+            .shards
+            .iter()
+            .filter(|write| metas.get(&write.shard).is_none_or(|meta| *seq > meta.log_from))
+        {
+            let known = metas.get(&write.shard).map_or(0, |meta| meta.hard_state.commit);
+            let (commit, entries) = logs.entry(write.shard).or_insert((known, BTreeMap::new()));
+            *commit = write.hard_state.as_ref().map_or(0, |state| state.commit).max(*commit);
+            if let Some(first) = write.entries.first() {
+                entries.split_off(&first.index);
+            }
+            entries.extend(write.entries.iter().map(|entry| (entry.index, &entry.data)));
+        }
+    }
+    let time = |(_, data): (&u64, &&bytes::Bytes)| Payload::decode(data).ok().map(|payload| payload.wall_ms);
+    let times = logs.into_iter().map(|(shard, (commit, entries))| {
+        let last_committed = entries.range(..=commit).rev().find_map(time).unwrap_or(0);
+        (
+            shard,
+            LogTimes {
+                last_committed,
+                tail: entries.range(commit + 1..).find_map(time),
+            },
+        )
+    });
+    times.collect()
+}
+
+impl Inspection {
+    /// Writes the records of all sound replicas, and then one line that describes them.
+    pub fn salvage(&self, out: &mut dyn Write) -> Result<(), InspectError> {
+        let lacks_rows = |shard| {
+            format!("{shard} has a log but no rows; if the node had just been created, give its configuration file")
+        };
+        let mut salvage = Salvage {
+            format: BACKUP_FORMAT,
+            cluster: self.identity.cluster.to_string(),
+            node: self.identity.node,
+            catalog: self.node.backup_catalog(),
+            warnings: self.unreadable.iter().map(lacks_rows).collect(),
+            ..Salvage::default()
+        };
+        let mut length = 0;
+        for replica in self
+            .node
+            .replicas()
+            .filter(|replica| replica.is_initialized() && replica.shard.id != DIRECTORY_SHARD)
+        {
+            let shard = replica.shard.id;
+            if replica.is_quarantined() || replica.shard.is_restoring() {
+                salvage
+                    .warnings
+                    .push(format!("{shard} is left out: it is damaged, or was being restored"));
+                continue;
+            }
+            match self.salvage_replica(replica, &mut length, out) {
+                Err(InspectError::Read { source, .. }) => {
+                    salvage.warnings.push(format!("{shard} is left out: {source}"))
+                }
+                salvaged => salvage.replicas.push(salvaged?),
+            }
+            for schema in &replica.schema.texts {
+                if !salvage.schemas.contains(schema) {
+                    salvage.schemas.push(schema.clone());
+                }
+            }
+        }
+        out.write_all(&json::line(&salvage))?;
+        Ok(out.flush()?)
+    }
+
+    fn salvage_replica(
+        &self,
+        replica: &Replica,
+        length: &mut u64,
+        out: &mut dyn Write,
+    ) -> Result<SalvagedReplica, InspectError> {
+        let shard = &replica.shard;
+        let unreadable = |source| InspectError::Read {
+            what: shard.id.to_string(),
+            source,
+        };
+        // An entry that cannot be applied hides all later ones.
+        let is_replayed = replica.applied() == replica.last_index();
+        let times = self.log_times.get(&shard.id).copied().unwrap_or_default();
+        let mut salvaged = SalvagedReplica {
+            shard: Shard::from(&replica.backup_state()),
+            voters: shard
+                .settled_nodes()
+                .filter(|_| is_replayed && shard.sealed.is_none())
+                .unwrap_or_default(),
+            complete_ms: if is_replayed { times.last_committed } else { 0 },
+            bytes: *length..*length,
+            ..SalvagedReplica::default()
+        };
+        for row in self.store.snapshot(&shard.range).map_err(unreadable)? {
+            let Some(record) = row
+                .and_then(|(row, value)| Record::from_row(&row, &value))
+                .map_err(unreadable)?
+            else {
+                continue;
+            };
+            let line = json::line(&record);
+            out.write_all(&line)?;
+            *length += line.len() as u64;
+            salvaged.checksum = crc32c::crc32c_append(salvaged.checksum, &line);
+            let Data::Entity(entity) = record.data else { continue };
+            if times.tail.is_none_or(|tail_ms| entity.updated_ms < tail_ms) {
+                salvaged.complete_ms = salvaged.complete_ms.max(entity.updated_ms);
+            } else if salvaged.uncommitted.len() < UNCOMMITTED_MAX {
+                salvaged.uncommitted.insert(record.key);
+            }
+        }
+        salvaged.bytes.end = *length;
+        Ok(salvaged)
+    }
+}

@@ -1,0 +1,47 @@
+//! Passes the views of backups, and the requests about them, to the spool.
+use isx_core::input::Input;
+use isx_core::state::StateError;
+use isx_protocol::backup::NodeStep;
+use isx_protocol::id::ShardId;
+use isx_protocol::key::KeyRange;
+use isx_protocol::message::Role;
+use isx_protocol::request::Request;
+
+use super::{Driver, Report, Session};
+use crate::shell::spool::{Job, Rows};
+
+impl Driver {
+    pub(super) fn keep_view(&mut self, cut: u64, shard: ShardId, range: &KeyRange) {
+        let shared = self.shared.clone();
+        let rows: Rows = match self.store.snapshot(range) {
+            // A damaged replica is replaced, so that a later cut can succeed.
+            Ok(rows) => Box::new(rows.inspect(move |row| {
+                if let Err(StateError::Checksum { key }) = row {
+                    shared.inbox.push(Report::Input(Input::Damaged {
+                        shard,
+                        row: key.clone(),
+                    }));
+                }
+            })),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        };
+        self.spool.send(cut, Job::Keep(shard, rows));
+    }
+
+    /// Returns false if the core is to answer: it refuses other roles, and ends the holds of a released cut.
+    pub(super) fn spool_answers(&mut self, session: &Session, (tag, bytes): (u64, u32), request: &Request) -> bool {
+        let (&Request::BackupNode { cut, step }, Role::Admin) = (request, session.principal.role) else {
+            return false;
+        };
+        let (shared, session, answers) = (self.shared.clone(), session.id, step != NodeStep::Release);
+        let answer = move |response| {
+            if answers {
+                shared
+                    .inbox
+                    .push(Report::Spooled(session, tag, bytes, Box::new(response)));
+            }
+        };
+        self.spool.send(cut, Job::Step(step, Box::new(answer)));
+        answers
+    }
+}
