@@ -1,0 +1,42 @@
+//! Where backups are kept, and how isxctl reaches a cluster for them. docs/internals/backup.md has the format.
+mod chunker;
+mod destination;
+mod link;
+mod lock;
+mod repository;
+mod seal;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::chunker::Chunker;
+pub(crate) use self::destination::{Access, Origin};
+pub(crate) use self::link::Link;
+pub(crate) use self::lock::{Lock, Purpose};
+pub(crate) use self::repository::{Repository, Upload, new_id};
+
+use crate::error::CtlError;
+use crate::exit;
+
+/// How many shards or chunks are copied at a time.
+pub(crate) const PARALLEL: usize = 4;
+
+pub(crate) fn invalid(why: impl Into<String>) -> CtlError {
+    CtlError::new(exit::INVALID, why)
+}
+
+/// Refuses a JSON object whose member `format` this build does not know, before its other members are read.
+pub(crate) fn parse_versioned<T: serde::de::DeserializeOwned>(json: &[u8], what: &str) -> Result<T, CtlError> {
+    use isx_protocol::level::BACKUP_FORMAT;
+    #[derive(serde::Deserialize)]
+    struct Versioned {
+        format: u64,
+    }
+    let damaged = |error| invalid(format!("{what} is damaged or incomplete: {error}"));
+    match serde_json::from_slice::<Versioned>(json).map_err(damaged)?.format {
+        format if format > BACKUP_FORMAT.into() => Err(CtlError::new(
+            exit::SKEW,
+            format!("{what} has backup format {format}, and this isxctl reads up to {BACKUP_FORMAT}: upgrade isx"),
+        )),
+        _ => serde_json::from_slice(json).map_err(damaged),
+    }
+}

@@ -1,0 +1,367 @@
+//! The backups at one destination, and the chunks that they share.
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use serde::{Deserialize, Serialize};
+
+use isx_core::backup::json;
+use isx_core::backup::manifest::{Chunk, Manifest, Shard};
+use isx_core::backup::record::Record;
+use isx_protocol::level::BACKUP_FORMAT;
+
+use super::destination::{self, Access, failure};
+use super::seal::Seal;
+use super::{PARALLEL, invalid, parse_versioned};
+use crate::error::CtlError;
+use crate::exit;
+use crate::render::text::rfc3339;
+
+const HEADER: &str = "repository.json";
+const CHUNK_BYTES_MAX: u64 = 16 << 20;
+const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+
+pub(crate) struct Repository {
+    pub(crate) name: String,
+    store: Box<dyn ObjectStore>,
+    dir: Option<PathBuf>,
+    seal: Seal,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    format: u32,
+    key_id: Option<String>,
+}
+
+/// Ids sort by time.
+pub(crate) fn new_id(cut_ms: u64, tag: u32) -> String {
+    format!(
+        "{}{:03}-{tag:08x}",
+        rfc3339(cut_ms).replace(['-', ':', 'Z'], "").replace('T', "-"),
+        cut_ms % 1_000
+    )
+}
+
+fn is_id(name: &str) -> bool {
+    name.split('-').map(str::len).eq([8, 9, 8]) && name.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
+}
+
+fn is_chunk_name(name: &str) -> bool {
+    name.len() == 64 && name.chars().all(|c| c.is_ascii_hexdigit())
+}
+
+fn chunk_path(name: &str) -> String {
+    format!("chunks/{name:.2}/{name}")
+}
+
+fn manifest_path(id: &str) -> String {
+    format!("backups/{id}")
+}
+
+impl Repository {
+    pub(crate) async fn open(name: &str, access: &Access, create: bool) -> Result<Self, CtlError> {
+        let seal = Seal::new(access.key_file.as_deref())?;
+        let (store, dir) = destination::open(name, access, create)?;
+        let (key_id, this) = (
+            seal.key_id(),
+            Self {
+                name: name.to_owned(),
+                store,
+                dir,
+                seal,
+            },
+        );
+        let Some(header) = this.get(HEADER).await? else {
+            // Without its header, a repository is still usable with a key that opens one of its backups.
+            let mut opened = if create { Ok(()) } else { Err(this.has_none()) };
+            for id in this.ids().await? {
+                opened = this.manifest(&id).await.map(drop).map_err(|error| {
+                    CtlError::new(
+                        error.exit,
+                        format!(
+                            "{} is missing, and no backup opens: is the key right?",
+                            this.url(HEADER)
+                        ),
+                    )
+                });
+                if opened.is_ok() {
+                    break;
+                }
+            }
+            opened?;
+            if create {
+                this.put(
+                    HEADER,
+                    json::line(&Header {
+                        format: BACKUP_FORMAT,
+                        key_id,
+                    }),
+                )
+                .await?;
+            }
+            return Ok(this);
+        };
+        let why = match (parse_versioned::<Header>(&header, &this.url(HEADER))?.key_id, key_id) {
+            (wanted, given) if wanted == given => return Ok(this),
+            (Some(wanted), Some(given)) => {
+                format!("wrong key: {name} is encrypted with key {wanted}, and the file holds key {given}")
+            }
+            (Some(_), None) => format!("{name} is encrypted: pass --key-file"),
+            (None, _) => format!("{name} is not encrypted: omit --key-file, or use a new destination"),
+        };
+        Err(CtlError::new(exit::NOT_ALLOWED, why))
+    }
+
+    pub(super) fn url(&self, path: &str) -> String {
+        format!("{}/{path}", self.name.trim_end_matches('/'))
+    }
+
+    fn has_none(&self) -> CtlError {
+        CtlError::new(exit::NOT_FOUND, format!("{} has no backups", self.name))
+    }
+
+    pub(super) async fn get(&self, path: &str) -> Result<Option<Bytes>, CtlError> {
+        match async { self.store.get(&path.into()).await?.bytes().await }.await {
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            other => other
+                .map(Some)
+                .map_err(|error| failure("read", &self.url(path), &error)),
+        }
+    }
+
+    /// The object appears whole and durable, or not at all.
+    pub(super) async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), CtlError> {
+        self.store
+            .put(&path.into(), bytes.into())
+            .await
+            .map(drop)
+            .map_err(|error| failure("write", &self.url(path), &error))
+    }
+
+    pub(super) async fn delete(&self, path: &str) -> Result<(), CtlError> {
+        match self.store.delete(&path.into()).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            other => other.map_err(|error| failure("delete", &self.url(path), &error)),
+        }
+    }
+
+    /// What `select` makes of each object in a folder, given its file name.
+    pub(super) async fn list<T>(
+        &self,
+        folder: &str,
+        select: impl Fn(&str, &ObjectMeta) -> Option<T>,
+    ) -> Result<Vec<T>, CtlError> {
+        let select = |object: ObjectMeta| {
+            std::future::ready(Ok(object.location.filename().and_then(|name| select(name, &object))))
+        };
+        let objects = self.store.list(Some(&folder.into())).try_filter_map(select);
+        objects
+            .try_collect()
+            .await
+            .map_err(|error| failure("list", &self.url(folder), &error))
+    }
+
+    /// Oldest first.
+    pub(crate) async fn ids(&self) -> Result<Vec<String>, CtlError> {
+        let own = |id: &str, object: &ObjectMeta| {
+            (is_id(id) && object.location.as_ref() == manifest_path(id)).then(|| id.to_owned())
+        };
+        let mut ids = self.list("backups", own).await?;
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// The stored chunks, with their sizes.
+    pub(crate) async fn chunks(&self) -> Result<BTreeMap<String, u64>, CtlError> {
+        let own = |name: &str, object: &ObjectMeta| {
+            (is_chunk_name(name) && object.location.as_ref() == chunk_path(name))
+                .then(|| (name.to_owned(), object.size))
+        };
+        Ok(self.list("chunks", own).await?.into_iter().collect())
+    }
+
+    pub(crate) fn no_such_backup(&self, id: &str) -> CtlError {
+        CtlError::new(exit::NOT_FOUND, format!("{} has no backup `{id}`", self.name))
+    }
+
+    pub(crate) async fn manifest(&self, id: &str) -> Result<Manifest, CtlError> {
+        let path = manifest_path(id);
+        let stored = if is_id(id) { self.get(&path).await? } else { None };
+        let damaged = |why: &str| {
+            invalid(format!(
+                "{} is damaged: {why}; `isxctl backup prune --backup {id}` deletes it",
+                self.url(&path)
+            ))
+        };
+        let json = self.seal.open(
+            &path,
+            stored.ok_or_else(|| self.no_such_backup(id))?.into(),
+            MANIFEST_BYTES_MAX,
+        );
+        let manifest: Manifest =
+            parse_versioned(&json.ok_or_else(|| damaged("it fails its checksum"))?, &self.url(&path))?;
+        if manifest.id != id {
+            return Err(damaged("it describes another backup"));
+        }
+        manifest
+            .catalog
+            .check_coverage(manifest.shards.iter().map(|shard| &shard.range))
+            .map_err(|why| damaged(&why))?;
+        Ok(manifest)
+    }
+
+    /// The backup with this id. Without one: the newest that is preferred, or else the newest.
+    pub(crate) async fn choose(
+        &self,
+        id: Option<&str>,
+        is_preferred: impl Fn(&Manifest) -> bool,
+    ) -> Result<Manifest, CtlError> {
+        if let Some(id) = id {
+            return self.manifest(id).await;
+        }
+        let mut newest = None;
+        for id in self.ids().await?.iter().rev() {
+            match self.manifest(id).await? {
+                manifest if is_preferred(&manifest) => return Ok(manifest),
+                manifest => newest = newest.or(Some(manifest)),
+            }
+        }
+        newest.ok_or_else(|| self.has_none())
+    }
+
+    fn missing(&self, chunk: &Chunk) -> CtlError {
+        invalid(format!("{} is missing", self.url(&chunk_path(&chunk.name))))
+    }
+
+    pub(crate) async fn check_presence(&self, manifest: &Manifest) -> Result<(), CtlError> {
+        let stored = self.chunks().await?;
+        manifest
+            .chunks()
+            .find(|chunk| !stored.contains_key(&chunk.name))
+            .map_or(Ok(()), |chunk| Err(self.missing(chunk)))
+    }
+
+    /// A chunk's lines, checked against its name.
+    pub(crate) async fn read_chunk(&self, chunk: &Chunk) -> Result<Bytes, CtlError> {
+        let path = chunk_path(&chunk.name);
+        let stored = self.get(&path).await?.ok_or_else(|| self.missing(chunk))?;
+        let length = stored.len() as u64;
+        match self.seal.open(&path, stored.into(), CHUNK_BYTES_MAX) {
+            Some(lines)
+                if self.seal.name(&lines) == chunk.name && json::lines(&lines).count() as u64 == chunk.records =>
+            {
+                Ok(lines.into())
+            }
+            _ if length < chunk.bytes => Err(invalid(format!(
+                "{} is truncated: it has {length} of {} bytes",
+                self.url(&path),
+                chunk.bytes
+            ))),
+            _ => Err(invalid(format!(
+                "{} is altered: it fails its checksum",
+                self.url(&path)
+            ))),
+        }
+    }
+
+    /// The records of each chunk of a shard, in order.
+    pub(crate) fn records<'a>(&'a self, shard: &'a Shard) -> impl Stream<Item = Result<Vec<Record>, CtlError>> + Unpin {
+        let parse = move |lines: Result<Bytes, CtlError>| {
+            json::lines(&lines?)
+                .map(|line| Record::parse(line, &shard.range).map_err(invalid))
+                .collect()
+        };
+        stream::iter(&shard.chunks)
+            .map(move |chunk| self.read_chunk(chunk))
+            .buffered(PARALLEL)
+            .map(parse)
+    }
+
+    pub(crate) async fn delete_backup(&self, id: &str) -> Result<(), CtlError> {
+        self.delete(&manifest_path(id)).await?;
+        // After a power cut, the manifest must not return without its chunks.
+        let synced = self
+            .dir
+            .as_ref()
+            .map_or(Ok(()), |dir| std::fs::File::open(dir.join("backups"))?.sync_all());
+        synced.map_err(|error| failure("sync", &self.name, &error))
+    }
+
+    pub(crate) async fn delete_chunk(&self, name: &str) -> Result<(), CtlError> {
+        self.delete(&chunk_path(name)).await
+    }
+
+    /// Removes the files `NAME#N` that a killed write leaves in a directory. The store neither lists nor deletes them.
+    pub(crate) fn delete_partial_files(&self) {
+        let Some(dir) = &self.dir else { return };
+        let entries = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+        for file in entries(dir.join("chunks"))
+            .map(|folder| folder.path())
+            .chain([dir.join("backups")])
+            .flat_map(entries)
+        {
+            if file
+                .file_name()
+                .to_string_lossy()
+                .split_once('#')
+                .is_some_and(|(name, _)| is_id(name) || is_chunk_name(name))
+            {
+                _ = std::fs::remove_file(file.path());
+            }
+        }
+    }
+}
+
+/// Writes one backup. Its owner must hold a [`super::Lock`], because it relies on chunks that no manifest may name.
+pub(crate) struct Upload<'a> {
+    repository: &'a Repository,
+    stored: RefCell<BTreeMap<String, u64>>,
+    pub(crate) written_bytes: Cell<u64>,
+}
+
+impl<'a> Upload<'a> {
+    pub(crate) async fn begin(repository: &'a Repository) -> Result<Self, CtlError> {
+        Ok(Self {
+            repository,
+            stored: repository.chunks().await?.into(),
+            written_bytes: Cell::new(0),
+        })
+    }
+
+    async fn put(&self, path: &str, sealed: Vec<u8>) -> Result<(), CtlError> {
+        self.written_bytes.update(|bytes| bytes + sealed.len() as u64);
+        self.repository.put(path, sealed).await
+    }
+
+    pub(super) async fn add_chunk(&self, lines: &[u8], records: u64) -> Result<Chunk, CtlError> {
+        let name = self.repository.seal.name(lines);
+        let known = self.stored.borrow().get(&name).copied();
+        let mut chunk = Chunk {
+            name,
+            records,
+            bytes: known.unwrap_or(0),
+        };
+        // Reading the stored chunk back repairs damage instead of inheriting it.
+        if known.is_none() || self.repository.read_chunk(&chunk).await.is_err() {
+            let path = chunk_path(&chunk.name);
+            let sealed = self.repository.seal.close(&path, lines);
+            chunk.bytes = sealed.len() as u64;
+            self.put(&path, sealed).await?;
+            self.stored.borrow_mut().insert(chunk.name.clone(), chunk.bytes);
+        }
+        Ok(chunk)
+    }
+
+    /// From here on the backup exists.
+    pub(crate) async fn finish(&self, manifest: &Manifest, lock: &super::Lock<'_>) -> Result<(), CtlError> {
+        self.repository.check_presence(manifest).await?;
+        lock.check()?;
+        let path = manifest_path(&manifest.id);
+        self.put(&path, self.repository.seal.close(&path, &json::line(manifest)))
+            .await
+    }
+}
