@@ -348,7 +348,7 @@ impl Started<'_> {
 const EXIT_REMOVED: i32 = 76;
 
 /// `isxd` beside this program. What the environment says of a node is not meant for each of these.
-fn daemon() -> Result<Command, DevError> {
+pub(crate) fn daemon() -> Result<Command, DevError> {
     let me = std::env::current_exe().map_err(|source| file("find", Path::new("isxctl"), source))?;
     let daemon = me.with_file_name("isxd");
     if !daemon.exists() {

@@ -8,6 +8,7 @@
 //! `operation` (long ones), `link` (what a cluster is asked), `environment` (the way to a cluster and back to the operator),
 //! `args`, `render` and `error`, each of which uses only those behind it.
 mod args;
+mod backup;
 mod command;
 pub mod dev;
 mod environment;

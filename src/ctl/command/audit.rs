@@ -72,7 +72,10 @@ pub(crate) async fn run(env: &Environment, args: AuditArgs) -> Ended {
                 Outcome::Refused => "refused",
                 Outcome::Unknown => "unknown",
             };
-            (entry.to_string(), word)
+            match entry.times {
+                times if entry.call == isx_protocol::audit::DELETES => (format!("{times} deleted"), word),
+                _ => (entry.to_string(), word),
+            }
         })
         .wide("TIMES", "times", |entry| entry.times)
         .wide("NODE", "node", |entry| entry.node.to_string())

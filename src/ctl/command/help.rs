@@ -2,7 +2,7 @@
 use clap::Command;
 
 /// The top-level commands, in the order of `isxctl --help`.
-pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
+pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting started", &["dev", "demo", "context"]),
     (
         "Data",
@@ -27,6 +27,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
             "upgrade",
         ],
     ),
+    ("Backup and recovery", &["backup", "restore", "recover"]),
     ("Security", &["user", "cert", "token", "audit"]),
     ("Tools", &["bench", "simulate", "completion", "man", "version"]),
 ];

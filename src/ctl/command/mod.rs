@@ -3,6 +3,7 @@ mod activity;
 #[doc(hidden)]
 pub mod aliases;
 mod audit;
+mod backup;
 mod batch;
 mod bench;
 mod cert;
@@ -29,9 +30,11 @@ mod node;
 mod op;
 mod plan;
 mod rebalance;
+mod recover;
 mod replica;
 mod request;
 mod reserved;
+mod restore;
 mod router;
 mod rule;
 mod schema;
@@ -333,6 +336,24 @@ pub enum Command {
         before_help = "Examples:\n  isxctl upgrade status\n  isxctl upgrade run --restart-with ./restart.sh\n  isxctl upgrade finalize"
     )]
     Upgrade(UpgradeCommand),
+    /// Create, check and prune backups
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl backup create --to /srv/backups\n  isxctl backup verify --from s3://backups/prod --key-file backup.key"
+    )]
+    Backup(backup::BackupCommand),
+    /// Restore a lost cluster or deleted documents from a backup
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl restore run --from /srv/backups\n  isxctl restore plan --from /srv/backups --service campaign --only-missing"
+    )]
+    Restore(restore::RestoreCommand),
+    /// Rebuild a cluster that has lost a majority of its disks
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl recover plan /var/lib/isx\n  isxctl recover run n1.salvage n4.salvage --from /srv/backups --context new"
+    )]
+    Recover(recover::RecoverCommand),
     /// Manage placement rules for replicas and leaders
     #[command(
         subcommand,
@@ -537,6 +558,9 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Index(command) => index::run(env, command).await,
         Command::Plan(command) => plan::run(env, command).await,
         Command::Upgrade(command) => upgrade::run(env, command).await,
+        Command::Backup(command) => backup::run(env, command).await,
+        Command::Restore(command) => restore::run(env, command).await,
+        Command::Recover(command) => recover::run(env, command).await,
         Command::Rule(command) => rule::run(env, command).await,
         Command::Router(command) => router::run(env, command).await,
         Command::Service(command) => service::run(env, command).await,

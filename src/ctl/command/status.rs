@@ -12,6 +12,7 @@ use crate::operation::view::{in_short, view_json};
 use crate::operation::watch::under_way;
 use crate::render::shell::{Typed, command};
 use crate::render::text::{counted, millis, size, span, timestamp};
+use isx_protocol::backup::LAST_BACKUP_COUNTER;
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::NodeLoad;
 use isx_protocol::op::OpView;
@@ -87,6 +88,15 @@ impl<'a> Screen<'a> {
         self.findings.iter().map(|finding| finding.severity).max()
     }
 
+    /// The time and the age of the last backup.
+    fn last_backup(&self) -> Option<(u64, u64)> {
+        let known = self.cluster.answered.values().filter_map(|status| {
+            let &(_, cut_ms) = status.counters.iter().find(|(name, _)| name == LAST_BACKUP_COUNTER)?;
+            Some((cut_ms, status.wall_ms.saturating_sub(cut_ms)))
+        });
+        known.max()
+    }
+
     fn is_estimate(&self) -> bool {
         self.shards.iter().any(|shard| shard.is_estimate)
     }
@@ -130,6 +140,7 @@ impl<'a> Screen<'a> {
                      "estimated": self.is_estimate()},
             "traffic": {"perSecond": self.requests_per_s, "complete": self.requests_per_s.is_exact()},
             "messages": messages_json(&self.messages),
+            "lastBackup": self.last_backup().map(|(cut_ms, age_ms)| json!({"time": timestamp(cut_ms), "ageMs": age_ms})),
             "work": self.work.map(|work| work.iter().map(view_json).collect::<Vec<_>>()),
             "directoryLeader": cluster.leads_directory().map(|node| cluster.node_name(node)),
             "directoryLeaderlessMs": directory.and_then(|health| health.leaderless_ms),
@@ -174,6 +185,9 @@ impl<'a> Screen<'a> {
         text += &messages_line(&self.messages);
         text += &Limits::of(cluster).line(cluster);
         text += &uptime_line(cluster);
+        if let Some((cut_ms, age_ms)) = self.last_backup() {
+            text += &format!("backup    {} old, from {}\n", span(age_ms), timestamp(cut_ms));
+        }
         text + &directory_line(cluster) + &self.work_lines() + &self.finding_lines()
     }
 

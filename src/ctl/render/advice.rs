@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 39] = [
+pub(crate) const CODES: [(&str, &str); 41] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -68,7 +68,17 @@ pub(crate) const CODES: [(&str, &str); 39] = [
         "SHARD_NO_QUORUM",
         "No majority of the shard's voters is reachable, so it refuses reads and writes. Acknowledged writes are safe \
          while the disks are intact. Start or reconnect the missing nodes. If most of the disks are permanently lost, \
-         export the remaining data with `isxd inspect`.",
+         stop the other nodes and use `isxctl recover`.",
+    ),
+    (
+        "RESTORE_UNFINISHED",
+        "A restore is running, or was interrupted. No shard serves until all data is loaded. If it is not running, \
+         repeat the command that started it: it continues where it stopped.",
+    ),
+    (
+        "BACKUP_OVERDUE",
+        "The last complete backup is older than its `--max-age`, which is 26 hours by default. Check the timer that takes \
+         backups, and the log of its service. The next backup clears this finding.",
     ),
     (
         "SHARD_NO_LEADER",

@@ -53,7 +53,7 @@ fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<
             "no quorum",
             "SHARD_NO_QUORUM",
             Severity::Critical,
-            "too few replicas up: reads and writes are refused",
+            "too few replicas up: reads and writes are refused; if their disks are lost, use `isxctl recover`",
         ),
         (
             "starting",
@@ -127,7 +127,10 @@ fn few_copies(cluster: &Cluster, shards: &[ShardHealth<'_>], found: &mut Found) 
 const COPIES_USUAL: usize = 3;
 
 fn frozen(cluster: &Cluster, shard: &ShardDescriptor, found: &mut Found) {
-    let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) else {
+    let Some(frozen) = shard
+        .frozen
+        .filter(|frozen| frozen.ends_ms > cluster.as_of_ms && !shard.is_restoring())
+    else {
         return;
     };
     let left = span(frozen.ends_ms - cluster.as_of_ms);

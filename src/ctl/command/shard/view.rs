@@ -41,7 +41,9 @@ fn marks_of(cluster: &Cluster, shard: &ShardDescriptor) -> Vec<String> {
             into => format!("frozen for {into}"),
         });
     }
-    if let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) {
+    if shard.is_restoring() {
+        marks.push("being restored".to_owned());
+    } else if let Some(frozen) = shard.frozen.filter(|frozen| frozen.ends_ms > cluster.as_of_ms) {
         let left = span(frozen.ends_ms.saturating_sub(cluster.as_of_ms));
         marks.push(format!("frozen by an operator for {left}"));
     }

@@ -20,6 +20,7 @@ use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
 /// Every request causes these for a moment. They are a reason from this age on. Unit: ms.
 const NOTICED_FROM_MS: u64 = 500;
 const LACKS_LEADER: [WaitCode; 3] = [WaitCode::NoQuorum, WaitCode::LeaderSilent, WaitCode::Election];
+const RECOVER: &str = "start the missing nodes; only if their disks are lost, use `isxctl recover`";
 /// Shards or nodes that are followed where many have the same trouble.
 const FOLLOWED_MAX: usize = 4;
 
@@ -147,6 +148,10 @@ impl<'a> Finder<'a> {
             WaitCode::DiskSlow => Some(command!("isxctl doctor --node {}", name)),
             WaitCode::DiskShort | WaitCode::DiskFull => Some(format!("free space on the disk of {name}")),
             WaitCode::NodeRefused => Some("isxctl health NODE_REFUSED".to_owned()),
+            WaitCode::NoQuorum => Some(RECOVER.to_owned()),
+            WaitCode::Frozen if matches!(wait.of, Object::Shard(id) if cluster.shards.get(&id).is_some_and(|shard| shard.is_restoring())) => {
+                Some("isxctl health RESTORE_UNFINISHED".to_owned())
+            }
             WaitCode::Frozen | WaitCode::Sealed => Some(command!("isxctl shard thaw {}", name)),
             WaitCode::Parked => Some("isxctl activity list --state parked".to_owned()),
             WaitCode::EntryBlocked => Some("isxctl health ENTRY_BLOCKED".to_owned()),
@@ -302,6 +307,7 @@ impl<'a> Finder<'a> {
             Cause::new(code.word(), id, rest)
                 .lasting(for_ms)
                 .until(code.until())
+                .next((code == WaitCode::NoQuorum).then(|| RECOVER.to_owned()))
                 .because(causes),
         )
     }

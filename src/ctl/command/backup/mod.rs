@@ -1,0 +1,56 @@
+//! `isxctl backup`.
+mod create;
+mod prune;
+mod verify;
+mod view;
+
+use clap::Subcommand;
+
+use crate::backup::Origin;
+use crate::environment::{Ended, Environment};
+
+pub(super) use self::view::heading;
+
+/// Verbs on backups.
+#[derive(Debug, Clone, Subcommand)]
+pub enum BackupCommand {
+    /// Back up the cluster while it serves
+    Create(create::CreateArgs),
+    /// List the backups at a destination
+    List(Origin),
+    /// Show the services in a backup
+    Show {
+        /// Backup id; defaults to the newest
+        id: Option<String>,
+        #[command(flatten)]
+        origin: Origin,
+        /// Print this service's schema instead, for `schema apply`
+        #[arg(long, value_name = "SERVICE")]
+        schema: Option<String>,
+    },
+    /// Read a whole backup and check it, without a cluster
+    Verify {
+        /// Backup id; defaults to the newest
+        id: Option<String>,
+        #[command(flatten)]
+        origin: Origin,
+    },
+    /// Delete old backups, and the chunks that no backup uses
+    Prune(prune::PruneArgs),
+}
+
+pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
+    match command {
+        BackupCommand::Create(args) => create::run(env, &args).await,
+        BackupCommand::List(origin) => view::list(env, &origin.open().await?).await,
+        BackupCommand::Show { id, origin, schema } => {
+            let manifest = origin.open().await?.choose(id.as_deref(), |_| true).await?;
+            match schema {
+                Some(service) => view::schema(env, &manifest, &service),
+                None => view::show(env, &manifest),
+            }
+        }
+        BackupCommand::Verify { id, origin } => verify::run(env, &origin.open().await?, id.as_deref()).await,
+        BackupCommand::Prune(args) => prune::run(env, &args).await,
+    }
+}

@@ -1,0 +1,188 @@
+//! Compares one entity of a backup with the live cluster, and writes it back.
+use bytes::Bytes;
+
+use isx_client::ClientError;
+use isx_protocol::commit::Commit;
+use isx_protocol::error::{Code, Proof};
+use isx_protocol::id::RequestId;
+use isx_protocol::key::Position;
+use isx_protocol::request::{Change, Condition, Request, Response, Write};
+use isx_protocol::schema::Document;
+use isx_protocol::tentative::Stage;
+
+use crate::backup::Link;
+use crate::error::CtlError;
+use crate::link::unexpected;
+use crate::render::text::now_ms;
+
+/// An entity that exists in the backup.
+pub(super) struct Saved {
+    pub(super) key: String,
+    pub(super) document: Bytes,
+    pub(super) expires_ms: Option<u64>,
+    /// The confirmed amount of each pool. A delete clears it, and without it a spent budget could be spent again.
+    pub(super) spent: Vec<(String, i64)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Missing,
+    Changed,
+    /// Changed, but `--only-missing` leaves it.
+    Kept,
+    Same,
+    Expired,
+    Reserved,
+    Refused,
+}
+
+pub(super) struct Outcome {
+    pub(super) verdict: Verdict,
+    pub(super) detail: String,
+    /// The messages that the write sends, other than index entries.
+    pub(super) messages: usize,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Restorer<'a> {
+    pub(super) link: &'a Link,
+    pub(super) service: &'a str,
+    pub(super) exists: bool,
+    pub(super) only_missing: bool,
+    pub(super) is_plan: bool,
+}
+
+impl Restorer<'_> {
+    async fn ask(&self, request: Request) -> Result<Response, ClientError> {
+        self.link.client.request_within(request, self.link.patience).await
+    }
+
+    pub(super) async fn restore(&self, saved: &Saved) -> Result<Outcome, CtlError> {
+        let plain = |verdict, detail: &str| {
+            Ok(Outcome {
+                verdict,
+                detail: detail.to_owned(),
+                messages: 0,
+            })
+        };
+        let (service, key) = (self.service.to_owned(), saved.key.clone());
+        if saved.expires_ms.is_some_and(|ends_ms| ends_ms <= now_ms() + 1_000) {
+            return plain(Verdict::Expired, "");
+        }
+        if !self.exists {
+            return plain(Verdict::Missing, "");
+        }
+        let Response::Entity(live) = self
+            .ask(Request::Get {
+                service: service.clone(),
+                key: key.clone(),
+            })
+            .await?
+        else {
+            return Err(unexpected());
+        };
+        let (verdict, condition, detail) = match live {
+            None => (Verdict::Missing, Condition::IfAbsent, String::new()),
+            Some(live)
+                if live.document == saved.document && live.expires_ms.is_some() == saved.expires_ms.is_some() =>
+            {
+                return plain(Verdict::Same, "");
+            }
+            Some(_) if self.only_missing => return plain(Verdict::Kept, ""),
+            Some(_) if self.has_reservations(&key).await? => {
+                return plain(Verdict::Reserved, "it has open reservations");
+            }
+            Some(live) => (
+                Verdict::Changed,
+                Condition::IfVersion(live.version),
+                differing_fields(&live.document, &saved.document),
+            ),
+        };
+        let write = Write {
+            service,
+            key,
+            id: RequestId::random(),
+            condition,
+            change: change(saved, verdict),
+        };
+        match self
+            .ask(if self.is_plan {
+                Request::TryWrite(write)
+            } else {
+                Request::Write(write)
+            })
+            .await
+        {
+            Ok(Response::Written(written)) => Ok(Outcome {
+                verdict,
+                detail,
+                messages: written.sent.len(),
+            }),
+            Ok(_) => Err(unexpected()),
+            Err(ClientError::Refused(error)) if error.code == Code::Exists && self.only_missing => {
+                plain(Verdict::Kept, "")
+            }
+            Err(ClientError::Refused(error))
+                if error.code.proof() == Proof::Never || error.code == Code::BadRequest =>
+            {
+                plain(Verdict::Refused, &error.text)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn has_reservations(&self, key: &str) -> Result<bool, CtlError> {
+        let from = Position::new(self.service, key);
+        let held = self
+            .ask(Request::Ledger {
+                to: from.successor(),
+                from,
+                resume: Bytes::new(),
+                limit: 1,
+            })
+            .await?;
+        let requested = self
+            .ask(Request::Operations {
+                service: self.service.to_owned(),
+                key: key.to_owned(),
+            })
+            .await?;
+        let (Response::Ledger(held), Response::Operations(requested)) = (held, requested) else {
+            return Err(unexpected());
+        };
+        Ok(held.pools.iter().any(|pool| pool.open > 0)
+            || requested
+                .iter()
+                .any(|operation| !matches!(operation.stage, Stage::Ended(_))))
+    }
+}
+
+fn change(saved: &Saved, verdict: Verdict) -> Change {
+    let document = saved.document.clone();
+    match saved.expires_ms {
+        _ if verdict == Verdict::Missing && !saved.spent.is_empty() => {
+            let put = saved
+                .expires_ms
+                .into_iter()
+                .fold(Commit::new().put(document), Commit::expire_at_ms);
+            Change::Commit(
+                saved
+                    .spent
+                    .iter()
+                    .fold(put, |commit, (resource, confirmed)| commit.reset(resource, *confirmed)),
+            )
+        }
+        Some(ends_ms) => Change::PutUntil { document, ends_ms },
+        None => Change::Put(document),
+    }
+}
+
+fn differing_fields(live: &[u8], saved: &[u8]) -> String {
+    let [live, saved] = [live, saved].map(|json| Document::parse(json).unwrap_or_else(|_| Document::empty()));
+    let names = live.fields().chain(saved.fields()).map(|(name, _)| name);
+    let names = std::collections::BTreeSet::from_iter(names.filter(|name| live.field(name) != saved.field(name)));
+    match names.is_empty() {
+        true => "differs in its expiry or its formatting".to_owned(),
+        false => format!("differs in {:.200}", Vec::from_iter(names).join(", ")),
+    }
+}

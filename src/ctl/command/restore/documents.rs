@@ -1,0 +1,330 @@
+//! Restores selected documents into a live cluster, as ordinary conditional writes.
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::{Value, json};
+
+use isx_core::backup::Survey;
+use isx_core::backup::manifest::{Catalog, Manifest, Shard};
+use isx_core::backup::record::{Data, Entity};
+use isx_protocol::key::{KeyOrder, Position, check_service, even_hashes};
+use isx_protocol::schema::{Schema, index};
+use isx_protocol::shard_map::Membership;
+
+use super::Selection;
+use super::document::{Outcome, Restorer, Saved, Verdict};
+use crate::backup::{Link, Repository, invalid};
+use crate::command::backup::heading;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::render::text::timestamp;
+
+const IN_FLIGHT: usize = 256;
+/// How many entities of each verdict a document lists, and how many a text does.
+const LISTED: (usize, usize) = (1_000, 5);
+/// The name of each verdict, and what a plan and a run say about it.
+const VERDICTS: [(Verdict, &str, [&str; 2]); 7] = [
+    (Verdict::Missing, "missing", ["to be created", "created"]),
+    (Verdict::Changed, "changed", ["to be overwritten", "overwritten"]),
+    (Verdict::Kept, "kept", ["changed since the backup"; 2]),
+    (Verdict::Same, "same", ["unchanged since the backup"; 2]),
+    (Verdict::Expired, "expired", ["past their time to live"; 2]),
+    (Verdict::Reserved, "reserved", ["to be skipped", "skipped"]),
+    (Verdict::Refused, "refused", ["that cannot be written", "not written"]),
+];
+
+#[derive(Default)]
+struct Report {
+    /// The count, and the first entities with their details.
+    verdicts: BTreeMap<Verdict, (u64, Vec<(String, String)>)>,
+    messages: usize,
+}
+
+struct Job<'a> {
+    env: &'a Environment,
+    link: &'a Link,
+    target: &'a Catalog,
+    repository: &'a Repository,
+    manifest: &'a Manifest,
+    selection: &'a Selection,
+    services: Vec<&'a str>,
+}
+
+pub(super) async fn run(
+    env: &Environment,
+    (link, target): (&Link, &Survey),
+    (repository, manifest): (&Repository, &Manifest),
+    selection: &Selection,
+    is_plan: bool,
+) -> Ended {
+    let services = selection.services(&manifest.catalog, &target.catalog)?;
+    let job = Job {
+        env,
+        link,
+        target: &target.catalog,
+        repository,
+        manifest,
+        selection,
+        services,
+    };
+    // The plan reads every chunk, so damage shows before the first write.
+    let mut report = job.pass(true).await?;
+    let mut text = heading(manifest) + &report.text(0);
+    let writes = report.count(Verdict::Missing) + report.count(Verdict::Changed);
+    if !is_plan && writes > 0 {
+        env.say(text.trim_end());
+        env.consent(&format!(
+            "create {} and overwrite {} entities",
+            report.count(Verdict::Missing),
+            report.count(Verdict::Changed)
+        ))?;
+        job.create_target().await?;
+        report = job.pass(false).await.map_err(|error| error.next(env.again(&[], &[])))?;
+        text = report.text(1);
+    }
+    env.print_either(&report.json(manifest, !is_plan), &text)?;
+    let is_partial = !is_plan && report.count(Verdict::Refused) + report.count(Verdict::Reserved) > 0;
+    Ok(if is_partial { exit::PARTLY } else { exit::OK })
+}
+
+fn has(catalog: &Catalog, name: &str) -> bool {
+    catalog.services.iter().any(|service| service.name == name)
+}
+
+fn schema_of(catalog: &Catalog, service: &str) -> Option<Schema> {
+    catalog
+        .schemas
+        .iter()
+        .find(|record| record.schema.service == service)?
+        .schema
+        .parse()
+        .ok()
+}
+
+impl Selection {
+    /// Parents come before their children, because a missing parent refuses a child's link.
+    fn services<'a>(&self, source: &'a Catalog, target: &Catalog) -> Result<Vec<&'a str>, CtlError> {
+        let names = source
+            .services
+            .iter()
+            .map(|service| service.name.as_str())
+            .filter(|name| index::parts(name).is_none());
+        let mut left: Vec<&str> = names
+            .filter(|name| self.service.is_empty() || self.service.iter().any(|wanted| wanted == name))
+            .collect();
+        if let Some(name) = self.service.iter().find(|name| !left.contains(&name.as_str())) {
+            return Err(CtlError::new(
+                exit::NOT_FOUND,
+                format!("the backup has no service `{name}`"),
+            ));
+        }
+        match (&self.target, left.iter().find(|name| !has(target, name))) {
+            (Some(_), _) if left.len() > 1 => {
+                return Err(CtlError::new(exit::USAGE, "--as takes exactly one --service"));
+            }
+            (Some(name), _) => {
+                check_service(name).map_err(|error| invalid(error.to_string()))?;
+                crate::command::reserved::check_service(name)?;
+            }
+            (None, Some(name)) => {
+                let text = format!(
+                    "the cluster has no service `{name}`: create it and apply the schema from `isxctl backup show --schema {name}`, or choose others with --service"
+                );
+                return Err(CtlError::new(exit::NOT_FOUND, text));
+            }
+            (None, None) => {}
+        }
+        let mut ordered = Vec::new();
+        while !left.is_empty() {
+            let waits = |name: &&str| {
+                schema_of(target, name).is_some_and(|schema| {
+                    left.iter()
+                        .any(|other| other != name && schema.parent_field(other).is_some())
+                })
+            };
+            ordered.push(left.remove(left.iter().position(|name| !waits(name)).unwrap_or(0)));
+        }
+        Ok(ordered)
+    }
+
+    fn includes(&self, key: &String) -> bool {
+        (self.key.is_empty() || self.key.contains(key))
+            && self.prefix.as_ref().is_none_or(|prefix| key.starts_with(prefix))
+    }
+
+    fn touches(&self, Shard { range, .. }: &Shard) -> bool {
+        let at = |key: &String| Position::new(range.service(), key);
+        match self.prefix.as_ref().filter(|_| range.order() == KeyOrder::Ordered) {
+            Some(prefix) => range.contains(&at(prefix)) || range.start.0.starts_with(&at(prefix).0),
+            None => self.key.is_empty() || self.key.iter().any(|key| range.contains(&at(key))),
+        }
+    }
+}
+
+impl Job<'_> {
+    async fn create_target(&self) -> Result<(), CtlError> {
+        let Some(name) = self.selection.target.clone().filter(|name| !has(self.target, name)) else {
+            return Ok(());
+        };
+        let nodes = self
+            .link
+            .client
+            .cached_map()
+            .nodes
+            .iter()
+            .filter(|node| node.membership == Membership::Active)
+            .count();
+        let cuts = match self.manifest.catalog.order(self.services[0]) {
+            KeyOrder::Ordered => Vec::new(),
+            hashed => even_hashes(2).iter().map(|cut| hashed.cut(&name, cut)).collect(),
+        };
+        let replicas = if nodes < 3 { 1 } else { 3 };
+        crate::command::service::create::make(&self.link.client, &name, replicas, cuts, false)
+            .await
+            .map(drop)
+    }
+
+    async fn pass(&self, is_plan: bool) -> Result<Report, CtlError> {
+        let shards = self
+            .services
+            .iter()
+            .flat_map(|service| self.manifest.shards_of(service));
+        let shards = Vec::from_iter(shards.filter(|shard| self.selection.touches(shard)));
+        let bar = self.env.progress(
+            Some(shards.iter().map(|shard| shard.records()).sum()),
+            "{msg} {bar:30} {percent} %, {eta} left",
+        );
+        bar.set_message(if is_plan { "comparing" } else { "restoring" });
+        let (mut report, mut absent) = (Report::default(), self.selection.key.clone());
+        for shard in shards {
+            let service = self.selection.target.as_deref().unwrap_or(shard.range.service());
+            let pools = schema_of(self.target, service)
+                .map(|schema| schema.pools)
+                .unwrap_or_default();
+            let restorer = Restorer {
+                link: self.link,
+                service,
+                exists: !is_plan || has(self.target, service),
+                only_missing: self.selection.only_missing,
+                is_plan,
+            };
+            let (mut chunks, mut batch) = (self.repository.records(shard), Vec::<Saved>::new());
+            while let Some(records) = chunks.try_next().await? {
+                bar.inc(records.len() as u64);
+                for record in records
+                    .into_iter()
+                    .filter(|record| self.selection.includes(&record.key))
+                {
+                    match (record.data, batch.last_mut().filter(|saved| saved.key == record.key)) {
+                        (
+                            Data::Entity(Entity {
+                                document: Some(document),
+                                expires,
+                                ..
+                            }),
+                            _,
+                        ) => {
+                            absent.retain(|key| *key != record.key);
+                            batch.push(Saved {
+                                key: record.key,
+                                document,
+                                expires_ms: expires.map(|expires| expires.wall_ms),
+                                spent: Vec::new(),
+                            });
+                        }
+                        (Data::Pool { resource, sums }, Some(saved))
+                            if sums.confirmed > 0 && pools.iter().any(|pool| pool.field == resource) =>
+                        {
+                            saved.spent.push((resource, sums.confirmed));
+                        }
+                        _ => {}
+                    }
+                }
+                // The last entity's pools may follow in the next chunk.
+                let last = batch.pop();
+                report.add_all(restorer, &batch).await?;
+                batch = Vec::from_iter(last);
+            }
+            report.add_all(restorer, &batch).await?;
+        }
+        bar.finish_and_clear();
+        match absent.first() {
+            Some(key) => Err(CtlError::new(
+                exit::NOT_FOUND,
+                format!(
+                    "backup {} has no entity `{key}` in {}",
+                    self.manifest.id,
+                    self.services.join(" or ")
+                ),
+            )),
+            None => Ok(report),
+        }
+    }
+}
+
+impl Report {
+    async fn add_all(&mut self, restorer: Restorer<'_>, batch: &[Saved]) -> Result<(), CtlError> {
+        let mut outcomes = stream::iter(batch)
+            .map(|saved| restorer.restore(saved))
+            .buffered(IN_FLIGHT)
+            .zip(stream::iter(batch));
+        while let Some((outcome, saved)) = outcomes.next().await {
+            let Outcome {
+                verdict,
+                detail,
+                messages,
+            } = outcome?;
+            let (count, listed) = self.verdicts.entry(verdict).or_default();
+            *count += 1;
+            self.messages += messages;
+            if listed.len() < LISTED.0 && ![Verdict::Same, Verdict::Kept].contains(&verdict) {
+                listed.push((format!("{}/{}", restorer.service, saved.key), detail));
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&self, verdict: Verdict) -> u64 {
+        self.verdicts.get(&verdict).map_or(0, |&(count, _)| count)
+    }
+
+    fn text(&self, tense: usize) -> String {
+        let mut text = String::new();
+        for (verdict, name, words) in VERDICTS {
+            let Some((count, listed)) = self.verdicts.get(&verdict) else {
+                continue;
+            };
+            text += &format!("{name:9} {count} {}\n", words[tense]);
+            for (entity, detail) in listed
+                .iter()
+                .take(LISTED.1)
+                .filter(|_| tense == 0 || verdict >= Verdict::Reserved)
+            {
+                text += format!("            {entity}   {}", detail.replace('\n', " ")).trim_end();
+                text += "\n";
+            }
+        }
+        match self.messages {
+            0 if text.is_empty() => "the backup has no such entities; `--backup ID` chooses an older one\n".to_owned(),
+            0 => text,
+            count => format!(
+                "{text}messages  {count} {} by these writes\n",
+                ["to be sent", "sent"][tense]
+            ),
+        }
+    }
+
+    fn json(&self, manifest: &Manifest, is_restored: bool) -> Value {
+        let (mut counts, mut items) = (json!({}), Vec::new());
+        for (verdict, name, _) in VERDICTS {
+            counts[name] = self.count(verdict).into();
+            let listed = self.verdicts.get(&verdict).into_iter().flat_map(|(_, listed)| listed);
+            items.extend(listed.map(|(entity, detail)| json!({"entity": entity, "state": name, "detail": detail})));
+        }
+        json!({
+            "schema": "isx.restore.documents/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "restored": is_restored,
+            "counts": counts, "messages": self.messages, "items": items,
+        })
+    }
+}

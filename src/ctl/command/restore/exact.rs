@@ -1,0 +1,162 @@
+//! Restores a whole backup into an empty cluster.
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde_json::json;
+
+use isx_core::backup::Survey;
+use isx_core::backup::manifest::{Manifest, Shard};
+use isx_core::backup::restore::{self, Restore};
+use isx_protocol::backup::RestorePhase;
+use isx_protocol::error::Code;
+use isx_protocol::shard_map::{Membership, restored_copies};
+
+use crate::backup::{Link, PARALLEL, Repository};
+use crate::command::backup::heading;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::render::text::{counted, span, timestamp};
+
+pub(super) async fn run(
+    env: &Environment,
+    (link, target): (&Link, &Survey),
+    (repository, manifest): (&Repository, &Manifest),
+    is_plan: bool,
+) -> Ended {
+    let earlier = restore::check(link, target, &manifest.id)
+        .await
+        .map_err(|error| match error.code {
+            Code::UnsafeOp => CtlError::new(
+                exit::REFUSED,
+                format!(
+                    "{}; to restore documents into a live cluster, pass --service or --only-missing",
+                    error.text
+                ),
+            ),
+            _ => error.into(),
+        })?;
+    repository.check_presence(manifest).await?;
+    let is_done = earlier
+        .as_ref()
+        .is_some_and(|earlier| earlier.phase == RestorePhase::Done);
+    let mut notes = match earlier {
+        Some(_) if is_done => vec![
+            "the cluster was already restored from this backup; --service and --only-missing restore documents again"
+                .to_owned(),
+        ],
+        Some(_) => vec!["this continues an unfinished restore".to_owned()],
+        None => consequences(link, target, manifest),
+    };
+    let lines = |notes: &[String]| {
+        notes
+            .iter()
+            .map(|note| format!("note      {note}\n"))
+            .collect::<String>()
+    };
+    let mut text = heading(manifest) + &lines(&notes);
+    if !is_plan && !is_done {
+        env.say(text.trim_end());
+        env.consent(&format!("restore backup {} into this cluster", manifest.id))?;
+        let skipped = load(env, link, repository, manifest).await?;
+        text = format!(
+            "{}restored  backup {}; the cluster is serving\n",
+            lines(&skipped),
+            manifest.id
+        );
+        notes.extend(skipped);
+    }
+    let document = json!({
+        "schema": "isx.restore/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "entities": manifest.entities(),
+        "shards": manifest.shards.len(), "restored": is_done || !is_plan, "notes": notes,
+    });
+    env.print_either(&document, &text)
+}
+
+/// How the restored cluster will differ from the backup's, and from the present one.
+fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String> {
+    let nodes = link
+        .client
+        .cached_map()
+        .nodes
+        .iter()
+        .filter(|node| node.membership == Membership::Active)
+        .count();
+    let mut notes = Vec::new();
+    if let Some(other) = target
+        .restore
+        .as_ref()
+        .filter(|other| other.phase != RestorePhase::Done)
+    {
+        notes.push(format!(
+            "the unfinished restore of backup {} is discarded",
+            other.backup
+        ));
+    } else if !target.catalog.services.is_empty() {
+        let names = Vec::from_iter(target.catalog.services.iter().map(|service| service.name.as_str()));
+        notes.push(format!(
+            "the backup's services and schemas replace these empty ones: {}",
+            names.join(", ")
+        ));
+    }
+    let reduced = manifest
+        .catalog
+        .services
+        .iter()
+        .filter(|service| service.replicas as usize > nodes);
+    if let Some(replicas) = reduced.map(|service| restored_copies(service.replicas, nodes)).max() {
+        notes.push(format!(
+            "with {}, each shard has at most {}",
+            counted(nodes, "node"),
+            counted(replicas as usize, "replica")
+        ));
+    }
+    if nodes >= 3 && manifest.catalog.services.iter().any(|service| service.replicas == 1) {
+        notes.push("services with one replica keep one; `isxctl shard set-replicas` adds more".to_owned());
+    }
+    let age = span(target.wall_ms.saturating_sub(manifest.cut_ms));
+    notes.push(format!(
+        "expiries and reservations end later by the backup's age, now {age}"
+    ));
+    notes
+}
+
+/// Returns the parts of the configuration that the cluster has refused.
+pub(crate) async fn load(
+    env: &Environment,
+    link: &Link,
+    repository: &Repository,
+    manifest: &Manifest,
+) -> Result<Vec<String>, CtlError> {
+    let restore = &Restore::begin(link, manifest).await?;
+    env.changes_here();
+    let bar = &env.progress(
+        Some(manifest.shards.iter().map(Shard::records).sum()),
+        "{bar:30} {pos} of {len} records, {eta} left",
+    );
+    let load_shard = async |shard: &Shard, loaded: Option<u64>| {
+        let mut first = 0;
+        for chunk in &shard.chunks {
+            if loaded.is_some_and(|loaded| loaded < first + chunk.records) {
+                restore.load(shard, first, repository.read_chunk(chunk).await?).await?;
+            }
+            first += chunk.records;
+            bar.inc(chunk.records);
+        }
+        Ok::<(), CtlError>(())
+    };
+    let shards = stream::iter(manifest.shards.iter().zip(&restore.loaded)).map(Ok);
+    let loaded = shards
+        .try_for_each_concurrent(2 * PARALLEL, |(shard, &loaded)| load_shard(shard, loaded))
+        .await;
+    bar.finish_and_clear();
+    let unfinished = |error: CtlError, state: &str| {
+        CtlError::new(error.exit, format!("{}; {state}", error.message)).next(env.again(&[], &[]))
+    };
+    loaded.map_err(|error| {
+        unfinished(
+            error,
+            "the cluster serves nothing until this backup or another one is restored",
+        )
+    })?;
+    let finished = restore.finish(&env.own_name()?.unwrap_or_default()).await;
+    finished.map_err(|error| unfinished(error.into(), "all data is loaded, and some shards may not serve yet"))
+}
