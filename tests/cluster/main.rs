@@ -3,6 +3,7 @@
 mod support;
 
 mod activities;
+mod backup;
 mod cli;
 mod configs;
 mod docs;

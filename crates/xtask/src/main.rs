@@ -13,7 +13,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + 
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  sweep [AREA] [--hours N]  Run the long searches: sim, windows, mutants, cluster, upgrade, fuzz, http, or all.
+  sweep [AREA] [--hours N]  Run the long searches: sim, windows, mutants, cluster, backup, upgrade, fuzz, http, or all.
                             With --hours, sim, fuzz and http each search for that long.
   mutants [NAME]            Check that the tests find every bug in tests/mutants, or one
   same-traces REV           Check that the working tree and a commit simulate the same events";

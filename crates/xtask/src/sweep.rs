@@ -8,12 +8,15 @@ use crate::{Result, mutants, releases};
 /// A name, and a search that takes the minutes of `--hours`.
 type Area = (&'static str, fn(Option<u64>) -> Result);
 
-const AREAS: [Area; 7] = [
+const AREAS: [Area; 8] = [
     ("sim", sim),
     ("windows", |_| execute(&mut ignored(SIM, "sweep::windows"))),
     ("mutants", |_| mutants::run(None)),
     ("cluster", |_| {
-        execute(of_isx("cluster").args(["--skip", UPGRADE_TESTS]))
+        execute(of_isx("cluster").args(["--skip", UPGRADE_TESTS, "--skip", BACKUP_TESTS]))
+    }),
+    ("backup", |_| {
+        execute(&mut ignored("--profile sweep --workspace --test cluster", BACKUP_TESTS))
     }),
     ("upgrade", |_| upgrade()),
     ("fuzz", fuzz),
@@ -21,6 +24,7 @@ const AREAS: [Area; 7] = [
 ];
 
 const UPGRADE_TESTS: &str = "sweep::upgrade::";
+const BACKUP_TESTS: &str = "sweep::backup::";
 const HTTP_SCRIPTS: &str = "tests/cluster/http/outside";
 
 pub fn run(only: Option<&str>, hours: Option<&str>) -> Result {

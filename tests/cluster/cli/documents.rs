@@ -224,6 +224,7 @@ fn every_command_prints_documents_of_its_schema() {
         "activities",
         "documents",
         "upgrade",
+        "backups",
     ];
     let scripts = scripts.map(|name| format!("{name}.txt"));
     let printed: Vec<Printed> = scripts

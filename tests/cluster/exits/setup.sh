@@ -36,9 +36,11 @@ isxctl shard freeze s-5 --for 1h
 isxctl shard merge s-4 s-5 --yes --no-wait
 runs=$(isxctl op list -o name | tail -1)
 isxctl shard split s-2 --at bb --plan-out new.plan
+isxctl backup create --to backups
 # Local clusters: one that runs, one that is stopped.
 isxctl dev up --nodes 1 --dir "$PWD/halted"
 isxctl dev down --dir "$PWD/halted"
+isxd inspect --salvage --config halted/n1/isxd.toml --out halted.salvage
 isxctl dev up --nodes 1 --dir "$PWD/dev"
 isxctl context use test
 echo '{"key":"i-1","document":{"name":"a"}}' > good.jsonl

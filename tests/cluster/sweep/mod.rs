@@ -1,5 +1,6 @@
 //! Random faults and resource bounds. They need an optimized build and an idle machine: `cargo xtask sweep cluster`.
 mod attacks;
+mod backup;
 mod distance;
 mod fuzz_live;
 mod kills;

@@ -1,0 +1,40 @@
+//! Restores into a live cluster.
+use super::on;
+use crate::support::Sandbox;
+
+#[test]
+#[ignore = "slow"]
+fn deleted_documents_return_with_their_links_and_spent_budgets() {
+    let script = r#"
+        new_cluster a 1
+        isxctl service create advertiser --replicas 1 --timeout 60s
+        isxctl schema apply -f"$REPO"/examples/schemas/{advertiser,campaign,profile}.toml --timeout 60s
+        await 'isxctl campaign put c-1 --data "{\"name\":\"a\"}" && isxctl campaign get c-1 | grep status'
+        await 'isxctl profile put p-0 --data {} && isxctl profile get p-0 | grep reach'
+        for n in 1 2 3; do isxctl campaign put c-$n --wait children --data '{"name":"a","budget":10,"profiles":[{"key":"p-'$n'","reach":7}]}'; done
+        isxctl campaign put c-4 --data '{"name":"a"}' --ttl 1h
+        reserve() { isxctl activity reserve profile/p-0 campaign/$1 --resource budget --amount $2 --deadline 1h; }
+        reserve c-1 10; isxctl activity confirm profile/p-0 campaign/c-1 1
+        await delivered; isxctl backup create --to b
+
+        isxctl profile delete p-1 --yes; isxctl campaign delete c-1 --yes; isxctl campaign delete c-4 --yes
+        for n in 2 3; do isxctl campaign patch c-$n --set name=b; done
+        reserve c-3 1
+        await "isxctl audit -o plain --columns call,about,times | awk '/^Delete.campaign/ { n += \$3 } END { exit n != 2 }'"
+        says 'c-2 +differs in name' isxctl restore plan --from b --service campaign
+        fails 13 'create 3 and overwrite 0' isxctl restore run --from b --only-missing
+        fails 3 'no entity `c-9`' isxctl restore run --from b --service campaign --key c-1 --key c-9 --yes
+        fails 3 . isxctl campaign get c-1
+
+        says 'missing +3 created' isxctl restore run --from b --only-missing --yes
+        fails 5 '0 of 10 are left' reserve c-1 1
+        await 'isxctl campaign get c-1 2>&1 | grep -E "reach 7"'
+        says '"c-4".*"expires"' isxctl campaign export
+        says '"b"' isxctl campaign get c-2
+        says 'missing +4 created' isxctl restore run --from b --service campaign --as earlier --yes --timeout 60s
+        says '"a"' isxctl entity earlier get c-3
+        fails 10 'c-3 +it has open reservations' isxctl restore run --from b --service campaign --prefix c- --yes
+        says '"a"' isxctl campaign get c-2
+        says '"b"' isxctl campaign get c-3"#;
+    on(&Sandbox::empty(), "a", script);
+}

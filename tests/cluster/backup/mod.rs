@@ -1,0 +1,37 @@
+//! Backups, restores and recovery with real processes. The larger runs are in `sweep::backup`.
+pub mod bank;
+mod damage;
+mod documents;
+pub mod recover;
+
+use serde_json::Value;
+
+use crate::support::Sandbox;
+
+/// Runs a script with the functions of `prelude.sh`, on the local cluster of this name.
+#[track_caller]
+pub fn on(home: &Sandbox, cluster: &str, script: &str) -> String {
+    home.sh(&format!(
+        ". \"$REPO/tests/cluster/backup/prelude.sh\"; use {cluster}\n{script}"
+    ))
+}
+
+#[track_caller]
+pub fn json(home: &Sandbox, cluster: &str, command: &str) -> Value {
+    serde_json::from_str(&on(home, cluster, &format!("isxctl {command} -o json"))).unwrap()
+}
+
+#[test]
+fn the_pinned_backup_of_format_1_restores_whole() {
+    on(
+        &Sandbox::empty(),
+        "a",
+        r#"new_cluster a 1; . "$REPO/tests/compat/backups/format-1.sh"; check"#,
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_bank_under_load_is_restored_on_another_number_of_nodes() {
+    bank::back_up_and_restore(1, &[1]);
+}

@@ -1,0 +1,28 @@
+# Functions for the tests of backups.
+set -o pipefail
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+
+# Later commands go to the local cluster of this name.
+use() { export ISX_DEV_DIR=$HOME/dev/$1 ISX_CONFIG=$HOME/$1.toml; }
+new_cluster() { use "$1"; isxctl dev up --nodes "$2" > /dev/null || [ $? = 7 ]; await serving; }
+# `fails CODE PATTERN COMMAND...`
+fails() {
+    local code=0 said
+    said=$("${@:3}" 2>&1) || code=$?
+    [ $code = "$1" ] && grep -qE -- "$2" <<< "$said" || { echo "${*:3}: exit $code: $said" >&2; return 1; }
+}
+says() { fails 0 "$@"; }
+# Prints campaigns with about 200 bytes each, under keys that spread over the first shards.
+campaigns() {
+    awk -v count="$1" 'BEGIN { for (n = 0; n < count; n++) {
+        printf "{\"key\":\"%c-%07d\",\"document\":{\"name\":\"campaign %d\",\"budget\":%d,\"note\":\"", 97 + n % 26, n, n, n % 1000
+        for (word = 0; word < 20; word++) printf "w%d ", rand() * 100000
+        print "\"}}"
+    } }'
+}
+fill() { campaigns "$1" > campaigns.jsonl; isxctl campaign import campaigns.jsonl -q --timeout 60s > /dev/null; }
+contents() { isxctl campaign export -q --timeout 60s | cksum; }
+delete_all() {
+    isxctl campaign export -q --timeout 60s | cut -d, -f1 | sed 's/$/,"op":"delete","service":"campaign"}/' > deletes.jsonl
+    isxctl batch -f deletes.jsonl -q --timeout 60s > /dev/null
+}

@@ -1,0 +1,63 @@
+//! `cargo xtask sweep backup`.
+mod kills;
+
+use crate::backup::{bank, on, recover};
+use crate::support::Sandbox;
+
+#[test]
+#[ignore = "sweep"]
+fn a_bank_under_splits_moves_and_kills_is_restored_exactly() {
+    bank::back_up_and_restore(4, &[1, 3, 5]);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn two_of_three_disks_are_wiped_under_load() {
+    for lag in [0, 0, 500] {
+        recover::wipe_two_of_three(lag, 3);
+    }
+}
+
+#[test]
+#[ignore = "sweep"]
+fn ranges_without_a_survivor_come_from_the_backup() {
+    let script = r#"
+        new_cluster a 5; settle; fill 260; isxctl backup create --to b
+        isxctl campaign export | sed 's/"budget"/"later"/' > later.jsonl; isxctl campaign import later.jsonl
+        for node in n1 n2 n3 n4 n5; do isxctl dev kill $node; done
+        [ -z "$(isxctl recover plan dev/a/n{1,2,3,4}/isxd.toml -o json | grep mayBeLost | grep -v nothing)" ]
+        isxd inspect --salvage --config dev/a/n1/isxd.toml --out n1.salvage
+        fails 17 'the same node' isxctl recover plan n1.salvage dev/a/n1/isxd.toml
+        sed '1s/campaign/Campaign/' n1.salvage > altered; fails 17 checksum isxctl recover plan altered
+        head -3 n1.salvage > truncated; fails 17 incomplete isxctl recover plan truncated
+        new_cluster new 3
+        fails 13 allow-gaps isxctl recover run n1.salvage --to b --yes
+        says 'campaign .* backup ' isxctl recover run n1.salvage --from b --yes
+        isxctl campaign export > recovered
+        [ $(wc -l < recovered) = 260 ]; grep -q '"later"' recovered; grep -q '"budget"' recovered"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn one_command_brings_back_100_000_deleted_entities() {
+    let script = r#"
+        new_cluster a 3; fill 100000; before=$(contents); isxctl backup create --to b
+        delete_all; [ -z "$(isxctl campaign export -q)" ]
+        time says 'missing +100000 created' isxctl restore run --from b --only-missing --yes
+        [ "$(contents)" = "$before" ]
+        isxctl audit | grep -E 'Delete +campaign'"#;
+    print!("{}", on(&Sandbox::empty(), "a", script));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn backups_work_on_s3() {
+    let home = Sandbox::empty();
+    let ports = [(); 8].map(|()| home.address().port().to_string()).join(" ");
+    on(
+        &home,
+        "a",
+        &format!("PORTS='{ports}'; . \"$REPO/tests/cluster/sweep/backup/s3.sh\""),
+    );
+}
