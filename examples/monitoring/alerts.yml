@@ -81,6 +81,12 @@ groups:
         annotations:
           summary: "a certificate of {{ $labels.node }} ends in {{ $value | humanizeDuration }}"
           description: "Nodes renew theirs by themselves. Look at: isxctl cert status"
+      - alert: IsxBackupOverdue
+        expr: min by (job) (isx_backup_age_seconds) > 26 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "the last backup is {{ $value | humanizeDuration }} old"
+          description: "Look at: isxctl health BACKUP_OVERDUE"
       - alert: IsxFindings
         expr: isx_findings > 0
         for: 15m
