@@ -82,7 +82,7 @@ groups:
           summary: "a certificate of {{ $labels.node }} ends in {{ $value | humanizeDuration }}"
           description: "Nodes renew theirs by themselves. Look at: isxctl cert status"
       - alert: IsxBackupOverdue
-        expr: min by (job) (isx_backup_age_seconds) > 26 * 3600
+        expr: min(isx_backup_age_seconds) > 26 * 3600
         labels: {severity: warning}
         annotations:
           summary: "the last backup is {{ $value | humanizeDuration }} old"

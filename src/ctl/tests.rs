@@ -266,17 +266,19 @@ fn every_length_of_time_and_size_has_the_same_units() {
 }
 
 /// Arguments that name a file or a directory to read.
-const READ: [&str; 10] = [
+const READ: [&str; 12] = [
     "ca",
     "ca_key",
     "certificate",
     "dir",
     "file",
     "key",
+    "key_file",
     "keys_from",
     "merge",
     "plan",
     "schema",
+    "survivors",
 ];
 
 /// Each argument that names a file is known as one that is read or as one that is written, and none is written that is read.

@@ -292,7 +292,8 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
 
     let src = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
-    for of in ["ctl", "client", "typed"] {
+    // isxctl shares its backup procedures with the simulator.
+    for of in ["ctl", "client", "typed", "daemon/core/backup"] {
         sources(&src.join(of), &mut files);
     }
     let texts: Vec<String> = files

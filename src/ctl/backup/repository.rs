@@ -193,7 +193,7 @@ impl Repository {
         let stored = if is_id(id) { self.get(&path).await? } else { None };
         let damaged = |why: &str| {
             invalid(format!(
-                "{} is damaged: {why}; `isxctl backup prune --backup {id}` deletes it",
+                "{} is damaged: {why}; `backup prune --backup ID` deletes it",
                 self.url(&path)
             ))
         };

@@ -136,7 +136,8 @@ mod tests {
     }
 
     /// Commands that change something and can't be tried, each with its reason.
-    const WITHOUT_DRY_RUN: [(&str, &str); 9] = [
+    const WITHOUT_DRY_RUN: [(&str, &str); 10] = [
+        ("backup create", "it only adds a backup"),
         ("bench", "what it measures is what real writes cost"),
         (
             "cert issue",

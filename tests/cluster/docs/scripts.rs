@@ -108,6 +108,10 @@ fn mentions_of_isxd_are_commands_that_it_has() {
 fn units_start_what_exists() {
     for path in files("packaging", "service") {
         let unit = std::fs::read_to_string(&path).expect("readable");
+        // systemd splits these variables into words.
+        let unit = unit
+            .replace("$OPTIONS", "--key-file k")
+            .replace("$RETENTION", "--keep 7");
         let lines = unit
             .lines()
             .filter_map(|line| line.strip_prefix("Exec")?.split_once('='));

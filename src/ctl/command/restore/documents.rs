@@ -129,7 +129,7 @@ impl Selection {
             }
             (None, Some(name)) => {
                 let text = format!(
-                    "the cluster has no service `{name}`: create it and apply the schema from `isxctl backup show --schema {name}`, or choose others with --service"
+                    "the cluster has no service `{name}`: create it and apply the schema from `backup show --schema`, or choose others with --service"
                 );
                 return Err(CtlError::new(exit::NOT_FOUND, text));
             }

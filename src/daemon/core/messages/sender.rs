@@ -516,7 +516,7 @@ mod tests {
             acked,
             ..Partner::default()
         };
-        sender.pairs.entry(pair.clone()).or_default().learn(row(0), false, now);
+        sender.pairs.entry(pair.clone()).or_default().partner = row(0);
         sender.put_off(pair.clone(), now);
         assert_eq!(sender.pairs[&pair].attempts, 1);
         sender.pairs.get_mut(&pair).unwrap().learn(row(1), false, now);

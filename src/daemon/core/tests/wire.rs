@@ -10,6 +10,7 @@ use crate::entity::tentative::{self, Reservation};
 use crate::entity::timer::Timer;
 use isx_property::prelude::*;
 use isx_property::{check, collection, sample};
+use isx_protocol::backup::RECORDS_BYTES_MAX;
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::decode::{DEPTH_MAX, DecodeError, LISTS_PER_BYTE};
 use isx_protocol::request::{DOCUMENT_BYTES_MAX, Request};
@@ -259,6 +260,14 @@ fn lengths_are_believed_only_as_far_as_bytes_are_there() {
     }
 }
 
+/// A backup record holds a whole document and its metadata. Nothing else may be longer than a document.
+fn longest(of: &str, field: &str) -> usize {
+    match (of, field) {
+        ("ShardStep::Load", "records") => RECORDS_BYTES_MAX,
+        _ => DOCUMENT_BYTES_MAX,
+    }
+}
+
 /// Checks each text and byte string of each form of a type: there is a bound for it, and it is kept.
 fn texts_are_bounded<T: Serialize + DeserializeOwned>() {
     let walked = walk::walk::<T>();
@@ -275,7 +284,7 @@ fn texts_are_bounded<T: Serialize + DeserializeOwned>() {
         let value: T = codec::decode(&sample.bytes).expect("made from the type");
         text::check(&value).expect("short texts of letters");
         for (at, place) in sample.texts.iter().chain(&sample.byte_strings) {
-            let long = vec![b'a'; DOCUMENT_BYTES_MAX + 1];
+            let long = vec![b'a'; longest(&place.0, &place.1) + 1];
             let why = text::check(&with(*at, &long)).expect_err("it is too long").to_string();
             // Operators read it: they know the field, and no type of ours.
             assert!(why.contains(&place.1) && !why.contains(&place.0), "{place:?}: {why}");
@@ -299,7 +308,10 @@ fn every_text_from_outside_has_a_bound() {
 fn the_bounds_are_in_order_and_none_is_looser_than_a_document() {
     assert!(text::RULES.is_sorted_by_key(|rule| (rule.of, rule.field)));
     for rule in text::RULES {
-        assert!(rule.min <= rule.max && rule.max <= DOCUMENT_BYTES_MAX, "{rule:?}");
+        assert!(
+            rule.min <= rule.max && rule.max <= longest(rule.of, rule.field),
+            "{rule:?}"
+        );
         // A text of any alphabet is either parsed later, or isx's own.
         let (of, variant) = rule.of.split_once("::").unwrap_or((rule.of, ""));
         assert_eq!(text::rule(of, variant, rule.field), Some(rule));
@@ -390,6 +402,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Receipts" => 5_000 * (SHARD / 2),
         "Verified" => COPIES * 500 + 2 * SHARD,
         "Changed" => CHANGES_BYTES_MAX + DOCUMENT_BYTES_MAX + 5 * ENTITY,
+        // A page ends with the record that fills its 64 KiB of rows, and JSON expands those.
+        "Backup" => RECORDS_BYTES_MAX + 12 * (64 << 10) + FEW,
         "Gateway" => 8 * WORD_BYTES_MAX + FEW,
         // The busiest shards, each with a figure for every slot of an hour; the other topics are smaller.
         "Inspected" => {
