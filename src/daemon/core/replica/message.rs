@@ -22,7 +22,11 @@ impl Replica {
             return Err("the replica can't go on");
         }
         match message.msg_type {
-            MessageType::MsgAppend if self.written_off && self.last_index() - self.applied() > self.tail_max as u64 => {
+            MessageType::MsgAppend
+                if self.written_off
+                    && self.last_index() - self.applied() > self.tail_max as u64
+                    && !self.is_needed_for_replacement() =>
+            {
                 return Err("a replica that applies nothing holds as much of the log as it may");
             }
             MessageType::MsgAppend => {
@@ -66,6 +70,19 @@ impl Replica {
         self.draw_election_timeout();
         // Errors here are late messages to a candidate or proposals without a leader: nothing to do about them.
         result.map_err(|_| "raft refused it")
+    }
+
+    /// Whether a new voter is being added, and the others cannot commit that without this replica.
+    fn is_needed_for_replacement(&self) -> bool {
+        let progress = self.raft.raft.prs();
+        let members = progress.conf().to_conf_state();
+        let others = progress
+            .iter()
+            .map(|(&id, _)| id)
+            .filter(|&id| id != self.id.0)
+            .collect();
+        let is_changing = !members.learners.is_empty() || !members.voters_outgoing.is_empty();
+        is_changing && !progress.has_quorum(&others)
     }
 
     /// Raft sends a follower that it probes the same entries again for each answer to a heartbeat. After a stall a hundred answers come at
