@@ -22,7 +22,7 @@ use isx_protocol::id::ShardId;
 use isx_protocol::request::Response;
 
 const PAGE_BYTES: usize = 64 << 10;
-/// A cut is dropped when nobody has asked about it for this long.
+/// A cut expires after this long without a request.
 const EXPIRY: Duration = Duration::from_secs(120);
 /// A further cut replaces the one that was used least recently.
 const CUTS_MAX: usize = 2;
