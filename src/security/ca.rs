@@ -19,6 +19,8 @@ use super::certificate::{CLUSTER_NAME, CertificateFacts, client_name, key_hash, 
 use super::durable;
 use super::lives::{Lives, Validity, drawn};
 use super::token::token_hash;
+use crate::bundle::{self, SUBJECT_PREFIX, TrustedCa};
+use crate::constraints::{self, Permitted};
 use isx_protocol::id::{KeyHash, NodeId, base32};
 use isx_protocol::message::Role;
 
@@ -92,6 +94,7 @@ impl fmt::Debug for Identity {
 /// The authority of a cluster, with its private key.
 pub struct Authority {
     certificate_pem: String,
+    certificate: TrustedCa,
     pin: Pin,
     issuer: Issuer<'static, KeyPair>,
     lives: Lives,
@@ -108,54 +111,70 @@ impl fmt::Debug for Authority {
 impl Authority {
     /// A new authority; `cluster` is a label for people.
     pub fn create(cluster: &str) -> Result<Self, CaError> {
+        Self::create_for(cluster, &[])
+    }
+
+    /// A new CA that may also name these hosts, besides `isx.internal` and loopback.
+    pub fn create_for(cluster: &str, hosts: &[Permitted]) -> Result<Self, CaError> {
         let making = |source| CaError::Make {
             what: "the authority's certificate",
             source,
         };
         let key = KeyPair::generate().map_err(making)?;
         let mut params = params(
-            &format!("isx cluster {cluster}"),
+            &format!("{SUBJECT_PREFIX}{cluster}"),
             Validity::starting(now_ms(), AUTHORITY_VALIDITY),
         );
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        params.name_constraints = Some(constraints::extension(hosts));
         let certificate = params.self_signed(&key).map_err(making)?;
-        let pin = Pin::of(certificate.der());
-        Ok(Self {
-            certificate_pem: certificate.pem(),
-            pin,
-            issuer: Issuer::new(params, key),
-            lives: Lives::default(),
-        })
+        Self::load(&certificate.pem(), &key.serialize_pem())
     }
 
-    /// An authority from its files' contents.
+    /// A CA from its files' contents. Of several certificates, it takes the first whose key is given.
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, CaError> {
-        let certificate = certificate_of(certificate_pem)?;
-        let key = KeyPair::from_pem(key_pem).map_err(|source| CaError::Read {
-            what: "the authority's key",
-            source: source.into(),
-        })?;
-        let public = webpki::EndEntityCert::try_from(&certificate)
-            .map_err(|source| CaError::Read {
-                what: "the authority's certificate",
+        let (all, first) = (Self::load_all(certificate_pem, key_pem)?, Pin::of_pem(certificate_pem)?);
+        all.into_iter()
+            .min_by_key(|authority| authority.pin != first)
+            .ok_or(CaError::OtherKey)
+    }
+
+    /// One CA for each key that belongs to a certificate, in the order of the keys.
+    pub fn load_all(certificate_pem: &str, keys_pem: &str) -> Result<Vec<Self>, CaError> {
+        fn unreadable<E: std::error::Error + Send + Sync + 'static>(what: &'static str) -> impl FnOnce(E) -> CaError {
+            move |source| CaError::Read {
+                what,
                 source: source.into(),
-            })?
-            .subject_public_key_info();
-        if public.as_ref() != key.subject_public_key_info() {
-            return Err(CaError::OtherKey);
+            }
         }
-        let pin = Pin::of(&certificate);
-        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(|source| CaError::Read {
-            what: "the authority's certificate",
-            source: source.into(),
-        })?;
-        Ok(Self {
-            certificate_pem: certificate_pem.to_owned(),
-            pin,
-            issuer,
-            lives: Lives::default(),
-        })
+        let [a_certificate, a_key] = ["the authority's certificate", "the authority's key"];
+        let trusted = bundle::authorities(certificate_pem).map_err(unreadable(a_certificate))?;
+        KeyPair::from_pem(keys_pem).map_err(unreadable(a_key))?;
+        let sections = pem::parse_many(keys_pem).map_err(unreadable(a_key))?;
+        let mut all = Vec::new();
+        for key in sections
+            .iter()
+            .flat_map(|section| KeyPair::from_pem(&bundle::encode(section)))
+        {
+            let hash = key_hash(&key.subject_public_key_info());
+            let has_key = |ca: &&TrustedCa| crate::tls::facts_of(&ca.der).is_ok_and(|facts| facts.key_hash == hash);
+            if let Some(certificate) = trusted.iter().find(has_key) {
+                all.push(Self {
+                    certificate_pem: certificate_pem.to_owned(),
+                    certificate: certificate.clone(),
+                    pin: Pin::of(&certificate.der),
+                    issuer: Issuer::from_ca_cert_der(&certificate.der, key).map_err(unreadable(a_certificate))?,
+                    lives: Lives::default(),
+                });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Its own certificate. [`Authority::certificate_pem`] may have a second one.
+    pub fn certificate(&self) -> &TrustedCa {
+        &self.certificate
     }
 
     /// The same authority, whose certificates live for so long from now on.
@@ -186,8 +205,13 @@ impl Authority {
 
     /// A key and certificate for a node.
     pub fn issue_node(&self, node: NodeId, name: &str) -> Result<Identity, CaError> {
+        self.issue_node_at(node, name, &[])
+    }
+
+    /// The same, with those of the hosts that the CA may name. Nodes below feature level 2 refuse a peer whose certificate has a host name.
+    pub fn issue_node_at(&self, node: NodeId, name: &str, hosts: &[String]) -> Result<Identity, CaError> {
         let key = generate_key()?;
-        let certificate = self.sign(&node_params(node, name, self.lives.node)?, &key)?;
+        let certificate = self.sign_node(&key, node, name, hosts)?;
         Ok(Identity {
             certificate_pem: certificate,
             key_pem: key.serialize_pem(),
@@ -197,8 +221,38 @@ impl Authority {
     /// A certificate for the key that a joining host has proven to hold. Of the request only the key is used: names
     /// and rights are the authority's to give.
     pub fn sign_node_request(&self, csr_pem: &str, node: NodeId, name: &str) -> Result<String, CaError> {
-        let key = read_request(csr_pem)?.public_key;
-        self.sign(&node_params(node, name, self.lives.node)?, &key)
+        self.sign_node_request_at(csr_pem, node, name, &[])
+    }
+
+    /// The same, with hosts as in [`Authority::issue_node_at`].
+    pub fn sign_node_request_at(
+        &self,
+        csr_pem: &str,
+        node: NodeId,
+        name: &str,
+        hosts: &[String],
+    ) -> Result<String, CaError> {
+        self.sign_node(&read_request(csr_pem)?.public_key, node, name, hosts)
+    }
+
+    fn sign_node(
+        &self,
+        key: &impl PublicKeyData,
+        node: NodeId,
+        name: &str,
+        hosts: &[String],
+    ) -> Result<String, CaError> {
+        let mut params = node_params(node, name, self.lives.node)?;
+        for host in hosts
+            .iter()
+            .filter(|host| constraints::permits(&self.certificate.permitted, host))
+        {
+            let name = host_name(host)?;
+            if !params.subject_alt_names.contains(&name) {
+                params.subject_alt_names.push(name);
+            }
+        }
+        self.sign(&params, key)
     }
 
     /// The same for a client. It lives for `life` where that is given and shorter than what is configured.
@@ -274,25 +328,45 @@ fn read_request(csr_pem: &str) -> Result<CertificateSigningRequestParams, CaErro
 
 /// A fresh key and a request to sign a certificate for it: what a joining host sends. The key never leaves the host.
 pub fn certificate_request(name: &str) -> Result<CertificateRequest, CaError> {
-    request_with(name, &generate_key()?)
+    request_with(name, &generate_key()?, &[])
 }
 
 /// The same for a key that is there already.
 pub fn certificate_request_for(name: &str, key_pem: &str) -> Result<CertificateRequest, CaError> {
+    certificate_request_at(name, key_pem, &[])
+}
+
+/// The hosts that a request of [`certificate_request_at`] lists.
+pub fn requested_hosts(csr_pem: &str) -> Result<Vec<String>, CaError> {
+    let hosts = read_request(csr_pem)?
+        .params
+        .subject_alt_names
+        .into_iter()
+        .filter_map(|name| match name {
+            SanType::DnsName(name) => Some(name.to_string()),
+            SanType::IpAddress(address) => Some(address.to_string()),
+            _ => None,
+        });
+    Ok(hosts.collect())
+}
+
+/// A request for an existing key, which lists the hosts that a node is reached at.
+pub fn certificate_request_at(name: &str, key_pem: &str, hosts: &[String]) -> Result<CertificateRequest, CaError> {
     let key = KeyPair::from_pem(key_pem).map_err(|source| CaError::Read {
         what: "the key",
         source: source.into(),
     })?;
-    request_with(name, &key)
+    request_with(name, &key, hosts)
 }
 
-fn request_with(name: &str, key: &KeyPair) -> Result<CertificateRequest, CaError> {
+fn request_with(name: &str, key: &KeyPair, hosts: &[String]) -> Result<CertificateRequest, CaError> {
     let making = |source| CaError::Make {
         what: "a certificate signing request",
         source,
     };
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(name);
+    params.subject_alt_names = hosts.iter().map(|host| host_name(host)).collect::<Result<_, _>>()?;
     let request = params.serialize_request(key).map_err(making)?;
     Ok(CertificateRequest {
         csr_pem: request.pem().map_err(making)?,
@@ -542,6 +616,10 @@ fn common_name(label: &str) -> DistinguishedName {
     // X.520 allows 64 characters.
     name.push(DnType::CommonName, label.chars().take(64).collect::<String>());
     name
+}
+
+fn host_name(host: &str) -> Result<SanType, CaError> {
+    host.parse().map(SanType::IpAddress).or_else(|_| dns(host))
 }
 
 fn dns(name: &str) -> Result<SanType, CaError> {

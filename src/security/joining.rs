@@ -132,11 +132,49 @@ impl Joining {
     }
 }
 
+/// The files of a founder, on their way to its host's state directory. They are written in the order of a join.
+pub struct FounderFiles(Vec<(PathBuf, String)>);
+
+impl FounderFiles {
+    /// Reads the configuration, the files that it `names`, and the first-start mark.
+    pub fn read<'a>(folder: &Path, names: impl Iterator<Item = &'a Path>) -> Result<Self, JoinFilesError> {
+        let names = [PathBuf::from(CONFIG)]
+            .into_iter()
+            .chain(names.map(Path::to_owned))
+            .chain([Path::new(DATA_DIR).join(MARK)]);
+        let read = |name: PathBuf| {
+            let path = folder.join(&name);
+            fs::read_to_string(&path)
+                .map(|text| (name, text))
+                .map_err(|source| FileError::Read { path, source })
+        };
+        Ok(Self(names.map(read).collect::<Result<_, _>>()?))
+    }
+
+    /// Writes them into `dir`, unless a node may have run there.
+    pub fn install(&self, dir: &Path) -> Result<(), JoinFilesError> {
+        durable::make_directory(dir, 0o700)?;
+        let _lock = lock(dir)?;
+        refuse_used(dir)?;
+        for (name, text) in &self.0 {
+            let path = dir.join(if name == Path::new(CONFIG) {
+                Path::new(UNFINISHED)
+            } else {
+                name
+            });
+            durable::make_directory(durable::parent(&path), 0o700)?;
+            durable::replace(&path, text, 0o600).map_err(|source| FileError::Write { path, source })?;
+        }
+        Ok(durable::rename(&dir.join(UNFINISHED), &dir.join(CONFIG))?)
+    }
+}
+
 /// Refuses a directory in which a node may have run.
 fn refuse_used(dir: &Path) -> Result<(), JoinFilesError> {
     let data = dir.join(DATA_DIR);
     let mark = data.join(MARK);
-    let mut signs = vec![dir.join(CONFIG)];
+    // `node.data_dir` defaults to the directory that a join uses by default.
+    let mut signs = vec![dir.join(CONFIG), dir.join("state.redb")];
     if !exists(&dir.join(UNFINISHED)) {
         signs.extend([dir.join(AUTHORITY), dir.join(CERTIFICATE), mark.clone()]);
     }

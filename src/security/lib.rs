@@ -6,14 +6,18 @@
 //! name. There is no other way to authenticate: no passwords, no plaintext mode.
 #[doc(hidden)]
 mod aliases;
+pub mod bundle;
 pub mod ca;
 mod certificate;
+pub mod constraints;
 #[cfg(test)]
 mod crash_tests;
 mod durable;
 pub mod files;
 pub mod first_start;
+pub mod gateway;
 pub mod joining;
 pub mod lives;
+pub mod overlay;
 pub mod tls;
 pub mod token;

@@ -14,6 +14,8 @@ use webpki::EndEntityCert;
 use super::ca::Pin;
 use super::certificate::{CLIENT_SUFFIXES, NODE_SUFFIX, key_hash};
 use super::lives::Validity;
+use crate::bundle::authorities;
+use crate::constraints::is_within;
 use isx_protocol::hello::ALPN;
 use isx_protocol::id::{KeyHash, NodeId};
 use isx_protocol::message::{Principal, Role};
@@ -46,7 +48,7 @@ pub enum TlsError {
 /// Settings of a dialling end that shows a certificate: a node, a client, an operator. Server names: [`node_name`]
 /// to reach one node, [`CLUSTER_NAME`] where any will do.
 pub fn client_config(ca_pem: &str, certificate_pem: &str, key_pem: &str) -> Result<quinn::ClientConfig, TlsError> {
-    let (chain, key) = identity(certificate_pem, key_pem, None)?;
+    let (chain, key) = identity(certificate_pem, key_pem, Vec::new())?;
     let config = rustls::ClientConfig::builder_with_provider(crypto())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable("TLS 1.3"))?
@@ -90,8 +92,7 @@ fn accepting(
     key_pem: &str,
     speaks: &[u8],
 ) -> Result<rustls::ServerConfig, TlsError> {
-    let authority = certificate(ca_pem, "the authority's certificate")?;
-    let (chain, key) = identity(certificate_pem, key_pem, Some(authority))?;
+    let (chain, key) = identity(certificate_pem, key_pem, trusted(ca_pem)?)?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots(ca_pem)?), crypto())
         .allow_unauthenticated()
         .build()
@@ -144,14 +145,14 @@ pub enum IdentityError {
 /// Reads names out of certificates that rustls has verified on connections of this cluster.
 #[derive(Debug)]
 pub struct PeerNames {
-    authority: CertificateDer<'static>,
+    authorities: Vec<CertificateDer<'static>>,
 }
 
 impl PeerNames {
     /// Of the cluster with this authority.
     pub fn new(ca_pem: &str) -> Result<Self, TlsError> {
         Ok(Self {
-            authority: certificate(ca_pem, "the authority's certificate")?,
+            authorities: trusted(ca_pem)?,
         })
     }
 
@@ -195,7 +196,9 @@ impl PeerNames {
         let parsed = EndEntityCert::try_from(leaf).map_err(IdentityError::Unreadable)?;
         let key = Some(key_hash(parsed.subject_public_key_info().as_ref()));
         let nameless = || IdentityError::Nameless(parsed.valid_dns_names().map(str::to_owned).collect());
-        let mut named = parsed.valid_dns_names().filter(|n| *n != CLUSTER_NAME);
+        let mut named = parsed
+            .valid_dns_names()
+            .filter(|n| *n != CLUSTER_NAME && is_within(n, CLUSTER_NAME));
         let (Some(name), None) = (named.next(), named.next()) else {
             return Err(nameless());
         };
@@ -232,10 +235,14 @@ impl PeerNames {
     }
 
     fn check_server_use(&self, leaf: &EndEntityCert<'_>) -> Result<(), webpki::Error> {
-        let anchor = webpki::anchor_from_trusted_cert(&self.authority)?;
+        let anchors = self
+            .authorities
+            .iter()
+            .map(webpki::anchor_from_trusted_cert)
+            .collect::<Result<Vec<_>, _>>()?;
         leaf.verify_for_usage(
             webpki::ALL_VERIFICATION_ALGS,
-            &[anchor],
+            &anchors,
             &[],
             UnixTime::now(),
             webpki::KeyUsage::server_auth(),
@@ -318,20 +325,24 @@ fn crypto() -> Arc<CryptoProvider> {
 
 fn roots(ca_pem: &str) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
-    roots
-        .add(certificate(ca_pem, "the authority's certificate")?)
-        .map_err(unusable("the authority's certificate"))?;
+    for authority in trusted(ca_pem)? {
+        roots.add(authority).map_err(unusable("the authority's certificate"))?;
+    }
     Ok(roots)
+}
+
+fn trusted(ca_pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    Ok(authorities(ca_pem)?.into_iter().map(|ca| ca.der).collect())
 }
 
 fn identity(
     certificate_pem: &str,
     key_pem: &str,
-    authority: Option<CertificateDer<'static>>,
+    authorities: Vec<CertificateDer<'static>>,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     // A node sends its authority along, for hosts that know it by fingerprint only.
     let chain = std::iter::once(certificate(certificate_pem, "the certificate")?)
-        .chain(authority)
+        .chain(authorities)
         .collect();
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|source| TlsError::Pem {
         what: "the private key",
@@ -347,11 +358,17 @@ pub fn facts(certificate_pem: &str) -> Result<CertificateFacts, TlsError> {
 
 /// Reads the certificate that the other end of a connection has shown; `None` where it has none.
 pub fn facts_of_peer(connection: &quinn::Connection) -> Option<CertificateFacts> {
-    let chain = connection
+    facts_of(&certificate_of_peer(connection)?).ok()
+}
+
+/// The certificate that the other end of a connection has shown.
+pub fn certificate_of_peer(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
+    connection
         .peer_identity()?
         .downcast::<Vec<CertificateDer<'static>>>()
-        .ok()?;
-    facts_of(chain.first()?).ok()
+        .ok()?
+        .into_iter()
+        .next()
 }
 
 /// Reads a certificate as it came over the wire.
@@ -375,11 +392,13 @@ pub fn facts_of(der: &CertificateDer<'_>) -> Result<CertificateFacts, TlsError> 
     })
 }
 
-fn certificate(pem: &str, what: &'static str) -> Result<CertificateDer<'static>, TlsError> {
+pub(crate) fn certificate(pem: &str, what: &'static str) -> Result<CertificateDer<'static>, TlsError> {
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|source| TlsError::Pem { what, source })
 }
 
-fn unusable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(what: &'static str) -> impl FnOnce(E) -> TlsError {
+pub(crate) fn unusable<E: Into<Box<dyn std::error::Error + Send + Sync>>>(
+    what: &'static str,
+) -> impl FnOnce(E) -> TlsError {
     move |source| TlsError::Unusable {
         what,
         source: source.into(),
