@@ -14,7 +14,7 @@ use super::{Client, ClientError, ConnectError, ConnectOptions, SILENT_AFTER};
 use isx_client_machine::{self as machine, Cluster};
 use isx_protocol::client_record::RequestIds;
 use isx_protocol::endpoint::Endpoint;
-use isx_protocol::error::Class;
+use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardMap};
@@ -72,6 +72,8 @@ pub(super) struct Link {
     pub(super) not_before: Instant,
     pub(super) pause: Duration,
     pub(super) last_error: String,
+    /// The node refused the last dial, because this client's access has ended.
+    pub(super) forbidden: Option<WireError>,
 }
 
 impl Link {
@@ -82,6 +84,7 @@ impl Link {
             not_before: now,
             pause: REDIAL_MIN,
             last_error: "not tried yet".to_owned(),
+            forbidden: None,
         }
     }
 }
@@ -174,8 +177,26 @@ impl Client {
         let weak = Arc::downgrade(&self.shared);
         let dialler = self.shared.dialler.clone();
         let (cluster, limit) = (self.shared.cluster, self.shared.options.dial_timeout);
+        // The map keeps a node's old address until the directory has recorded the new one.
+        let mut configured = Vec::from_iter(self.shared.options.endpoints.iter().map(|text| Endpoint::from(&**text)));
+        configured.retain(|other| match other.node {
+            Some(named) => named == node && other.address != address,
+            None => state.map.nodes.values().all(|known| known.address != other.address),
+        });
         tokio::spawn(async move {
-            let result = Connection::dial(&dialler, &address, Some(node), Some(cluster), limit).await;
+            let dial = |address: String| {
+                let dialler = dialler.clone();
+                async move { Connection::dial(&dialler, &address, Some(node), Some(cluster), limit).await }
+            };
+            let fallback = async {
+                let mut dials = JoinSet::from_iter(configured.into_iter().map(|other| dial(other.address)));
+                loop {
+                    if let Ok(Ok(connection)) = dials.join_next().await? {
+                        return Some(connection);
+                    }
+                }
+            };
+            let result = isx_dial::with_fallback(dial(address), fallback).await;
             if let Some(shared) = weak.upgrade() {
                 shared.dial_ended(node, result);
             } else if let Ok(connection) = result {
@@ -252,6 +273,11 @@ impl Client {
 }
 
 impl Shared {
+    /// The refusal of this client's user or certificate, which no retry changes.
+    pub(super) fn forbidden(&self) -> Option<WireError> {
+        self.state().links.values().find_map(|link| link.forbidden.clone())
+    }
+
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no code panics while it holds this lock")
     }
@@ -267,12 +293,16 @@ impl Shared {
         link.is_dialling = false;
         let old = match result {
             Ok(connection) => {
-                link.pause = REDIAL_MIN;
+                (link.pause, link.forbidden) = (REDIAL_MIN, None);
                 self.dials.fetch_add(1, Ordering::Relaxed);
                 link.up.replace(connection)
             }
             Err(error) => {
                 link.last_error = error.to_string();
+                link.forbidden = match error {
+                    DialError::Refused(error) if error.code == Code::Forbidden => Some(error),
+                    _ => None,
+                };
                 link.not_before = now + link.pause;
                 link.pause = (link.pause * 2).min(REDIAL_MAX);
                 None

@@ -181,6 +181,7 @@ impl Client {
             call = call.repeating(first.and_then(|first| first.duration_since(UNIX_EPOCH).ok()));
         }
         let mut input = Input::Wake;
+        let mut was_sent = matches!(earlier, Earlier::Sent(_));
         loop {
             let (effect, connection) = driver.step(&mut call, now, input);
             input = match effect {
@@ -189,11 +190,18 @@ impl Client {
                     let failed = driver.send(connection, attempt, cause)?;
                     match failed {
                         Some(input) => input,
-                        None => driver.hear().await,
+                        None => {
+                            was_sent = true;
+                            driver.hear().await
+                        }
                     }
                 }
                 Effect::Wait { until } => driver.wait(until).await,
-                Effect::Dial { until } => driver.dial(until).await,
+                Effect::Dial { until } => match self.shared.forbidden() {
+                    Some(error) if was_sent && request.may_change() => return Err(unknown(request, error.to_string())),
+                    Some(error) => return Err(ClientError::Refused(error)),
+                    None => driver.dial(until).await,
+                },
                 Effect::Done(outcome) => return driver.result(outcome),
             };
             now = clock(driver.began.elapsed());

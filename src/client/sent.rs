@@ -78,8 +78,8 @@ impl Lookup for Lookups<'_> {
         self.0.request_within(request, self.1).await
     }
 
-    fn is_too_old(error: &ClientError) -> bool {
-        matches!(error, ClientError::Refused(error) if error.code == Code::ProtocolVersion)
+    fn code(error: &ClientError) -> Option<Code> {
+        error.wire().map(|error| error.code)
     }
 
     fn unexpected(_: &Response) -> ClientError {

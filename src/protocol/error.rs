@@ -195,7 +195,7 @@ codes! {
         "The new schema rejects a field, value or message that is valid today. `isxctl schema diff` lists the breaking changes, and `isxctl schema apply --sample 1000` tests existing documents. Pass `--allow-breaking` to apply it anyway.";
     /// Certificate's role does not allow it.
     Forbidden = 1401, Refused, ThisAttempt, "the client's role does not allow this" => "permission denied",
-        "The role in the client's certificate or token does not allow this request. A viewer can read, a writer can also write entities, and an admin can also change the cluster.";
+        "The role in the client's certificate or token does not allow this request. A viewer can read, a writer can also write entities, and an admin can also change the cluster. The error also occurs outside the scope of a user, after its removal, and with a revoked certificate.";
     /// Handshake: other cluster.
     OtherCluster = 1402, Refused, ThisAttempt, "the peer belongs to another cluster",
         "The cluster ids differ. Check the endpoint and the context (`isxctl context show`).";

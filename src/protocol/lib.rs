@@ -21,7 +21,9 @@ mod tests;
 pub mod units;
 
 use self::access::principal;
-pub use self::access::{about, audit, token, user};
+#[doc(hidden)]
+pub use self::access::trust;
+pub use self::access::{about, audit, list as access_list, token, user};
 pub use self::cluster::{extension, faults, level, member, op, operator, settings, shard_clock, shard_map};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]

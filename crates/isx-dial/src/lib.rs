@@ -26,6 +26,29 @@ pub async fn resolve(address: &str) -> io::Result<Addresses> {
     Addresses::new(tokio::net::lookup_host(address).await?)
 }
 
+/// Runs `preferred`, and also `fallback` once that is slow or has failed. The first success wins; an error is that of `preferred`.
+pub async fn with_fallback<T, E>(
+    preferred: impl Future<Output = Result<T, E>>,
+    fallback: impl Future<Output = Option<T>>,
+) -> Result<T, E> {
+    let mut fallback = std::pin::pin!(fallback);
+    let mut has_ended = false;
+    let delayed = async {
+        tokio::time::sleep(2 * ATTEMPT_DELAY).await;
+        let found = fallback.as_mut().await;
+        has_ended = true;
+        found
+    };
+    let result = tokio::select! {
+        result = preferred => result,
+        Some(found) = delayed => Ok(found),
+    };
+    match result {
+        Err(error) if !has_ended => fallback.await.ok_or(error),
+        result => result,
+    }
+}
+
 impl Addresses {
     /// Drops duplicates and alternates between IPv6 and IPv4. Each family keeps the resolver's order.
     fn new(found: impl IntoIterator<Item = SocketAddr>) -> io::Result<Self> {

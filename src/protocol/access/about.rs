@@ -106,6 +106,13 @@ fn order_text(order: &Order) -> String {
             let role = role.map_or_else(String::new, |role| format!(" as {role:?}").to_lowercase());
             format!("CreateUserToken {}: user {user}{role}, {ttl_s} s", hash.id())
         }
+        Order::Access(change) => format!("Access: {change}"),
+        Order::CreateReplacementToken { old, token } => {
+            format!(
+                "CreateReplacementToken for {old}: {}",
+                order_text(&Order::CreateToken(token.clone()))
+            )
+        }
         Order::Finalize { level } => format!("Finalize feature level {level}"),
         Order::Mute { code, for_ms } => format!("Mute {code} for {}", crate::units::span_text(*for_ms)),
         Order::RevokeToken(token) => format!("RevokeToken {token}"),
@@ -116,6 +123,7 @@ fn order_text(order: &Order) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::access_list::AccessChange;
     use crate::sample::Sampler;
 
     #[test]
@@ -162,6 +170,12 @@ mod tests {
                     Order::Mute { code, .. } => vec![code.clone()],
                     Order::CreateUserToken { hash, user, .. } => vec![hash.id().to_string(), user.clone()],
                     Order::Finalize { level } => vec![level.to_string()],
+                    Order::Access(AccessChange::CreateUser { name, scope, .. }) => {
+                        vec![name.clone(), scope.to_string()]
+                    }
+                    Order::Access(AccessChange::SetScope { name, .. }) => vec![name.clone()],
+                    Order::Access(AccessChange::Revoke { key }) => vec![key.clone()],
+                    Order::CreateReplacementToken { old, token } => vec![old.to_string(), token.hash.id().to_string()],
                     Order::RevokeToken(token) => vec![token.to_string()],
                     Order::IndexBuilt { index } => vec![index.clone()],
                 };

@@ -12,11 +12,12 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Code, WireError};
 use crate::hello::PROTOCOL_NEWEST;
 use crate::id::{DIRECTORY_SHARD, Epoch, ShardId};
+use crate::inspection::Topic;
 use crate::key::Position;
-use crate::operator::Order;
+use crate::operator::{Order, Question};
 use crate::request::{NodeStatus, ReplicaStatus, Request};
 use crate::shard::ShardDescriptor;
-use crate::trial::Trial;
+use crate::trial::{ShardTrial, Trial};
 
 /// The lowest level.
 pub const BASE: u32 = 1;
@@ -44,6 +45,14 @@ pub const MONOTONIC_REVISIONS: u32 = 2;
 
 /// The directory records backups, restores them, and keeps counts of deletes. A backup itself needs only binaries of this level.
 pub const BACKUPS: u32 = 2;
+/// Nodes refuse removed users and revoked keys, and users can have scopes.
+pub const ACCESS_LISTS: u32 = 2;
+/// A node's certificate can name hosts, and a node can trust two CAs.
+pub const CERTIFICATES: u32 = 2;
+/// A joining host can replace a lost node, and nodes report their file systems.
+pub const HOSTS: u32 = 2;
+/// A shard can predict whether it would close for a drop.
+pub const DROP_TRIALS: u32 = 2;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;
@@ -85,16 +94,20 @@ impl Request {
             Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
             Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
-            Request::Order {
-                order: Order::Finalize { .. },
+            Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
+                Order::Finalize { .. } => BASE + 1,
+                Order::CreateUserToken { .. } => USER_TOKENS,
+                Order::Access(_) => ACCESS_LISTS,
+                Order::CreateReplacementToken { .. } => HOSTS,
+                _ => BASE,
+            },
+            Request::Question(Question::Access) => ACCESS_LISTS,
+            Request::TryShard {
+                trial: ShardTrial::Close,
                 ..
-            }
-            | Request::TryChange(Trial::Order(Order::Finalize { .. })) => BASE + 1,
-            Request::Order {
-                order: Order::CreateUserToken { .. },
-                ..
-            }
-            | Request::TryChange(Trial::Order(Order::CreateUserToken { .. })) => USER_TOKENS,
+            } => DROP_TRIALS,
+            Request::Trust(_) => CERTIFICATES,
+            Request::Inspect(Topic::FileSystem) => HOSTS,
             _ => BASE,
         }
     }

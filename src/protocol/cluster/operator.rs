@@ -61,6 +61,8 @@ pub enum Question {
     HttpTokens,
     /// What happened; answered with [`Told::Events`].
     Events(crate::events::EventFilter),
+    /// The access list; answered with [`Told::Access`].
+    Access,
 }
 
 /// What is told and changes the directory.
@@ -100,7 +102,7 @@ pub enum Order {
         /// Its role.
         role: crate::principal::Role,
     },
-    /// No certificates for this name any more.
+    /// Refuses this name from now on. At feature level 1, it only gets no further certificate.
     RemoveUser {
         /// The name.
         name: String,
@@ -145,6 +147,15 @@ pub enum Order {
         role: Option<crate::principal::Role>,
         /// How long it is valid. Unit: s.
         ttl_s: u64,
+    },
+    /// Changes the access list. A change of a user is answered with [`Told::Users`].
+    Access(crate::access_list::AccessChange),
+    /// A join token whose host replaces a lost node; answered with [`Told::Tokens`].
+    CreateReplacementToken {
+        /// The lost node.
+        old: NodeId,
+        /// The token.
+        token: NewToken,
     },
 }
 
@@ -318,4 +329,6 @@ pub enum Told {
     HttpTokens(Vec<(TokenId, HttpToken)>),
     /// To `Events`: oldest first.
     Events(Vec<crate::events::ClusterEvent>),
+    /// To `Access`.
+    Access(crate::access_list::AccessList),
 }

@@ -1,7 +1,7 @@
 //! Names of settings: the keys of `isxd`'s configuration, and the environment variables of both programs.
 use crate::spelling::nearest;
 
-/// Keys of `isxd`'s configuration that a variable overrides, in the order of the file.
+/// The keys of release bbddf4b. The length is part of the type, so later keys are only in [`daemon_keys`].
 pub const DAEMON_KEYS: [&str; 28] = [
     "cluster.id",
     "cluster.name",
@@ -33,6 +33,11 @@ pub const DAEMON_KEYS: [&str; 28] = [
     "dev.faults",
 ];
 
+/// All keys of isxd's configuration that a variable can override.
+pub fn daemon_keys() -> impl Iterator<Item = &'static &'static str> {
+    DAEMON_KEYS.iter().chain(&["http.certificate", "http.key"])
+}
+
 /// Variables that `isxctl` reads.
 pub const TOOL_VARIABLES: [&str; 6] = [
     "ISX_CONFIG",
@@ -52,7 +57,7 @@ pub fn variable(key: &str) -> String {
 /// another program made, such as Kubernetes for a service called `isx`.
 pub fn misspelt(name: &str) -> Option<String> {
     let rest = name.strip_prefix("ISX_").or_else(|| name.strip_prefix("ISXD_"))?;
-    let known = || DAEMON_KEYS.iter().map(|key| variable(key));
+    let known = || daemon_keys().map(|key| variable(key));
     let known: Vec<String> = known().chain(TOOL_VARIABLES.map(str::to_owned)).collect();
     if known.iter().any(|known| known == name) {
         return None;
@@ -70,7 +75,7 @@ mod tests {
 
     #[test]
     fn each_variable_is_found_in_spite_of_a_mistake() {
-        let variables = DAEMON_KEYS.iter().map(|key| variable(key));
+        let variables = daemon_keys().map(|key| variable(key));
         for name in variables.chain(TOOL_VARIABLES.map(str::to_owned)) {
             assert_eq!(misspelt(&name), None);
             let rest = &name["ISX_".len()..];

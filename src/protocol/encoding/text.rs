@@ -79,6 +79,9 @@ macro_rules! rules {
 }
 
 rules! {
+    "AccessChange::CreateUser" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "AccessChange::Revoke" "key": 1, crate::access_list::KEY_ID_LENGTH, Word;
+    "AccessChange::SetScope" "name": 1, USER_NAME_BYTES_MAX, Word;
     "Allowed" "name": 1, LABEL_BYTES_MAX, Label;
     "Allowed" "zone": 1, LABEL_BYTES_MAX, Label;
     // A node words these, from what was asked of it; the directory cuts them.
@@ -123,6 +126,8 @@ rules! {
     "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
     "Goal::scatter" "service": 1, POSITION_BYTES_MAX, Service;
     "Goal::split" "at": 0, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Grant" "prefix": 0, key::ENTITY_KEY_BYTES_MAX, Key;
+    "Grant" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "LedgerCommand::Turn" "result": 0, SCHEMA_BYTES_MAX, Any;
     "NewSchema" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "NewSchema" "text": 0, SCHEMA_BYTES_MAX, Any;
@@ -205,6 +210,9 @@ rules! {
     "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
     "Trial::SetService" "name": 0, POSITION_BYTES_MAX, Service;
     "Trial::StartOp" "because": 0, REASON_BYTES_MAX, Line;
+    "TrustStep::AddKey" "key": 1, PEM_BYTES_MAX, Lines;
+    "TrustStep::SetAuthorities" "authorities": 1, 4 * PEM_BYTES_MAX, Lines;
+    "TrustStep::SetAuthorities" "expected": 1, 4 * PEM_BYTES_MAX, Lines;
     "Write" "key": 0, key::ENTITY_KEY_BYTES_MAX, Key;
     "Write" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
 }

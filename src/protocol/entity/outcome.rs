@@ -68,8 +68,8 @@ pub trait Lookup: Send {
 
     fn lookup(&mut self, request: Request) -> impl Future<Output = Result<Response, Self::Error>> + Send;
 
-    /// Whether the request failed because a node runs an earlier release.
-    fn is_too_old(error: &Self::Error) -> bool;
+    /// The code of a refusal.
+    fn code(error: &Self::Error) -> Option<Code>;
 
     fn unexpected(response: &Response) -> Self::Error;
 }
@@ -119,15 +119,25 @@ async fn arrived<L: Lookup>(
     (version, sent_ms): Origin,
 ) -> Result<MessageState, L::Error> {
     // The receiver comes first, so that a refusal in transit is seen at one of the two.
-    let back = activities(cluster, receiver, Some(sender), MESSAGES_BACK).await?;
+    let (back, is_visible) = match activities(cluster, receiver, Some(sender), MESSAGES_BACK).await {
+        Err(error) if L::code(&error) == Some(Code::Forbidden) => (ActivityView::default(), false),
+        back => (back?, true),
+    };
     let has_more = sends(&back).is_some_and(|sends| sends.next - 1 - sends.acked > back.messages.len() as u64);
     let is_refusal = |body: &Body| matches!(*body, Body::Refused { session, number, .. } if (session, number) == name);
     if has_more || back.messages.iter().any(|message| is_refusal(&message.body)) {
         return Ok(MessageState::Pending);
     }
-    let latest = activities(cluster, sender, None, 1).await?.rejections;
+    let latest = match activities(cluster, sender, None, 1).await {
+        Err(error) if L::code(&error) == Some(Code::Forbidden) => return Ok(MessageState::Delivered),
+        view => view?.rejections,
+    };
     if let Some(found) = latest.iter().find(|found| (found.session, found.number) == name) {
         return Ok(found.clone().into());
+    }
+    // The receiver is outside the caller's scope, and its refusal may still be on the way.
+    if !is_visible {
+        return Ok(MessageState::Delivered);
     }
     if latest.len() < REJECTIONS_KEPT {
         return Ok(MessageState::Applied);
@@ -144,7 +154,7 @@ async fn arrived<L: Lookup>(
         .await
     {
         Ok(Response::MessageOutcome(Some(state))) => Ok(state),
-        Err(error) if !L::is_too_old(&error) => Err(error),
+        Err(error) if L::code(&error) != Some(Code::ProtocolVersion) => Err(error),
         // Feature level 1 keeps only the latest refusals.
         _ if latest.iter().all(|refusal| refusal.wall_ms >= sent_ms) => Ok(MessageState::Delivered),
         _ => Ok(MessageState::Applied),
@@ -198,7 +208,9 @@ pub async fn reservations<L: Lookup>(
         numbers: numbers.clone(),
     };
     let response = match cluster.lookup(request).await {
-        Err(error) if L::is_too_old(&error) => cluster.lookup(Request::Operations { service, key }).await?,
+        Err(error) if L::code(&error) == Some(Code::ProtocolVersion) => {
+            cluster.lookup(Request::Operations { service, key }).await?
+        }
         other => other?,
     };
     match response {

@@ -35,6 +35,8 @@ pub enum Topic {
     Config,
     /// The latest log lines.
     Log,
+    /// The file system of its data directory.
+    FileSystem,
 }
 
 /// The answer to a [`Topic`].
@@ -50,6 +52,8 @@ pub enum Inspected {
     Config(Vec<Setting>),
     /// To `Log`.
     Log(String),
+    /// The type, such as `ext4`, if the system reports it.
+    FileSystem(Option<String>),
 }
 
 /// An estimate from a random sample of requests.

@@ -148,6 +148,7 @@ calls! {
     BackupShard { at, .. }: Shard, Admin, Target::Position(at.clone()), None, "admin";
     BackupDirectory(step): Operator, step.role(), DIRECTORY, None, "admin";
     BackupNode { .. }: Local, Admin, Target::Any, None, "admin";
+    Trust(step): Local, step.role(), Target::Any, None, "certificates";
 }
 
 impl Request {

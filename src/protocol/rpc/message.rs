@@ -113,6 +113,8 @@ pub enum Message {
     },
     /// How far the sender is in finalizing an upgrade.
     Level(crate::level::Progress),
+    /// As `Map`, once the access list has an entry.
+    MapWithAccess(Box<(MapView, crate::access_list::AccessList)>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

@@ -533,6 +533,8 @@ pub enum Request {
         /// The step.
         step: crate::backup::NodeStep,
     },
+    /// A step of a CA rotation at the node that is asked.
+    Trust(crate::trust::TrustStep),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -685,6 +687,8 @@ pub enum Response {
     },
     /// To the steps of a backup or a restore.
     Backup(Box<crate::backup::BackupResponse>),
+    /// To `Trust`.
+    Trust(Box<crate::trust::TrustState>),
 }
 
 /// What a joining host gets.

@@ -5,7 +5,7 @@
 //! request would be, refusals included.
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, OpId, RequestId, ShardId};
+use crate::id::{DIRECTORY_SHARD, Epoch, NodeId, OpId, RequestId, ShardId};
 use crate::op::{Goal, NodeChange, OpAction, Pace, Settings};
 use crate::operator::Order;
 use crate::request::Request;
@@ -73,6 +73,8 @@ pub enum ShardTrial {
         /// For how long; 0: the freeze ends. Unit: ms.
         for_ms: u64,
     },
+    /// The step of a drop that closes an empty shard.
+    Close,
 }
 
 impl ShardTrial {
@@ -82,6 +84,13 @@ impl ShardTrial {
         match self {
             ShardTrial::TransferLeader { to } => Request::TransferLeader { shard, to },
             ShardTrial::HoldShard { for_ms } => Request::HoldShard { shard, for_ms, id },
+            ShardTrial::Close => Request::FreezeShard {
+                shard,
+                epoch: Epoch(0),
+                into: DIRECTORY_SHARD,
+                left_epoch: Epoch(0),
+                id,
+            },
         }
     }
 }

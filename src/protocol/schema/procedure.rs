@@ -17,6 +17,18 @@ pub struct Procedure {
 }
 
 impl Accept {
+    /// Each field that this table sets from a parameter of `call`, with that parameter.
+    pub fn assignments(&self, call: &str) -> impl Iterator<Item = (&str, &str)> {
+        let applies = self.call_name().or(self.compensated()) == Some(call);
+        let copies = self
+            .copy
+            .iter()
+            .map(|(field, parameter)| (field.as_str(), parameter.as_str()));
+        let edits = self.procedure().into_iter().flat_map(|procedure| &procedure.edits);
+        let edits = edits.filter_map(|(edit, parameter)| Some((edit.path.root().0, parameter.as_deref()?)));
+        copies.chain(edits).filter(move |_| applies)
+    }
+
     /// The kind of message that it accepts, whether or not it has a [`Procedure`].
     pub fn kind(&self) -> &Taken {
         match &self.what {
