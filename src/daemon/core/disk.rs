@@ -365,8 +365,15 @@ impl Disks {
             reasons.add_own(WaitCode::DiskShort).detail(free());
         }
         if let Some(since) = self.slow_since {
-            let detail = format!("a sync took {} ms", self.sync_time(reasons.now).as_millis());
+            let detail = self.slowness(reasons.now);
             reasons.add_own(WaitCode::DiskSlow).since(since).detail(detail);
+        }
+    }
+
+    fn slowness(&self, now: Time) -> String {
+        match self.sync_time(now) {
+            time if time < SYNC_WELL => "syncs are fast again, and must stay so for ten seconds or more".to_owned(),
+            time => format!("a sync took {} ms within the last seconds", time.as_millis()),
         }
     }
 
@@ -379,9 +386,9 @@ impl Disks {
         };
         let slow = self.slow_since.map(|since| {
             format!(
-                "disk slow for {} s: a sync took {} ms within the last seconds, the oldest write waits for {} ms; {way_out}",
+                "disk slow for {} s: {}, the oldest write waits for {} ms; {way_out}",
                 now.since(since).as_millis() / 1_000,
-                self.sync_time(now).as_millis(),
+                self.slowness(now),
                 self.oldest(now).as_millis(),
             )
         });

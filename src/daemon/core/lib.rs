@@ -4,6 +4,7 @@
 //! file, socket or unseeded chance in here; rows are read through [`state::State`].
 //!
 //! `docs/glossary.md` defines the terms that this crate uses.
+pub mod access;
 #[doc(hidden)]
 mod aliases;
 #[doc(hidden)]

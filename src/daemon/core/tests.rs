@@ -139,6 +139,7 @@ mod rebalancing;
 mod rebuilds;
 mod recovery;
 mod rights;
+mod scopes;
 mod shares;
 mod status;
 mod turns;

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use isx_protocol::access_list::UserScope;
 use isx_protocol::backup::ShardState;
 use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange, Position};
@@ -48,6 +49,8 @@ pub struct Catalog {
     /// All derived data needs to be checked, and stays in use meanwhile.
     pub recheck: bool,
     pub users: Vec<User>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub scopes: BTreeMap<String, UserScope>,
     pub rules: Vec<PlacementRule>,
     pub settings: Settings,
     pub router: RouterSettings,

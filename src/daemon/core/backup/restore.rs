@@ -14,6 +14,7 @@ use isx_protocol::schema::bundle::{Bundle, SchemaRecord};
 use super::cut::find_shards;
 use super::manifest::{Catalog, Manifest, Shard};
 use super::{Cluster, Survey, answer, directory_step, in_rounds, json, shard_state, shard_step, survey, unexpected};
+use isx_protocol::access_list::AccessChange;
 
 /// A leader parses one request's records without a break.
 const LOAD_BYTES: usize = 512 << 10;
@@ -296,18 +297,27 @@ fn configuration(source: &Catalog, target: &Catalog, operator: &str) -> Vec<(Str
     }
     for user in &source.users {
         let name = || user.name.clone();
-        if !target
+        let (role, scope) = (user.role, source.scopes.get(&user.name).cloned());
+        let exists = target
             .users
             .iter()
-            .any(|known| (&known.name, known.role) == (&user.name, user.role))
-        {
-            order(
-                format!("user {}", user.name),
-                Order::CreateUser {
+            .any(|known| (&known.name, known.role) == (&user.name, role));
+        let what = format!("user {}", user.name);
+        match scope {
+            Some(scope) if !exists => order(
+                what,
+                Order::Access(AccessChange::CreateUser {
                     name: name(),
-                    role: user.role,
-                },
-            );
+                    role,
+                    scope,
+                }),
+            ),
+            None if !exists => order(what, Order::CreateUser { name: name(), role }),
+            // A restore never widens access.
+            Some(_) if !target.scopes.contains_key(&user.name) => {
+                order(what, Order::Access(AccessChange::SetScope { name: name(), scope }))
+            }
+            _ => {}
         }
         if user.removed_ms.is_some() && user.name != operator {
             order(

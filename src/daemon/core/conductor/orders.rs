@@ -7,6 +7,7 @@ use super::{Conductor, Seen, refused, told};
 use crate::placement::plan::{self, BlockCode, Blocker, Goals};
 use crate::placement::restart;
 use crate::placement::rules::{self, Rule, RuleReport};
+use isx_protocol::access_list::AccessChange;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::level;
@@ -29,6 +30,7 @@ impl Conductor {
             }
             Question::Audit { limit } => Ok(Told::Audit(see.directory.audit.latest(limit as usize))),
             Question::Users { name } => Ok(Told::Users(see.directory.users(name.as_deref()))),
+            Question::Access => Ok(Told::Access(see.directory.access.clone())),
             Question::Rules => {
                 let view = self.cluster_view(see, None);
                 Ok(Told::Rules {
@@ -89,7 +91,7 @@ impl Conductor {
             // The node has checked that before: it knows where each replica stands.
             Order::SkipEntry(_) | Order::Finalize { .. } => Ok(()),
             // The cluster's first admins are in no list. With an entry for a lesser role, their next certificate would have that role.
-            Order::CreateUser { name, role }
+            Order::CreateUser { name, role } | Order::Access(AccessChange::CreateUser { name, role, .. })
                 if name == by && *role != Role::Admin && see.directory.users(Some(name)).is_empty() =>
             {
                 let text =
@@ -101,8 +103,24 @@ impl Conductor {
                 "a token for a user",
                 level::USER_TOKENS,
             )),
+            Order::Access(_) if see.directory.level() < level::ACCESS_LISTS => Err(level::refusal(
+                Code::ProtocolVersion,
+                "a scope or a revocation",
+                level::ACCESS_LISTS,
+            )),
+            Order::CreateReplacementToken { .. } if see.directory.level() < level::HOSTS => Err(level::refusal(
+                Code::ProtocolVersion,
+                "a token that replaces a node",
+                level::HOSTS,
+            )),
+            Order::CreateReplacementToken { old, .. } if see.is_up(*old) => {
+                let text = format!("{old} is running: stop it first, or add a node and use `isxctl node replace`");
+                Err(WireError::new(Code::UnsafeOp, text))
+            }
             // Judged where they are applied.
-            Order::CreateUser { .. }
+            Order::Access(_)
+            | Order::CreateReplacementToken { .. }
+            | Order::CreateUser { .. }
             | Order::RemoveUser { .. }
             | Order::IndexBuilt { .. }
             | Order::CreateUserToken { .. }

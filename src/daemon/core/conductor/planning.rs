@@ -38,6 +38,12 @@ impl Conductor {
         self.planned_from = from;
         self.last_plan = now;
         let ledger = &directory.ledger;
+        for (old, new) in directory.due_replacements() {
+            let goal = Goal::Replace { old, new };
+            if ledger.conflict(&goal).is_none() {
+                self.start_own(see, goal, "its successor has joined", out);
+            }
+        }
         self.begin_named(see, out);
         let mut view = self.cluster_view(see, None);
         keep_added_replicas(see, &mut view);

@@ -55,6 +55,7 @@ impl Directory {
             unbuilt: map.policy.unbuilt.iter().cloned().collect(),
             recheck: self.level() < level::QUERIES || self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
             users: self.users(None),
+            scopes: self.access.scopes.clone(),
             rules: map.policy.rules.values().cloned().collect(),
             settings: self.ledger.settings.clone(),
             router: map.policy.router,

@@ -159,6 +159,11 @@ impl Directory {
             self.backups != rows.backups,
             "the state of backups differs from its row"
         );
+        broken!(self.access != rows.access, "the access list differs from its row");
+        broken!(
+            self.replacements != rows.replacements,
+            "the replacements differ from their row"
+        );
         broken!(self.rebuilds != rows.rebuilds, "the rebuilds differ from their rows");
         broken!(self.audit != rows.audit, "the audit trail is another one by the rows");
         broken!(self.journal != rows.journal, "the journal is another one by the rows");

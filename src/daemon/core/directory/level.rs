@@ -30,6 +30,7 @@ impl Directory {
             let lacked_rebuilds = self.level() < level::QUERIES;
             self.level = Some(level);
             put(state, b'f', b"", &level);
+            self.bar_removed_users(state);
             if lacked_rebuilds {
                 self.begin_upgrade_rebuilds(state);
             }

@@ -2,6 +2,7 @@
 //!
 //! Nothing on the data path needs it: nodes and clients have copies of the map, and a shard's own log is the truth about
 //! its range and members. The directory gives out ids, remembers nodes, and is where one asks first.
+mod access;
 pub mod audit;
 mod backups;
 pub mod birth;
@@ -20,6 +21,7 @@ mod operations;
 mod past;
 mod policy;
 mod rebuilds;
+mod replacements;
 mod rows;
 mod shards;
 mod tokens;
@@ -41,6 +43,7 @@ use self::past::Past;
 use self::rows::put;
 use crate::sketch::Sketch;
 use crate::state::{State, StateError};
+use isx_protocol::access_list::AccessList;
 use isx_protocol::audit::AUDIT_REPORT_MAX;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -87,6 +90,8 @@ pub struct Directory {
     /// The feature level, once one was recorded.
     level: Option<u32>,
     backups: backups::Backups,
+    pub(crate) access: AccessList,
+    replacements: replacements::Replacements,
     /// The derived data that is being rebuilt, by name.
     pub(crate) rebuilds: BTreeMap<String, rebuilds::Rebuild>,
     /// Shards that were learnt since the rows were read, and the version that brought each.
@@ -126,7 +131,7 @@ impl Directory {
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
         let mut level = None;
-        let mut backups = Default::default();
+        let (mut backups, mut access, mut replacements) = Default::default();
         let mut rebuilds = BTreeMap::new();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
@@ -153,6 +158,8 @@ impl Directory {
                     rebuilds.insert(name, rebuild);
                 }),
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
+                Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
+                Some(&replacements::TABLE) => codec::decode(value).map(|stored| replacements = stored),
                 Some(b'e') => history.load(value),
                 Some(&table @ (b'x' | b'l')) => past.load(table, value),
                 Some(b'a') => audit.load(value),
@@ -206,6 +213,8 @@ impl Directory {
             next_id,
             level,
             rebuilds,
+            access,
+            replacements,
             backups,
             wall_ms: 0,
             learnt: BTreeMap::new(),

@@ -52,10 +52,10 @@ impl Directory {
 
     /// The other member that is reached where a new node would be. Members that are there already may exchange addresses: they
     /// are asked one after the other, and must be found in between.
-    pub(super) fn at_address(&self, node: &NodeInfo) -> Option<&NodeInfo> {
+    pub(super) fn at_address(&self, node: &NodeInfo, replaced: Option<NodeId>) -> Option<&NodeInfo> {
         let others = self.map.nodes.values();
         let mut others = others.filter(|other| other.id != node.id && other.membership != Membership::Gone);
-        others.find(|other| is_same_address(&other.address, &node.address))
+        others.find(|other| Some(other.id) != replaced && is_same_address(&other.address, &node.address))
     }
 
     /// Of too many hosts that wait to be let in the first is sent away. It has no certificate, and may ask again under

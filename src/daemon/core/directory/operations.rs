@@ -109,6 +109,7 @@ impl Directory {
         info.overlay.intent = intent;
         if leaving && info.membership != Membership::Gone {
             info.membership = Membership::Leaving;
+            self.forget_successor(node, state);
         }
         self.update_node(info, state);
     }

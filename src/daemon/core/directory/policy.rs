@@ -113,6 +113,8 @@ impl Directory {
             }
             Order::CreateUser { name, role } => self.create_user(name, *role, by, state),
             Order::RemoveUser { name } => self.remove_user(name, by, state),
+            Order::Access(change) => self.change_access(change, by, state).unwrap_or_else(Response::Error),
+            Order::CreateReplacementToken { old, token } => self.invite_successor(*old, token, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),
             Order::CreateHttpToken { hash, role, ttl_s } => self.create_http_token(*hash, *role, *ttl_s, by, state),
             Order::CreateUserToken {

@@ -144,6 +144,7 @@ impl Directory {
             put(state, b'j', &hash.0, &(hash, &token));
             self.tokens.insert(hash, token);
         }
+        self.record_successor(hash, &node, state);
         self.put_node(node.clone(), state);
         self.changed(state);
         Response::Registered(node)
@@ -199,7 +200,8 @@ impl Directory {
             .nodes
             .values()
             .filter(|known| known.membership != Membership::Gone);
-        if let Some(other) = members.find(|known| known.name == node.name) {
+        let replaced = self.replaced_by(hash);
+        if let Some(other) = members.find(|known| known.name == node.name && Some(known.id) != replaced) {
             return Err(name_taken(other, node));
         }
         let bad = |code: Code, why: String| WireError::new(code, format!("{why}; nothing was changed. {OTHER_PLACE}"));
@@ -211,7 +213,7 @@ impl Directory {
         if let Some(why) = rules.into_iter().find_map(Result::err) {
             return Err(bad(Code::BadRequest, why));
         }
-        if let Some(other) = self.at_address(node) {
+        if let Some(other) = self.at_address(node, replaced) {
             return Err(bad(Code::Exists, address_taken(other)));
         }
         Ok(Host::New(self.new_id(&node.name)?, token.clone()))

@@ -58,7 +58,9 @@ impl Directory {
             Some(known) => {
                 self.remove_http_tokens(|_, token| token.user() == Some(name), state);
                 let wall_ms = self.wall_ms;
-                self.put_user(name, known.role, by, Some(wall_ms), state)
+                let response = self.put_user(name, known.role, by, Some(wall_ms), state);
+                self.bar_removed_users(state);
+                response
             }
         }
     }

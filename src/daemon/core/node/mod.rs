@@ -76,6 +76,7 @@ pub struct Node {
     pub(super) integrity: Integrity,
     recovery: Recovery,
     levels: crate::levels::Levels,
+    access: crate::access::AccessControl,
     pub(super) watchers: Watchers,
     clockwork: Clockwork,
     pub(super) checkpoint: Checkpoint,
@@ -119,6 +120,7 @@ impl Node {
             integrity: Integrity::new(now),
             recovery: Recovery::load(names.u64(..), state)?,
             levels: crate::levels::Levels::load(state)?,
+            access: crate::access::AccessControl::load(state)?,
             watchers: Watchers::default(),
             clockwork: Clockwork::new(now),
             checkpoint: Checkpoint::new(recovered.last_seq, now),
@@ -930,14 +932,15 @@ impl Node {
     /// Begins a checkpoint if one is due. What is kept of the other nodes goes with it.
     pub(super) fn maybe_checkpoint(&mut self, state: &mut dyn State, effects: &mut Effects) {
         let turn = &mut turn!(self, effects);
-        if self.recovery.is_unsaved() || self.levels.is_unsaved() {
+        if self.recovery.is_unsaved() || self.levels.is_unsaved() || self.access.is_unsaved() {
             self.checkpoint.hurry();
         }
         if self.checkpoint.begins(turn) {
             let directory = self.registry.directory_shard(&self.shards).cloned();
             let has_kept = self.peers.standings.keep(&self.map, directory, state)
                 | self.recovery.save(state)
-                | self.levels.save(state);
+                | self.levels.save(state)
+                | self.access.save(state);
             self.checkpoint.run(has_kept, &mut self.shards, &mut self.disks, turn);
             // In release builds too: a checkpoint looks at every replica anyway, and must not save a state that is broken.
             assert_eq!(self.check(), Ok(()), "on {}", self.config.node);

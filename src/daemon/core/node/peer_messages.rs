@@ -112,7 +112,8 @@ impl Node {
                 self.peers.distances.ponged(from, Time(at), started, now);
             }
             Message::Level(progress) => self.levels.reported(from, progress, &self.shards),
-            Message::Map(view) => self.map_heard(from, &view, effects),
+            Message::Map(view) => self.map_heard(from, &view, &Default::default(), effects),
+            Message::MapWithAccess(both) => self.map_heard(from, &both.0, &both.1, effects),
         }
     }
 

@@ -9,6 +9,7 @@ use crate::marks::{Mark, reached};
 use crate::replica::Replica;
 use crate::state::{State, StateError};
 use crate::turn::turn;
+use isx_protocol::access_list::AccessList;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::message::{CopyRules, Message, Report};
 use isx_protocol::shard_map::MapView;
@@ -102,7 +103,7 @@ impl Node {
         }
         let turn = &mut turn!(self, effects);
         if !self.shards.lead_directory() {
-            return self.registry.greet(report, &self.map, turn);
+            return self.registry.greet(report, &self.map, self.access.list(), turn);
         }
         self.conductor.led_reported(from, report);
         if let Some(directory) = &self.directory {
@@ -112,7 +113,7 @@ impl Node {
 
     /// `Message::Map`. Copies are destroyed and nodes are turned away for what the directory says, so only who holds it can
     /// say that. Of any other node's map it is taken where shards are: that is checked where it leads.
-    pub(super) fn map_heard(&mut self, from: NodeId, view: &MapView, effects: &mut Effects) {
+    pub(super) fn map_heard(&mut self, from: NodeId, view: &MapView, access: &AccessList, effects: &mut Effects) {
         let (shards, peers, turn) = (&self.shards, &self.peers, &turn!(self, effects));
         if view.version == 0 || !self.registry.believes(from, shards, peers, &self.life, turn) {
             return self.map.learn_shards(view);
@@ -122,6 +123,7 @@ impl Node {
             self.checkpoint.hurry();
         }
         let has_rows = self.directory.is_some() && shards.follow_directory();
+        self.access.learn(access);
         self.registry.learn(view, has_rows, &mut self.map);
         self.note_births(&view.shards);
     }
@@ -129,6 +131,7 @@ impl Node {
     /// Learns what the directory's rows say, where they are here.
     pub(super) fn learn_directory(&mut self, directory: &Directory) {
         self.learn_level(directory.level());
+        self.access.learn(&directory.access);
         let news = self.registry.read(directory, &mut self.map);
         self.note_births(&news);
     }

@@ -1,4 +1,6 @@
 //! Routes a request, and proposes it if this node leads its shard.
+use std::sync::Arc;
+
 use super::Node;
 use super::trying::{may_lead, try_shard};
 use crate::command::Command;
@@ -13,6 +15,7 @@ use crate::request::{Asked, admit, intake};
 use crate::shards::{freeze, membership, merge, seal, split, unseal};
 use crate::state::State;
 use crate::turn::turn;
+use isx_protocol::access_list::AccessList;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::calls::Kind;
 use isx_protocol::client_record::looks_numbered;
@@ -51,7 +54,7 @@ impl Node {
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
-        if let Err(error) = admit::allowed(&principal, &request) {
+        if let Err(error) = self.authorize(&principal, &request) {
             let turn = &mut turn!(self, effects);
             self.requests
                 .refused(waiting.waiter, &principal, &request, error.code, turn);
@@ -68,6 +71,7 @@ impl Node {
             Request::Map => Response::Map(self.map.part(None)),
             Request::MapFrom { from } => Response::Map(self.map.part(Some(from))),
             Request::Status => Response::Status(Box::new(self.status())),
+            Request::Trust(_) => Response::Error(WireError::new(Code::BadRequest, "this node has no certificates")),
             // The driver keeps the views, and has answered the steps about them.
             Request::BackupNode { cut, step } => {
                 self.end_holds((*step == NodeStep::Release).then_some(*cut));
@@ -85,6 +89,17 @@ impl Node {
             }
         };
         self.reply(waiting, own, None, None, effects);
+    }
+
+    /// The access list, as far as this node has received it.
+    pub fn access_list(&self) -> &Arc<AccessList> {
+        self.access.list()
+    }
+
+    /// Checks the caller's role and the access list. A driver must call this for the requests that it answers itself.
+    pub fn authorize(&mut self, principal: &Principal, request: &Request) -> Result<(), WireError> {
+        admit::allowed(principal, request)?;
+        self.access.check(principal, request, &self.map)
     }
 
     /// A request that was found fit to be asked; perhaps it has waited since.
@@ -226,7 +241,7 @@ impl Node {
             Request::VerifyShard { .. } => self.integrity.verify(shard, waiting, &self.shards, self.clock.now),
             Request::TransferLeader { to, .. } => self.transfer_here(shard, to, waiting, effects),
             Request::TryShard { trial, .. } => {
-                if let Some(response) = try_shard(self, shard, trial) {
+                if let Some(response) = try_shard(self, shard, trial, state) {
                     self.reply(waiting, response, None, None, effects);
                 }
             }

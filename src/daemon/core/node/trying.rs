@@ -1,5 +1,7 @@
 //! Dry runs of what concerns a shard as a whole.
 use super::Node;
+use crate::shards::closing;
+use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::request::Response;
@@ -7,13 +9,17 @@ use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::trial::ShardTrial;
 
 /// What a change of the shard would be answered, by the checks of the real one. `None`: the shard is not here any more.
-pub(super) fn try_shard(node: &Node, shard: ShardId, trial: ShardTrial) -> Option<Response> {
+pub(super) fn try_shard(node: &Node, shard: ShardId, trial: ShardTrial, state: &dyn State) -> Option<Response> {
     let replica = node.shards.replicas.get(&shard)?;
     let is_done = || Response::Shard(Box::new(replica.shard.clone()));
     Some(match trial {
         ShardTrial::TransferLeader { to } => {
             may_lead(&replica.shard, to).map_or_else(Response::Error, |_| Response::Asked)
         }
+        ShardTrial::Close => match closing::refusal(replica, state) {
+            Ok(refusal) => refusal.map_or_else(is_done, Response::Error),
+            Err(error) => Response::Error(WireError::new(Code::UnsafeOp, format!("cannot read {shard}: {error}"))),
+        },
         ShardTrial::HoldShard { for_ms: 0 } if node.shards.is_sealed(shard) => is_done(),
         ShardTrial::HoldShard { .. } => match node.command_for(replica, trial.request(shard)) {
             Ok(_) => is_done(),

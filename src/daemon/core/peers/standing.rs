@@ -233,8 +233,7 @@ fn kept_row() -> Bytes {
 }
 
 /// What an operator does about it.
-const WAY_ON: &str = "Stop it; let the host join again under a new id (`isxctl token create`, `isxd join` with an empty \
-                      directory), then `isxctl node replace OLD --with NEW`; a copy that runs beside the original is just stopped";
+const WAY_ON: &str = "Stop it, move its files away, and join its host again with a token from `isxctl node add --replaces NODE`; a copy that runs beside the original is just stopped";
 
 #[cfg(test)]
 mod tests {

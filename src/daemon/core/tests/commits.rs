@@ -63,8 +63,8 @@ impl Lookup for Bank {
         Ok(self.cluster.ask(1, request))
     }
 
-    fn is_too_old(_: &()) -> bool {
-        false
+    fn code(_: &()) -> Option<Code> {
+        None
     }
 
     fn unexpected(response: &Response) {

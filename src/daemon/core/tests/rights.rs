@@ -17,7 +17,7 @@ fn requests() -> Vec<(&'static str, Request)> {
 
 impl Cluster {
     /// What node 2 answers to a request that node 1 forwards for a client.
-    fn handed_on(&mut self, id: u64, hops: u8, role: Role, request: Request) -> Option<Response> {
+    pub(super) fn handed_on(&mut self, id: u64, hops: u8, role: Role, request: Request) -> Option<Response> {
         let forward = Message::Forward {
             id,
             hops,
@@ -47,7 +47,7 @@ impl Cluster {
     }
 }
 
-fn is_forbidden(response: Option<&Response>) -> bool {
+pub(super) fn is_forbidden(response: Option<&Response>) -> bool {
     matches!(response, Some(Response::Error(error)) if error.code == Code::Forbidden)
 }
 

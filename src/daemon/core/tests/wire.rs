@@ -359,6 +359,7 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         "Listed" => LIST_BYTES_MAX + DOCUMENT_BYTES_MAX + 2 * ENTITY + FEW,
         // `outbox::check` counts each message with at least three times its size here, less 88 bytes.
         "Committed" => (crate::limits::MADE_BYTES_MAX + 10_000 * 88) / 3 + ENTITY + FEW + DOCUMENT_BYTES_MAX,
+        "Trust" => 4 * PEM_BYTES_MAX + CERTIFICATES_TOLD_MAX * 5 * FEW,
         "MessageOutcome" => REASON_BYTES_MAX + FEW,
         "Reservations" => {
             (OPEN_OPERATIONS_MAX as usize + isx_protocol::reservation::OUTCOMES_KEPT)

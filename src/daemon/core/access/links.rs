@@ -1,0 +1,184 @@
+//! Keeps a scoped write from linking its entity to one outside the scope.
+//!
+//! A child that names a foreign parent would receive that parent's fields, and a combined object could overwrite foreign children. A value
+//! can also reach a parent field indirectly, so the check follows every `copy` and parameter in the schemas, whatever their conditions.
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::requests::Checked;
+use isx_protocol::access_list::UserScope;
+use isx_protocol::activity::Body;
+use isx_protocol::commit::Part;
+use isx_protocol::key::Position;
+use isx_protocol::request::{Change, Write};
+use isx_protocol::schema::{ChildRelation, Document, Does, Schema, document};
+use isx_protocol::shard_map::ShardMap;
+
+type SchemaCache = BTreeMap<String, (u64, Arc<Schema>)>;
+
+struct Links<'a> {
+    scope: &'a UserScope,
+    map: &'a ShardMap,
+    cache: &'a mut SchemaCache,
+}
+
+/// A service and one of its fields.
+type Field = (String, String);
+
+pub(super) fn check(scope: &UserScope, write: &Write, map: &ShardMap, cache: &mut SchemaCache) -> Checked {
+    let (mut links, service) = (Links { scope, map, cache }, write.service.as_str());
+    match &write.change {
+        Change::Put(document)
+        | Change::Post(document)
+        | Change::Patch(document)
+        | Change::PutFor { document, .. }
+        | Change::PutUntil { document, .. } => links.document(service, document, true),
+        Change::Send { to, body } => links.message(service, to, body),
+        Change::Commit(commit) => commit.parts().iter().try_for_each(|part| match part {
+            Part::Initial(document) | Part::Put(document) | Part::Patch(document) => {
+                links.document(service, document, true)
+            }
+            Part::Edit(edit) => links.edit(service, edit.path.root().0, &edit.value),
+            Part::Send { to, body } => links.message(service, to, body),
+            _ => Ok(()),
+        }),
+        Change::Delete | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => Ok(()),
+    }
+}
+
+impl Links<'_> {
+    /// `None` if the service has no relations.
+    fn schema(&mut self, service: &str) -> Result<Option<Arc<Schema>>, String> {
+        let Some(text) = self.map.schemas.get(service) else {
+            return Ok(None);
+        };
+        if self
+            .cache
+            .get(service)
+            .is_none_or(|(revision, _)| *revision != text.revision)
+        {
+            let schema = text
+                .parse()
+                .map_err(|_| format!("this node cannot read the schema of {service}"))?;
+            self.cache.insert(service.to_owned(), (text.revision, Arc::new(schema)));
+        }
+        let (_, schema) = &self.cache[service];
+        Ok((!schema.parents.is_empty() || !schema.children.is_empty()).then(|| schema.clone()))
+    }
+
+    /// What cannot be parsed passes here, and is refused as a bad document.
+    fn document(&mut self, service: &str, bytes: &[u8], may_have_children: bool) -> Checked {
+        let Some(schema) = self.schema(service)? else {
+            return Ok(());
+        };
+        let Ok(document) = Document::parse(bytes) else {
+            return Ok(());
+        };
+        document
+            .fields()
+            .try_for_each(|(name, value)| match schema.child_relation(name) {
+                Some(relation) if may_have_children => self.children(relation, value),
+                _ if schema.field(name).is_none() && schema.parents.iter().all(|parent| parent.field != name) => Ok(()),
+                _ => self.value(vec![(service.to_owned(), name.to_owned())], value),
+            })
+    }
+
+    fn children(&mut self, relation: &ChildRelation, list: &str) -> Checked {
+        let service = &relation.service;
+        for item in document::items(list).unwrap_or_default() {
+            let Ok(child) = Document::parse(item.as_bytes()) else {
+                continue;
+            };
+            match child.text(&relation.key).unwrap_or_default() {
+                key if self.scope.covers(service, &key) => self.document(service, item.as_bytes(), false)?,
+                key if key.is_empty() => return Err(format!("a child without a key needs all of {service}")),
+                key => return Err(format!("the child {service}/{key:.200} is outside that scope")),
+            }
+        }
+        Ok(())
+    }
+
+    fn edit(&mut self, service: &str, field: &str, value: &str) -> Checked {
+        if self
+            .schema(service)?
+            .is_some_and(|schema| schema.child_relation(field).is_some())
+        {
+            return Err(format!("write the children in `{field}` with a put or a patch"));
+        }
+        self.value(vec![(service.to_owned(), field.to_owned())], value)
+    }
+
+    fn message(&mut self, sender: &str, to: &[Position], body: &Body) -> Checked {
+        for receiver in BTreeSet::from_iter(to.iter().map(|to| to.parts().0)) {
+            match body {
+                Body::Put { document } | Body::Merge { patch: document } => self.document(receiver, document, false)?,
+                Body::Call { action, params } => {
+                    let Ok(params) = Document::parse(params) else { continue };
+                    for (parameter, field) in self.assignments([sender, receiver], action)? {
+                        self.value(vec![field], params.field(&parameter).unwrap_or("null"))?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Each parameter of a call with a field that it is stored in: by the receiver, or by the sender's compensation.
+    fn assignments(&mut self, services: [&str; 2], call: &str) -> Result<Vec<(String, Field)>, String> {
+        let mut all = Vec::new();
+        for service in services {
+            if let Some(schema) = self.schema(service)? {
+                let pairs = schema.accepts.iter().flat_map(|accept| accept.assignments(call));
+                all.extend(
+                    pairs.map(|(field, parameter)| (parameter.to_owned(), (service.to_owned(), field.to_owned()))),
+                );
+            }
+        }
+        Ok(all)
+    }
+
+    /// Checks a value as a parent's key in every parent field that it can reach from `pending`.
+    fn value(&mut self, mut pending: Vec<Field>, json: &str) -> Checked {
+        let Some(key) = document::text(json.trim()) else {
+            return Ok(());
+        };
+        let mut seen = BTreeSet::new();
+        while let Some((service, field)) = pending.pop() {
+            let Some(schema) = self.schema(&service)? else { continue };
+            if !seen.insert((service.clone(), field.clone())) {
+                continue;
+            }
+            let parent_in = |field: &str| {
+                schema
+                    .parents
+                    .iter()
+                    .find(|parent| parent.field == field)
+                    .map(|parent| &parent.service)
+            };
+            if let Some(parent) = parent_in(&field).filter(|parent| !self.scope.covers(parent, &key)) {
+                return Err(format!(
+                    "the parent {parent}/{key:.200} in {service}.{field} is outside that scope"
+                ));
+            }
+            for action in &schema.actions {
+                let (Does::Set { copy, .. } | Does::Call { copy, .. }) = &action.does else {
+                    continue;
+                };
+                let children = schema.child_relation(&action.to).map(|relation| &relation.service);
+                let Some(receiver) = children.or_else(|| parent_in(&action.to)) else {
+                    continue;
+                };
+                for (target, _) in copy.iter().filter(|(_, source)| *source == field) {
+                    if let Does::Call { name, .. } = &action.does {
+                        let all = self.assignments([&service, receiver], name)?.into_iter();
+                        pending.extend(all.filter(|(parameter, _)| parameter == target).map(|(_, field)| field));
+                    } else {
+                        pending.push((receiver.clone(), target.clone()));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

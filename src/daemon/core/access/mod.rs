@@ -1,0 +1,101 @@
+//! Enforces the [access list](AccessList) at the node that a caller connects to, and again wherever its request is forwarded.
+//!
+//! The list travels in the same message as the map, so a node never has a user's token without that user's scope. Checkpoints keep it,
+//! so that a node does not readmit anyone by restarting without a quorum.
+mod links;
+mod redact;
+mod requests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use self::redact::redact;
+use crate::recovery::local_row;
+use crate::state::{State, StateError};
+use isx_protocol::access_list::AccessList;
+use isx_protocol::codec;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::message::{Principal, Role};
+use isx_protocol::request::Request;
+use isx_protocol::schema::Schema;
+use isx_protocol::shard_map::ShardMap;
+
+/// A node's copy of the access list.
+#[derive(Debug, Default)]
+pub(crate) struct AccessControl {
+    list: Arc<AccessList>,
+    saved_version: u64,
+    /// The schemas that scoped writes have needed, with their revisions.
+    schemas: BTreeMap<String, (u64, Arc<Schema>)>,
+}
+
+fn row() -> Bytes {
+    local_row(b"\x03\0access")
+}
+
+impl AccessControl {
+    pub(crate) fn load(state: &dyn State) -> Result<Self, StateError> {
+        let list: AccessList = match state.get(&row()) {
+            Ok(Some(row)) => {
+                codec::decode(&row).map_err(|error| StateError::Malformed(format!("access list: {error}")))?
+            }
+            // The first map brings it again.
+            Ok(None) | Err(StateError::Checksum { .. }) => AccessList::default(),
+            Err(error) => return Err(error),
+        };
+        Ok(Self {
+            saved_version: list.version,
+            list: Arc::new(list),
+            schemas: BTreeMap::new(),
+        })
+    }
+
+    pub(crate) fn list(&self) -> &Arc<AccessList> {
+        &self.list
+    }
+
+    pub(crate) fn learn(&mut self, list: &AccessList) {
+        if list.version > self.list.version {
+            self.list = Arc::new(list.clone());
+        }
+    }
+
+    pub(crate) fn is_unsaved(&self) -> bool {
+        self.saved_version < self.list.version
+    }
+
+    /// Adds the list to the checkpoint that begins now. Returns whether it wrote a row.
+    pub(crate) fn save(&mut self, state: &mut dyn State) -> bool {
+        let is_unsaved = self.is_unsaved();
+        if is_unsaved {
+            self.saved_version = self.list.version;
+            state.put(row(), Some(codec::encode(&*self.list)));
+        }
+        is_unsaved
+    }
+
+    /// Refuses a removed user, and a request that reaches outside its user's scope.
+    pub(crate) fn check(&mut self, principal: &Principal, request: &Request, map: &ShardMap) -> Result<(), WireError> {
+        if principal.role == Role::Node {
+            return Ok(());
+        }
+        let name = &principal.name;
+        self.list.admit(name, None)?;
+        let Some(scope) = self.list.scopes.get(name) else {
+            return Ok(());
+        };
+        let forbidden = |why| WireError::new(Code::Forbidden, format!("`{name}` is limited to {scope:.300}: {why}"));
+        let Some(write) = requests::check(name, scope, request, map).map_err(forbidden)? else {
+            return Ok(());
+        };
+        if map.version < self.list.version {
+            return Err(WireError::new(
+                Code::NotServing,
+                "this node has not received the schemas yet",
+            ));
+        }
+        links::check(scope, write, map, &mut self.schemas).map_err(forbidden)
+    }
+}
