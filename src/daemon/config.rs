@@ -284,6 +284,7 @@ impl Config {
         };
         let http_plain = r.optional("http.plain", raw.http.plain, String::new())?;
         let http_plain = r.checked("http.plain", PlainHttp::parse(&http_plain))?;
+        http::gateway_files(&mut r, base, [raw.http.certificate, raw.http.key])?;
         let otlp = r.optional("telemetry.otlp", raw.telemetry.otlp, String::new())?;
         let otlp = r.checked("telemetry.otlp", http::collector(&otlp))?;
         let request_metrics = r.switch("telemetry.request_metrics", raw.telemetry.request_metrics, true)?;
@@ -297,7 +298,9 @@ impl Config {
                 ("node.advertise", &advertise, &me.address),
                 ("node.zone", &zone, &me.zone),
             ] {
-                if here != there && !member::is_same_address(here, there) {
+                // After its first start, a node may move.
+                let may_differ = key == "node.advertise" && rules.has_store;
+                if !may_differ && here != there && !member::is_same_address(here, there) {
                     return Err(r.wrong(
                         key,
                         format!("it is `{here}` here and `{there}` in bootstrap.nodes, which must agree"),

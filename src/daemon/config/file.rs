@@ -90,6 +90,8 @@ pub(super) struct RawNetwork {
 pub(super) struct RawHttp {
     pub(super) listen: Option<String>,
     pub(super) plain: Option<String>,
+    pub(super) certificate: Option<String>,
+    pub(super) key: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

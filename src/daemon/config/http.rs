@@ -1,6 +1,9 @@
-//! Addresses at which the daemon speaks HTTP without TLS. None of them leads off the machine.
+//! The settings for HTTP. An address without TLS never leads off the machine.
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use super::resolver::Resolver;
+use super::{Config, ConfigError, quoted};
 
 /// Where the gateway listens without TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,6 +21,40 @@ impl PlainHttp {
             true => Ok(Some(Self::Unix(text.into()))),
             false => Ok(loopback(text)?.map(Self::Loopback)),
         }
+    }
+}
+
+const GATEWAY_FILES: [&str; 2] = ["http.certificate", "http.key"];
+
+/// Records both paths among the effective settings only, because a released struct cannot gain a field.
+pub(super) fn gateway_files(r: &mut Resolver, base: &Path, given: [Option<String>; 2]) -> Result<(), ConfigError> {
+    let mut missing = Vec::new();
+    for (key, text) in GATEWAY_FILES.into_iter().zip(given) {
+        match (r.optional(key, text, String::new())?, r.effective.last_mut()) {
+            (path, Some(setting)) if !path.is_empty() => setting.value = quoted(&base.join(path).to_string_lossy()),
+            _ => missing.push(key),
+        }
+    }
+    match missing[..] {
+        [key] => Err(r.wrong(key, "it is missing: set both http.certificate and http.key, or neither")),
+        _ => Ok(()),
+    }
+}
+
+impl Config {
+    /// The operator's certificate chain and key for the gateway.
+    pub fn gateway_files(&self) -> Option<[PathBuf; 2]> {
+        let [chain, key] = GATEWAY_FILES.map(|key| {
+            let value: toml::Value = self
+                .effective
+                .iter()
+                .find(|setting| setting.key == key)?
+                .value
+                .parse()
+                .ok()?;
+            value.as_str().filter(|path| !path.is_empty()).map(PathBuf::from)
+        });
+        Some([chain?, key?])
     }
 }
 

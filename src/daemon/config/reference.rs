@@ -1,12 +1,13 @@
 //! The reference page of the configuration: what each key says.
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::{Config, Source};
 use isx_protocol::inspection::Setting;
-use isx_protocol::settings::{DAEMON_KEYS, variable};
+use isx_protocol::settings::{daemon_keys, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 28] = [
+pub(super) const KEYS: [(&str, &str); 30] = [
     (
         "cluster.id",
         "Cluster id: 26 characters, the same on every node. `isxctl cluster init` generates it.",
@@ -92,6 +93,14 @@ pub(super) const KEYS: [(&str, &str); 28] = [
         "Gateway listener without TLS, for callers with a token: a loopback address and port, or the absolute path of a Unix socket. Empty disables it.",
     ),
     (
+        "http.certificate",
+        "Your own certificate chain for the HTTPS gateway. Reloaded within seconds of a change. Empty uses the node's certificate.",
+    ),
+    (
+        "http.key",
+        "Private key of `http.certificate`, without a passphrase, mode 0600 or 0640.",
+    ),
+    (
         "telemetry.otlp",
         "OTLP/HTTP address of a local OpenTelemetry collector, such as `127.0.0.1:4318`. Requires a build with the `otlp` feature. If empty, spans are only logged.",
     ),
@@ -148,7 +157,11 @@ pub fn reference() -> String {
         variable("node.listen")
     );
     let mut section = "";
-    assert_eq!(KEYS.map(|(key, _)| key), DAEMON_KEYS, "each key has a line");
+    assert_eq!(
+        BTreeSet::from(KEYS.map(|(key, _)| key)),
+        daemon_keys().copied().collect(),
+        "each key has a line"
+    );
     for (setting, (key, says)) in config.effective.iter().zip(KEYS) {
         assert_eq!(setting.key, key, "KEYS is in the order in which the file is read");
         let (this, name) = key.split_once('.').expect("section.key");

@@ -10,7 +10,7 @@ type Checked = Result<(), String>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Rules {
-    has_store: bool,
+    pub(super) has_store: bool,
 }
 
 impl Rules {

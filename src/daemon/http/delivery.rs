@@ -37,8 +37,8 @@ impl<N: Node> Lookup for Lookups<'_, '_, N> {
         timeout(self.1, self.0.look(request)).await.map_err(silent)?
     }
 
-    fn is_too_old(problem: &Problem) -> bool {
-        problem.code() == Code::ProtocolVersion
+    fn code(problem: &Problem) -> Option<Code> {
+        Some(problem.code())
     }
 
     fn unexpected(response: &Response) -> Problem {

@@ -84,6 +84,9 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
     /// Who asks.
     fn principal(&self) -> &Principal;
 
+    /// Whether the caller is limited to some services.
+    fn has_scope(&self) -> bool;
+
     /// What all consoles of this node are shown.
     fn overview(&self) -> &Overview;
 

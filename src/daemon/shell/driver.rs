@@ -51,7 +51,9 @@ mod starting;
 mod surroundings;
 mod watching;
 
+use super::pki::rotation;
 use isx_core::event::Event;
+use isx_protocol::trust::TrustStep;
 use measuring::{Measured, Timed};
 use serving::{Ask, Asker, HandedOn, lane};
 
@@ -139,7 +141,7 @@ impl Driver {
         effects: Vec<Effect>,
     ) -> Self {
         Self {
-            joins: Joins::new(shared.cluster, shared.authority.clone()),
+            joins: Joins::new(shared.clone()),
             measured: Measured::new(&shared.config, clock::monotonic()),
             watched: Default::default(),
             spool: super::spool::Spool::new(shared.config.data_dir.clone()),
@@ -230,6 +232,7 @@ impl Driver {
             self.node.settle(clock, &mut self.store, &mut self.effects);
             self.shared.copy_pace.set(self.node.copy_rate());
             self.refuse_old_peers();
+            self.shared.access.learn_list(self.node.access_list());
             self.drain();
             replay.take_if(|replay| replay.ends_with(now.elapsed(), &mut self.node, &self.notifier));
             // Until the log is replayed, the map may have tokens that were revoked.
@@ -431,6 +434,19 @@ impl Driver {
             self.answer(session.id, tag, Response::Error(error), None, bytes);
             return;
         }
+        if let Err(error) = self.authorize(session, &request) {
+            let (principal, call) = (session.principal.clone(), request.call().name);
+            self.step(
+                clock,
+                Input::Noted {
+                    principal,
+                    call,
+                    about: error.text.clone(),
+                    error: Some(error.code),
+                },
+            );
+            return self.answer(session.id, tag, Response::Error(error), None, bytes);
+        }
         if let Some(translator) = &session.translator
             && let Some(response) = translator.before_core(session.principal.role, tag, &mut request, self.node.map())
         {
@@ -443,6 +459,13 @@ impl Driver {
         let intercepted = match request {
             Request::Gateway => Intercepted::Answer(self.gateway(session, clock)),
             Request::Inspect(topic) => Intercepted::Answer(self.inspect(topic, clock)),
+            Request::Trust(TrustStep::Show) => {
+                Intercepted::Answer(rotation::state(&self.shared, session.principal.role))
+            }
+            Request::Trust(step) => match self.shared.credentials.submit((step, session.clone(), tag, bytes)) {
+                Ok(()) => return,
+                Err(error) => Intercepted::Answer(Response::Error(error)),
+            },
             Request::Certificates => Intercepted::Answer(certificates(&self.shared)),
             // Its status is a part of what a node measures; `send` adds the rest.
             Request::Metrics | Request::MetricsProtobuf => self.joins.intercept(session, tag, Request::Status),
@@ -677,6 +700,9 @@ impl Driver {
         self.complete_status(&mut response);
         if let Some(timed) = timed {
             self.ends(timed, &session, &mut response);
+        }
+        if let Some(scope) = self.node.access_list().scopes.get(&session.principal.name) {
+            isx_core::access::redact(scope, &mut response);
         }
         if let Some(translator) = &session.translator {
             response = translator.after_core(tag, response, self.node.map());

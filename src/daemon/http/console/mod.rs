@@ -115,6 +115,13 @@ fn answer(kind: &'static str, body: Bytes) -> HttpResponse<Body> {
 }
 
 pub(super) async fn overview(node: &impl Node) -> Answer {
+    if node.has_scope() {
+        let text = format!(
+            "`{}` is limited to some services, and the overview shows the whole cluster",
+            node.principal().name
+        );
+        return Err(Problem::refused(WireError::new(Code::Forbidden, text)));
+    }
     let mut cached = node.overview().0.lock().await;
     if cached.fresh_until.is_none_or(|until| until <= Instant::now()) {
         let map = map(node).await?;

@@ -21,6 +21,8 @@ use super::inbox::Report;
 use super::net::end::End;
 use super::net::wire::{FrameReader, Wire};
 use super::telemetry::count;
+use crate::shell::gateway::access::Fingerprint;
+use crate::shell::net::wire::Close;
 use isx_core::input::SessionId;
 use isx_core::shares::{Held, share_of};
 use isx_protocol::audit::CallerAddress;
@@ -29,6 +31,8 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{REQUEST_ITEMS_MAX, Request, RequestFrame, Response, ResponseFrame};
 use isx_protocol::{stranger, v1};
+use isx_security::bundle::issuer_of;
+use isx_security::tls::certificate_of_peer;
 use isx_security::tls::facts_of_peer;
 
 /// Most requests of one session that have no answer yet; more are not read. Unit: requests.
@@ -40,6 +44,8 @@ const IN_HAND_NOBODY_MAX: usize = 4;
 const WINDOW: usize = 8 << 20;
 /// What a connection may have whose principal has used up its share. Unit: bytes.
 const WINDOW_MIN: usize = 64 << 10;
+/// An admin who ends its own access still gets the answer within this time.
+const LAST_ANSWERS: std::time::Duration = std::time::Duration::from_millis(500);
 /// An address as the audit trail keeps it.
 pub(super) fn address_of(from: SocketAddr) -> CallerAddress {
     let octets = match from.ip() {
@@ -57,9 +63,20 @@ pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Princ
     let _window = (principal.role > Role::Nobody).then(|| open_window(&connection, &account));
     spawn_session(shared, wire, principal.clone(), protocol);
     let end = End::of(&connection);
-    shared
-        .credentials
-        .note_client(&principal, facts_of_peer(&connection).as_ref());
+    if let Some((der, facts)) = certificate_of_peer(&connection).zip(facts_of_peer(&connection)) {
+        shared
+            .credentials
+            .note_client((&principal.name, principal.role), &facts, issuer_of(&der));
+    }
+    let withdrawn = async {
+        let why = shared
+            .access
+            .withdrawn(&principal.name, Fingerprint::of_peer(&connection))
+            .await;
+        tokio::time::sleep(LAST_ANSWERS).await;
+        count(&shared.counters.connections_ended);
+        connection.close(Close::Refused.code(), why.as_bytes());
+    };
     let streams = async {
         while let Ok((send, recv)) = connection.accept_bi().await {
             if principal.role == Role::Nobody {
@@ -76,6 +93,7 @@ pub(super) async fn serve(shared: &Arc<Shared>, wire: Wire, mut principal: Princ
     // Both in this task: a caller that gives it up, as for a caller that has to make room, leaves nothing of the connection behind.
     tokio::select! {
         () = end.close_at(shared, &connection) => {}
+        () = withdrawn => {}
         () = streams => {}
     }
 }

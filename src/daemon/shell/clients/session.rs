@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::accounts::Account;
 use super::protocol_1::Translator;
+use crate::shell::gateway::access::Fingerprint;
 use crate::shell::net::unread::Unread;
 use crate::shell::net::wire::Close;
 use crate::shell::peers::link::response_bytes;
@@ -56,6 +57,8 @@ pub(in crate::shell) struct Session {
     answers: Mutex<Answers>,
     wake: Notify,
     line: Line,
+    /// The certificate of a caller over QUIC.
+    pub(in crate::shell) fingerprint: Option<Fingerprint>,
 }
 
 /// What the answers of a session leave by.
@@ -121,6 +124,10 @@ impl Session {
             unread: Unread::new(UNREAD_BYTES_MAX),
             answers: Mutex::default(),
             wake: Notify::new(),
+            fingerprint: match &line {
+                Line::Quic(connection) => Fingerprint::of_peer(connection),
+                Line::Http => None,
+            },
             line,
         }
     }

@@ -201,7 +201,11 @@ impl Driver {
             let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
             status.counters.push(("shell.tasks".to_owned(), tasks as u64));
             status.certificate_ends_ms = self.shared.credentials.current().facts.validity.ends_ms;
-            status.findings.extend(self.shared.credentials.findings());
+            status
+                .findings
+                .extend(self.shared.credentials.findings(&self.shared.access));
+            status.findings.extend(self.shared.peers.findings());
+            status.findings.extend(self.address_finding(status.uptime_ms));
             status.waits = isx_core::waits::told(&self.waits().0);
             status.load = self.load();
             if let Some(url) = self.shared.urls.iter().find(|url| url.starts_with("https:")) {

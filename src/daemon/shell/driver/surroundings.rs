@@ -4,13 +4,27 @@ use crate::shell::StopReason;
 use crate::shell::peers::snapshots;
 use isx_core::input::Input;
 use isx_core::time::Clock;
+use isx_protocol::member::is_same_address;
 use isx_protocol::shard_map::Membership;
 
+/// Peers connect and record a new address within this time after a start.
+const ADDRESS_RECORDED_MS: u64 = 10_000;
+
 impl Driver {
+    pub(super) fn address_finding(&self, uptime_ms: u64) -> Option<String> {
+        let (node, advertised) = (self.shared.node, &self.shared.config.advertise);
+        let recorded = &self.node.map().nodes.get(&node)?.address;
+        (uptime_ms > ADDRESS_RECORDED_MS && !is_same_address(recorded, advertised)).then(|| {
+            format!("ADDRESS_CHANGED {node} advertises {advertised}, but the cluster still has it at {recorded}")
+        })
+    }
+
     pub(super) fn tell_disk_space(&mut self, clock: Clock) {
         let staging = self.shared.staging.clone();
         tokio::task::spawn_blocking(move || staging.sweep(snapshots::STAGED_FOR));
         match rustix::fs::statvfs(&self.shared.config.data_dir) {
+            // ramfs and some FUSE file systems report no size.
+            Ok(stat) if stat.f_blocks == 0 => {}
             Ok(stat) => {
                 let input = Input::DiskSpace {
                     total_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),

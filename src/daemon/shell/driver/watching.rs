@@ -133,6 +133,7 @@ impl Driver {
             ),
             Topic::Slow => Inspected::Slow(samples.map(|_| self.measured.slow.all())),
             Topic::Host => Inspected::Host(host::report(&self.shared)),
+            Topic::FileSystem => Inspected::FileSystem(host::file_system(&self.shared.config.data_dir)),
             Topic::Config => Inspected::Config(self.shared.config.settings()),
             Topic::Log => Inspected::Log(telemetry::latest_lines()),
         }))

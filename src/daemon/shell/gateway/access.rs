@@ -1,17 +1,24 @@
-//! What a caller over HTTP can show in place of a certificate: a bearer token of the cluster, or a login to this node's console.
+//! Whether a caller's proof is still valid: its certificate, a bearer token of the cluster, or a login to this node's console.
 //!
 //! A login is signed with a key that only this process has. So it needs no quorum, and ends with the process.
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::{Mutex, PoisonError, RwLock};
 
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+use isx_protocol::access_list::AccessList;
 use isx_protocol::codec;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::KeyHash;
 use isx_protocol::id::base32;
 use isx_protocol::message::Role;
 use isx_protocol::token::{HttpToken, TokenHash};
+use isx_security::bundle::{TrustedCa, issuer_of};
+use isx_security::tls::{certificate_of_peer, facts_of};
 use isx_security::token::token_hash;
+use tokio::sync::watch;
 
 /// How long a login link can be opened. Unit: ms.
 const LINK_MS: u64 = 5 * 60_000;
@@ -22,6 +29,39 @@ const LINKS_MAX: usize = 4_096;
 /// Of HMAC-SHA-256. Unit: bytes.
 const SIGNATURE_BYTES: usize = 32;
 
+/// What can end a certificate early: its key is revoked, or its CA is retired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::shell) struct Fingerprint {
+    key: KeyHash,
+    /// A checksum of the CA's subject keeps login links short.
+    issuer: u32,
+}
+
+impl Fingerprint {
+    pub(in crate::shell) fn new(key: KeyHash, issuer: &str) -> Self {
+        Self {
+            key,
+            issuer: checksum(issuer),
+        }
+    }
+
+    pub(in crate::shell) fn of_peer(connection: &quinn::Connection) -> Option<Self> {
+        let der = certificate_of_peer(connection)?;
+        Some(Self::new(facts_of(&der).ok()?.key_hash, &issuer_of(&der)))
+    }
+}
+
+fn checksum(subject: &str) -> u32 {
+    crc32c::crc32c(subject.as_bytes())
+}
+
+#[derive(Default)]
+struct Revocations {
+    list: Arc<AccessList>,
+    /// CAs that this process has stopped trusting. New handshakes fail without this.
+    retired: BTreeSet<u32>,
+}
+
 /// What a caller has proven.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::shell) struct Pass {
@@ -31,6 +71,8 @@ pub(in crate::shell) struct Pass {
     pub(in crate::shell) ends_ms: u64,
     /// The token whose revocation ends it earlier.
     pub(in crate::shell) token: Option<TokenHash>,
+    /// The certificate that it rests on.
+    pub(in crate::shell) certificate: Option<Fingerprint>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -39,6 +81,7 @@ struct Login {
     ends_ms: u64,
     /// `None` in a cookie. Links stay in histories and terminals, so they end sooner and never count as cookies.
     link_ends_ms: Option<u64>,
+    certificate: Option<Fingerprint>,
 }
 
 #[derive(Default)]
@@ -53,6 +96,7 @@ pub(in crate::shell) struct Access {
     tokens: RwLock<Option<BTreeMap<TokenHash, HttpToken>>>,
     key: hmac::Key,
     links: Mutex<Links>,
+    revocations: watch::Sender<Revocations>,
 }
 
 impl Access {
@@ -60,6 +104,7 @@ impl Access {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
         Self {
             tokens: RwLock::default(),
+            revocations: watch::Sender::default(),
             links: Mutex::default(),
             key: key.expect("the operating system gives randomness"),
         }
@@ -68,6 +113,58 @@ impl Access {
     /// Replaces all tokens.
     pub(in crate::shell) fn learn(&self, tokens: &BTreeMap<TokenHash, HttpToken>) {
         *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = Some(tokens.clone());
+    }
+
+    pub(in crate::shell) fn learn_list(&self, list: &Arc<AccessList>) {
+        if self.revocations.borrow().list.version < list.version {
+            self.revocations.send_modify(|known| known.list = list.clone());
+        }
+    }
+
+    pub(in crate::shell) fn change_authorities(&self, before: &[TrustedCa], now: &[TrustedCa]) {
+        self.revocations.send_modify(|known| {
+            known.retired.extend(before.iter().map(|ca| checksum(&ca.subject)));
+            known
+                .retired
+                .retain(|&retired| now.iter().all(|ca| checksum(&ca.subject) != retired));
+        });
+    }
+
+    pub(in crate::shell) fn is_retired(&self, certificate: Fingerprint) -> bool {
+        self.revocations.borrow().retired.contains(&certificate.issuer)
+    }
+
+    pub(in crate::shell) fn has_scope(&self, name: &str) -> bool {
+        self.revocations.borrow().list.scopes.contains_key(name)
+    }
+
+    /// Refuses a removed user, a revoked key and a retired CA.
+    pub(in crate::shell) fn admit(&self, name: &str, certificate: Option<Fingerprint>) -> Result<(), WireError> {
+        if certificate.is_some_and(|certificate| self.is_retired(certificate)) {
+            return Err(WireError::new(
+                Code::Forbidden,
+                format!("the certificate of {name} is from a CA that was replaced"),
+            ));
+        }
+        self.revocations
+            .borrow()
+            .list
+            .admit(name, certificate.as_ref().map(|certificate| &certificate.key))
+    }
+
+    /// Waits until the caller's connection has to close, and returns the reason. A new scope counts, because watches outlast it.
+    pub(in crate::shell) async fn withdrawn(&self, name: &str, certificate: Option<Fingerprint>) -> String {
+        let mut changes = self.revocations.subscribe();
+        let scope = changes.borrow().list.scopes.get(name).cloned();
+        loop {
+            if let Err(error) = self.admit(name, certificate) {
+                return error.text;
+            }
+            if changes.borrow().list.scopes.get(name) != scope.as_ref() {
+                return format!("the scope of {name} has changed");
+            }
+            let _ = changes.changed().await;
+        }
     }
 
     /// Whether the node can judge tokens yet.
@@ -79,6 +176,7 @@ impl Access {
     pub(in crate::shell) fn honours(&self, pass: &Pass, now_ms: u64) -> bool {
         let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
         now_ms < pass.ends_ms
+            && self.admit(&pass.name, pass.certificate).is_ok()
             && pass
                 .token
                 .is_none_or(|hash| tokens.as_ref().is_some_and(|all| all.contains_key(&hash)))
@@ -90,7 +188,13 @@ impl Access {
     }
 
     /// The secret of a login link, and its end. The login does not outlive the certificate that asked for it.
-    pub(in crate::shell) fn link(&self, name: &str, certificate_ends_ms: u64, now_ms: u64) -> (String, u64) {
+    pub(in crate::shell) fn link(
+        &self,
+        name: &str,
+        certificate: Option<Fingerprint>,
+        certificate_ends_ms: u64,
+        now_ms: u64,
+    ) -> (String, u64) {
         let [link_ends_ms, ends_ms] = [LINK_MS, LOGIN_MS].map(|ms| certificate_ends_ms.min(now_ms + ms));
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         links.issued += 1;
@@ -103,6 +207,7 @@ impl Access {
             name: name.to_owned(),
             ends_ms,
             link_ends_ms: Some(link_ends_ms),
+            certificate,
         };
         (self.sign(&login, serial), link_ends_ms)
     }
@@ -110,6 +215,7 @@ impl Access {
     /// Exchanges a link's secret for the value of a cookie, once.
     pub(in crate::shell) fn log_in(&self, link: &str, now_ms: u64) -> Option<String> {
         let (mut login, serial) = self.verify(link)?;
+        self.admit(&login.name, login.certificate).ok()?;
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
         (now_ms < login.link_ends_ms.take()? && links.unopened.remove(&serial)).then(|| self.sign(&login, serial))
     }
@@ -124,6 +230,7 @@ impl Access {
             role: Role::Viewer,
             ends_ms: login.ends_ms,
             token: None,
+            certificate: login.certificate,
         })
     }
 
@@ -135,6 +242,7 @@ impl Access {
             role: token.role,
             ends_ms: token.ends_ms,
             token: Some(hash),
+            certificate: None,
         })
     }
 
@@ -167,7 +275,7 @@ mod tests {
     fn links_and_cookies_end_and_do_not_stand_for_each_other() {
         let access = Access::new();
         for certificate_ends_ms in [1_000, LINK_MS + 1_000, u64::MAX] {
-            let (link, link_ends_ms) = access.link("ada", certificate_ends_ms, 0);
+            let (link, link_ends_ms) = access.link("ada", None, certificate_ends_ms, 0);
             assert_eq!(link_ends_ms, certificate_ends_ms.min(LINK_MS));
             assert_eq!(access.log_in(&link, link_ends_ms), None);
             let cookie = access.log_in(&link, link_ends_ms - 1).expect("in time");
@@ -186,7 +294,7 @@ mod tests {
     fn no_bit_of_a_link_can_be_changed() {
         let access = Access::new();
         let link = base32()
-            .decode(access.link("ada", u64::MAX, 0).0.as_bytes())
+            .decode(access.link("ada", None, u64::MAX, 0).0.as_bytes())
             .expect("base 32");
         for bit in 0..8 * link.len() {
             let mut forged = link.clone();

@@ -127,6 +127,10 @@ impl Node for Arc<Caller> {
         &self.session.principal
     }
 
+    fn has_scope(&self) -> bool {
+        self.shared.access.has_scope(&self.session.principal.name)
+    }
+
     fn overview(&self) -> &http::Overview {
         &self.shared.overview
     }

@@ -87,6 +87,7 @@ impl Standing {
                 };
                 tokio::select! {
                     () = deliver(caller) => {}
+                    _ = shared.access.withdrawn(&pass.name, pass.certificate) => count(&shared.counters.connections_ended),
                     () = ends => count(&shared.counters.connections_ended),
                 }
             }
@@ -201,7 +202,7 @@ impl Connection {
             let pass = header.to_str().ok().and_then(|header| access.bearer(header, now_ms()));
             return pass.ok_or_else(|| WireError::new(Code::Forbidden, text));
         }
-        self.remote.certified.clone().or_else(|error| {
+        let pass = self.remote.certified.clone().or_else(|error| {
             let (name, cookies) = (
                 self.cookie_name(),
                 headers.get(COOKIE).and_then(|all| all.to_str().ok()),
@@ -211,7 +212,8 @@ impl Connection {
                 .split(';')
                 .find_map(|one| one.trim().strip_prefix(&name));
             value.and_then(|value| access.cookie(value, now_ms())).ok_or(error)
-        })
+        })?;
+        access.admit(&pass.name, pass.certificate).map(|()| pass)
     }
 
     /// Answers a login link with a cookie, and sends the browser to an address without the secret.

@@ -33,8 +33,10 @@ use super::os::open_files;
 use super::telemetry::{chain, count, limited};
 use super::{Shared, StartError};
 use crate::config::{Config, PlainHttp};
+use crate::shell::net::quic::audit_hello;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::Role;
+use isx_security::bundle::issuer_of;
 use isx_security::tls::facts_of;
 
 /// Pause after the system has refused to accept a connection: it has no more files to give.
@@ -231,12 +233,21 @@ fn certified(shared: &Shared, stream: &TlsStream<TcpStream>, from: SocketAddr) -
         return Err(WireError::new(Code::Forbidden, text));
     }
     principal.from = Some(address_of(from));
-    shared.credentials.note_client(&principal, Some(&facts));
+    let issuer = shown.and_then(<[_]>::first).map(issuer_of).unwrap_or_default();
+    let certificate = Some(access::Fingerprint::new(facts.key_hash, &issuer));
+    shared
+        .access
+        .admit(&principal.name, certificate)
+        .inspect_err(|error| audit_hello(shared, principal.clone(), error))?;
+    shared
+        .credentials
+        .note_client((&principal.name, principal.role), &facts, issuer);
     Ok(Pass {
         name: principal.name,
         role: principal.role,
         ends_ms: facts.validity.ends_ms,
         token: None,
+        certificate,
     })
 }
 

@@ -13,29 +13,37 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use quinn::TransportConfig;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval};
 
-use crate::config::Config;
-use crate::shell::net::transport::accepting;
+use super::material::{Loaded, Material};
+use super::renewal::{self, Reissue};
+use super::rotation;
+use crate::shell::Shared;
+use crate::shell::clients::session::Session;
+use crate::shell::gateway::access::{Access, Fingerprint};
+use crate::shell::inbox::Report;
 use crate::shell::os::clock::now_ms;
 use crate::shell::peers::link::Link;
 use crate::shell::telemetry::{chain, count};
-use crate::shell::{Material, Shared, material};
+use isx_core::input::Input;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{KeyHash, NodeId};
-use isx_protocol::message::{CertificateMessage, Message, Principal, Role};
+use isx_protocol::message::{CertificateMessage, Message, Role};
+use isx_protocol::request::Response;
+use isx_protocol::trust::TrustStep;
+use isx_protocol::units::instant_text;
 use isx_protocol::user::{CERTIFICATES_TOLD_MAX, CertificateUse, CertificateView};
-use isx_security::ca::{CSR_BYTES_MAX, certificate_request_for, replace_certificate};
-use isx_security::lives::{Renewal, Validity, span_text};
-use isx_security::tls::{CertificateFacts, PeerNames, TlsError, client_config, facts, http_config, server_config};
+use isx_security::lives::{Renewal, Validity, WARN_MS, span_text};
+use isx_security::overlay;
+use isx_security::tls::{CertificateFacts, facts};
 
 /// How often it is looked whether a renewal is due.
 const RENEWAL_EVERY: Duration = Duration::from_millis(250);
 /// How often it is looked whether the files have changed. In units of `RENEWAL_EVERY`.
 const FILES_EVERY: u32 = 4;
 /// Clients whose certificates are remembered. Unit: certificates, about 150 bytes each.
-const CLIENTS_SEEN_MAX: usize = CERTIFICATES_TOLD_MAX - 2;
+const CLIENTS_SEEN_MAX: usize = CERTIFICATES_TOLD_MAX - 3;
 /// Clients in a node's findings.
 const CLIENTS_TOLD_MAX: usize = 8;
 /// A client's certificate that has ended is told for a day more. Unit: ms.
@@ -45,79 +53,38 @@ const ANSWERS_MAX: usize = 8;
 
 /// What is in use now. A whole that is replaced as a whole.
 pub(in crate::shell) struct Credentials {
-    config: Config,
-    transport: Arc<TransportConfig>,
     current: Mutex<Arc<Loaded>>,
-    renewal: Mutex<Renewal>,
+    pub(super) renewal: Mutex<Renewal>,
     /// Why files that have changed are not used.
     refused: Mutex<Option<String>>,
-    answers: mpsc::Sender<(NodeId, CertificateMessage)>,
-    /// Certificates of clients that have been connected.
-    seen: Mutex<BTreeMap<KeyHash, CertificateView>>,
-}
-
-/// Files as they were read together, found to fit.
-pub(in crate::shell) struct Loaded {
-    /// Reads names in certificates of others.
-    pub(in crate::shell) names: PeerNames,
-    /// To dial with.
-    pub(in crate::shell) client: quinn::ClientConfig,
-    /// For callers of the HTTP gateway.
-    pub(in crate::shell) http: Arc<tokio_rustls::rustls::ServerConfig>,
-    /// What this node's certificate says.
-    pub(in crate::shell) facts: CertificateFacts,
-    /// What the authority's does.
-    pub(in crate::shell) authority: CertificateFacts,
-    ca_pem: String,
-    certificate_pem: String,
-    key_pem: String,
-}
-
-impl Loaded {
-    /// Checks that the pieces, PEM, fit each other, and makes the settings of both ends.
-    pub(in crate::shell) fn new(
-        ca_pem: String,
-        certificate_pem: String,
-        key_pem: String,
-        transport: &Arc<TransportConfig>,
-        config: &Config,
-    ) -> Result<(Self, quinn::ServerConfig), TlsError> {
-        let server = server_config(&ca_pem, &certificate_pem, &key_pem)?;
-        let server = accepting(server, config.mtu_max, config.idle_timeout);
-        let mut client = client_config(&ca_pem, &certificate_pem, &key_pem)?;
-        client.transport_config(transport.clone());
-        let loaded = Self {
-            names: PeerNames::new(&ca_pem)?,
-            client,
-            http: http_config(&ca_pem, &certificate_pem, &key_pem)?,
-            facts: facts(&certificate_pem)?,
-            authority: facts(&ca_pem)?,
-            ca_pem,
-            certificate_pem,
-            key_pem,
-        };
-        Ok((loaded, server))
-    }
+    pub(super) answers: mpsc::Sender<(NodeId, CertificateMessage)>,
+    steps: mpsc::Sender<Step>,
+    /// Certificates of clients that have been connected, with their CAs.
+    seen: Mutex<BTreeMap<KeyHash, (CertificateView, String)>>,
 }
 
 /// The other half of [`Credentials`]: what the task that keeps them owns.
 pub(in crate::shell) struct Keeper {
-    answers: mpsc::Receiver<(NodeId, CertificateMessage)>,
+    pub(super) answers: mpsc::Receiver<(NodeId, CertificateMessage)>,
+    steps: mpsc::Receiver<Step>,
 }
 
+/// A step of a CA rotation, with its request's session, tag and size.
+type Step = (TrustStep, Arc<Session>, u64, u32);
+
 impl Credentials {
-    pub(in crate::shell) fn new(config: &Config, loaded: Loaded, transport: Arc<TransportConfig>) -> (Self, Keeper) {
+    pub(in crate::shell) fn new(loaded: Loaded) -> (Self, Keeper) {
         let (sender, answers) = mpsc::channel(ANSWERS_MAX);
+        let (step_sender, steps) = mpsc::channel(ANSWERS_MAX);
         let this = Self {
-            config: config.clone(),
-            transport,
+            steps: step_sender,
             renewal: Mutex::new(Renewal::new(loaded.facts.validity)),
             current: Mutex::new(Arc::new(loaded)),
             refused: Mutex::default(),
             answers: sender,
             seen: Mutex::default(),
         };
-        (this, Keeper { answers })
+        (this, Keeper { answers, steps })
     }
 
     /// What is in use now.
@@ -126,7 +93,7 @@ impl Credentials {
     }
 
     /// What an operator should know, each a sentence that begins with its code.
-    pub(in crate::shell) fn findings(&self) -> Vec<String> {
+    pub(in crate::shell) fn findings(&self, access: &Access) -> Vec<String> {
         let now_ms = now_ms();
         let mut findings = Vec::new();
         if let Some(text) = lock(&self.renewal).finding(now_ms) {
@@ -139,7 +106,22 @@ impl Credentials {
                 "CERTIFICATE_ENDS the authority: its certificate ends in {left}; nothing that it signed is believed after that"
             ));
         }
-        findings.extend(self.ending_clients(now_ms));
+        findings.extend(self.ending_clients(access, now_ms));
+        let current = self.current();
+        // ACME clients renew with a third of the life left, which must not warn each time.
+        if let Some(own) = current
+            .gateway
+            .filter(|own| own.left_ms(now_ms) <= (own.life_ms() / 6).min(WARN_MS))
+        {
+            findings.push(format!(
+                "CERTIFICATE_ENDS the gateway's certificate is valid until {}; replace the file in `http.certificate`",
+                instant_text(own.ends_ms / 1_000 * 1_000)
+            ));
+        }
+        if current.trusted.len() > 1 {
+            findings
+                .push("CA_ROTATION_UNFINISHED a CA rotation has started, and the old CA is still trusted".to_owned());
+        }
         if let Some(why) = &*lock(&self.refused) {
             findings.push(format!(
                 "CERTIFICATE_FILES have changed and can't be used; the old ones are: {why}"
@@ -149,14 +131,11 @@ impl Credentials {
     }
 
     /// Clients whose certificates end soon.
-    fn ending_clients(&self, now_ms: u64) -> Vec<String> {
-        let seen = lock(&self.seen);
-        let ending = seen.values().filter(|view| {
-            let validity = validity_of(view);
-            validity.ends_ms > now_ms && now_ms >= validity.warn_from_ms()
-        });
+    fn ending_clients(&self, access: &Access, now_ms: u64) -> Vec<String> {
+        let valid = self.valid_clients(access).into_iter().map(|(view, _)| view);
+        let ending = valid.filter(|view| now_ms >= validity_of(view).warn_from_ms());
         let told = ending.take(CLIENTS_TOLD_MAX).map(|view| {
-            let left = span_text(view.ends_ms - now_ms);
+            let left = span_text(view.ends_ms.saturating_sub(now_ms));
             let role = format!("{:?}", view.role).to_lowercase();
             format!(
                 "CERTIFICATE_ENDS client {} ({role}): its certificate ends in {left}; its holder renews it: isxctl cert renew",
@@ -166,14 +145,34 @@ impl Credentials {
         told.collect()
     }
 
+    /// The certificates of recent clients that this node would still accept, with their CAs.
+    pub(super) fn valid_clients(&self, access: &Access) -> Vec<(CertificateView, String)> {
+        let is_valid = |(view, issuer): &&(CertificateView, String)| {
+            view.ends_ms > now_ms()
+                && access
+                    .admit(&view.subject, Some(Fingerprint::new(view.key, issuer)))
+                    .is_ok()
+        };
+        lock(&self.seen).values().filter(is_valid).cloned().collect()
+    }
+
+    /// Queues a step for the task that writes the files. That task answers the request.
+    pub(in crate::shell) fn submit(&self, step: Step) -> Result<(), WireError> {
+        self.steps
+            .try_send(step)
+            .map_err(|_| WireError::new(Code::Busy, "too many steps of a CA rotation are waiting"))
+    }
+
     /// Notes the certificate of a client. Of too many, those that end first are forgotten.
-    pub(in crate::shell) fn note_client(&self, principal: &Principal, facts: Option<&CertificateFacts>) {
-        let Some(facts) = facts else { return };
-        let view = view_of(CertificateUse::Client, principal.name.clone(), principal.role, facts);
+    pub(in crate::shell) fn note_client(&self, (name, role): (&str, Role), facts: &CertificateFacts, issuer: String) {
+        let view = view_of(CertificateUse::Client, name.to_owned(), role, facts);
         let mut seen = lock(&self.seen);
-        seen.insert(facts.key_hash, view);
+        seen.insert(facts.key_hash, (view, issuer));
         while seen.len() > CLIENTS_SEEN_MAX {
-            let first = seen.iter().min_by_key(|(_, view)| view.ends_ms).map(|(&key, _)| key);
+            let first = seen
+                .iter()
+                .min_by_key(|(_, (view, _))| view.ends_ms)
+                .map(|(&key, _)| key);
             first.and_then(|key| seen.remove(&key));
         }
     }
@@ -181,21 +180,60 @@ impl Credentials {
     /// What is in use, as far as this node knows.
     pub(in crate::shell) fn views(&self, node: NodeId, now_ms: u64) -> Vec<CertificateView> {
         let current = self.current();
-        let authority = current.authority.subject.clone();
-        let mut views = vec![
-            view_of(CertificateUse::Authority, authority, Role::Nobody, &current.authority),
-            view_of(CertificateUse::Node, node.to_string(), Role::Node, &current.facts),
-        ];
+        let authorities = current.trusted.iter().take(2).flat_map(|ca| facts(&ca.pem()));
+        let mut views = Vec::from_iter(
+            authorities.map(|ca| view_of(CertificateUse::Authority, ca.subject.clone(), Role::Nobody, &ca)),
+        );
+        views.push(view_of(
+            CertificateUse::Node,
+            node.to_string(),
+            Role::Node,
+            &current.facts,
+        ));
         let mut seen = lock(&self.seen);
         // Forget certificates that expired a day ago.
-        seen.retain(|_, view| view.ends_ms + FORGET_AFTER_MS > now_ms);
-        views.extend(seen.values().cloned());
+        seen.retain(|_, (view, _)| view.ends_ms + FORGET_AFTER_MS > now_ms);
+        views.extend(seen.values().map(|(view, _)| view.clone()));
         views
     }
 
+    /// Writes the files that differ, and then uses them. The CAs come first: a start ignores a key without its certificate.
+    pub(super) async fn save(&self, shared: &Arc<Shared>, loaded: Loaded) -> Result<(), String> {
+        let (old, new, node) = (self.current().material.clone(), loaded.material.clone(), shared.clone());
+        let written = tokio::task::spawn_blocking(move || {
+            let config = &node.config;
+            let mut files = vec![
+                (&config.ca, old.ca, new.ca, 0o644),
+                (&config.certificate, old.certificate, new.certificate, 0o644),
+            ];
+            files.extend(config.ca_key.as_ref().map(|path| {
+                (
+                    path,
+                    old.ca_keys.unwrap_or_default(),
+                    new.ca_keys.unwrap_or_default(),
+                    0o600,
+                )
+            }));
+            files.retain(|(_, old, new, _)| old != new);
+            files
+                .iter()
+                .try_for_each(|(path, _, text, mode)| overlay::replace(&config.data_dir, path, text, *mode))
+        });
+        written
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|error| chain(&error))?;
+        self.install(shared, loaded);
+        Ok(())
+    }
+
     /// Puts a certificate into use: for new connections at once, for those that stand as soon as the peers have seen it.
-    fn install(&self, shared: &Shared, loaded: Loaded, server: quinn::ServerConfig) {
-        let validity = loaded.facts.validity;
+    fn install(&self, shared: &Shared, loaded: Loaded) {
+        let (validity, server) = (loaded.facts.validity, loaded.server.clone());
+        shared
+            .access
+            .change_authorities(&self.current().trusted, &loaded.trusted);
+        lock(&self.seen).retain(|&key, (_, issuer)| !shared.access.is_retired(Fingerprint::new(key, issuer)));
         *lock(&self.current) = Arc::new(loaded);
         lock(&self.renewal).renewed(validity);
         shared.endpoint.set_server_config(Some(server));
@@ -207,7 +245,7 @@ impl Credentials {
     /// Shows a peer the certificate that is in use. A connection that is new may have been made with the one before.
     pub(in crate::shell) fn show(&self, shared: &Shared, link: &Link) {
         let message = CertificateMessage::Shown {
-            certificate_pem: self.current().certificate_pem.clone(),
+            certificate_pem: self.current().material.certificate.clone(),
         };
         link.send(&mut vec![Message::Certificate(Box::new(message))], &shared.counters);
     }
@@ -231,21 +269,28 @@ fn validity_of(view: &CertificateView) -> Validity {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Reads changed files and renews the certificate for as long as the node runs.
 pub(in crate::shell) async fn keep(shared: Arc<Shared>, mut keeper: Keeper) {
-    let mut files = Files::of(&shared.credentials.config);
+    let mut files = Files(Material::paths(&shared.config));
     let mut seen = files.stamps();
     let mut beat = interval(RENEWAL_EVERY);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut beats: u32 = 0;
     // Whether what the files hold now is not in use.
     let mut is_unread = false;
+    let mut reissue = Reissue::default();
     loop {
-        beat.tick().await;
+        tokio::select! {
+            _ = beat.tick() => {}
+            Some(step) = keeper.steps.recv() => {
+                rotate(&shared, step).await;
+                reissue = Reissue::default();
+            }
+        }
         beats = beats.wrapping_add(1);
         if beats.is_multiple_of(FILES_EVERY) {
             let now = files.stamps();
@@ -256,20 +301,33 @@ pub(in crate::shell) async fn keep(shared: Arc<Shared>, mut keeper: Keeper) {
             }
         }
         if lock(&shared.credentials.renewal).is_due(now_ms()) {
-            renew(&shared, &mut keeper).await;
-            seen = files.stamps();
+            renewal::renew(&shared, &mut keeper).await;
+        } else {
+            reissue.tend(&shared, &mut keeper).await;
         }
     }
+}
+
+async fn rotate(shared: &Arc<Shared>, (step, session, tag, bytes): Step) {
+    let (about, error, response) = match rotation::apply(shared, step).await {
+        Ok(about) => (about, None, rotation::state(shared, Role::Admin)),
+        Err(error) => (error.text.clone(), Some(error.code), Response::Error(error)),
+    };
+    shared.inbox.push(Report::Input(Input::Noted {
+        principal: session.principal.clone(),
+        call: "RotateCa",
+        about,
+        error,
+    }));
+    shared
+        .inbox
+        .push(Report::Spooled(session.id, tag, bytes, Box::new(response)));
 }
 
 /// The files that a configuration names, and when they last changed.
 struct Files(Vec<PathBuf>);
 
 impl Files {
-    fn of(config: &Config) -> Self {
-        Self(vec![config.ca.clone(), config.certificate.clone(), config.key.clone()])
-    }
-
     fn stamps(&mut self) -> Vec<Option<(SystemTime, u64)>> {
         let stamp = |path: &PathBuf| {
             let meta = std::fs::metadata(path).ok()?;
@@ -284,26 +342,12 @@ impl Files {
 fn reread(shared: &Shared, is_settled: bool) -> bool {
     let credentials = &shared.credentials;
     let current = credentials.current();
-    let read = material(&credentials.config)
-        .and_then(|material| {
-            let Material {
-                ca_pem,
-                certificate_pem,
-                key_pem,
-                ..
-            } = material;
-            Ok(Loaded::new(
-                ca_pem,
-                certificate_pem,
-                key_pem,
-                &credentials.transport,
-                &credentials.config,
-            )?)
-        })
+    let read = Material::read(&shared.config)
+        .and_then(|material| material.load(&shared.config))
         .map_err(|error| chain(&error))
-        .and_then(|(loaded, server)| {
+        .and_then(|loaded| {
             if loaded.facts.key_hash == current.facts.key_hash {
-                return Ok((loaded, server));
+                return Ok(loaded);
             }
             Err(
                 "the key is another one, and peers know this node by its key: a host with a new key joins anew"
@@ -311,18 +355,16 @@ fn reread(shared: &Shared, is_settled: bool) -> bool {
             )
         });
     match read {
-        Ok((loaded, server)) => {
+        Ok(loaded) => {
             lock(&credentials.refused).take();
-            let is_same = (&loaded.certificate_pem, &loaded.key_pem, &loaded.ca_pem)
-                == (&current.certificate_pem, &current.key_pem, &current.ca_pem);
-            if !is_same {
+            if loaded.material != current.material {
                 let ends = loaded.facts.validity;
                 tracing::info!(
                     left_s = ends.left_ms(now_ms()) / 1_000,
                     "certificate files were read again"
                 );
                 count(&shared.counters.certificates_reread);
-                credentials.install(shared, loaded, server);
+                credentials.install(shared, loaded);
             }
             true
         }
@@ -333,168 +375,4 @@ fn reread(shared: &Shared, is_settled: bool) -> bool {
             false
         }
     }
-}
-
-/// Gets a new certificate for the key that this node has, or notes why there is none.
-async fn renew(shared: &Arc<Shared>, keeper: &mut Keeper) {
-    let credentials = &shared.credentials;
-    let current = credentials.current();
-    let renewed = async {
-        let request =
-            certificate_request_for(&credentials.config.name, &current.key_pem).map_err(|error| chain(&error))?;
-        let pem = sign(shared, keeper, request.csr_pem).await?;
-        take_in(shared, &current, pem).await
-    };
-    match renewed.await {
-        Ok(validity) => {
-            count(&shared.counters.certificates_renewed);
-            tracing::info!(
-                left_s = validity.left_ms(now_ms()) / 1_000,
-                "the certificate was renewed"
-            );
-        }
-        Err(why) => {
-            count(&shared.counters.renewals_failed);
-            let chance = fastrand::u64(..);
-            let mut renewal = lock(&credentials.renewal);
-            renewal.failed(now_ms(), why.clone(), chance);
-            tracing::warn!("the certificate was not renewed, and will be tried again: {why}");
-        }
-    }
-}
-
-/// A certificate from this node's own authority, or from the first connected peer that gives one.
-async fn sign(shared: &Arc<Shared>, keeper: &mut Keeper, csr_pem: String) -> Result<String, String> {
-    let (node, name) = (shared.node, &shared.credentials.config.name);
-    if let Some(authority) = &shared.authority {
-        let signed = authority.sign_node_request(&csr_pem, node, name);
-        return signed.map_err(|error| chain(&error));
-    }
-    let patience = Duration::from_millis(lock(&shared.credentials.renewal).patience_ms());
-    let mut links = shared.peers.links();
-    if links.is_empty() {
-        return Err("no other node is connected".to_owned());
-    }
-    // Not all nodes at the same signer.
-    fastrand::shuffle(&mut links);
-    let mut tried = Vec::new();
-    for link in links {
-        while keeper.answers.try_recv().is_ok() {}
-        let message = CertificateMessage::Asked {
-            csr_pem: csr_pem.clone(),
-        };
-        link.send(&mut vec![Message::Certificate(Box::new(message))], &shared.counters);
-        let answer = timeout(patience, async {
-            while let Some((from, answer)) = keeper.answers.recv().await {
-                if from == link.node {
-                    return Some(answer);
-                }
-            }
-            None
-        });
-        match answer.await {
-            Ok(Some(CertificateMessage::Signed { certificate_pem })) => return Ok(certificate_pem),
-            Ok(Some(CertificateMessage::Refused { why })) => tried.push(format!("{}: {why}", link.node)),
-            Ok(_) => tried.push(format!("{}: an answer that is none", link.node)),
-            Err(_) => tried.push(format!("{}: no answer within {} ms", link.node, patience.as_millis())),
-        }
-    }
-    Err(tried.join("; "))
-}
-
-/// Checks a new certificate, writes it, uses it.
-async fn take_in(shared: &Arc<Shared>, current: &Loaded, certificate_pem: String) -> Result<Validity, String> {
-    let credentials = &shared.credentials;
-    let read = |error: TlsError| chain(&error);
-    if !current.names.is_node(&certificate_pem, shared.node).map_err(read)? {
-        return Err("the signer gave a certificate that is not for this node".to_owned());
-    }
-    let new = facts(&certificate_pem).map_err(read)?;
-    if new.key_hash != current.facts.key_hash {
-        return Err("the signer gave a certificate for another key".to_owned());
-    }
-    if new.validity.ends_ms <= current.facts.validity.ends_ms {
-        return Err("the signer gave a certificate that does not end later".to_owned());
-    }
-    let (ca_pem, key_pem) = (current.ca_pem.clone(), current.key_pem.clone());
-    let made = Loaded::new(
-        ca_pem,
-        certificate_pem.clone(),
-        key_pem,
-        &credentials.transport,
-        &credentials.config,
-    );
-    let (loaded, server) = made.map_err(read)?;
-    let path = credentials.config.certificate.clone();
-    let written = tokio::task::spawn_blocking(move || replace_certificate(&path, &certificate_pem));
-    match written.await {
-        Ok(written) => written.map_err(|error| chain(&error))?,
-        Err(error) => return Err(error.to_string()),
-    }
-    credentials.install(shared, loaded, server);
-    Ok(new.validity)
-}
-
-/// Takes out of a peer's messages what is about certificates: the core knows none.
-pub(in crate::shell) fn take(shared: &Arc<Shared>, link: &Arc<Link>, messages: &mut Vec<Message>) {
-    if !messages
-        .iter()
-        .any(|message| matches!(message, Message::Certificate(_)))
-    {
-        return;
-    }
-    let (about, rest) = std::mem::take(messages)
-        .into_iter()
-        .partition(|message| matches!(message, Message::Certificate(_)));
-    *messages = rest;
-    for message in Vec::<Message>::into_iter(about) {
-        if let Message::Certificate(message) = message {
-            received(shared, link, *message);
-        }
-    }
-}
-
-fn received(shared: &Arc<Shared>, link: &Arc<Link>, message: CertificateMessage) {
-    match message {
-        CertificateMessage::Asked { csr_pem } => {
-            let answer = match signed_for(shared, link, &csr_pem) {
-                Ok(certificate_pem) => CertificateMessage::Signed { certificate_pem },
-                Err(why) => CertificateMessage::Refused { why },
-            };
-            link.send(&mut vec![Message::Certificate(Box::new(answer))], &shared.counters);
-        }
-        CertificateMessage::Shown { certificate_pem } => {
-            let names = &shared.credentials.current().names;
-            if let Err(why) = link.end.shown(names, link.node, &certificate_pem) {
-                tracing::warn!(node = %link.node, "{} shows a certificate that is not taken: {why}", link.node);
-            }
-        }
-        answer => {
-            // An answer beyond those that are awaited is dropped.
-            let _ = shared.credentials.answers.try_send((link.node, answer));
-        }
-    }
-}
-
-/// Signs for the node at the other end of a link, and for the key that it proved there.
-fn signed_for(shared: &Shared, link: &Link, csr_pem: &str) -> Result<String, String> {
-    let authority = shared
-        .authority
-        .as_ref()
-        .ok_or("it does not hold the authority's key")?;
-    if csr_pem.len() > CSR_BYTES_MAX {
-        return Err("its request is too long".to_owned());
-    }
-    if !link.end.may_ask(now_ms()) {
-        return Err("it was asked a moment ago".to_owned());
-    }
-    let name = shared.peers.name_of(link.node).ok_or("it does not know that node")?;
-    let signed = authority.sign_node_request(csr_pem, link.node, &name);
-    let certificate_pem = signed.map_err(|error| chain(&error))?;
-    let key_hash = facts(&certificate_pem).map_err(|error| chain(&error))?.key_hash;
-    if Some(key_hash) != link.end.key_hash {
-        return Err("the request is for another key than the node's".to_owned());
-    }
-    tracing::info!(node = %link.node, "signed a new certificate for {}", link.node);
-    Ok(certificate_pem)
 }

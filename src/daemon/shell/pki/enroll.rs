@@ -268,7 +268,7 @@ fn may_pass(code: Code) -> bool {
     matches!(code.class(), Class::Retry | Class::Unknown) && code != Code::NodePending
 }
 
-async fn connect(
+pub(in crate::shell) async fn connect(
     endpoint: &Endpoint,
     client: &quinn::ClientConfig,
 ) -> Result<(quinn::Endpoint, quinn::Connection), String> {

@@ -10,6 +10,7 @@ use crate::shell::inbox::Report;
 use crate::shell::os::clock;
 use crate::shell::telemetry::chain;
 use isx_core::input::{Input, SessionId};
+use isx_protocol::access_list::key_id;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::operator::{Question, Told};
@@ -57,7 +58,7 @@ impl Issuing {
     ) -> Intercepted {
         let principal = session.principal.clone();
         let refuse = |error| Intercepted::Answer(Response::Error(error));
-        if shared.authority.is_none() {
+        if !shared.signs_joins {
             return refuse(keyless(&shared.peers.signers()));
         }
         // Before anything is asked: a caller that has no chance costs nothing.
@@ -126,7 +127,10 @@ impl Issuing {
         shared.inbox.push(Report::Input(Input::Noted {
             principal,
             call: "SignCertificate",
-            about: format!("for {about}"),
+            about: match request_key(&waiting.csr_pem) {
+                Ok(key) => format!("for {about}, key {}", key_id(&key)),
+                Err(_) => format!("for {about}"),
+            },
             error,
         }));
         Some((waiting.session, waiting.tag, response))
@@ -135,10 +139,8 @@ impl Issuing {
 
 fn sign(shared: &Shared, waiting: &Waiting, record: Option<&isx_protocol::user::User>) -> Result<Response, WireError> {
     let (name, role) = may_certify(&waiting.principal, waiting.user.as_deref(), record)?;
-    let authority = shared
-        .authority
-        .as_ref()
-        .ok_or_else(|| keyless(&shared.peers.signers()))?;
+    let current = shared.credentials.current();
+    let authority = current.signers.last().ok_or_else(|| keyless(&shared.peers.signers()))?;
     let bad = |error: CaError| {
         let code = match error {
             CaError::RenewalKey => Code::Forbidden,
@@ -154,6 +156,11 @@ fn sign(shared: &Shared, waiting: &Waiting, record: Option<&isx_protocol::user::
         (None, None) => return Err(WireError::new(Code::Forbidden, "there is no certificate to renew")),
     };
     let certificate_pem = signed.map_err(bad)?;
+    if let Ok(facts) = isx_security::tls::facts(&certificate_pem) {
+        shared
+            .credentials
+            .note_client((&name, role), &facts, authority.certificate().subject.clone());
+    }
     tracing::info!(
         event = "certificate",
         name,

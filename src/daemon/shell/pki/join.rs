@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use ring::digest;
 
+use super::renewal::hosts_at;
+use crate::shell::Shared;
 use crate::shell::clients::session::Session;
 use crate::shell::telemetry::{chain, limited};
 use isx_core::input::SessionId;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{ClusterId, NodeId, RequestId};
+use isx_protocol::id::{NodeId, RequestId};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::op::OpBlocker;
 use isx_protocol::request::{Joined, Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardMap};
 use isx_protocol::text;
-use isx_security::ca::{Authority, request_key};
+use isx_security::ca::request_key;
 use isx_security::token::token_hash;
 
 /// The session of requests that the shell makes itself.
@@ -23,8 +25,7 @@ pub(in crate::shell) const INTERNAL: SessionId = SessionId(0);
 
 /// Hosts that are about to join.
 pub(in crate::shell) struct Joins {
-    cluster: ClusterId,
-    authority: Option<Arc<Authority>>,
+    shared: Arc<Shared>,
     waiting: BTreeMap<u64, Waiting>,
     next_tag: u64,
 }
@@ -49,10 +50,9 @@ pub(in crate::shell) enum Intercepted {
 }
 
 impl Joins {
-    pub(in crate::shell) fn new(cluster: ClusterId, authority: Option<Arc<Authority>>) -> Self {
+    pub(in crate::shell) fn new(shared: Arc<Shared>) -> Self {
         Self {
-            cluster,
-            authority,
+            shared,
             waiting: BTreeMap::new(),
             next_tag: 1,
         }
@@ -76,7 +76,7 @@ impl Joins {
                 address,
                 zone,
             } => {
-                if self.authority.is_none() {
+                if !self.shared.signs_joins {
                     return Intercepted::Answer(Response::Error(keyless(&[])));
                 }
                 let Some(token) = token_hash(&token) else {
@@ -172,15 +172,16 @@ impl Joins {
     }
 
     fn certify(&self, node: NodeInfo, csr_pem: &str, map: &ShardMap) -> Response {
-        let Some(authority) = &self.authority else {
+        let current = self.shared.credentials.current();
+        let Some(authority) = current.node_signer() else {
             return Response::Error(keyless(&[]));
         };
-        match authority.sign_node_request(csr_pem, node.id, &node.name) {
+        match authority.sign_node_request_at(csr_pem, node.id, &node.name, &hosts_at(&self.shared, &node.address)) {
             Ok(certificate_pem) => {
                 tracing::info!(node = %node.id, name = node.name, address = node.address, "{} may join", node.id);
                 let members = map.nodes.values();
                 Response::Joined(Box::new(Joined {
-                    cluster: self.cluster,
+                    cluster: self.shared.cluster,
                     certificate_pem,
                     ca_pem: authority.certificate_pem().to_owned(),
                     seeds: members

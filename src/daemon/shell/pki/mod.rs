@@ -3,3 +3,6 @@ pub(super) mod credentials;
 pub(super) mod enroll;
 pub(super) mod issuing;
 pub(super) mod join;
+pub(super) mod material;
+pub(super) mod renewal;
+pub(super) mod rotation;
