@@ -5,11 +5,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::CommandFactory as _;
+use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
+use clap_complete::Shell;
 use isx::daemon::config::Config;
 use isx::daemon::error::RunError;
 use isx::daemon::inspect::{InspectError, Inspection, Tail};
-use isx::daemon::shell::{EnrollError, Enrolment, check_files, defer_huge_pages, enroll, stderr};
+use isx::daemon::layout::{self, Account, act_as};
+use isx::daemon::shell::{EnrollError, Enrolment, defer_huge_pages, enroll, preflight, stderr};
 use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
@@ -26,8 +30,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
     arg_required_else_help = true,
     after_help = "\
 Examples:
-  isxd check-config --config /etc/isx/isxd.toml
-  isxd run --config /etc/isx/isxd.toml
+  isxd install ./n1
+  isxd check-config
+  isxd run --config isxd.toml
   isxd join --token-file join-line --name n4 --listen 10.0.0.4:7401 --dir /var/lib/isx
 
 The environment variable ISX_SECTION_KEY overrides the setting `section.key`.
@@ -59,7 +64,7 @@ enum Command {
         #[arg(long, value_name = "SHARD:INDEX:TERM")]
         skip_entry: Vec<SkippedEntry>,
     },
-    /// Check the configuration, certificates and keys
+    /// Check what a start needs: settings, certificates, keys, the data directory and the ports
     CheckConfig {
         #[command(flatten)]
         file: ConfigFile,
@@ -91,6 +96,21 @@ that host under a new id.")]
         #[arg(long)]
         never_started: bool,
     },
+    /// Install a founding node's folder from `isxctl cluster init` on this host
+    #[command(after_help = "\
+Example:
+  sudo isxd install ./n1
+  sudo systemctl enable --now isxd")]
+    Install {
+        /// The node's folder
+        folder: PathBuf,
+        /// Directory for the configuration, certificates and data
+        #[arg(long, default_value = layout::STATE_DIR)]
+        dir: PathBuf,
+    },
+    /// Write manual pages and shell completions, for packaging
+    #[command(hide = true)]
+    GenerateDocs { dir: PathBuf },
     /// Join this host to a cluster and write its key, certificate and configuration
     #[command(after_help = "\
 Example:
@@ -135,7 +155,7 @@ struct Inspect {
     #[arg(required_unless_present = "config")]
     dir: Option<PathBuf>,
     /// Node configuration; supplies the initial shards and the default for DIR
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = config_path())]
     config: Option<PathBuf>,
     /// Print this service's entities as JSON lines that `isxctl SERVICE import` reads
     #[arg(long, value_name = "SERVICE", group = "output")]
@@ -156,8 +176,8 @@ struct Inspect {
 
 #[derive(Debug, Args)]
 struct ConfigFile {
-    /// Configuration file
-    #[arg(long, value_name = "FILE", default_value = "/etc/isx/isxd.toml")]
+    /// Configuration file; if the default does not exist, /var/lib/isx/isxd.toml
+    #[arg(long, value_name = "FILE", default_value = "/etc/isx/isxd.toml", value_parser = config_path())]
     config: PathBuf,
 }
 
@@ -208,6 +228,10 @@ fn answer(text: &str) -> Result<(), RunError> {
     }
 }
 
+fn config_path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|path| layout::find_config(&path))
+}
+
 fn main() -> ExitCode {
     // Whatever starts it: what this process makes is for its user only. Certificates, which all may read, say so.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
@@ -248,10 +272,7 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::CheckConfig { file, settings_only } => {
             let config = load(&file.config)?;
             if !settings_only {
-                check_files(&config).map_err(|source| RunError::Start {
-                    node: config.name.clone(),
-                    source: Box::new(source),
-                })?;
+                check_start(&file.config, &config)?;
             }
             let checked = if settings_only {
                 "the settings are"
@@ -271,7 +292,9 @@ fn run(command: Command) -> Result<(), RunError> {
         Command::PrintConfig { file, effective: _ } => answer(&load(&file.config)?.print_effective().to_string()),
         Command::InitData { file, never_started } => {
             let config = load(&file.config)?;
-            isx::daemon::init_data(&config, never_started)?;
+            act_as(Account::owner(&config.data_dir), || {
+                isx::daemon::init_data(&config, never_started)
+            })?;
             answer(&format!(
                 "{} may start for the first time with {}\nnext   isxd run --config {}\n",
                 config.name,
@@ -281,7 +304,7 @@ fn run(command: Command) -> Result<(), RunError> {
         }
         Command::AcceptLoss { file, yes: _ } => {
             let config = load(&file.config)?;
-            let outcome = match isx::daemon::accept_loss(&config)? {
+            let outcome = match act_as(Account::owner(&config.data_dir), || isx::daemon::accept_loss(&config))? {
                 true => {
                     "will vote with its log as it is. Never start the missing voter again: replace it with `isxctl node replace`"
                 }
@@ -293,6 +316,18 @@ fn run(command: Command) -> Result<(), RunError> {
                 file.config.display()
             ))
         }
+        Command::Install { folder, dir } => {
+            let config = layout::install(&folder, &dir)?;
+            answer(&format!(
+                "{} of {} is installed in {}; delete {}, which holds its keys\nnext   {}\n",
+                config.name,
+                config.cluster_name,
+                dir.display(),
+                folder.display(),
+                layout::start_command(&dir)
+            ))
+        }
+        Command::GenerateDocs { dir } => generate_docs(&dir).map_err(|source| RunError::Write { path: dir, source }),
         Command::Inspect(wanted) => inspect(&wanted),
         Command::Join(join) => {
             let argument = join.line.filter(|line| line != "-");
@@ -310,26 +345,46 @@ fn run(command: Command) -> Result<(), RunError> {
                     })
                 })?,
             };
-            let enrolled = enroll(
-                &line,
-                &Enrolment {
-                    name: join.name,
-                    zone: join.zone,
-                    listen: join.listen,
-                    advertise: join.advertise.unwrap_or_else(|| join.listen.to_string()),
-                    dir: join.dir,
-                },
-                &mut |why| tell!("{why}"),
-            )?;
+            let enrolment = Enrolment {
+                name: join.name,
+                zone: join.zone,
+                listen: join.listen,
+                advertise: join.advertise.unwrap_or_else(|| join.listen.to_string()),
+                dir: join.dir,
+            };
+            let enrolled = act_as(Account::prepare(&enrolment.dir)?, || {
+                enroll(&line, &enrolment, &mut |why| tell!("{why}"))
+            })?;
             answer(&format!(
-                "this host is {} ({}) of cluster {}; it holds no data yet\nnext   isxd run --config {}\n",
+                "this host is {} ({}) of cluster {}; it holds no data yet\nnext   {}\n",
                 enrolled.joined.node.id,
                 enrolled.joined.node.name,
                 enrolled.joined.cluster,
-                enrolled.config.display()
+                layout::start_command(&enrolment.dir)
             ))
         }
     }
+}
+
+fn generate_docs(dir: &Path) -> io::Result<()> {
+    let mut command = Cli::command().name("isxd");
+    for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
+        clap_complete::generate_to(shell, &mut command, "isxd", dir)?;
+    }
+    clap_mangen::generate_to(Cli::command().name("isxd"), dir)
+}
+
+/// Checks with the rights of the user that will run the node, which must also be able to read the configuration.
+fn check_start(path: &Path, config: &Config) -> Result<(), RunError> {
+    let warnings = act_as(Account::for_data(&config.data_dir), || {
+        let checked = preflight(&Config::load(path)?, layout::is_installed(path));
+        checked.map_err(|source| RunError::Start {
+            node: config.name.clone(),
+            source: Box::new(source),
+        })
+    })?;
+    warnings.iter().for_each(|warning| tell!("warning: {warning}"));
+    Ok(())
 }
 
 fn load(path: &Path) -> Result<Config, RunError> {

@@ -114,8 +114,8 @@ impl RunError {
                 Some("do not delete the data directory: start isxd again, which checks it and says what is damaged")
             }
             RunError::Refused { .. } => Some(
-                "the peers hold newer data; delete the data directory only when another node has taken this one's \
-                 place (`isxctl node replace`)",
+                "the peers hold newer data; move this node's files away, and delete them only when another node has taken its \
+                 place (`isxctl node add --replaces NODE`)",
             ),
             RunError::Inspect(InspectError::Open { source, .. }) => Some(source.fate_of_data()),
             RunError::Config(_)

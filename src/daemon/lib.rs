@@ -3,6 +3,7 @@ pub mod config;
 pub mod error;
 mod http;
 pub mod inspect;
+pub mod layout;
 mod metrics;
 pub mod shell;
 use isx_security::first_start::write_mark;
@@ -68,7 +69,9 @@ pub fn init_data(config: &Config, never_started: bool) -> Result<(), RunError> {
     if shell::check_data_dir(config).is_err() {
         return Err(refused("it is no directory".to_owned()));
     }
-    let is_other = |entry: &std::fs::DirEntry| entry.file_name() != isx_security::first_start::MARK;
+    let is_other = |entry: &std::fs::DirEntry| {
+        entry.file_name() != isx_security::first_start::MARK && entry.file_name() != "lost+found"
+    };
     let found = std::fs::read_dir(&config.data_dir).map(|entries| entries.flatten().find(is_other));
     if let Ok(Some(found)) = found {
         return Err(refused(format!(

@@ -22,6 +22,7 @@ mod net;
 pub(crate) mod os;
 mod peers;
 mod pki;
+mod preflight;
 mod read_ahead;
 mod spool;
 mod sync;
@@ -32,6 +33,8 @@ mod tests;
 pub use self::os::memory::defer_huge_pages;
 pub use self::os::stderr;
 pub use self::pki::enroll::{EnrollError, Enrolled, Enrolment, enroll};
+pub use self::preflight::preflight;
+pub(crate) use self::telemetry::chain;
 pub use self::telemetry::log_to_stderr;
 
 use std::io;
@@ -56,7 +59,8 @@ use self::os::notify::Notifier;
 use self::os::shutdown::Signals;
 use self::peers::Peers;
 use self::peers::pace::CopyPace;
-use self::pki::credentials::{Credentials, Keeper, Loaded};
+use self::pki::credentials::{Credentials, Keeper};
+use self::pki::material::Material;
 use self::read_ahead::ReadAhead;
 use self::telemetry::Counters;
 use self::telemetry::health::Health;
@@ -67,12 +71,10 @@ use isx_core::limits::{
 };
 use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
 use isx_core::state::StateError;
-use isx_protocol::id::{ClusterId, KeyHash, NodeId};
+use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::op::Pace;
-use isx_protocol::units::instant_text;
-use isx_security::ca::{Authority, CaError, FileError, read_key};
-use isx_security::lives::{Validity, span_text};
-use isx_security::tls::{PeerNames, TlsError, facts, server_config};
+use isx_security::ca::{CaError, FileError};
+use isx_security::tls::TlsError;
 use isx_store::{OpenError, Staging, StoreIdentityCheck};
 
 /// More would only wait for the one core. Unit: threads.
@@ -311,8 +313,7 @@ pub(crate) struct Shared {
     required_level: std::sync::atomic::AtomicU32,
     config: Config,
     credentials: Credentials,
-    /// Where this node holds the authority's key.
-    authority: Option<Arc<Authority>>,
+
     endpoint: quinn::Endpoint,
     door: Arc<Door>,
     inbox: Arc<Inbox>,
@@ -353,7 +354,10 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
         let node = match start(config, surroundings, &RealMachine) {
             Ok(node) => node,
             Err(error) => {
-                let _ = started.send(Err(error));
+if matches!(&error, StartError::Store { source, .. } if matches!(**source, OpenError::Absent { .. } | OpenError::OldMark { .. })) {
+peers::missing_data::report(config).await;
+}
+let _ = started.send(Err(error));
                 return StopReason::Asked;
             }
         };
@@ -402,16 +406,9 @@ fn start(
         Notifier::default()
     });
     check_data_dir(config)?;
-    let Material {
-        ca_pem,
-        certificate_pem,
-        key_pem,
-        authority,
-        key,
-    } = material(config)?;
-    let transport = Arc::new(net::transport::transport(config.mtu_max, config.idle_timeout));
-    let seed = key_pem.clone();
-    let (loaded, server) = Loaded::new(ca_pem, certificate_pem, key_pem, &transport, config)?;
+    let loaded = Material::read(config)?.load(config)?;
+    let (seed, server) = (loaded.material.key.clone(), loaded.server.clone());
+    let (key, signs) = (loaded.facts.key_hash, config.ca_key.is_some());
     let counters = Arc::new(Counters::default());
     let bound = net::quic::bind(machine, config.listen, &seed, config.mtu_max, server, counters.clone());
     let (endpoint, door) = bound.map_err(|source| StartError::Bind {
@@ -419,9 +416,7 @@ fn start(
         source,
     })?;
     let http = gateway::bind(config)?;
-    let (credentials, keeper) = Credentials::new(config, loaded, transport);
-    let authority = authority.map(|authority| Arc::new(authority.with_lives(config.lives)));
-
+    let (credentials, keeper) = Credentials::new(loaded);
     os::room::wait_for_room(&config.data_dir, &notifier);
     notifier.status("opening the store");
     notifier.extend(config.stop_timeout * 4);
@@ -477,7 +472,7 @@ fn start(
             unseal_after: UNSEAL_AFTER,
             tells_messages: false,
             key: Some(key),
-            signs: authority.is_some(),
+            signs,
             verify_every: VERIFY_EVERY,
             scrub_every: SCRUB_EVERY,
             skips: config.skip_entries.clone(),
@@ -524,8 +519,7 @@ fn start(
         required_level: isx_protocol::level::BASE.into(),
         config: config.clone(),
         credentials,
-        signs_joins: authority.is_some(),
-        authority,
+        signs_joins: signs,
         endpoint,
         door,
         inbox,
@@ -548,6 +542,7 @@ fn start(
         read_ahead,
         copy_pace: CopyPace::new(Pace::Normal.bytes_per_second()),
     });
+    shared.access.learn_list(node.access_list());
     // The founders, or whom the last checkpoint knew: also those that have left.
     shared.peers.learn(&shared, node.map().nodes.values());
     let address = shared.endpoint.local_addr().map_err(system("the socket's address"))?;
@@ -577,7 +572,8 @@ fn private(dir: &std::path::Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let kind = entry.file_type()?;
-        if kind.is_dir() {
+        // At the top of a volume, that directory belongs to root.
+        if kind.is_dir() && entry.file_name() != "lost+found" {
             private(&entry.path())?;
         } else if kind.is_file() {
             std::fs::set_permissions(entry.path(), std::fs::Permissions::from_mode(0o600))?;
@@ -586,22 +582,10 @@ fn private(dir: &std::path::Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The certificates and keys of a configuration.
-struct Material {
-    ca_pem: String,
-    certificate_pem: String,
-    key_pem: String,
-    authority: Option<Authority>,
-    /// The key that the certificate is for.
-    key: KeyHash,
-}
-
 /// Whether the files that a configuration names are there and belong together.
 pub fn check_files(config: &Config) -> Result<(), StartError> {
     check_data_dir(config)?;
-    let material = material(config)?;
-    server_config(&material.ca_pem, &material.certificate_pem, &material.key_pem)?;
-    Ok(())
+    Material::read(config)?.load(config).map(drop)
 }
 
 /// The data directory may be missing, which the store judges; a file in its place is a mistake in the configuration.
@@ -611,60 +595,6 @@ pub(super) fn check_data_dir(config: &Config) -> Result<(), StartError> {
         true => Err(StartError::NoDirectory { path: path.clone() }),
         false => Ok(()),
     }
-}
-
-/// Whether the clock is within a certificate's time.
-fn check_time(config: &Config, validity: Validity) -> Result<(), StartError> {
-    let (path, now_ms) = (config.certificate.clone(), os::clock::now_ms());
-    if now_ms < validity.begins_ms {
-        return Err(StartError::NotYetValid {
-            path,
-            begins: instant_text(validity.begins_ms),
-            now: instant_text(now_ms / 1_000 * 1_000),
-        });
-    }
-    match now_ms.checked_sub(validity.ends_ms) {
-        None => Ok(()),
-        Some(ended_ms) => Err(StartError::Ended {
-            path,
-            ended: instant_text(validity.ends_ms),
-            ago: span_text(ended_ms),
-            node: config.node,
-        }),
-    }
-}
-
-fn material(config: &Config) -> Result<Material, StartError> {
-    let read = |path: &PathBuf| {
-        std::fs::read_to_string(path).map_err(|source| StartError::File {
-            path: path.clone(),
-            source,
-        })
-    };
-    let (ca_pem, certificate_pem, key_pem) = (read(&config.ca)?, read(&config.certificate)?, read_key(&config.key)?);
-    let authority = match &config.ca_key {
-        Some(path) => Some(Authority::load(&ca_pem, &read_key(path)?)?),
-        None => None,
-    };
-    check_time(config, facts(&certificate_pem)?.validity)?;
-    let names = PeerNames::new(&ca_pem)?;
-    let found = match names.identify_pem(&certificate_pem)? {
-        Ok(identity) if identity.node == Some(config.node) => identity.key.ok_or_else(|| "it has no key".to_owned()),
-        Ok(identity) => Err(format!("it is for `{}`", identity.principal.name)),
-        Err(error) => Err(telemetry::chain(&error)),
-    };
-    let key = found.map_err(|found| StartError::OtherCertificate {
-        path: config.certificate.clone(),
-        node: config.node,
-        found,
-    })?;
-    Ok(Material {
-        ca_pem,
-        certificate_pem,
-        key_pem,
-        authority,
-        key,
-    })
 }
 
 fn random() -> u128 {

@@ -241,6 +241,7 @@ impl fmt::Display for BriefMessage<'_> {
             Message::Certificate(_) => write!(f, "about a certificate"),
             Message::Damaged { shard, replica, why } => write!(f, "{shard} {replica} is damaged: {why}"),
             Message::Report(report) => write!(f, "report: leads {}", report.leads.len()),
+            Message::MapWithAccess(both) => write!(f, "map v{} with access list v{}", both.0.version, both.1.version),
             Message::Map(view) => write!(f, "map v{}: {} shards", view.version, view.shards.len()),
             Message::Sleep(offer) => write!(f, "{} t{} sleep at {}?", offer.shard, offer.term, offer.index),
             Message::Ping { at } => write!(f, "ping {at}"),

@@ -16,6 +16,7 @@ use super::wal::log_file::LogFile;
 use super::wal::segments::Segments;
 use super::{FileKind, OpenError, legacy};
 use isx_core::memory::Memory;
+use isx_protocol::id::{ClusterId, NodeId};
 use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
 
 /// Opens the store in `dir`; makes it where there is none, `expected` says so and the mark of a first start is there, which
@@ -49,17 +50,16 @@ pub fn open_telling(
             remove_leftover(&fresh(&log))?;
             remove_leftover(&fresh(&state))?;
         }
-        (false, false) => match (expected.create, mark(dir, expected)?) {
-            (_, Found::Other) => return Err(OpenError::OtherMark { path: dir.join(MARK) }),
-            (_, Found::Old) => {
-                return Err(OpenError::OldMark {
-                    path: dir.join(MARK),
-                    node: expected.node,
-                });
-            }
-            (Some(store_id), Found::Own) => create(dir, &log, &state, expected, store_id)?,
-            (_, Found::None) | (None, _) => return Err(absent(dir, expected)),
-        },
+        (false, false) => {
+            check_mark(dir, expected)?;
+            create(
+                dir,
+                &log,
+                &state,
+                expected,
+                expected.create.ok_or_else(|| absent(dir, expected))?,
+            )?;
+        }
         (true, false) => finish_creation(dir, &log, &state)?,
         (false, true) => return Err(half(dir, FileKind::State, FileKind::Log)),
     }
@@ -212,8 +212,34 @@ fn lock(dir: &Path) -> Result<DirectoryLock, OpenError> {
     }
 }
 
-fn mark(dir: &Path, expected: StoreIdentityCheck) -> Result<Found, OpenError> {
-    find_mark(dir, expected.cluster, expected.node).map_err(told("look for the mark of a first start in", dir))
+fn check_mark(dir: &Path, expected: StoreIdentityCheck) -> Result<(), OpenError> {
+    let (path, node) = (dir.join(MARK), expected.node);
+    match find_mark(dir, expected.cluster, node).map_err(told("look for the mark of a first start in", dir))? {
+        Found::Own => Ok(()),
+        Found::None => Err(absent(dir, expected)),
+        Found::Old => Err(OpenError::OldMark { path, node }),
+        Found::Other => Err(OpenError::OtherMark { path }),
+    }
+}
+
+/// Checks that `dir` has the files of a store, or the mark that allows a new one. It opens neither file.
+pub fn check_directory(dir: &Path, cluster: ClusterId, node: NodeId) -> Result<(), OpenError> {
+    let [log, state] = [FileKind::Log, FileKind::State].map(|kind| dir.join(kind.name()));
+    match (exists(&log)?, exists(&state)?) {
+        // A start converts the store, or finishes its conversion.
+        _ if exists(&dir.join("log.redb"))? => Ok(()),
+        (false, false) => check_mark(
+            dir,
+            StoreIdentityCheck {
+                cluster,
+                node,
+                create: None,
+            },
+        ),
+        (false, true) => Err(half(dir, FileKind::State, FileKind::Log)),
+        (true, false) if !exists(&fresh(&state))? => Err(half(dir, FileKind::Log, FileKind::State)),
+        (true, _) => Ok(()),
+    }
 }
 
 fn absent(dir: &Path, expected: StoreIdentityCheck) -> OpenError {

@@ -61,7 +61,7 @@ mod tests;
 mod wal;
 
 pub use self::wal::log;
-pub use files::{inspect, open, open_telling};
+pub use files::{check_directory, inspect, open, open_telling};
 pub use isx_core::state::Recovered;
 pub use legacy::CONVERSION;
 pub use open::{Opened, StoreIdentityCheck};
@@ -120,7 +120,7 @@ pub enum OpenError {
     #[error(
         "there is no data in `{path}`, and no first-start marker: the data was lost, data_dir is wrong, or {node} has never run. \
          {node} must not come back without what it has acknowledged. If the data is lost: let this host join under a new id \
-         (`isxctl token create`, then `isxd join` with an empty --dir), then `isxctl node replace {node} --with NEW`. Only a \
+         (`isxctl node add --replaces {node}`, then `isxd join` with an empty --dir). Only a \
          founder that has never run: `isxd init-data --never-started --config FILE`"
     )]
     Absent {
@@ -139,7 +139,7 @@ pub enum OpenError {
     #[error(
         "`{path}` allows a first start of {node}, but it is more than 7 days old, and {node} may have run since. If {node} has \
          run and its data is lost, it must not come back without what it has acknowledged: let this host join under a new id \
-         (`isxctl token create`, then `isxd join` with an empty --dir), then `isxctl node replace {node} --with NEW`. A founder \
+         (`isxctl node add --replaces {node}`, then `isxd join` with an empty --dir). A founder \
          that has never run: `isxd init-data --never-started --config FILE`"
     )]
     OldMark {

@@ -13,6 +13,7 @@ use super::door::{Door, DoorRuntime, Pending, Welcome};
 use super::places::{Place, Transport};
 use super::transport::admit;
 use super::wire::{Close, GREETING_TIMEOUT, Wire, WireReadError};
+use crate::shell::gateway::access::Fingerprint;
 use crate::shell::inbox::Report;
 use crate::shell::machine::Machine;
 use crate::shell::telemetry::{Counters, count, limited};
@@ -127,12 +128,19 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
         Ok(mut who) => {
             let key = who.key;
             who.principal.from = Some(clients::address_of(from));
+            if let Some(node) = who.node.filter(|_| peers::missing_data::is_report(&hello)) {
+                shared.peers.note_missing_data(node, key);
+            }
             let standing = |node| shared.peers.standing(node);
             admission::judge(shared.here(), &hello, &who, standing)
                 .and_then(|admitted| {
                     // A caller without a certificate can only join.
                     if matches!(who.principal.role, Role::Node | Role::Nobody) {
                         shared.check_level(hello.feature_level)?;
+                    } else {
+                        shared
+                            .access
+                            .admit(&who.principal.name, Fingerprint::of_peer(&wire.connection))?;
                     }
                     place_of_client = take_place(&shared, &admitted)?;
                     Ok((admitted, key, admission::negotiate(&hello, &who)?))
@@ -191,7 +199,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
 }
 
 /// Who has a certificate of this cluster and is turned away belongs in the trail; of others there may be any number.
-fn audit_hello(shared: &Shared, who: Principal, error: &WireError) {
+pub(in crate::shell) fn audit_hello(shared: &Shared, who: Principal, error: &WireError) {
     if who.role > Role::Nobody {
         shared.inbox.push(Report::Input(Input::Noted {
             principal: who,
@@ -215,6 +223,11 @@ fn take_place(shared: &Arc<Shared>, admitted: &Admitted) -> Result<Option<Place>
 }
 
 impl Shared {
+    /// Whether every peer must support this feature level.
+    pub(in crate::shell) fn requires_level(&self, level: u32) -> bool {
+        self.required_level.load(std::sync::atomic::Ordering::Relaxed) >= level
+    }
+
     /// Who judges callers here.
     pub(in crate::shell) fn here(&self) -> Here {
         Here {

@@ -72,12 +72,22 @@ fn shown_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
 fn cgroup_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let lowest = |line: &str| {
         let (controllers, own) = line.split_once(':')?.1.split_once(":/")?;
-        let (root, file) = match controllers {
-            "" => ("/sys/fs/cgroup", "memory.max"),
-            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+        let (root, files): (_, &[&str]) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
+            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"]),
             _ => return None,
         };
-        let limit = |group| read(&Path::new(root).join(group).join(file))?.trim().parse().ok();
+        let limit = |group| {
+            files
+                .iter()
+                .filter_map(|file| {
+                    read(&Path::new(root).join(group).join(file))?
+                        .trim()
+                        .parse::<u64>()
+                        .ok()
+                })
+                .min()
+        };
         Path::new(own).ancestors().filter_map(limit).min()
     };
     read(Path::new("/proc/self/cgroup"))?.lines().filter_map(lowest).min()

@@ -23,22 +23,38 @@ const SAY_EVERY: u64 = 30;
 pub(in crate::shell) fn wait_for_room(data_dir: &Path, notifier: &Notifier) {
     // Before a first start it is not there yet.
     let data_dir = data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(data_dir);
-    let free = || {
-        let stat = rustix::fs::statvfs(data_dir)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
-    };
-    wait(free, |look, free| {
-        let (free, needed) = (free >> 20, START_ROOM_BYTES >> 20);
-        let dir = data_dir.display();
-        if look.is_multiple_of(SAY_EVERY) {
-            tracing::warn!(
-                "the disk of {dir} is full: {free} MiB free, {needed} MiB needed to start; make room, the node starts by itself then"
-            );
-        }
-        notifier.status(&format!("waiting for room on the disk: {free} of {needed} MiB free"));
-        notifier.extend(LOOK_EVERY * 10);
-        std::thread::sleep(LOOK_EVERY);
-    });
+    wait(
+        || free_bytes(data_dir),
+        |look, free| {
+            let (free, needed) = (free >> 20, START_ROOM_BYTES >> 20);
+            let dir = data_dir.display();
+            if look.is_multiple_of(SAY_EVERY) {
+                tracing::warn!(
+                    "the disk of {dir} is full: {free} MiB free, {needed} MiB needed to start; make room, the node starts by itself then"
+                );
+            }
+            notifier.status(&format!("waiting for room on the disk: {free} of {needed} MiB free"));
+            notifier.extend(LOOK_EVERY * 10);
+            std::thread::sleep(LOOK_EVERY);
+        },
+    );
+}
+
+fn free_bytes(dir: &Path) -> io::Result<u64> {
+    match rustix::fs::statvfs(dir)? {
+        stat if stat.f_blocks == 0 => Err(io::Error::other("the file system reports no size")),
+        stat => Ok(stat.f_bavail.saturating_mul(stat.f_frsize)),
+    }
+}
+
+/// A warning, if a start would wait for free space.
+pub(in crate::shell) fn shortage(data_dir: &Path) -> Option<String> {
+    let free = free_bytes(data_dir).ok().filter(|&free| free < START_ROOM_BYTES)?;
+    Some(format!(
+        "the disk has {} MiB free, and a start waits for {} MiB",
+        free >> 20,
+        START_ROOM_BYTES >> 20
+    ))
 }
 
 fn wait(mut free: impl FnMut() -> io::Result<u64>, mut pause: impl FnMut(u64, u64)) {

@@ -178,6 +178,7 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             | Message::Ping { .. }
             | Message::Pong { .. }
             | Message::Level(_) => 0,
+            Message::MapWithAccess(both) => codec::length(both),
             Message::Map(view) => (view.shards.len() * 8 + view.leaders.len() + view.nodes.len() * 8) * 16,
         }
 }

@@ -3,7 +3,9 @@
 //! The node with the lower id dials. The other one dials too when it has had no connection for a while: the lower one
 //! may not know its address yet, or any more. A peer that connects again replaces its old connection, which a crash may
 //! have left standing at our end only.
+mod addresses;
 pub(super) mod link;
+pub(super) mod missing_data;
 pub(super) mod pace;
 pub(super) mod snapshots;
 
@@ -24,7 +26,7 @@ use super::Shared;
 use super::inbox::Report;
 use super::net::admission::{Standing, check_versions, judge_member};
 use super::net::wire::{Close, GREETING_TIMEOUT, Wire};
-use super::pki::credentials;
+use super::pki::renewal;
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Code, WireError};
@@ -59,6 +61,10 @@ struct Known {
     key: Option<KeyHash>,
     /// Whether it holds the authority's key.
     signs: bool,
+    /// What is wrong with its advertised address.
+    finding: Option<String>,
+    /// Since it was last connected, it has tried to start without its store.
+    is_data_missing: bool,
     dialling: bool,
     link: Option<Arc<Link>>,
     changed: Arc<Notify>,
@@ -177,6 +183,7 @@ impl Peers {
         let mut known = self.lock();
         self.judge(&known, &link.hello, link.key.as_ref())?;
         let peer = known.entry(link.node).or_default();
+        (peer.finding, peer.is_data_missing) = (None, false);
         if let Some(old) = peer.link.replace(link.clone()) {
             old.connection
                 .close(Close::Replaced.code(), b"replaced by a newer connection");
@@ -292,17 +299,30 @@ enum DialError {
     NotIt(WireError),
 }
 
+async fn handshake(shared: &Shared, node: NodeId, address: &str) -> Result<quinn::Connection, DialError> {
+    let addresses = isx_dial::resolve(address)
+        .await
+        .map_err(|error| DialError::Resolve(address.to_owned(), error.to_string()))?;
+    let start = |to| dial_with(shared, to, node).map(|connecting| async { Ok(connecting.await?) });
+    addresses
+        .connect(Instant::now() + GREETING_TIMEOUT, DialError::TimedOut, start)
+        .await
+}
+
 async fn connect(
     shared: &Shared,
     node: NodeId,
     address: &str,
 ) -> Result<(Wire, NodeHello, u32, Option<KeyHash>), DialError> {
-    let addresses = isx_dial::resolve(address)
-        .await
-        .map_err(|error| DialError::Resolve(address.to_owned(), error.to_string()))?;
+    // After all addresses have changed, only the configuration has the new ones. The certificate proves who answers.
+    let configured = shared
+        .config
+        .founders
+        .iter()
+        .find(|peer| peer.id == node && peer.address != address);
+    let fallback = async { handshake(shared, node, &configured?.address).await.ok() };
+    let connection = isx_dial::with_fallback(handshake(shared, node, address), fallback).await?;
     let deadline = Instant::now() + GREETING_TIMEOUT;
-    let start = |to| dial_with(shared, to, node).map(|connecting| async { Ok(connecting.await?) });
-    let connection = addresses.connect(deadline, DialError::TimedOut, start).await?;
     let greeting = async {
         let (send, recv) = connection.open_bi().await?;
         let mut wire = Wire::new(connection, send, recv);
@@ -408,6 +428,7 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
         async move { link.end.close_at(&shared, &link.connection).await }
     });
     let mut frames = wire.frames;
+    let mut address = addresses::AddressCheck::default();
     let end = loop {
         link.unread.has_room().await;
         let mut batch: Vec<PeerFrame> = Vec::new();
@@ -416,7 +437,8 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
                 link.unread.add(bytes);
                 let persisted = batch.iter().map(|frame| frame.persisted).max().unwrap_or(0);
                 let mut messages = batch.into_iter().flat_map(|frame| frame.messages).collect();
-                credentials::take(shared, &link, &mut messages);
+                renewal::take(shared, &link, &mut messages);
+                address.screen(shared, &link, &mut messages);
                 shared.inbox.push(Report::Received {
                     link: link.clone(),
                     persisted,

@@ -322,7 +322,7 @@ pub(super) fn tell(event: &Event) {
 }
 
 /// An error with its causes in one line.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

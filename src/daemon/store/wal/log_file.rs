@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use super::segments::Medium;
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 /// The file, open for one process.
 pub(crate) struct LogFile {
@@ -24,7 +25,9 @@ pub(crate) struct LogFile {
 impl LogFile {
     /// Makes an empty one.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        File::create_new(path)?;
+        let file = File::create_new(path)?;
+        // On btrfs, each small write would copy its block and update the trees. Other file systems refuse or ignore the flag.
+        let _ = ioctl_getflags(&file).and_then(|flags| ioctl_setflags(&file, flags | IFlags::NOCOW));
         Self::open(path)
     }
 
@@ -61,7 +64,14 @@ impl Medium for LogFile {
     }
 
     fn write(&mut self, at: u64, blocks: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(blocks, at)?;
+        match self.file.write_all_at(blocks, at) {
+            // The device's sectors are larger than a block, so direct writes are impossible.
+            Err(error) if self.writes_through && error.raw_os_error() == Some(libc::EINVAL) => {
+                (self.file, self.writes_through) = (self.cached.try_clone()?, false);
+                self.file.write_all_at(blocks, at)?;
+            }
+            written => written?,
+        }
         match self.writes_through {
             true => Ok(()),
             false => self.file.sync_data(),
