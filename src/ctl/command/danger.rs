@@ -18,7 +18,8 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("batch", Mild, true),
     ("bench", Mild, false),
     ("cert issue", Mild, false), ("cert issue-admin", Mild, true), ("cert issue-node", Mild, true),
-    ("cert renew", Mild, false), ("cert status", Read, true),
+    ("cert renew", Mild, false), ("cert revoke", Moderate, true), ("cert rotate-ca", Moderate, true),
+    ("cert status", Read, true),
     ("client generate", Read, true),
     ("cluster init", Mild, true), ("cluster set", Moderate, true), ("cluster show", Read, true),
     ("completion", Read, true),
@@ -77,7 +78,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("top", Read, true),
     ("upgrade finalize", Severe, true), ("upgrade plan", Read, true), ("upgrade run", Moderate, true),
     ("upgrade status", Read, true),
-    ("user create", Mild, true), ("user list", Read, true), ("user remove", Severe, true),
+    ("user create", Mild, true), ("user list", Read, true), ("user remove", Severe, true), ("user set", Mild, true),
     ("version", Read, true),
     ("why", Read, true),
 ];

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use serde_json::json;
 
+use super::trust;
 use crate::args::within;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -16,11 +17,13 @@ use isx_protocol::error::{Class, Code};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Role;
 use isx_protocol::request::{Request, Response};
+use isx_security::bundle;
 use isx_security::ca::{
     Authority, Identity, certificate_request, certificate_request_for, read_key, replace_certificate,
     write_certificate, write_key,
 };
 use isx_security::lives::{LIFE, Lives};
+use isx_security::tls::CertificateFacts;
 use isx_security::tls::facts;
 
 /// What an admin's certificate is made from.
@@ -72,7 +75,9 @@ async fn sign(
     ttl: Option<Duration>,
 ) -> Result<(String, String), CtlError> {
     let mut last: Option<ClientError> = None;
-    for node in client.cached_map().nodes {
+    let mut nodes = client.cached_map().nodes;
+    nodes.retain(|node| node.membership.is_member());
+    for node in nodes {
         let request = Request::SignCertificate {
             csr_pem: csr_pem.to_owned(),
             user: user.map(str::to_owned),
@@ -142,6 +147,11 @@ fn write_identity(env: &Environment, name: &str, out: &Path, identity: &Identity
     write_certificate(&path("pem"), &identity.certificate_pem).map_err(|error| file(&error))?;
     if !out.join("ca.pem").exists() {
         write_certificate(&out.join("ca.pem"), ca_pem).map_err(|error| file(&error))?;
+    } else if has_other_authorities(&out.join("ca.pem"), ca_pem) {
+        env.say_even_if_quiet(&format!(
+            "warning: {} was kept, and differs from the cluster's CA",
+            out.join("ca.pem").display()
+        ));
     }
     let ends = timestamp(made.validity.ends_ms);
     if env.wants_document() {
@@ -161,7 +171,7 @@ pub(crate) async fn renew(env: &Environment, if_due: bool) -> Ended {
     let (_, identity) = env.context(None)?;
     let read = || std::fs::read_to_string(&identity.certificate);
     let old = facts(&read().map_err(|error| file(&error))?).map_err(|error| file(&error))?;
-    if if_due && now_ms() < old.validity.renew_at_ms() {
+    if if_due && now_ms() < old.validity.renew_at_ms() && has_new_ca(env).await != Some(true) {
         let (ends, due) = (timestamp(old.validity.ends_ms), timestamp(old.validity.renew_at_ms()));
         let document = json!({"schema": "isx.cert.renew/1", "certificate": identity.certificate, "ends": ends,
                               "renewed": false, "due": due});
@@ -170,20 +180,9 @@ pub(crate) async fn renew(env: &Environment, if_due: bool) -> Ended {
             &format!("not due: valid until {ends}, to be renewed from {due} on\n"),
         );
     }
-    let key = read_key(&identity.key).map_err(|error| file(&error))?;
-    let request = certificate_request_for(&old.subject, &key).map_err(|error| file(&error))?;
     let client = env.connect().await?;
-    let (certificate_pem, _) = sign(&client, &request.csr_pem, None, None).await?;
+    let new = renew_context(env, &client).await?;
     client.close().await;
-    let new = facts(&certificate_pem).map_err(|error| file(&error))?;
-    if new.key_hash != old.key_hash {
-        return Err(CtlError::new(
-            exit::UNEXPECTED,
-            "the signer gave a certificate for another key; nothing was changed",
-        ));
-    }
-    env.changes_here();
-    replace_certificate(&identity.certificate, &certificate_pem).map_err(|error| file(&error))?;
     let ends = timestamp(new.validity.ends_ms);
     if env.wants_document() {
         return env.print_json(
@@ -194,8 +193,57 @@ pub(crate) async fn renew(env: &Environment, if_due: bool) -> Ended {
     env.print(&format!("{} is valid until {ends}\n", identity.certificate.display()))
 }
 
+pub(super) fn file_error(error: impl std::error::Error) -> CtlError {
+    CtlError::from_error(exit::USAGE, &error)
+}
+
+/// Whether a rotation has outdated the context's files. `None` if no signer answers.
+async fn has_new_ca(env: &Environment) -> Option<bool> {
+    let (_, identity) = env.context(None).ok()?;
+    let signer = trust::of_signer(&env.connect().await.ok()?).await?;
+    let issuer = bundle::issuer(&std::fs::read_to_string(identity.certificate).ok()?).ok()?;
+    Some(
+        signer.state.signs_with.last() != Some(&issuer)
+            || has_other_authorities(&identity.ca, &signer.state.authorities),
+    )
+}
+
+fn has_other_authorities(path: &Path, ca_pem: &str) -> bool {
+    bundle::authorities(&std::fs::read_to_string(path).unwrap_or_default()).ok() != bundle::authorities(ca_pem).ok()
+}
+
+/// Leaves the file alone unless the CAs have changed, because it may be read-only.
+pub(super) fn store_authorities(path: &Path, ca_pem: &str) -> Result<(), CtlError> {
+    if has_other_authorities(path, ca_pem) {
+        replace_certificate(path, ca_pem).map_err(file_error)?;
+    }
+    Ok(())
+}
+
+/// Replaces the context's certificate, and its CAs if they have changed.
+pub(super) async fn renew_context(env: &Environment, client: &Client) -> Result<CertificateFacts, CtlError> {
+    let (_, identity) = env.context(None)?;
+    let old = facts(&std::fs::read_to_string(&identity.certificate).map_err(file_error)?).map_err(file_error)?;
+    let key = read_key(&identity.key).map_err(file_error)?;
+    let request = certificate_request_for(&old.subject, &key).map_err(file_error)?;
+
+    let (certificate_pem, ca_pem) = sign(client, &request.csr_pem, None, None).await?;
+
+    let new = facts(&certificate_pem).map_err(file_error)?;
+    if new.key_hash != old.key_hash {
+        return Err(CtlError::new(
+            exit::UNEXPECTED,
+            "the signer gave a certificate for another key; nothing was changed",
+        ));
+    }
+    env.changes_here();
+    store_authorities(&identity.ca, &ca_pem)?;
+    replace_certificate(&identity.certificate, &certificate_pem).map_err(file_error)?;
+    Ok(new)
+}
+
 /// The authority from its files, whose certificates live for `ttl` or as usual.
-fn authority(ca: &Path, ca_key: &Path, ttl: Option<Duration>) -> Result<Authority, CtlError> {
+pub(super) fn authority(ca: &Path, ca_key: &Path, ttl: Option<Duration>) -> Result<Authority, CtlError> {
     let file = |error: &dyn std::error::Error| CtlError::from_error(exit::USAGE, error);
     let ca_pem = std::fs::read_to_string(ca)
         .map_err(|error| CtlError::new(exit::USAGE, format!("cannot read `{}`: {error}", ca.display())))?;

@@ -1,7 +1,10 @@
 //! Certificates: what is in use until when, and new ones. A private key is made where it is used and never leaves there: a node signs a
 //! request for it.
 mod issue;
+mod revoke;
+mod rotate;
 mod status;
+pub(crate) mod trust;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,7 +38,7 @@ pub enum CertCommand {
     },
     /// Renew this context's certificate in place, keeping its key
     Renew {
-        /// Renew only after two thirds of the lifetime; for scheduled jobs
+        /// Renew only after two thirds of the lifetime, or for a new CA; for scheduled jobs
         #[arg(long)]
         if_due: bool,
     },
@@ -46,12 +49,27 @@ pub enum CertCommand {
         before_help = "Examples:\n  isxctl cert issue-admin operator --ca ca.pem --ca-key ca.key --out ./operator"
     )]
     IssueAdmin(IssueAdmin),
+    /// Revoke a client certificate and all its renewals
+    #[command(before_help = "Examples:\n  isxctl cert revoke ./ada/ada.pem\n  isxctl cert revoke 3f5k9b2mq7xa")]
+    Revoke {
+        /// Certificate file, or its KEY from `isxctl cert status` or `isxctl audit`
+        #[arg(value_name = "KEY|FILE")]
+        key: String,
+        /// Revoke a KEY although no running node has seen it
+        #[arg(long)]
+        unseen: bool,
+    },
+    /// Replace the cluster's CA without downtime, in two steps
+    #[command(before_help = "Examples:\n  isxctl cert rotate-ca --out ./new-ca\n  isxctl cert rotate-ca --finish")]
+    RotateCa(rotate::RotateCa),
 }
 
 pub(crate) async fn run(env: &Environment, command: CertCommand) -> Ended {
     match command {
         CertCommand::Status => status(env).await,
         CertCommand::Issue { name, out, ttl } => issue(env, &name, &out, ttl).await,
+        CertCommand::Revoke { key, unseen } => revoke::revoke(env, &key, unseen).await,
+        CertCommand::RotateCa(args) => rotate::rotate(env, args).await,
         CertCommand::Renew { if_due } => renew(env, if_due).await,
         CertCommand::IssueNode(wanted) => issue_node(env, &wanted),
         CertCommand::IssueAdmin(wanted) => issue_admin(env, &wanted),

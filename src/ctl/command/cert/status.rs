@@ -3,14 +3,19 @@ use std::collections::BTreeMap;
 
 use crate::command::user::word;
 use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::link::{NODE_LIMIT, access};
 use crate::link::{unexpected, why};
 use crate::render::table::Listing;
 use crate::render::text::{now_ms, timestamp};
+use isx_client::Client;
+use isx_protocol::access_list::key_id;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::user::{CertificateUse, CertificateView};
 use isx_security::lives::{Validity, span_text};
 use isx_security::tls::{CertificateFacts, facts};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// One line of the status.
 struct Line {
@@ -19,12 +24,14 @@ struct Line {
     role: String,
     facts: CertificateFacts,
     renews: &'static str,
+    is_revoked: bool,
 }
 
 impl Line {
     fn state(&self) -> &'static str {
         let validity = &self.facts.validity;
         match validity.left_ms(now_ms()) {
+            _ if self.is_revoked => "revoked",
             0 => "ended",
             _ if now_ms() >= validity.warn_from_ms() => "ends soon",
             _ => "good",
@@ -32,10 +39,9 @@ impl Line {
     }
 }
 
-pub(crate) async fn status(env: &Environment) -> Ended {
-    let (_, identity) = env.context(None)?;
-    let client = env.connect().await?;
-    let mut lines: BTreeMap<(u8, String, [u8; 32]), Line> = BTreeMap::new();
+/// The certificates that the nodes report, and a line for each node that does not answer.
+pub(super) async fn in_use(client: &Client) -> Result<(Vec<CertificateView>, Vec<String>), CtlError> {
+    let mut all = Vec::new();
     let mut silent = Vec::new();
     let mut asked = JoinSet::new();
     let nodes = client.cached_map().nodes.into_iter();
@@ -45,12 +51,30 @@ pub(crate) async fn status(env: &Environment) -> Ended {
     }
     for (answer, node) in asked.join_all().await {
         match answer {
-            Ok(Response::Certificates(views)) => views.into_iter().for_each(|view| add(&mut lines, view)),
+            Ok(Response::Certificates(views)) => all.extend(views),
             Ok(_) => return Err(unexpected()),
             Err(error) => silent.push(format!("{} does not answer: {}", node.name, why(error))),
         }
     }
     silent.sort();
+    Ok((all, silent))
+}
+
+pub(crate) async fn status(env: &Environment) -> Ended {
+    let (_, identity) = env.context(None)?;
+    let client = env.connect().await?;
+    let mut lines: BTreeMap<(u8, String, [u8; 32]), Line> = BTreeMap::new();
+    let ((views, silent), list) = tokio::try_join!(in_use(&client), async {
+        Ok(timeout(4 * NODE_LIMIT, access::list(&client)).await)
+    })?;
+    views.into_iter().for_each(|view| add(&mut lines, view));
+    match list {
+        Ok(Ok(list)) => lines
+            .values_mut()
+            .filter(|line| line.what == "client")
+            .for_each(|line| line.is_revoked = list.admit(&line.subject, Some(&line.facts.key_hash)).is_err()),
+        _ => env.say("the directory did not answer, so revocations are not shown"),
+    }
     client.close().await;
     if let Ok(own) = std::fs::read_to_string(&identity.certificate)
         && let Ok(facts) = facts(&own)
@@ -67,6 +91,7 @@ pub(crate) async fn status(env: &Environment) -> Ended {
                 role: role.unwrap_or_else(|| "-".to_owned()),
                 facts,
                 renews: "isxctl cert renew",
+                is_revoked: false,
             },
         );
     }
@@ -74,7 +99,7 @@ pub(crate) async fn status(env: &Environment) -> Ended {
         .column("WHAT", "what", |line: &Line| line.what.clone())
         .column("SUBJECT", "subject", |line| line.subject.clone())
         .column("ROLE", "role", |line| line.role.clone())
-        .column("KEY", "key", |line| format!("{:.12}", line.facts.key_hash))
+        .column("KEY", "key", |line| key_id(&line.facts.key_hash))
         .column("NOT-BEFORE", "notBefore", |line| {
             timestamp(line.facts.validity.begins_ms)
         })
@@ -84,7 +109,7 @@ pub(crate) async fn status(env: &Environment) -> Ended {
             (span_text(left_ms), left_ms)
         })
         .column("STATE", "state", Line::state)
-        .next_step(|line| (line.state() != "good").then(|| line.renews.to_owned()))
+        .next_step(|line| (line.state() != "good" && !line.is_revoked).then(|| line.renews.to_owned()))
         .with(lines.into_values());
     let ended = env.print_listing(&listing)?;
     silent.iter().for_each(|text| env.say(text));
@@ -94,7 +119,7 @@ pub(crate) async fn status(env: &Environment) -> Ended {
 /// Several nodes know of one client: what ends last counts.
 fn add(lines: &mut BTreeMap<(u8, String, [u8; 32]), Line>, view: CertificateView) {
     let (rank, what, renews) = match view.of {
-        CertificateUse::Authority => (0, "authority", "a new authority: not by isx yet"),
+        CertificateUse::Authority => (0, "authority", "isxctl cert rotate-ca --help"),
         CertificateUse::Node => (1, "node", "renews by itself; isxctl health says why not"),
         CertificateUse::Client => (2, "client", "isxctl cert renew, by its holder"),
     };
@@ -111,6 +136,7 @@ fn add(lines: &mut BTreeMap<(u8, String, [u8; 32]), Line>, view: CertificateView
             key_hash: view.key,
         },
         renews,
+        is_revoked: false,
     };
     let known = lines.entry((rank, view.subject, view.key.0));
     let known = known.or_insert(line);

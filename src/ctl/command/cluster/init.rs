@@ -14,6 +14,7 @@ use crate::{dev, exit};
 use isx_client::context::Contexts;
 use isx_protocol::member::{ZONE, check_label, is_loopback};
 use isx_protocol::shard_map::{check_first_copies, usual_copies};
+use isx_security::constraints::Permitted;
 
 /// What a new cluster is.
 #[derive(Debug, Clone, Args)]
@@ -30,6 +31,9 @@ pub struct InitArgs {
     /// Nodes that hold the CA key and sign certificates; defaults to the first two
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     pub signers: Vec<String>,
+    /// Also let the CA name hosts in this domain or network, for nodes that join later (repeatable)
+    #[arg(long, value_name = "DOMAIN|CIDR", value_delimiter = ',')]
+    pub permit: Vec<Permitted>,
     /// Output directory
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
@@ -47,6 +51,7 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
         nodes,
         replicas,
         signers,
+        permit,
         out,
         cuts,
         validities,
@@ -103,7 +108,8 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
     }
     let is_made = env.changes_here();
     if is_made {
-        let context = dev::init_with(&out, &name, &list, replicas, &services, &signers, validities.lives())?;
+        let authority = dev::new_authority(&name, &list, &permit)?.with_lives(validities.lives());
+        let context = dev::init_under(&authority, &out, &name, &list, replicas, &services, &signers)?;
         dev::use_context(&name, context)?;
     }
     let file = Contexts::path(|variable| std::env::var(variable).ok())?;
@@ -120,7 +126,7 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
     );
     for node in &list {
         text += &format!(
-            "  {0}/{1}/   goes to {1} ({2}):  isxd run --config isxd.toml\n",
+            "  {0}/{1}/   goes to {1} ({2}):  sudo isxd install {1} && sudo systemctl enable --now isxd\n",
             out.display(),
             node.name,
             node.address

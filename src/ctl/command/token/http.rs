@@ -1,11 +1,9 @@
 //! Bearer tokens for HTTP. The secret is made here, and the cluster gets its hash.
 use std::time::Duration;
 
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
-
 use crate::environment::Environment;
 use crate::error::CtlError;
+use crate::link::access::nodes_behind;
 use crate::link::unexpected;
 use isx_client::Client;
 use isx_protocol::id::RequestId;
@@ -14,10 +12,6 @@ use isx_protocol::operator::{Order, Question, Told};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::token::{HttpToken, TokenId};
 use isx_security::token::{new_token, token_hash};
-
-/// Nodes without a replica of the directory ask for news every second.
-const SPREADS_WITHIN: Duration = Duration::from_secs(3);
-const ASK_EVERY: Duration = Duration::from_millis(50);
 
 /// Makes a token, and returns it behind its secret.
 pub(super) async fn create(
@@ -69,29 +63,11 @@ pub(super) async fn wait_for_nodes(env: &Environment, client: &Client, token: To
     if env.only_tries() {
         return;
     }
-    let mut waits = JoinSet::new();
-    for node in client
-        .cached_map()
-        .nodes
-        .into_iter()
-        .filter(|node| node.membership.is_member())
+    for name in nodes_behind(client, |map| {
+        map.policy.http_tokens.keys().any(|hash| hash.id() == token) == is_valid
+    })
+    .await
     {
-        let client = client.clone();
-        let knows = async move {
-            loop {
-                if let Ok(Response::Map(map)) = client.ask(node.id, Request::Map).await
-                    && map.policy.http_tokens.keys().any(|hash| hash.id() == token) == is_valid
-                {
-                    return;
-                }
-                sleep(ASK_EVERY).await;
-            }
-        };
-        waits.spawn(async move { timeout(SPREADS_WITHIN, knows).await.is_err().then_some(node.name) });
-    }
-    let mut behind: Vec<String> = waits.join_all().await.into_iter().flatten().collect();
-    behind.sort();
-    for name in behind {
         let does = if is_valid { "refuse" } else { "accept" };
         env.say(&format!(
             "{name} has not confirmed this, and may {does} {token} until it hears from the directory"

@@ -2,6 +2,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::command::cert::trust;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
@@ -9,11 +10,13 @@ use crate::render::shell::command;
 use crate::render::text::span;
 use isx_client::Client;
 use isx_protocol::endpoint::Endpoint;
+use isx_protocol::id::NodeId;
 use isx_protocol::id::RequestId;
 use isx_protocol::operator::{Order, Told};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::Membership;
 use isx_protocol::token::{Allowed, NewToken, TokenId, TokenView};
+use isx_security::bundle::authorities;
 use isx_security::ca::{JoinLine, Pin};
 use isx_security::token::{new_token, token_hash};
 
@@ -24,6 +27,7 @@ pub(crate) async fn join_line(
     ca: &Path,
     ttl: Duration,
     allowed: Allowed,
+    replaces: Option<NodeId>,
 ) -> Result<(JoinLine, TokenView), CtlError> {
     let unusable = |error: &dyn std::error::Error| {
         let mut this = CtlError::from_error(exit::USAGE, error);
@@ -34,7 +38,13 @@ pub(crate) async fn join_line(
         );
         this
     };
-    let pem = std::fs::read_to_string(ca).map_err(|error| unusable(&error))?;
+    let mut pem = std::fs::read_to_string(ca).map_err(|error| unusable(&error))?;
+    // The file may date from a rotation, and only the nodes can tell which CA is theirs now.
+    if authorities(&pem).is_ok_and(|all| all.len() > 1)
+        && let Some(signer) = trust::of_signer(client).await
+    {
+        pem = signer.state.authorities;
+    }
     let pin = Pin::of_pem(&pem).map_err(|error| unusable(&error))?;
     let secret = new_token();
     let new = NewToken {
@@ -43,7 +53,10 @@ pub(crate) async fn join_line(
         allowed,
     };
     new.check().map_err(|why| CtlError::new(exit::USAGE, why))?;
-    let order = Order::CreateToken(new);
+    let order = match replaces {
+        Some(old) => Order::CreateReplacementToken { old, token: new },
+        None => Order::CreateToken(new),
+    };
     let id = RequestId::random();
     let answer = client.request(Request::Order { order, id }).await?;
     let Response::Told(told) = answer else {
@@ -56,6 +69,7 @@ pub(crate) async fn join_line(
     let mut nodes = client.cached_map().nodes;
     // One that joins has never been heard where it says that it is.
     nodes.retain(|node| matches!(node.membership, Membership::Active | Membership::Leaving));
+    nodes.retain(|node| Some(node.id) != replaces);
     // Those with the authority's key first: the others can only name them.
     nodes.sort_by_key(|node| !node.signs);
     let line = JoinLine {
@@ -66,6 +80,21 @@ pub(crate) async fn join_line(
         token: secret,
     };
     Ok((line, token))
+}
+
+/// A host would wait until a signer runs.
+pub(crate) async fn warn_without_signer(env: &Environment, client: &Client) {
+    let nodes = client.cached_map().nodes;
+    // A founder that has not registered may turn out to be one.
+    let signers = nodes
+        .iter()
+        .filter(|node| node.membership.is_member() && (node.signs || node.key.is_none()));
+    let requests = Vec::from_iter(signers.map(|node| Box::pin(client.ask(node.id, Request::Certificates))));
+    if requests.is_empty() || futures_util::future::select_ok(requests).await.is_err() {
+        env.say_even_if_quiet(
+            "warning: no node with the CA key answers, so the host will wait; see `isxctl health SIGNERS_FEW`",
+        );
+    }
 }
 
 /// The certificate of the authority of the context's cluster.

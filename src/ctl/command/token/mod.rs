@@ -107,7 +107,8 @@ pub(crate) async fn run(env: &Environment, command: TokenCommand) -> Ended {
 
 async fn create(env: &Environment, ttl: Duration, allowed: Allowed, out: Option<&Path>) -> Ended {
     let client = env.connect().await?;
-    let (line, token) = join_line(&client, &authority(env)?, ttl, allowed).await?;
+    let (line, token) = join_line(&client, &authority(env)?, ttl, allowed, None).await?;
+    line::warn_without_signer(env, &client).await;
     hand_out(env, &token.clone().into(), &line.to_string(), out, || {
         say_how(env, ttl, &token, out)
     })
@@ -229,6 +230,20 @@ fn listing() -> Listing<'static, Row> {
         .column("BY", "by", |token| token.by.clone())
         .column("MADE", "made", |token| timestamp(token.made_ms))
         .column("ENDS", "ends", |token| timestamp(token.ends_ms))
+}
+
+/// The valid tokens that a user has created for others than itself.
+pub(crate) async fn created_by(client: &Client, user: &str) -> Result<Vec<TokenId>, CtlError> {
+    let join = tokens(client)
+        .await?
+        .into_iter()
+        .filter(|token| token.by == user)
+        .map(|token| token.id);
+    let bearer = http::list(client)
+        .await?
+        .into_iter()
+        .filter(|(_, token)| token.by.split(' ').next() == Some(user) && token.user() != Some(user));
+    Ok(join.chain(bearer.map(|(id, _)| id)).collect())
 }
 
 async fn list(env: &Environment) -> Ended {
