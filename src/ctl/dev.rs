@@ -26,13 +26,15 @@ use crate::exit;
 use crate::files::is_one_file;
 use isx_client::context::{Context, Contexts};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::settings::{DAEMON_KEYS, variable};
+use isx_protocol::settings::{daemon_keys, variable};
 use isx_security::ca;
 
 mod faults;
 mod founding;
 mod gateway;
 mod ports;
+
+pub(crate) use founding::{init_under, new_authority};
 
 use founding::context_of;
 
@@ -259,7 +261,7 @@ pub fn local_nodes(count: u32) -> Result<Vec<NewNode>, DevError> {
         .map(|i| SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + i)))
         .collect();
     // The sockets are kept until all ports are known, so that none is given out twice.
-    let bind = |wanted: &SocketAddr| UdpSocket::bind(wanted);
+    let bind = ports::reserve;
     let sockets: io::Result<Vec<UdpSocket>> = match usual.iter().map(bind).collect() {
         Ok(sockets) => Ok(sockets),
         Err(_) => (0..count)
@@ -360,7 +362,7 @@ pub(crate) fn daemon() -> Result<Command, DevError> {
             .iter()
             .any(|section| key.starts_with(section))
     };
-    for key in DAEMON_KEYS.iter().filter(of_one_node) {
+    for key in daemon_keys().filter(of_one_node) {
         command.env_remove(variable(key));
     }
     Ok(command)
@@ -449,7 +451,7 @@ pub fn new_node(directory: &Path, number: u32, zone: Option<String>) -> Result<N
     let usual = SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + number.saturating_sub(1) as u16));
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let usual = (!taken.contains(&usual.to_string())).then_some(usual);
-    let bound = usual.and_then(|usual| UdpSocket::bind(usual).ok());
+    let bound = usual.and_then(|usual| ports::reserve(&usual).ok());
     let address = bound
         .map_or_else(|| UdpSocket::bind(any), Ok)
         .and_then(|socket| socket.local_addr());

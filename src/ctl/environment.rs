@@ -453,7 +453,7 @@ impl Environment {
 
     /// What is shown of a list where the terminal is narrow, and which columns are not.
     fn fitted<T>(&self, listing: &Listing<'_, T>) -> Result<(Shape, Vec<String>), CtlError> {
-        let is_on_a_screen = self.global.watch.is_none() && self.format() == Format::Table;
+        let is_on_a_screen = self.format() == Format::Table;
         let room = pager::size().filter(|_| is_on_a_screen).map(|(columns, _)| columns);
         let fitted = listing.fitted(&self.shape, room);
         fitted.map_err(|why| CtlError::new(exit::USAGE, why))

@@ -189,10 +189,16 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
     if !std::io::stdout().is_terminal() {
         env.global.output = Format::Jsonl;
     }
-    let every = every.max(WATCH_MIN);
+    tokio::select! {
+        ended = repeat(&env, command, every.max(WATCH_MIN)) => ended,
+        Some(code) = screen::keys::quit() => Ok(code),
+    }
+}
+
+async fn repeat(env: &Environment, command: command::Command, every: Duration) -> Ended {
     loop {
         let began = Instant::now();
-        if let Err(error) = command::run(&env, command.clone()).await {
+        if let Err(error) = command::run(env, command.clone()).await {
             // A wrong command line stays wrong; everything else may be over the next time.
             if error.exit == exit::USAGE {
                 return Err(error);

@@ -1,7 +1,9 @@
 //! What commands ask a cluster: every node directly, so that whatever answers is shown.
+pub(crate) mod access;
 pub(crate) mod amount;
 pub(crate) mod gateway;
 pub(crate) mod inspect;
+pub(crate) mod probe;
 #[cfg(test)]
 pub(crate) mod sample;
 pub(crate) mod shard;
@@ -37,6 +39,8 @@ pub(crate) struct Cluster {
     pub(crate) answered: BTreeMap<NodeId, NodeStatus>,
     /// Members that did not answer, with the reason.
     pub(crate) silent: BTreeMap<NodeId, String>,
+    /// Their ports, where a probe was possible.
+    pub(crate) ports: BTreeMap<NodeId, probe::Port>,
     /// By id; each the newest descriptor any node told.
     pub(crate) shards: BTreeMap<ShardId, ShardDescriptor>,
     pub(crate) services: Services,
@@ -95,7 +99,18 @@ impl Cluster {
         let limit = NODE_LIMIT.max(began.elapsed() * 4).min(env.global.timeout);
         let cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
         client.close().await;
-        cluster
+        let mut cluster = cluster?;
+        let silent = cluster
+            .nodes
+            .iter()
+            .filter(|node| cluster.silent.contains_key(&node.id));
+        let probes = silent.map(|node| async { Some((node.id, probe::port(&node.address).await?)) });
+        cluster.ports = futures_util::future::join_all(probes)
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        Ok(cluster)
     }
 
     /// Asks over an open connection, and gives each node the full timeout. For commands that act on the answer.
@@ -116,6 +131,13 @@ impl Cluster {
             match status {
                 Ok(status) => {
                     answered.insert(node.id, status);
+                }
+                Err(error)
+                    if error
+                        .wire()
+                        .is_some_and(|error| error.code == isx_protocol::error::Code::Forbidden) =>
+                {
+                    return Err(error.into());
                 }
                 Err(error) => {
                     silent.insert(node.id, why(error));
@@ -159,6 +181,7 @@ impl Cluster {
             answered,
             silent,
             shards,
+            ports: BTreeMap::new(),
             services: Services::of(&map),
             policy: *map.policy,
             name,

@@ -1,5 +1,6 @@
 //! Where text leaves for standard output, standard error and progress bars. Nothing else writes there, which a test checks: so whatever
 //! a terminal would obey is spelt out here, wherever the text comes from.
+pub(crate) mod keys;
 pub(crate) mod pager;
 pub(crate) mod waiting;
 

@@ -8,6 +8,7 @@ use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::member::{Identity, check_id, check_label, check_name, id_in, listen_for};
 use isx_protocol::message::Role;
+use isx_security::constraints::{Permitted, host_of};
 use isx_security::lives::{LIFE_S_MAX, LIFE_S_MIN, Lives};
 use isx_security::{ca, first_start};
 
@@ -190,11 +191,42 @@ pub fn init_with(
     signers: &[String],
     lives: Lives,
 ) -> Result<Context, DevError> {
+    init_under(
+        &new_authority(cluster, nodes, &[])?.with_lives(lives),
+        directory,
+        cluster,
+        nodes,
+        replicas,
+        services,
+        signers,
+    )
+}
+
+/// A CA that may name the founders' hosts, and `more`.
+pub(crate) fn new_authority(cluster: &str, nodes: &[NewNode], more: &[Permitted]) -> Result<ca::Authority, DevError> {
+    let hosts = nodes.iter().filter_map(|node| Permitted::for_node(&node.address));
+    Ok(ca::Authority::create_for(
+        cluster,
+        &Vec::from_iter(hosts.chain(more.iter().cloned())),
+    )?)
+}
+
+/// Like [`init_with`], under this CA.
+pub(crate) fn init_under(
+    authority: &ca::Authority,
+    directory: &Path,
+    cluster: &str,
+    nodes: &[NewNode],
+    replicas: u32,
+    services: &[NewService],
+    signers: &[String],
+) -> Result<Context, DevError> {
+    let lives = authority.lives();
     check(directory, nodes, lives)?;
     let founders = founders(nodes)?;
     make_directory(directory)?;
     let id = ClusterId::random();
-    let authority = ca::Authority::create(cluster)?.with_lives(lives);
+
     let services = services.iter().fold(String::new(), |text, service| {
         let cuts = match &service.cuts {
             Cuts::Even(presplit) => format!("presplit = {presplit}"),
@@ -219,7 +251,11 @@ pub fn init_with(
         let name = &founder.node.name;
         let home = directory.join(name);
         make_directory(&home)?;
-        let identity = authority.issue_node(founder.id, name)?;
+        let identity = authority.issue_node_at(
+            founder.id,
+            name,
+            &[host_of(&founder.node.address), "localhost".to_owned()],
+        )?;
         ca::write_certificate(&home.join("node.pem"), &identity.certificate_pem)?;
         ca::write_key(&home.join("node.key"), &identity.key_pem)?;
         ca::write_certificate(&home.join("ca.pem"), authority.certificate_pem())?;

@@ -3,6 +3,18 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
+/// Binds a port, and keeps other runs of isxctl from choosing it until this one exits. By then its node has bound it.
+pub(super) fn reserve(address: &SocketAddr) -> io::Result<UdpSocket> {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net;
+    if address.port() != 0 {
+        std::mem::forget(net::UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(
+            format!("isx-dev-{address}"),
+        )?)?);
+    }
+    UdpSocket::bind(address)
+}
+
 /// A process that has a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {

@@ -38,6 +38,7 @@ pub(crate) fn cluster() -> Cluster {
     ];
     let answered = nodes.iter().map(|node| (node.id, status(node.id, &shards)));
     Cluster {
+        ports: Default::default(),
         answered: answered.collect(),
         silent: BTreeMap::new(),
         shards: shards.iter().map(|shard| (shard.id, shard.clone())).collect(),

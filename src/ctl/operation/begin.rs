@@ -65,6 +65,9 @@ pub(crate) async fn begin(
                 env.say(&format!("warning: {note}"));
             }
         }
+        for loss in super::losses::of_goal(&map, &goal) {
+            env.say_even_if_quiet(&format!("warning: {loss}"));
+        }
         agree(env, &map, &goal, &plan)?;
     }
     start_op(client, goal, pace, &start.because, how).await.map(Begun::Op)

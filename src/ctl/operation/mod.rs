@@ -1,6 +1,7 @@
 //! Long operations, which many commands start: a command stays and watches the one that it has started; Ctrl-C detaches, and the same
 //! command again attaches.
 pub(crate) mod begin;
+pub(crate) mod losses;
 pub(crate) mod plan;
 mod spread;
 pub(crate) mod start;

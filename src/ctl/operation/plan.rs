@@ -118,7 +118,11 @@ pub(crate) async fn make(
     let question = Question::Plan { goal, pace, at };
     match ask(client, Request::Question(question)).await? {
         Response::Told(told) => match *told {
-            Told::Plan(plan) => Ok(*plan),
+            Told::Plan(mut plan) => {
+                plan.notes
+                    .extend(super::losses::of_goal(&client.cached_map(), &plan.goal));
+                Ok(*plan)
+            }
             _ => Err(unexpected()),
         },
         _ => Err(unexpected()),

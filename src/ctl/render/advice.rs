@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 41] = [
+pub(crate) const CODES: [(&str, &str); 46] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -30,7 +30,7 @@ pub(crate) const CODES: [(&str, &str); 41] = [
         "REPLICA_DAMAGED",
         "A row fails its checksum, usually because of a faulty disk, and no healthy replica is available to rebuild \
          from. The damaged row is never returned; other rows are still served. Start the nodes that hold the other \
-         replicas. isx has no backup or restore, so it cannot recover the row without one of them.",
+         replicas. Without one of them, restore a backup.",
     ),
     (
         "REPLICA_QUARANTINED",
@@ -107,6 +107,33 @@ pub(crate) const CODES: [(&str, &str); 41] = [
          automatically.",
     ),
     (
+        "DATA_MISSING",
+        "A node tried to start and found no data. If its volume is not mounted, mount it and start the node. If the disk is lost, \
+         run `isxctl node add --replaces NODE` and join the host again. If a shard has lost the majority of its disks, use `isxctl \
+         recover`. The other nodes keep this finding until the node connects or they restart.",
+    ),
+    (
+        "ADDRESS_UNREACHABLE",
+        "A node connects to its peers, but they cannot connect to the address that it advertises. A member keeps its previous \
+         address, and a new node receives no replicas. Correct `node.advertise` and restart the node, or allow UDP to that address.",
+    ),
+    (
+        "ADDRESS_CHANGED",
+        "A node has a new address that the directory has not recorded, usually because the nodes have all moved and cannot find \
+         each other. Put the new addresses into `bootstrap.nodes` on every node, and restart them.",
+    ),
+    (
+        "NODE_DOWN",
+        "The node did not respond in time. Its shards stay available while they have a quorum. Start `isxd` on it; \
+         the node catches up automatically. If its port is open but silent, restart it. If it is permanently lost, run \
+         `isxctl node add --replaces NODE`.",
+    ),
+    (
+        "NODE_REFUSED",
+        "The node's disk was wiped, restored or cloned, and lacks acknowledged writes. Its votes could undo commits, \
+         so the other nodes reject it. Move its files away, run `isxctl node add --replaces NODE`, and join its host again.",
+    ),
+    (
         "DISK_SLOW",
         "A disk write took half a second or longer. Check for a failing disk, another process using it, or a full \
          write cache. The node transfers its leaders to nodes with healthy disks, if there are any. It can lead again \
@@ -117,16 +144,6 @@ pub(crate) const CODES: [(&str, &str); 41] = [
         "Free space on a node's disk is close to the reserve. isx moves leaders, then replicas, to nodes that have \
          space. Free some space, or add a node and run `isxctl rebalance start`. The finding clears when 1 GiB is \
          free.",
-    ),
-    (
-        "NODE_DOWN",
-        "The node did not respond in time. Its shards stay available while they have a quorum. Start `isxd` on it; \
-         the node catches up automatically. If it is permanently lost, run `isxctl node replace OLD --with NEW`.",
-    ),
-    (
-        "NODE_REFUSED",
-        "The node's disk was wiped, restored or cloned, and lacks acknowledged writes. Its votes could undo commits, \
-         so the other nodes reject it. Join its host as a new node, then run `isxctl node replace OLD --with NEW`.",
     ),
     (
         "SHARD_UNDER_REPLICATED",
@@ -142,6 +159,11 @@ pub(crate) const CODES: [(&str, &str); 41] = [
         "SHARD_FROZEN",
         "An operator ran `isxctl shard freeze`: the shard serves reads and refuses writes. Wait until the time in the \
          finding, or run `isxctl shard thaw SHARD`.",
+    ),
+    (
+        "RULE_UNMET",
+        "A placement rule needs more nodes or zones than the cluster has, so its shards are less protected than it states. Add \
+         nodes with `isxctl node add`, or change the rule with `isxctl rule set` or `isxctl rule rm`.",
     ),
     (
         "SHARD_ONE_COPY",
@@ -230,6 +252,11 @@ pub(crate) const CODES: [(&str, &str); 41] = [
         "CERTIFICATE_FILES",
         "A node's certificate, key or CA file changed on disk and is invalid or incomplete. The node keeps using the \
          credentials it had loaded, but cannot restart. Install the correct files; it reloads them within seconds.",
+    ),
+    (
+        "CA_ROTATION_UNFINISHED",
+        "The nodes trust two CAs. Renew the clients' certificates, then run `isxctl cert rotate-ca --finish`. This is a note and does \
+         not affect health.",
     ),
     (
         "SIGNERS_FEW",

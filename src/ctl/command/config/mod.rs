@@ -18,7 +18,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::inspection::{Inspected, Setting, Topic};
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
-use isx_protocol::settings::DAEMON_KEYS;
+use isx_protocol::settings::daemon_keys;
 use isx_protocol::waits::some_of;
 use live::Live;
 
@@ -154,10 +154,7 @@ async fn rows(env: &Environment, nodes: &[String]) -> Result<(Cluster, Vec<Row>)
             .into_iter()
             .filter(|_| wanted.is_empty() || wanted.contains(&node))
         {
-            let place = DAEMON_KEYS
-                .iter()
-                .position(|key| *key == setting.key)
-                .unwrap_or(usize::MAX);
+            let place = daemon_keys().position(|key| *key == setting.key).unwrap_or(usize::MAX);
             by_key
                 .entry((place, setting.key.clone()))
                 .or_default()

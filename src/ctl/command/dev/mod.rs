@@ -281,7 +281,7 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
     let next = nodes.iter().map(|node| node.id.0).chain(known).max().unwrap_or(0) + 1;
     let node = dev::new_node(&directory, next as u32, zone)?;
     env.changes_here();
-    let (line, _) = join_line(&client, &ca, Duration::from_secs(600), allowed).await?;
+    let (line, _) = join_line(&client, &ca, Duration::from_secs(600), allowed, None).await?;
     dev::join(&directory, &node, &line.to_string())?;
     let found = find(place, &node.name)?;
     dev::start(&[&found])?;

@@ -31,6 +31,7 @@ const LOSS_FROM_PACKETS: u64 = 500;
 pub(super) struct Examined {
     pub(super) host: Host,
     pub(super) has_gateway: bool,
+    pub(super) file_system: Option<String>,
     /// Unit: ms.
     pub(super) ahead_ms: i64,
     /// How wrong that may be: half the round trip. Unit: ms.
@@ -77,6 +78,7 @@ pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, node
                 ("open-files", open_files(own)),
                 ("memory", memory(&own.host, status)),
                 ("disk-sync", disk_sync(&own.host, status)),
+                ("file-system", own.file_system.as_deref().and_then(file_system)),
                 ("disk-space", disk_space(status)),
                 ("certificate", certificate(status)),
                 ("version", version(cluster, status)),
@@ -224,6 +226,21 @@ fn disk_sync(host: &Host, status: &NodeStatus) -> Found {
     )
 }
 
+fn file_system(kind: &str) -> Found {
+    let drawback = match kind {
+        "tmpfs" | "ramfs" => "is in memory, so a reboot loses all data",
+        "btrfs" | "zfs" | "bcachefs" => "is copy-on-write, so writes cost more and can fail on a full disk",
+        "overlay" => "is a container's layer, which is deleted with the container",
+        "nfs" | "nfs4" | "cifs" | "smb3" | "9p" => "is a network file system, so each sync waits for its server",
+        _ => return Some((kind.to_owned(), None)),
+    };
+    found(
+        format!("{kind} {drawback}"),
+        true,
+        "move the data directory to ext4 or XFS on a block device",
+    )
+}
+
 fn disk_space(status: &NodeStatus) -> Found {
     let used = disk_used(status)?;
     let is_short = status
@@ -255,7 +272,7 @@ fn version(cluster: &Cluster, status: &NodeStatus) -> Found {
     found(
         format!("{}, as on {same} of {} nodes", status.version, cluster.answered.len()),
         is_odd,
-        "finish the upgrade: isxctl node restart-order",
+        "finish the upgrade: isxctl upgrade plan",
     )
 }
 

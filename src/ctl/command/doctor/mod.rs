@@ -90,6 +90,10 @@ pub(crate) async fn run(env: &Environment, args: DoctorArgs) -> Ended {
 
 async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
     let has_gateway = has_gateway(client, node).await?;
+    let file_system = match client.ask(node, Request::Inspect(Topic::FileSystem)).await {
+        Ok(Response::Inspected(ref answer)) if let Inspected::FileSystem(kind) = &**answer => kind.clone(),
+        _ => None,
+    };
     let mut best: Option<Examined> = None;
     for _ in 0..CLOCK_PROBES {
         let (began, sent_ms) = (Instant::now(), now_ms());
@@ -102,6 +106,7 @@ async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
             let ahead_ms = host.wall_ms as i64 - (sent_ms + error_ms - 1) as i64;
             best = Some(Examined {
                 host,
+                file_system: file_system.clone(),
                 has_gateway,
                 ahead_ms,
                 error_ms,

@@ -1,6 +1,7 @@
 //! What is wrong with the cluster.
 use std::collections::BTreeSet;
 
+use super::{hosts, rules};
 use super::{shards, waits};
 use crate::exit;
 use crate::link::{Amount, Cluster};
@@ -94,6 +95,7 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
         links(cluster, node, status, &mut found);
     }
     waits::look(cluster, &mut found);
+    rules::look(cluster, &mut found);
     clocks(cluster, &mut found);
     signers(cluster, &mut found);
     messages(cluster, &mut found);
@@ -117,11 +119,25 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
 fn silent_nodes(cluster: &Cluster, found: &mut Found) {
     for (node, why) in cluster.down() {
         let (name, since) = (cluster.node_name(node), cluster.silent_for_ms(node));
-        let (what, next) = (
-            format!("{name} does not answer: {why}"),
-            format!("start isxd on {name}"),
+        let diagnosis = hosts::silence(cluster, node, why);
+        found.add(
+            "NODE_DOWN",
+            Severity::Warn,
+            since,
+            format!("{name} {}", diagnosis.what),
+            diagnosis.remedy,
         );
-        found.add("NODE_DOWN", Severity::Warn, since, what, next);
+    }
+    for node in cluster.member_nodes() {
+        if let Some((code, diagnosis)) = hosts::reported(cluster, node.id) {
+            found.add(
+                code,
+                Severity::Warn,
+                None,
+                format!("{} {}", node.name, diagnosis.what),
+                diagnosis.remedy,
+            );
+        }
     }
 }
 
@@ -157,7 +173,11 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
     } else if text.starts_with("disk nearly full") {
         ("DISK_FULL", Severity::Critical, "free space on its disk".to_owned())
     } else if text.starts_with("disk slow") {
-        ("DISK_SLOW", Severity::Warn, command!("isxctl node show {}", name))
+        (
+            "DISK_SLOW",
+            Severity::Warn,
+            format!("relieve or replace the disk of {name}"),
+        )
     } else if text.starts_with("disk short") {
         ("DISK_SHORT", Severity::Warn, "free space on its disk".to_owned())
     } else if let Some(code) = OF_COPIES.iter().find(begins) {
@@ -191,7 +211,23 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
 }
 
 fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BTreeSet<String>, found: &mut Found) {
-    for text in &status.findings {
+    for text in status
+        .findings
+        .iter()
+        .filter(|text| !hosts::CODES.iter().any(|code| text.starts_with(code)))
+    {
+        if let Some(what) = text.strip_prefix("CA_ROTATION_UNFINISHED ") {
+            if told.insert(text.clone()) {
+                found.add(
+                    "CA_ROTATION_UNFINISHED",
+                    Severity::Note,
+                    None,
+                    what,
+                    "isxctl cert rotate-ca --finish",
+                );
+            }
+            continue;
+        }
         let (code, severity, next) = class_of(text, name);
         if code == "NODE_LEADERLESS" && !is_cut_off {
             continue;
@@ -223,9 +259,12 @@ fn links(cluster: &Cluster, node: NodeId, status: &NodeStatus, found: &mut Found
         let Some(other) = cluster.answered.get(&peer.node) else {
             continue;
         };
-        if status.uptime_ms >= NEW_MS && other.uptime_ms >= NEW_MS {
+        let has_moved = [node, peer.node]
+            .into_iter()
+            .any(|node| hosts::reported(cluster, node).is_some());
+        if !has_moved && status.uptime_ms >= NEW_MS && other.uptime_ms >= NEW_MS {
             let what = format!("{name} has no connection to {}", cluster.node_name(peer.node));
-            let next = command!("isxctl node show {}", name);
+            let next = format!("allow UDP between {name} and {}", cluster.node_name(peer.node));
             found.add("LINK_DOWN", Severity::Warn, peer.heard_ms_ago, what, next);
         }
     }
@@ -287,8 +326,8 @@ fn signers(cluster: &Cluster, found: &mut Found) {
             ),
         };
         let next = next.map_or_else(
-            || "isxctl health SIGNERS_FEW".to_owned(),
-            |info| format!("start isxd on {}", info.name),
+            || "copy ca.key to another node, set tls.ca_key there, and restart it".to_owned(),
+            |info| hosts::silence(cluster, info.id, "").remedy,
         );
         found.add("SIGNERS_FEW", Severity::Warn, None, what, next);
     }

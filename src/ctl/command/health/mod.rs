@@ -1,5 +1,7 @@
 //! `isxctl health`: findings, each with a code that stays, and what to do about it.
 pub(crate) mod findings;
+pub(crate) mod hosts;
+pub(crate) mod rules;
 mod shards;
 mod waits;
 

@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::findings::{Found, Severity};
+use super::hosts;
 use crate::link::Cluster;
 use crate::render::shell::command;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
@@ -13,15 +14,17 @@ fn finding_of(code: WaitCode) -> Option<(&'static str, Severity)> {
         NodeRefused => Some(("NODE_REFUSED", Severity::Warn)),
         Throttled => Some(("CALLER_THROTTLED", Severity::Warn)),
         Apply => Some(("SHARD_NOT_APPLYING", Severity::Critical)),
-        NodeSilent | Checkpoint | Forward | Waking | Transfer | Commit | Outcome | Snapshot | FollowerBehind
-        | Joint | Order => Some(("WAIT_LONG", Severity::Warn)),
+        NodeSilent => Some(("LINK_DOWN", Severity::Warn)),
+        Checkpoint | Forward | Waking | Transfer | Commit | Outcome | Snapshot | FollowerBehind | Joint | Order => {
+            Some(("WAIT_LONG", Severity::Warn))
+        }
         DiskSlow | DiskShort | DiskFull | NoQuorum | LeaderSilent | Election | EntryBlocked | Damaged | Frozen
         | Sealed | Messages | Parked | Cooldown | Verify | Watch => None,
     }
 }
 
 pub(super) fn look(cluster: &Cluster, found: &mut Found) {
-    let is_down = |object: &Object| matches!(object, Object::Node(node) if !cluster.answered.contains_key(node));
+    let is_down = |object: &Object| matches!(object, Object::Node(node) if !cluster.answered.contains_key(node) || hosts::reported(cluster, *node).is_some());
     let mut by_code: BTreeMap<WaitCode, Vec<&Wait>> = BTreeMap::new();
     for (_, wait) in cluster.waits().filter(|(_, wait)| wait.is_overdue()) {
         // NODE_DOWN is the finding for these.
@@ -46,7 +49,12 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
             .iter()
             .max_by_key(|wait| wait.for_ms)
             .expect("a group has a member");
-        let next = command!("isxctl why {}", cluster.name_of(&oldest.of));
+        let name = cluster.name_of(&oldest.of);
+        let next = match code {
+            WaitCode::NodeRefused => hosts::replacement(cluster, &name),
+            WaitCode::NodeSilent => format!("allow UDP between {name} and the other nodes"),
+            _ => command!("isxctl why {}", name),
+        };
         found.add(finding, severity, Some(oldest.for_ms), what, next);
     }
 }

@@ -12,6 +12,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::{self, Cluster, ask, find_node, unexpected};
+use crate::operation::losses;
 use crate::operation::run_op;
 use crate::operation::start::OpStart;
 use crate::render::shell::command;
@@ -110,6 +111,9 @@ pub enum NodeVerb {
         /// Require the new node to use this name
         #[arg(long)]
         name: Option<String>,
+        /// Let the new node take the address, zone and replicas of this lost node
+        #[arg(long, value_name = "NODE")]
+        replaces: Option<String>,
         /// Admit the node without `isxctl node approve`
         #[arg(long)]
         no_approval: bool,
@@ -166,6 +170,9 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
         NodeVerb::Stay { node } => change(env, &client, find(&node)?, NodeChange::Stay).await,
         NodeVerb::Forget { node } => {
             let found = find(&node)?;
+            for loss in losses::of_node(&client.cached_map(), found.0) {
+                env.say_even_if_quiet(&format!("warning: {loss}"));
+            }
             let request = changed(found.0, NodeChange::Forget);
             let answer = link::change(env, &client, request, &format!("forget {}", found.1)).await?;
             print_node(env, answer)
@@ -209,6 +216,7 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
             zone,
             name,
             no_approval,
+            replaces,
             approve: _,
         } => {
             let allowed = Allowed {
@@ -217,7 +225,8 @@ pub(crate) async fn run(env: &Environment, verb: NodeVerb) -> Ended {
                 zone: Some(zone),
                 needs_approval: !no_approval,
             };
-            add::add(env, &client, token_ttl, allowed).await
+            let replaces = replaces.map(|name| find_node(&cluster, &name)).transpose()?;
+            add::add(env, &client, token_ttl, allowed, replaces).await
         }
         NodeVerb::Approve { node } => admit(env, &client, find(&node)?, true).await,
         NodeVerb::Reject { node } => admit(env, &client, find(&node)?, false).await,

@@ -9,10 +9,12 @@ use crate::exit;
 use crate::link::Services;
 use crate::render::shell::command;
 use isx_client::Client;
+use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::request::Request;
 use isx_protocol::schema::index;
-use isx_protocol::shard_map::ServiceInfo;
+use isx_protocol::shard_map::{MapView, ServiceInfo};
+use isx_protocol::trial::ShardTrial;
 
 pub(crate) async fn drop(env: &Environment, name: &str, dry_run: bool) -> Ended {
     if index::parts(name).is_some() {
@@ -31,7 +33,9 @@ async fn drop_with(env: &Environment, client: &Client, name: &str, dry_run: bool
     let service = services.find(name)?;
     // Do not ask for consent to a drop that would be refused.
     ask_drop(client, service, true).await?;
-    if !dry_run {
+    if dry_run {
+        try_closing(client, &map, name).await?;
+    } else {
         env.type_name(&format!("drop service {name} for good"), name)?;
         ask_drop(client, service, false).await?;
         until_dropped(client, service, env.global.timeout).await?;
@@ -43,6 +47,23 @@ async fn drop_with(env: &Environment, client: &Client, name: &str, dry_run: bool
         return env.print(&format!("{name}   can be dropped\n"));
     }
     env.print(&format!("{name}   dropped, with its schema and its shards\n"))
+}
+
+/// The directory sees only live entities. A shard also refuses for what deleted ones have left behind.
+async fn try_closing(client: &Client, map: &MapView, name: &str) -> Result<(), CtlError> {
+    for shard in map.shards.iter().filter(|shard| shard.range.service() == name) {
+        match client
+            .request(Request::TryShard {
+                shard: shard.id,
+                trial: ShardTrial::Close,
+            })
+            .await
+        {
+            Err(error) if error.wire().is_some_and(|error| error.code == Code::ProtocolVersion) => break,
+            result => result?,
+        };
+    }
+    Ok(())
 }
 
 pub(crate) async fn ask_drop(client: &Client, service: &ServiceInfo, dry_run: bool) -> Result<(), CtlError> {

@@ -168,6 +168,23 @@ fn assume(view: &mut ClusterView, goal: &Goal) -> Option<()> {
                     .or(Some(shard.replicas.first()?.node));
             }
         }
+        Goal::Replace { old, new } => {
+            let holds = |shard: &ShardView, node| shard.replicas.iter().any(|replica| replica.node == node);
+            let moved = view
+                .shards
+                .iter()
+                .filter(|shard| holds(shard, *old) && !holds(shard, *new));
+            for shard in Vec::from_iter(moved.map(|shard| shard.id)) {
+                assume(
+                    view,
+                    &Goal::Move {
+                        shard,
+                        from: *old,
+                        to: *new,
+                    },
+                )?;
+            }
+        }
         Goal::SetReplicas { of, replicas } => {
             let is_of = |at: &usize| match of {
                 Scope::Shard(id) => view.shards[*at].id == *id,
@@ -202,12 +219,7 @@ fn assume(view: &mut ClusterView, goal: &Goal) -> Option<()> {
                 kept.load + gone.load,
             );
         }
-        Goal::Drain { .. }
-        | Goal::Leave { .. }
-        | Goal::Replace { .. }
-        | Goal::Heal { .. }
-        | Goal::Rebalance
-        | Goal::Scatter { .. } => {}
+        Goal::Drain { .. } | Goal::Leave { .. } | Goal::Heal { .. } | Goal::Rebalance | Goal::Scatter { .. } => {}
     }
     Some(())
 }

@@ -70,6 +70,8 @@ pub(super) async fn explain(
     let (pairs, mut is_whole) = pairs;
     let (held, asked) = (held.ok().flatten(), asked.ok().flatten());
     is_whole &= held.is_some() && asked.is_some();
+    // A shard's parked messages matter only if they are this entity's, and then its pairs name the remedy.
+    causes.retain(|cause| !is_whole || cause.code != "MESSAGES_PARKED");
     for item in pairs.iter().take(SHOWN_MAX) {
         causes.extend(of_pair(finder, item));
     }

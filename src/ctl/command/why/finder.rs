@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::chain::{Cause, Chain};
 use crate::command::health::findings::{CLOCKS_APART_MS, Finding};
+use crate::command::health::{hosts, rules};
 use crate::command::shard::view::{bounds, service_of};
 use crate::link::traffic::{Heat, Load, per_second};
 use crate::link::{Cluster, ShardHealth, find_node, membership};
@@ -15,6 +16,7 @@ use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, OpId, ShardId};
 use isx_protocol::op::{Intent, OpState, OpView};
 use isx_protocol::shard_map::Membership;
+use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
 
 /// Every request causes these for a moment. They are a reason from this age on. Unit: ms.
@@ -145,9 +147,9 @@ impl<'a> Finder<'a> {
             );
         }
         let next = match wait.code {
-            WaitCode::DiskSlow => Some(command!("isxctl doctor --node {}", name)),
+            WaitCode::DiskSlow => Some(format!("relieve or replace the disk of {name}")),
             WaitCode::DiskShort | WaitCode::DiskFull => Some(format!("free space on the disk of {name}")),
-            WaitCode::NodeRefused => Some("isxctl health NODE_REFUSED".to_owned()),
+            WaitCode::NodeRefused => Some(hosts::replacement(cluster, &name)),
             WaitCode::NoQuorum => Some(RECOVER.to_owned()),
             WaitCode::Frozen if matches!(wait.of, Object::Shard(id) if cluster.shards.get(&id).is_some_and(|shard| shard.is_restoring())) => {
                 Some("isxctl health RESTORE_UNFINISHED".to_owned())
@@ -172,12 +174,15 @@ impl<'a> Finder<'a> {
             let mut causes = Vec::new();
             let waits = this.waits_of(&Object::Node(id));
             let is_refused = waits.iter().any(|(_, wait)| wait.code == WaitCode::NodeRefused);
-            if let Some(why) = cluster.silent.get(&id).filter(|_| !is_refused) {
-                causes.push(silent(&name, why).lasting(cluster.silent_for_ms(id)));
+            let reported = hosts::reported(cluster, id);
+            if let Some((code, diagnosis)) = &reported {
+                causes.push(Cause::new(code, &name, &diagnosis.what).next(diagnosis.remedy.clone()));
+            } else if let Some(why) = cluster.silent.get(&id).filter(|_| !is_refused) {
+                causes.push(silent(cluster, id, why).lasting(cluster.silent_for_ms(id)));
             }
             for (reporter, wait) in waits {
                 match wait.code {
-                    WaitCode::NodeSilent if !cluster.answered.contains_key(&id) => {}
+                    WaitCode::NodeSilent if !cluster.answered.contains_key(&id) || reported.is_some() => {}
                     WaitCode::NodeSilent => causes.push(this.unheard(id).lasting(wait.for_ms)),
                     _ => causes.push(this.wait(reporter, wait)),
                 }
@@ -213,7 +218,7 @@ impl<'a> Finder<'a> {
             format!("has a clock that is {} {side} the others", span(own.abs_diff(median))),
         );
         (own.abs_diff(median) > CLOCKS_APART_MS + cluster.took_ms)
-            .then(|| cause.next(command!("isxctl doctor --node {}", name)))
+            .then(|| cause.next(format!("synchronize the clock of {name} (NTP)")))
     }
 
     fn unheard(&self, id: NodeId) -> Cause {
@@ -227,7 +232,7 @@ impl<'a> Finder<'a> {
         );
         cause
             .until("the network between them carries packets again")
-            .next("isxctl doctor".to_owned())
+            .next(format!("allow UDP between {} and {deaf}", self.cluster.node_name(id)))
     }
 
     /// What keeps a shard from serving, or from being as it should be.
@@ -312,6 +317,16 @@ impl<'a> Finder<'a> {
         )
     }
 
+    fn unmet_rules(&self, is_wanted: impl Fn(&&ShardDescriptor) -> bool) -> Vec<Cause> {
+        let unmet = rules::unmet(self.cluster, self.cluster.shards.values().filter(is_wanted)).into_iter();
+        let cause = |unmet: rules::Unmet<'_>| {
+            Cause::new("RULE_UNMET", format!("rule {}", unmet.rule.name), unmet.what)
+                .until("nodes are added, or the rule is changed")
+                .next(unmet.remedy)
+        };
+        unmet.map(cause).collect()
+    }
+
     fn heat(&self, id: ShardId) -> Option<Cause> {
         let (heat, (rate, _)) = (
             self.load.heat(self.cluster, id),
@@ -335,7 +350,8 @@ impl<'a> Finder<'a> {
 
     /// A shard's causes, where it is what was asked about: with the operations that change it, and its sleep.
     pub(super) fn shard_in_full(&mut self, id: ShardId) -> Vec<Cause> {
-        let mut causes = self.shard(id);
+        let mut causes = self.unmet_rules(|shard| shard.id == id);
+        causes.extend(self.shard(id));
         let name = id.to_string();
         let is_about = |shown: &&OpView| {
             let mut texts = shown
@@ -357,7 +373,7 @@ impl<'a> Finder<'a> {
             let cause = Cause::new("PINNED", id, rest).by(self.ordered(id, "led by"));
             causes.push(cause.next(command!("isxctl shard lead {} --unpin", id)));
         }
-        if leaders.get(&id).is_some_and(|(_, leader)| leader.is_asleep) {
+        if leaders.get(&id).is_some_and(|(_, leader)| leader.is_asleep) && self.heat(id).is_none() {
             let cause = Cause::new(
                 "ASLEEP",
                 id,
@@ -561,6 +577,7 @@ impl<'a> Finder<'a> {
             .collect();
         let shards = cluster.shards.values().filter(|shard| shard.range.service() == name);
         let shards: Vec<String> = shards.map(|shard| shard.id.to_string()).collect();
+        causes.extend(self.unmet_rules(|shard| shard.range.service() == name));
         causes.extend(self.named_in(&shards.join(" ")));
         self.chain(name, format!("{name} has {}", counted(shards.len(), "shard")), causes)
     }
@@ -582,6 +599,7 @@ impl<'a> Finder<'a> {
             if below.is_empty() {
                 below = self.with_code(wait_of(finding.code));
             }
+            below.retain(|cause| !hosts::CODES.contains(&finding.code) || cause.code != finding.code);
             let (code, what) = (finding.code.to_owned(), finding.what.clone());
             let cause = Cause {
                 code,
@@ -638,19 +656,16 @@ fn starter(shown: &OpView) -> String {
 }
 
 /// A node that did not answer this program, by what the attempt to connect said.
-fn silent(name: &str, why: &str) -> Cause {
+fn silent(cluster: &Cluster, node: NodeId, why: &str) -> Cause {
+    let (name, diagnosis) = (&cluster.node_name(node), hosts::silence(cluster, node, why));
     if why.contains("certificate") && why.contains("expired") {
         let cause = Cause::new(
             "CERTIFICATE_EXPIRED",
             name,
             format!("has an expired certificate: {why}"),
         );
-        return cause
-            .until("it has a new one")
-            .next("isxctl cert issue-node --help".to_owned());
+        return cause.until("it has a new one").next(diagnosis.remedy);
     }
-    let cause = Cause::new(WaitCode::NodeSilent.word(), name, format!("does not answer: {why}"));
-    cause
-        .until(WaitCode::NodeSilent.until())
-        .next(format!("start isxd on {name}"))
+    let cause = Cause::new(WaitCode::NodeSilent.word(), name, diagnosis.what);
+    cause.until(WaitCode::NodeSilent.until()).next(diagnosis.remedy)
 }
