@@ -1,5 +1,6 @@
-//! The long tests of the repository. `docs/internals/testing.md` describes them.
+//! Packaging, and the long tests that `docs/internals/testing.md` describes.
 mod cargo;
+mod dist;
 mod mutants;
 mod records;
 mod releases;
@@ -13,7 +14,8 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + 
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  sweep [AREA] [--hours N]  Run the long searches: sim, windows, mutants, cluster, backup, upgrade, fuzz, http, or all.
+  dist [--from DIR]         Build the Debian package and the tarball into target/dist. --from packs built programs.
+  sweep [AREA] [--hours N]  Run the long searches: sim, windows, mutants, cluster, backup, upgrade, deploy, fuzz, http, or all.
                             With --hours, sim, fuzz and http each search for that long.
   mutants [NAME]            Check that the tests find every bug in tests/mutants, or one
   same-traces REV           Check that the working tree and a commit simulate the same events";
@@ -21,6 +23,8 @@ usage: cargo xtask COMMAND
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let result = match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["dist"] => dist::run(None),
+        ["dist", "--from", programs] => dist::run(Some(programs)),
         ["sweep"] => sweep::run(None, None),
         ["sweep", area] => sweep::run(Some(area), None),
         ["sweep", "--hours", hours] => sweep::run(None, Some(hours)),

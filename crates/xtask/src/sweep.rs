@@ -3,12 +3,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::cargo::{SIM, cargo, command, execute, output, repository};
-use crate::{Result, mutants, releases};
+use crate::{Result, dist, mutants, releases};
 
 /// A name, and a search that takes the minutes of `--hours`.
 type Area = (&'static str, fn(Option<u64>) -> Result);
 
-const AREAS: [Area; 8] = [
+const AREAS: [Area; 9] = [
     ("sim", sim),
     ("windows", |_| execute(&mut ignored(SIM, "sweep::windows"))),
     ("mutants", |_| mutants::run(None)),
@@ -19,6 +19,7 @@ const AREAS: [Area; 8] = [
         execute(&mut ignored("--profile sweep --workspace --test cluster", BACKUP_TESTS))
     }),
     ("upgrade", |_| upgrade()),
+    ("deploy", |_| deploy()),
     ("fuzz", fuzz),
     ("http", http),
 ];
@@ -73,6 +74,13 @@ fn sim(minutes: Option<u64>) -> Result {
 fn upgrade() -> Result {
     let mut tests = ignored("--profile sweep --workspace --test cluster", UPGRADE_TESTS);
     execute(tests.env("ISX_RELEASES", releases::build_all()?))
+}
+
+fn deploy() -> Result {
+    dist::run(None)?;
+    // The test relabels these programs as the next version.
+    execute(&mut cargo("build --workspace --bins --target-dir target"))?;
+    execute(&mut command("bash", "tests/deploy/run"))
 }
 
 fn fuzz(minutes: Option<u64>) -> Result {

@@ -118,6 +118,6 @@ fn units_start_what_exists() {
         let calls = lines.map(|(_, line)| shell::check(line, &[]));
         let calls: Result<usize, String> = calls.sum();
         let calls = calls.unwrap_or_else(|why| panic!("{}: {why}", path.display()));
-        assert!(calls >= 2, "{}: {calls} calls were found", path.display());
+        assert_eq!(calls, unit.matches("\nExec").count().max(1), "{}", path.display());
     }
 }
