@@ -16,3 +16,10 @@ leader() { isxctl shard list -o plain --columns LEADER --filter SHARD=$1; }
 newest_op() { isxctl op list --all -o name --filter KIND=$1 | tail -1; }
 # `puts COUNT KEY` writes campaigns. & in the key stands for the number of the write.
 puts() { seq $1 | sed "s|.*|{\"op\":\"put\",\"service\":\"campaign\",\"key\":\"$2\",\"document\":{\"name\":\"x\"}}|" | isxctl batch -f - -q --timeout 60s; }
+# `fails CODE PATTERN COMMAND...`
+fails() {
+    local code=0 said
+    said=$("${@:3}" 2>&1) || code=$?
+    [ $code = "$1" ] && grep -qE -- "$2" <<< "$said" || { echo "${*:3}: exit $code: $said" >&2; return 1; }
+}
+says() { fails 0 "$@"; }

@@ -5,13 +5,6 @@ trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 # Later commands go to the local cluster of this name.
 use() { export ISX_DEV_DIR=$HOME/dev/$1 ISX_CONFIG=$HOME/$1.toml; }
 new_cluster() { use "$1"; isxctl dev up --nodes "$2" > /dev/null || [ $? = 7 ]; await serving; }
-# `fails CODE PATTERN COMMAND...`
-fails() {
-    local code=0 said
-    said=$("${@:3}" 2>&1) || code=$?
-    [ $code = "$1" ] && grep -qE -- "$2" <<< "$said" || { echo "${*:3}: exit $code: $said" >&2; return 1; }
-}
-says() { fails 0 "$@"; }
 # Prints campaigns with about 200 bytes each, under keys that spread over the first shards.
 campaigns() {
     awk -v count="$1" 'BEGIN { for (n = 0; n < count; n++) {

@@ -11,6 +11,7 @@ use isx::security::ca::{Authority, read_key, write_certificate, write_key};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+mod access;
 mod batches;
 pub mod clients;
 mod details;

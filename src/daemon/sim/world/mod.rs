@@ -33,6 +33,7 @@ use isx_protocol::key::Position;
 use isx_protocol::message::{Message, Principal, Role, SliceSum};
 use isx_protocol::request::{Request, Response, RouteHint};
 
+mod access;
 mod backups;
 mod callers;
 mod cluster_views;
@@ -459,6 +460,7 @@ impl World {
             Event::Housekeeping => {
                 self.housekeeping()?;
                 self.advance_upgrade();
+                self.change_users();
                 self.schedule.after(HOUSEKEEPING, Event::Housekeeping);
             }
             Event::Late(_) if self.is_healed => {}

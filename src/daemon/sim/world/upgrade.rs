@@ -5,6 +5,7 @@
 //! durably fenced.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::access::AccessHistory;
 use super::ending::BACK;
 use super::looking::LOOKER;
 use super::{Event, World};
@@ -35,6 +36,7 @@ pub(super) struct Upgrade {
     /// Orders to finalize that were sent when they could succeed.
     orders: u64,
     is_complete: bool,
+    pub(super) access: AccessHistory,
     /// Whether a request id is declared as chosen. All attempts of one write agree.
     chosen: BTreeMap<RequestId, bool>,
     /// What happened between the first fence and the last replica's new level.
@@ -126,27 +128,32 @@ impl World {
             return;
         };
         upgrade.orders += 1;
+        let (number, machine) = (upgrade.orders, self.fault_rng.usize(..all));
+        self.send_order(machine, number, Order::Finalize { level: NEWEST });
+    }
+
+    pub(super) fn send_order(&mut self, machine: usize, number: u64, order: Order) {
         let asked = Input::Asked {
             session: LOOKER,
             // Nobody waits for the answer: the operator watches the nodes.
-            tag: u64::MAX - upgrade.orders,
+            tag: u64::MAX - number,
             timeout_ms: 1_000,
             principal: Principal {
                 role: Role::Admin,
                 ..Principal::isx()
             },
             request: Request::Order {
-                order: Order::Finalize { level: NEWEST },
-                id: RequestId(upgrade.orders.into()),
+                order,
+                id: RequestId(number.into()),
             },
             bytes: 0,
         };
-        let machine = self.fault_rng.usize(..all);
         self.input(machine, asked);
     }
 
     /// Checks S23 on the effects of one round, and aims the order and some crashes.
     pub(super) fn watch_upgrade(&mut self, machine: usize, effects: &[Effect]) -> Result<(), Violation> {
+        self.watch_access(machine)?;
         let Some(upgrade) = self.upgrade.as_mut().filter(|upgrade| !upgrade.is_complete) else {
             return Ok(());
         };
@@ -166,6 +173,10 @@ impl World {
                     message: Message::Level(_),
                     ..
                 } => upgrade.orders == 0,
+                Effect::Send {
+                    message: Message::MapWithAccess(_),
+                    ..
+                } => !is_fenced,
                 Effect::Persist { batch, .. } if !is_fenced => {
                     let entries = batch.shards.iter().flat_map(|write| &write.entries);
                     let mut payloads = entries.filter_map(|entry| Payload::decode(&entry.data).ok());
@@ -201,6 +212,7 @@ impl World {
         self.run_until(Property::CatchUp, Span::secs(30), |world| {
             let upgrade = world.upgrade.as_ref().filter(|upgrade| !upgrade.is_complete)?;
             Some(format!("the upgrade is not finalized; fenced: {:?}", upgrade.fenced))
-        })
+        })?;
+        self.await_access_list()
     }
 }
