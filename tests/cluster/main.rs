@@ -9,6 +9,7 @@ mod configs;
 mod docs;
 mod exits;
 mod first_release;
+mod hosts;
 mod http;
 mod inspect;
 mod places;

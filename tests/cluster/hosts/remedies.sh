@@ -1,0 +1,153 @@
+# Eighteen faults. Each function causes one, requires its true cause, follows the advice, and requires a healthy cluster.
+
+# `diagnosed OBJECT CAUSE ADVICE` waits until `isxctl why` gives both, which are patterns. It leaves the whole advice in $advice.
+diagnosed() {
+    object=$1 cause=$2 wanted=$3
+    await 'isxctl why $object > why.txt 2>&1; grep -qE "$cause" why.txt && advice=$(sed -n "s/^next  *//p" why.txt | grep -E -m1 "$wanted")'
+}
+follow() { eval "$advice $*"; }
+resolved() { await 'isxctl why $object > why.txt 2>&1 && ! grep -qE "$cause" why.txt'; healthy; }
+
+frozen_shard() {
+    isxctl shard freeze s-1 --for 1h
+    diagnosed campaign/c-1 FROZEN '^isxctl'
+    follow; resolved
+}
+
+message_to_frozen_shard() {
+    isxctl shard freeze s-4 --for 1h
+    isxctl campaign send c-1 --to profile/p-1 --action merge --data '{}'
+    diagnosed 'campaign/c-1 profile/p-1' FROZEN '^isxctl shard'
+    follow; await delivered; resolved
+}
+
+parked_pair() {
+    isxctl activity park campaign/c-1 profile/p-1 --because 'a test'
+    isxctl campaign send c-1 --to profile/p-1 --action merge --data '{}'
+    diagnosed 'campaign/c-1 profile/p-1' MESSAGES_PARKED '^isxctl'
+    follow; await delivered; resolved
+}
+
+paused_operation() {
+    isxctl shard freeze s-2 --for 1h
+    isxctl shard merge s-1 s-2 --yes --no-wait
+    isxctl op pause "$(newest_op merge)"
+    isxctl shard thaw s-2
+    diagnosed "$(newest_op merge)" OPERATION_PAUSED '^isxctl'
+    follow; await idle; resolved
+}
+
+forgotten_drain() {
+    isxctl node drain n2 --yes
+    diagnosed n2 DRAINED '^isxctl'
+    follow; resolved
+}
+
+impossible_rule() {
+    isxctl rule set wide --service campaign --copies 5 --zones 5 --yes --even-if-unmet
+    diagnosed '' 'RULE_UNMET' '^isxctl'
+    says 'needs 5 nodes' isxctl why s-1
+    follow --yes; resolved
+}
+
+full_disk() {
+    isxctl dev chaos full-disk n2
+    diagnosed '' DISK_FULL 'free space on the disk of n2'
+    isxctl dev chaos heal; resolved
+}
+
+slow_disk() {
+    isxctl dev chaos slow-disk n2; puts 5 c-2
+    diagnosed n2 DISK_SLOW 'relieve or replace the disk of n2'
+    isxctl dev chaos heal; resolved
+}
+
+wrong_clock() {
+    isxctl dev time n2 --ahead 1m
+    diagnosed n2 CLOCK 'synchronize the clock of n2'
+    isxctl dev time n2 --ahead 0s; resolved
+}
+
+cut_link() {
+    isxctl dev chaos cut n3 --from n1
+    diagnosed '' LINK_DOWN 'allow UDP between (n1 and n3|n3 and n1)'
+    isxctl dev chaos heal; resolved
+}
+
+stopped_process() {
+    kill -STOP "$(isxctl dev status -o plain --columns PROCESS --filter NODE=n2 | tr -dc 0-9)"
+    diagnosed '' 'suspended or hung' 'restart isxd on n2'
+    restart n2; resolved
+}
+
+damaged_copy() {
+    isxctl dev chaos damage n2 --shard s-1
+    diagnosed s-1 REPLICA_DAMAGED '^isxctl'
+    follow; resolved
+    isxctl shard verify s-1 --timeout 60s
+}
+
+no_signer() {
+    for node in n1 n2; do sed -i /^ca_key/d dev/$node/isxd.toml; restart $node; done
+    diagnosed '' SIGNERS_FEW 'ca.key'
+    says 'warning.*sign' isxctl node add --name n4 --timeout 60s
+    for node in n1 n2; do configure $node tls ca_key ca.key; restart $node; done
+    resolved
+}
+
+wrong_address_of_member() {
+    configure n3 node advertise "${spare[3]}"; restart n3
+    diagnosed '' ADDRESS_UNREACHABLE 'correct node.advertise on n3 and restart'
+    configure n3 node advertise "$(setting n3 node.listen)"; restart n3
+    resolved
+}
+
+all_addresses_changed() {
+    local n old=()
+    for n in 1 2 3; do
+        isxctl dev kill n$n
+        old+=("$(setting n$n node.listen)")
+        configure n$n node listen "${spare[n - 1]}"; configure n$n node advertise "${spare[n - 1]}"
+        sed -i "s/${old[n - 1]}\"/${spare[n - 1]}\"/" contexts.toml
+    done
+    for n in 1 2 3; do start n$n; done
+    diagnosed '' ADDRESS_CHANGED 'put the new addresses into bootstrap.nodes'
+    for n in 0 1 2; do sed -i "/^address/s/${old[n]}\"/${spare[n]}\"/" dev/n?/isxd.toml; done
+    for n in 1 2 3; do restart n$n; done
+    resolved
+    echo "${old[0]}" > vacated
+}
+
+wrong_address_at_join() {
+    isxctl node add --name n4 --no-approval | isxd join --name n4 --listen "${spare[3]}" --advertise "$(cat vacated)" --dir dev/n4
+    start n4
+    diagnosed '' ADDRESS_UNREACHABLE 'correct node.advertise on n4 and restart'
+    configure n4 node advertise "${spare[3]}"; restart n4
+    await 'is_member n4 active'; resolved
+}
+
+# The host returns at its old address.
+old_disk_image() {
+    local address
+    address=$(setting n3 node.listen)
+    isxctl dev kill n3; cp -r dev/n3/data image; start n3
+    puts 50 'd-&'; await serving; isxctl shard verify s-1 --timeout 60s
+    isxctl dev kill n3; rm -r dev/n3/data; mv image dev/n3/data; isxctl dev start n3 || true
+    diagnosed '' NODE_REFUSED '^isxctl node'
+    isxctl dev kill n3 || true; rm -r dev/n3
+    follow --no-approval | isxd join --name n4 --zone c --listen "$address" --dir dev/n4
+    start n4
+    await '[ "$(isxctl node list -o name --filter MEMBERSHIP=active | xargs)" = "n1 n2 n4" ] && idle'
+    resolved
+}
+
+two_wiped_disks() {
+    for node in n2 n4; do isxctl dev kill $node; rm -r dev/$node/data; fails 78 . isxd run --config dev/$node/isxd.toml; done
+    diagnosed '' DATA_MISSING 'isxctl recover'
+    fails 1 '' grep 'start isxd' why.txt
+    isxctl dev kill n1
+    export ISX_DEV_DIR=$HOME/new/dev ISX_CONFIG=$HOME/new.toml
+    isxctl dev up || [ $? = 7 ]; await serving
+    isxctl recover run dev/n1/isxd.toml --to recovered --yes
+    resolved
+}
