@@ -321,7 +321,9 @@ fn explain(error: &ConnectionError) -> DialError {
         42 | 43 | 46 => "a certificate that it can't accept",
         44 => "a revoked certificate",
         45 => "an expired certificate",
-        48 => "a certificate of another authority: the context and the node belong to different clusters",
+        48 => {
+            "a certificate of another authority: the context and the node belong to different clusters, or the CA was replaced and you need a new certificate"
+        }
         49 => "access denied",
         116 => "no certificate where one is required",
         120 => {

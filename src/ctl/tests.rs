@@ -240,7 +240,7 @@ fn every_length_of_time_and_size_has_the_same_units() {
                 assert!(refusal.contains(" is outside the range "), "{name}: {refusal}");
             }
             (of_time, of_size) = (of_time + usize::from(is_span), of_size + usize::from(is_size));
-        } else if !is_free_text {
+        } else if !is_free_text && !name.contains("<DOMAIN") {
             assert!(
                 takes("10m").is_err() && takes("1MiB").is_err(),
                 "{name}: name its value SPAN or SIZE"

@@ -35,7 +35,7 @@ pub fn use_certificate(config: &mut rustls::ServerConfig, chain_pem: &str, key_p
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(unreadable("`http.key` as a key without a passphrase"))?;
     let own = CertifiedKey::from_der(chain, key, config.crypto_provider())
-        .map_err(unusable("`http.certificate` with `http.key`"))?;
+        .map_err(unusable("the first certificate in `http.certificate` with `http.key`"))?;
     config.cert_resolver = Arc::new(ByServerName {
         built_in: config.cert_resolver.clone(),
         own: Arc::new(own),

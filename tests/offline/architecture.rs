@@ -74,7 +74,7 @@ const LAYERS: &[Layer] = &[
     // `isxctl simulate` answers with the planner that the daemon runs, or it would predict something else.
     Layer {
         folder: "src/ctl",
-        uses: &["isx-protocol", "isx-security", "isx-client", "isx-core"],
+        uses: &["isx-protocol", "isx-security", "isx-client", "isx-core", "isx-dial"],
         never: &["redb", "quinn", "raft"],
     },
     Layer {
@@ -224,6 +224,7 @@ const NEVER: &[(&str, &str)] = &[
     ),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),
+    ("core/directory/access.rs", OPERATORS),
     ("core/directory/birth.rs", OPERATORS),
     ("core/directory/catalog.rs", OPERATORS),
     ("core/directory/mod.rs", OPERATORS),

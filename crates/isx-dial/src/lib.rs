@@ -50,6 +50,11 @@ pub async fn with_fallback<T, E>(
 }
 
 impl Addresses {
+    /// In the order in which they are tried.
+    pub fn iter(&self) -> impl Iterator<Item = SocketAddr> {
+        self.0.iter().copied()
+    }
+
     /// Drops duplicates and alternates between IPv6 and IPv4. Each family keeps the resolver's order.
     fn new(found: impl IntoIterator<Item = SocketAddr>) -> io::Result<Self> {
         let (mut ranked, mut per_family) = (Vec::new(), [0, 0]);

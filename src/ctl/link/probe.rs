@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use tokio::io::Interest;
-use tokio::net::{TcpStream, UdpSocket, lookup_host};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_millis(250);
@@ -22,7 +22,12 @@ pub(crate) enum Port {
 
 pub(super) async fn port(address: &str) -> Option<Port> {
     // A node with a host name listens on IPv4 unless it is configured otherwise.
-    let address = timeout(TIMEOUT, lookup_host(address)).await.ok()?.ok()?.min()?;
+    let address = timeout(TIMEOUT, isx_dial::resolve(address))
+        .await
+        .ok()?
+        .ok()?
+        .iter()
+        .min()?;
     let datagram = async {
         let any: IpAddr = if address.is_ipv4() {
             Ipv4Addr::UNSPECIFIED.into()

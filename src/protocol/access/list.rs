@@ -54,6 +54,9 @@ impl FromStr for Grant {
         if text.ends_with('*') {
             return Err("a prefix is literal, so leave out the `*`".to_owned());
         }
+        if text.contains(',') {
+            return Err("a prefix cannot contain a comma; give each service or prefix its own --scope".to_owned());
+        }
         if text.contains('/') {
             // An unset variable in `campaign/$TENANT` must not grant the whole service.
             check_entity_key(prefix).map_err(|error| format!("the prefix after `/` is invalid: {error}"))?;

@@ -14,6 +14,8 @@ rotation_under_load() {
     progress() { local before; before=$(isxctl profile export -q | cksum); await '[ "$(isxctl profile export -q | cksum)" != "$before" ]'; }
     progress
 
+    # What an early interruption leaves.
+    mkdir new; touch new/unfinished new/ca.key
     isxctl cert rotate-ca --out new --yes
     isxctl cert rotate-ca --out new --yes
     fails 4 'has started' isxctl cert rotate-ca --out other --yes

@@ -119,6 +119,15 @@ pub(crate) async fn issue(env: &Environment, name: &str, out: &Path, ttl: Option
     let file = |error: &dyn std::error::Error| CtlError::from_error(exit::USAGE, error);
     let request = certificate_request(name).map_err(|error| file(&error))?;
     let client = env.connect().await?;
+    if let Some(key) = Some(out.join(format!("{name}.key"))).filter(|key| key.exists()) {
+        return Err(CtlError::new(
+            exit::USAGE,
+            format!(
+                "`{}` exists, and a key is never replaced; choose another --out",
+                key.display()
+            ),
+        ));
+    }
     let (certificate_pem, ca_pem) = sign(&client, &request.csr_pem, Some(name), ttl).await?;
     client.close().await;
     let identity = Identity {

@@ -91,7 +91,10 @@ async fn start(
     permitted: Vec<Permitted>,
 ) -> Ended {
     let (certificate, key) = (out.join("ca.pem"), out.join("ca.key"));
-    let exists = certificate.exists() || key.exists();
+    // Marks files that no node may have received. If none has, a repeated run starts over.
+    let marker = out.join("unfinished");
+    let is_unused = marker.exists() && nodes.iter().all(|node| node.trusted.len() == 1);
+    let exists = (certificate.exists() || key.exists()) && !is_unused;
     let authority = if exists {
         issue::authority(&certificate, &key, None)?
     } else {
@@ -121,10 +124,19 @@ async fn start(
     }
     if !exists {
         std::fs::create_dir_all(out).map_err(file_error)?;
+        std::fs::write(&marker, "").map_err(file_error)?;
+        [&key, &certificate]
+            .into_iter()
+            .filter(|path| path.exists())
+            .try_for_each(std::fs::remove_file)
+            .map_err(file_error)?;
         write_key(&key, &authority.key_pem()).map_err(file_error)?;
         write_certificate(&certificate, &(old.pem() + &new.pem())).map_err(file_error)?;
     }
     let nodes = converge(client, &[old, new], false).await?;
+    if marker.exists() {
+        std::fs::remove_file(marker).map_err(file_error)?;
+    }
     for signer in nodes.iter().filter(|node| node.is_signer()) {
         trust::send(
             client,
@@ -138,7 +150,7 @@ async fn start(
     issue::renew_context(env, client).await?;
     let text = format!(
         "the nodes trust both CAs, and your certificate is renewed; keep {} in a safe place\n\
-         each client with a certificate must now run `isxctl cert renew`; clients with tokens need {}\n\
+         clients with tokens need {}; each client with a certificate must now run `isxctl cert renew`\n\
          next  isxctl cert rotate-ca --finish\n",
         key.display(),
         certificate.display()
@@ -216,7 +228,7 @@ async fn finish(env: &Environment, client: &Client, nodes: Vec<NodeTrust>, may_l
         &new,
         &locked_out,
         &format!(
-            "the nodes trust only `{}`; delete your copies of the old ca.key\n",
+            "the nodes trust only `{}`; delete your copies of the old ca.key\nother clients trust the old CA until they run `isxctl cert renew --if-due` again\n",
             new.subject
         ),
     )

@@ -81,7 +81,6 @@ struct Login {
     ends_ms: u64,
     /// `None` in a cookie. Links stay in histories and terminals, so they end sooner and never count as cookies.
     link_ends_ms: Option<u64>,
-    certificate: Option<Fingerprint>,
 }
 
 #[derive(Default)]
@@ -207,30 +206,30 @@ impl Access {
             name: name.to_owned(),
             ends_ms,
             link_ends_ms: Some(link_ends_ms),
-            certificate,
         };
-        (self.sign(&login, serial), link_ends_ms)
+        (self.sign(&login, serial, certificate), link_ends_ms)
     }
 
     /// Exchanges a link's secret for the value of a cookie, once.
     pub(in crate::shell) fn log_in(&self, link: &str, now_ms: u64) -> Option<String> {
-        let (mut login, serial) = self.verify(link)?;
-        self.admit(&login.name, login.certificate).ok()?;
+        let (mut login, serial, certificate) = self.verify(link)?;
+        self.admit(&login.name, certificate).ok()?;
         let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
-        (now_ms < login.link_ends_ms.take()? && links.unopened.remove(&serial)).then(|| self.sign(&login, serial))
+        (now_ms < login.link_ends_ms.take()? && links.unopened.remove(&serial))
+            .then(|| self.sign(&login, serial, certificate))
     }
 
     /// Judges the value of a cookie. Browsers send cookies unasked, so one never allows a change.
     pub(in crate::shell) fn cookie(&self, value: &str, now_ms: u64) -> Option<Pass> {
-        let (login, _) = self
+        let (login, _, certificate) = self
             .verify(value)
-            .filter(|(login, _)| login.link_ends_ms.is_none() && now_ms < login.ends_ms)?;
+            .filter(|(login, ..)| login.link_ends_ms.is_none() && now_ms < login.ends_ms)?;
         Some(Pass {
             name: login.name,
             role: Role::Viewer,
             ends_ms: login.ends_ms,
             token: None,
-            certificate: login.certificate,
+            certificate,
         })
     }
 
@@ -246,12 +245,12 @@ impl Access {
         })
     }
 
-    fn sign(&self, login: &Login, serial: u64) -> String {
-        let content = codec::encode(&(login, serial));
+    fn sign(&self, login: &Login, serial: u64, certificate: Option<Fingerprint>) -> String {
+        let content = codec::encode(&(login, serial, certificate));
         base32().encode(&[hmac::sign(&self.key, &content).as_ref(), &content].concat())
     }
 
-    fn verify(&self, text: &str) -> Option<(Login, u64)> {
+    fn verify(&self, text: &str) -> Option<(Login, u64, Option<Fingerprint>)> {
         let bytes = base32().decode(text.as_bytes()).ok()?;
         let (signature, content) = bytes.split_at_checked(SIGNATURE_BYTES)?;
         hmac::verify(&self.key, content, signature).ok()?;

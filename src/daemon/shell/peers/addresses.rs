@@ -34,6 +34,9 @@ impl AddressCheck {
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         messages.retain_mut(|message| {
             let Message::Report(report) = message else { return true };
+            if let Some(peer) = shared.peers.lock().get_mut(&link.node) {
+                peer.advertised = Some(report.address.clone());
+            }
             if report.address.parse() == Ok(remote) {
                 self.is_verified.store(true, Ordering::Relaxed);
                 return true;
@@ -58,9 +61,9 @@ impl AddressCheck {
 }
 
 async fn probe(shared: Arc<Shared>, node: NodeId, address: String, remote: SocketAddr, is_verified: Arc<AtomicBool>) {
-    let resolves = tokio::net::lookup_host(&address)
+    let resolves = isx_dial::resolve(&address)
         .await
-        .is_ok_and(|mut all| all.any(|resolved| resolved == remote));
+        .is_ok_and(|all| all.iter().any(|resolved| resolved == remote));
     while !resolves
         && let Err(error) = handshake(&shared, node, &address)
             .await
@@ -99,7 +102,16 @@ impl Peers {
         let known = self.lock();
         let members = known.iter().filter(|(_, peer)| peer.is_member());
         let findings = members.filter_map(|(node, peer)| match peer.link {
-            Some(_) => peer.finding.clone(),
+            Some(_) => peer.finding.clone().or_else(|| {
+                let new = peer
+                    .advertised
+                    .as_ref()
+                    .filter(|new| **new != peer.address && peer.store_id != 0)?;
+                Some(format!(
+                    "ADDRESS_CHANGED {node} runs at {new}, but the directory has {}",
+                    peer.address
+                ))
+            }),
             None => peer
                 .is_data_missing
                 .then(|| format!("DATA_MISSING {node} cannot start: its data is lost, or its volume is not mounted")),

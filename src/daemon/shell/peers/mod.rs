@@ -63,6 +63,8 @@ struct Known {
     signs: bool,
     /// What is wrong with its advertised address.
     finding: Option<String>,
+    /// The address in its reports, which the directory may not have yet.
+    advertised: Option<String>,
     /// Since it was last connected, it has tried to start without its store.
     is_data_missing: bool,
     dialling: bool,

@@ -124,7 +124,7 @@ impl Credentials {
         }
         if let Some(why) = &*lock(&self.refused) {
             findings.push(format!(
-                "CERTIFICATE_FILES have changed and can't be used; the old ones are: {why}"
+                "CERTIFICATE_FILES its changed certificate files are unusable, so it keeps the old ones: {why}"
             ));
         }
         findings

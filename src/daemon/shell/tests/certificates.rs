@@ -320,7 +320,8 @@ fn users_get_certificates_as_the_directory_says() {
         assert!(made(&root.ask(remove()).await));
         assert_eq!(code(again.ask(signing(None)).await), Code::Forbidden);
         assert_eq!(code(root.ask(signing(Some("bob"))).await), Code::Forbidden);
-        let Response::Certificates(views) = again.ask(Request::Certificates).await else {
+        assert_eq!(code(again.ask(Request::Certificates).await), Code::Forbidden);
+        let Response::Certificates(views) = root.ask(Request::Certificates).await else {
             panic!("certificates");
         };
         assert!(
