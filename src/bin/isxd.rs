@@ -450,7 +450,7 @@ fn write_to<T>(
 /// The join line: a file's content, or what comes through standard input. A person at a terminal is asked for it.
 fn read_line(path: &Path) -> io::Result<String> {
     if path != Path::new("-") {
-        return std::fs::read_to_string(path);
+        return isx::security::files::read_credentials(path);
     }
     let mut input = io::stdin().lock();
     if input.is_terminal() {

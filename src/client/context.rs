@@ -24,6 +24,7 @@ use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::ClusterId;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_protocol::spelling::nearest_field;
+use isx_security::files::read_credentials;
 
 /// Why the contexts file can't be used.
 #[derive(Debug, thiserror::Error)]
@@ -158,7 +159,7 @@ impl Contexts {
 
     /// Reads the file; one that does not exist is empty.
     pub fn read(path: &Path) -> Result<Self, ContextError> {
-        let text = match std::fs::read_to_string(path) {
+        let text = match read_credentials(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             Err(source) => {

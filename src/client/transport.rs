@@ -9,6 +9,7 @@ use super::error::ConnectError;
 use super::options::Identity;
 use isx_protocol::endpoint::Endpoint;
 use isx_security::ca::read_key;
+use isx_security::files::read_credentials;
 use isx_security::tls;
 
 /// A connection on which nothing arrives for this long is gone. The node's own limit counts too: the shorter one holds.
@@ -85,7 +86,7 @@ pub(super) fn bind() -> io::Result<quinn::Endpoint> {
 }
 
 fn text(path: &Path, what: &'static str) -> Result<String, ConnectError> {
-    std::fs::read_to_string(path).map_err(|error| unusable(path, what, &error))
+    read_credentials(path).map_err(|error| unusable(path, what, &error))
 }
 
 fn unusable(path: &Path, what: &'static str, mut error: &dyn std::error::Error) -> ConnectError {

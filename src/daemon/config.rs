@@ -204,7 +204,15 @@ impl Config {
 
     /// Reads and checks a file, with the overrides of this process' environment.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path).map_err(|source| ConfigError::Read {
+        const BYTES_MAX: usize = 4 << 20;
+        let text = isx_text::read(path, BYTES_MAX).and_then(|text| match isx_protocol::syntax::toml_mistake(&text) {
+            Some(mistake) => Err(std::io::Error::new(
+                std::io::ErrorKind::InvalidData,
+                format!("it has {mistake}"),
+            )),
+            None => Ok(text),
+        });
+        let text = text.map_err(|source| ConfigError::Read {
             path: path.to_owned(),
             source,
         })?;

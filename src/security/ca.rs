@@ -21,6 +21,7 @@ use super::lives::{Lives, Validity, drawn};
 use super::token::token_hash;
 use crate::bundle::{self, SUBJECT_PREFIX, TrustedCa};
 use crate::constraints::{self, Permitted};
+use crate::files::read_credentials;
 use isx_protocol::id::{KeyHash, NodeId, base32};
 use isx_protocol::message::Role;
 
@@ -528,7 +529,7 @@ pub fn read_key(path: &Path) -> Result<String, FileError> {
             mode,
         });
     }
-    std::fs::read_to_string(path).map_err(reading)
+    read_credentials(path).map_err(reading)
 }
 
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {

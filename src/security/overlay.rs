@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::ca::FileError;
 use crate::durable;
+use crate::files::read_credentials;
 use isx_protocol::id::base32;
 
 fn path_for(data_dir: &Path, original: &str) -> PathBuf {
@@ -19,7 +20,7 @@ fn path_for(data_dir: &Path, original: &str) -> PathBuf {
 /// The text to use in place of a configured file that contains `original`.
 pub fn resolve(data_dir: &Path, original: String) -> Result<String, FileError> {
     let path = path_for(data_dir, &original);
-    match std::fs::read_to_string(&path) {
+    match read_credentials(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(original),
         read => read.map_err(|source| FileError::Read { path, source }),
     }
@@ -36,7 +37,7 @@ pub fn replace(data_dir: &Path, path: &Path, text: &str, mode: u32) -> Result<()
     };
     let write = || match durable::replace(path, text, mode) {
         Err(error) if is_read_only(&error) => {
-            let overlay = path_for(data_dir, &std::fs::read_to_string(path)?);
+            let overlay = path_for(data_dir, &read_credentials(path)?);
             durable::make_directory(durable::parent(&overlay), 0o700)?;
             durable::replace(&overlay, text, mode)
         }

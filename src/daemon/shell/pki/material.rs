@@ -10,6 +10,7 @@ use crate::shell::telemetry::chain;
 use isx_protocol::units::{instant_text, span_text};
 use isx_security::bundle::{self, TrustedCa};
 use isx_security::ca::{Authority, CaError, read_key};
+use isx_security::files::read_credentials;
 use isx_security::lives::Validity;
 use isx_security::tls::{CertificateFacts, PeerNames, client_config, facts, http_config, server_config};
 use isx_security::{gateway, overlay};
@@ -56,7 +57,7 @@ impl Material {
         // Windows editors add a byte order mark.
         let plain = |text: String| text.trim_start_matches('\u{feff}').to_owned();
         let read = |path: &Path| {
-            std::fs::read_to_string(path).map_err(|source| StartError::File {
+            read_credentials(path).map_err(|source| StartError::File {
                 path: path.to_owned(),
                 source,
             })

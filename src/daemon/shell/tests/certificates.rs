@@ -318,9 +318,9 @@ fn users_get_certificates_as_the_directory_says() {
         assert_eq!(code(less.ask(remove()).await), Code::Forbidden);
 
         assert!(made(&root.ask(remove()).await));
-        assert_eq!(code(again.ask(signing(None)).await), Code::Forbidden);
+        let closed = again.wire.connection.closed().await;
+        assert!(closed.to_string().contains("user bob was removed"), "{closed}");
         assert_eq!(code(root.ask(signing(Some("bob"))).await), Code::Forbidden);
-        assert_eq!(code(again.ask(Request::Certificates).await), Code::Forbidden);
         let Response::Certificates(views) = root.ask(Request::Certificates).await else {
             panic!("certificates");
         };
