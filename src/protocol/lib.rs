@@ -16,6 +16,7 @@ pub mod query;
 mod rpc;
 pub mod schema;
 pub mod spelling;
+pub mod syntax;
 #[cfg(test)]
 mod tests;
 pub mod units;

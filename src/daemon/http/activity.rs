@@ -58,7 +58,7 @@ fn wrong(text: impl Into<String>) -> Problem {
 }
 
 fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    activity::check_document(body).map_err(Problem::refused)?;
+    isx_protocol::syntax::check_document(body).map_err(Problem::refused)?;
     serde_json::from_slice(body).map_err(|error| wrong(format!("the body: {:.300}", error.to_string())))
 }
 

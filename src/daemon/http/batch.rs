@@ -1,7 +1,7 @@
 //! `POST /v1/_get` and `POST /v1/_batch`: many reads or writes in one request, each with its own outcome.
 //!
 //! Each item is an ordinary request to the node, so rights, rates and fair turns apply to it.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use hyper::StatusCode;
@@ -125,16 +125,13 @@ fn invalid(place: &str, why: impl std::fmt::Display) -> Problem {
 }
 
 fn object<'a>(place: &str, text: &'a [u8], known: &[&str]) -> Result<Document<'a>, Problem> {
-    let object = Document::parse(text).map_err(|why| invalid(place, why))?;
-    let mut seen = BTreeSet::new();
+    let text = str::from_utf8(text).map_err(|why| invalid(place, why.to_string()))?;
+    let object = isx_protocol::syntax::parse_object(text).map_err(|why| invalid(place, why))?;
     for (name, _) in object.fields() {
-        if !known.contains(&name) || !seen.insert(name) {
+        if !known.contains(&name) {
             return Err(invalid(
                 place,
-                format!(
-                    "`{name:.100}` is unknown or repeated; the members are {}",
-                    known.join(", ")
-                ),
+                format!("`{name:.100}` is unknown; the members are {}", known.join(", ")),
             ));
         }
     }

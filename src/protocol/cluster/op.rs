@@ -10,6 +10,9 @@ use crate::member::{ZONE, check_label};
 use crate::text::VALUE_BYTES_MAX;
 use crate::units::span_text;
 
+/// The most keys that one split can cut at.
+pub const CUTS_MAX: usize = 1_000;
+
 /// What an operation is to reach.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

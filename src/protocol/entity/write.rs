@@ -8,7 +8,8 @@ use crate::activity::{ActivityAction, Body};
 use crate::commit::Commit;
 use crate::error::{Code, WireError};
 use crate::id::RequestId;
-use crate::key::Position;
+use crate::key::{self, Position};
+use crate::syntax;
 use crate::tentative::Tentative;
 use crate::units::ENTITY_TTL;
 
@@ -28,6 +29,31 @@ pub struct Write {
 }
 
 impl Write {
+    /// Checks the names, the document and the limits. Nodes do this for every write, and `isxctl` for every record of a file.
+    pub fn check(&self) -> Result<(), WireError> {
+        let names = key::check_service(&self.service).and_then(|()| match self.change {
+            Change::Post(_) => Ok(()),
+            _ => key::check_entity_key(&self.key),
+        });
+        names.map_err(|error| WireError::new(Code::BadRequest, format!("{error}; nothing was changed")))?;
+        match &self.change {
+            // The leader judges an expiry time by its own clock.
+            Change::Put(document)
+            | Change::Post(document)
+            | Change::Patch(document)
+            | Change::PutUntil { document, .. } => syntax::check_document(document),
+            Change::PutFor { document, ttl_ms } => {
+                crate::units::ENTITY_TTL
+                    .check(*ttl_ms)
+                    .map_err(|why| WireError::new(Code::BadRequest, format!("ttl: {why}")))?;
+                syntax::check_document(document)
+            }
+            Change::Commit(commit) => commit.check(),
+            Change::Tentative(step) => step.check(),
+            Change::Delete | Change::Send { .. } | Change::Reindex { .. } | Change::Activity { .. } => Ok(()),
+        }
+    }
+
     /// An unconditional write with a random id. The key of a [`Change::Post`] is empty.
     pub fn new(service: &str, key: &str, change: Change) -> Self {
         Self {

@@ -11,6 +11,7 @@ use crate::placement::view::ClusterView;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::op::CUTS_MAX;
 use isx_protocol::op::{Goal, Op, Scope};
 use isx_protocol::operator::{PLAN_STEPS_MAX, PlanDisk, PlanTolerance, PlanView};
 use isx_protocol::shard_map::{self, ShardDescriptor};
@@ -455,6 +456,3 @@ fn undo(goal: &Goal, inverse: Option<&Goal>) -> String {
         _ => "nothing: what was moved stays where it is until something else moves it".to_owned(),
     }
 }
-
-/// More would be a plan of their own. Unit: cuts.
-const CUTS_MAX: usize = 1_000;

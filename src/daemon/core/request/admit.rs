@@ -12,7 +12,6 @@ use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, LIST_ITEMS_MAX, Request, STALE_ENTRIES_MAX, Write};
 use isx_protocol::schema::index;
 use isx_protocol::shard_map::ShardMap;
-use isx_protocol::units::ENTITY_TTL;
 use isx_protocol::{tentative, text};
 
 /// Whether a principal may ask this.
@@ -163,30 +162,20 @@ fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireErro
         }
         write.key = made;
     }
-    key::check_entity_key(&write.key).map_err(bad_key)?;
+    write.check()?;
     match &write.change {
-        Change::Put(document)
-        | Change::Post(document)
-        | Change::Patch(document)
-        // When it ends is judged by the clock of the leader, as it is applied.
-        | Change::PutUntil { document, .. } => activity::check_document(document),
-        Change::PutFor { document, ttl_ms } => {
-            ENTITY_TTL
-                .check(*ttl_ms)
-                .map_err(|why| WireError::new(Code::BadRequest, format!("ttl: {why}")))?;
-            activity::check_document(document)
-        }
+        Change::Put(_)
+        | Change::Post(_)
+        | Change::Patch(_)
+        | Change::PutUntil { .. }
+        | Change::PutFor { .. }
+        | Change::Delete => Ok(()),
         Change::Tentative(wanted) => {
-            wanted.check()?;
             let holder = wanted.holder().parts().0;
             key::check_service(holder).map_err(bad_key)?;
             services.check(holder)
         }
-        Change::Delete => Ok(()),
-        Change::Commit(commit) => {
-            commit.check()?;
-            commit.receivers().try_for_each(|to| services.check(to.parts().0))
-        }
+        Change::Commit(commit) => commit.receivers().try_for_each(|to| services.check(to.parts().0)),
         Change::Send { to, body } => check_send(to, body, write.change.size(), services),
         Change::Reindex { stale, .. } => check_stale(stale),
         Change::Activity { with, because, .. } => check_activity(with, because),

@@ -54,7 +54,7 @@ const LISTS: [(&str, ReadPart); 9] = [
 impl Commit {
     /// Reads and checks the JSON form, which docs/commits.md describes.
     pub fn from_json(json: &[u8]) -> Result<Self, WireError> {
-        check_document(json)?;
+        crate::syntax::check_document(json)?;
         let parts = Object::read(json, parts).map_err(invalid)?;
         let commit = Self { parts };
         commit.check().map(|()| commit)
