@@ -1,8 +1,10 @@
 //! What is fuzzed: everything that turns bytes from outside into a value, and the application of a write. Used by
 //! `tests/offline/fuzz.rs`, which needs a stable toolchain only, and by the libFuzzer targets in `fuzz/`.
 use std::collections::BTreeMap;
+use std::io::Cursor;
 use std::ops::{Bound, ControlFlow};
 use std::path::Path;
+use std::sync::LazyLock;
 
 use bytes::{Bytes, BytesMut};
 use isx::daemon::config::Config;
@@ -18,6 +20,7 @@ use isx::protocol::request::{Request, RequestFrame, ResponseFrame};
 use isx::protocol::schema::Schema;
 use isx::protocol::{codec, hello, json, key, stranger, v1};
 use isx::security::ca::JoinLine;
+use isx_formats::{Detected, Format, Options, Problem, Record, Sink};
 
 /// One way from bytes to a value.
 pub struct Target {
@@ -39,6 +42,35 @@ fn decoded<T: serde::de::DeserializeOwned>(name: &'static str) -> Target {
         // A list that grows is held twice for a moment, and its new place has up to twice the room.
         per_byte: 3 * LISTS_PER_BYTE + 16,
     }
+}
+
+fn import(bytes: &[u8], format: Option<Format>) {
+    struct Discard;
+    impl Sink for Discard {
+        fn detected(&mut self, _: Detected) {}
+
+        fn record(&mut self, _: Record) -> Result<(), Problem> {
+            Ok(())
+        }
+    }
+    static SCHEMA: LazyLock<Schema> =
+        LazyLock::new(|| Schema::parse(include_str!("../../examples/schemas/campaign.toml")).expect("valid"));
+    let mut options = Options::default();
+    options.format = format;
+    let _ = isx_formats::read(
+        Box::new(Cursor::new(bytes.to_vec())),
+        &options,
+        format.map(|_| &*SCHEMA),
+        &mut Discard,
+    );
+}
+
+fn cells(bytes: &[u8]) {
+    let cell = String::from_utf8_lossy(bytes).replace('"', "");
+    import(
+        format!("id;name;budget;starts\na;a;\"{cell}\";\nb;b;;\"{cell}\"").as_bytes(),
+        Some(Format::Csv),
+    );
 }
 
 /// All targets.
@@ -65,6 +97,21 @@ pub fn targets() -> Vec<Target> {
         with("stranger", |bytes| drop(stranger::read(bytes)), 128),
         with("document", |bytes| drop(json::check_document(bytes)), 128),
         with("merge patch", patch, 128),
+        with(
+            "syntax hints",
+            |bytes| drop(isx::protocol::syntax::check_document(bytes)),
+            128,
+        ),
+        with(
+            "TOML hints",
+            |bytes| with_text(bytes, |text| drop(isx::protocol::syntax::toml_mistake(text))),
+            1_024,
+        ),
+        with("import", |bytes| import(bytes, None), 512),
+        with("import of CSV", |bytes| import(bytes, Some(Format::Csv)), 512),
+        with("import of MongoDB", |bytes| import(bytes, Some(Format::Mongodb)), 512),
+        with("import of DynamoDB", |bytes| import(bytes, Some(Format::Dynamodb)), 512),
+        with("import of numbers and dates", cells, 512),
         with(
             "row key",
             |bytes| drop(key::split_row_key(&Bytes::copy_from_slice(bytes))),

@@ -68,13 +68,28 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/daemon",
-        uses: &["isx-protocol", "isx-security", "isx-core", "isx-store", "isx-dial"],
+        uses: &[
+            "isx-protocol",
+            "isx-security",
+            "isx-core",
+            "isx-store",
+            "isx-dial",
+            "isx-text",
+        ],
         never: &["clap"],
     },
     // `isxctl simulate` answers with the planner that the daemon runs, or it would predict something else.
     Layer {
         folder: "src/ctl",
-        uses: &["isx-protocol", "isx-security", "isx-client", "isx-core", "isx-dial"],
+        uses: &[
+            "isx-protocol",
+            "isx-security",
+            "isx-client",
+            "isx-core",
+            "isx-dial",
+            "isx-text",
+            "isx-formats",
+        ],
         never: &["redb", "quinn", "raft"],
     },
     Layer {
@@ -222,6 +237,7 @@ const NEVER: &[(&str, &str)] = &[
         "protocol/entity/commit/check.rs",
         "judges the content of a commit alone",
     ),
+    ("protocol/syntax.rs", "rewords a refusal of a document's content"),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),
     ("core/directory/access.rs", OPERATORS),

@@ -53,6 +53,13 @@ fn corpus(seed: u64) -> Vec<Vec<u8>> {
         include_str!("../../examples/schemas/campaign.toml"),
         include_str!("../../examples/configs/three-nodes-n1.toml"),
         "isx-join:127.0.0.1:7401:AAAA:isx1.B.C",
+        "Title\n\nID;Name;Budget;Starts;Tags;targets.a\r\n1; \"a \"\"é\"\"\nb\" ;1.234,00;31.01.2026 12:30;x;0,5\n",
+        "\u{feff}isx.key,name,isx.expires,isx.other\n'=a,b;'-c,2036-01-31T12:00:00Z,\"{\"\"a\"\":1}\"\n",
+        r#"[{"_id":{"$oid":"65"},"a":[{"$date":{"$numberLong":"1"}}]},{"key":"a","document":{}}]"#,
+        r#"{"Items":[{"pk":{"S":"a"},"m":{"M":{"l":{"L":[{"NS":["1.5"]}]}}}}],"Count":1}"#,
+        "Sat, 31st Jan 2026 12:30:05.25 p.m. GMT−03:30",
+        "2026-01-31T12:30:00+0100",
+        "(1\u{202f}234,50e+3)",
     ] {
         corpus.push(text.as_bytes().to_vec());
     }
