@@ -9,25 +9,39 @@ use super::rejects::Rejects;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
-use crate::render::shell::{command, word};
+use crate::render::shell::command;
+use crate::render::text::counted;
+use crate::render::visible::cell;
 use isx_client::ClientError;
+use isx_formats::Detected;
 use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::request::Written;
 
 /// From this many lines on, all in one shard, a hint about splitting is worth a line.
 const HINT_FROM: u64 = 1_000;
+const REPEATS_NAMED: usize = 10;
+const PREVIEW_CHARS: usize = 1_000;
 
 /// What became of the lines.
 #[derive(Default)]
 pub(super) struct Tally {
-    done: u64,
+    pub(super) done: u64,
+    pub(super) created: u64,
+    pub(super) replaced: u64,
+    /// Stored records whose key an earlier record has too.
+    pub(super) repeated: u64,
+    pub(super) repeated_keys: BTreeSet<String>,
+    /// Records before the start of a resumed run. Known at the end of the file.
+    pub(super) skipped: Option<u64>,
+    pub(super) detected: Detected,
+    pub(super) preview: Vec<String>,
+    pub(super) can_resume: bool,
     /// Lines whose entities have ended by now: they were not put.
     pub(super) expired: u64,
     pub(super) rejects: Rejects,
-    unknown: Vec<(u64, RequestId)>,
+    pub(super) unknown: Vec<(u64, RequestId)>,
     /// What ended the import before the end of the file.
     pub(super) stop: Option<CtlError>,
-    shards: BTreeSet<ShardId>,
+    pub(super) shards: BTreeSet<ShardId>,
     /// Lines that were sent and whose answers were not waited for.
     pub(super) given_up: usize,
     pub(super) took: Duration,
@@ -36,44 +50,15 @@ pub(super) struct Tally {
     pub(super) next: u64,
 }
 
-impl Plan {
-    /// The command that does the same from another place in the file on.
-    pub(super) fn again(&self, from: &[&str]) -> String {
-        self.typed.again(&["--resume", "--resume-from="], from)
-    }
-
-    /// The same command for all of another file, with everything that shaped this one. Rejected lines of that file would replace those of
-    /// this one, so they are not kept in the same place.
-    fn of_file(&self, other: &str, with: &[&str]) -> String {
-        let file = self.file.to_string_lossy();
-        let typed = self.typed.replaced(&file, other);
-        typed.again(&["--resume", "--resume-from=", "--rejects="], with)
-    }
-
-    /// The error for a file that has other contents than JSON lines; `command` makes them, and `key_field` may have their keys.
-    pub(super) fn foreign(&self, what: &str, command: &str, key_field: Option<&str>) -> CtlError {
-        let file = self.file.display();
-        let text = format!("`{file}` is {what}; an import takes one JSON object on each line");
-        let error = CtlError::new(exit::INVALID, text);
-        let file = match self.file.as_os_str() == "-" {
-            true => "FILE".to_owned(),
-            false => word(&self.file.display()),
-        };
-        match command {
-            "" => error,
-            command => {
-                let key_field = key_field.filter(|_| self.key_field.is_none());
-                let with = key_field.map_or_else(Vec::new, |name| vec!["--key-field", name]);
-                error.next(format!("{command} {file} | {}", self.of_file("-", &with)))
-            }
-        }
-    }
-}
-
 impl Tally {
-    pub(super) fn done(&mut self, written: &Written) {
+    pub(super) fn stored(&mut self, shard: ShardId, is_new: Option<bool>, repeated_key: Option<String>) {
         self.done += 1;
-        self.shards.insert(written.shard);
+        self.created += u64::from(is_new == Some(true));
+        self.replaced += u64::from(is_new == Some(false));
+        self.repeated += u64::from(repeated_key.is_some());
+        self.repeated_keys
+            .extend(repeated_key.filter(|_| self.repeated_keys.len() < REPEATS_NAMED));
+        self.shards.insert(shard);
     }
 
     pub(super) fn unknown(&mut self, service: &str, line: u64, key: String, id: RequestId, why: String) {
@@ -90,7 +75,7 @@ impl Tally {
     }
 
     /// Prints the counts; an error where not all went well.
-    pub(super) fn tell(self, env: &Environment, plan: &Plan, can_resume: bool) -> Ended {
+    pub(super) fn report(self, env: &Environment, plan: &Plan) -> Ended {
         let seconds = self.took.as_secs_f64();
         let rate = self.done as f64 / seconds.max(1e-9);
         let is_whole = !self.interrupted && self.stop.is_none();
@@ -103,10 +88,16 @@ impl Tally {
             env.print_json(&json!({
                 "schema": "isx.import/1", "service": plan.service, "dryRun": plan.is_dry, "done": self.done, "rejected": self.rejects.count,
                 "expired": self.expired, "unknown": unknown, "nextLine": if is_whole { Value::Null } else { json!(self.next) },
-                "seconds": seconds, "perSecond": rate,
+                "seconds": seconds, "perSecond": rate, "created": self.created, "replaced": self.replaced, "repeated": self.repeated,
+                "repeatedKeys": self.repeated_keys, "skipped": self.skipped, "rejectedEarlier": self.rejects.earlier,
+                "detected": Vec::from_iter(self.detected.facts.iter().map(|(name, value)| json!({"name": name, "value": value}))),
+                "notes": self.detected.notes, "preview": self.preview,
             }))?;
         } else {
-            let counted = |count: usize, what: &str| match count {
+            if plan.is_dry {
+                env.print(&self.preview_text())?;
+            }
+            let unless_zero = |count: usize, what: &str| match count {
                 0 => String::new(),
                 count => format!(", {count} {what}"),
             };
@@ -115,19 +106,53 @@ impl Tally {
                 "{} {put}, {} rejected{}{}, in {seconds:.1} s ({rate:.0}/s)\n",
                 self.done,
                 self.rejects.count,
-                counted(self.expired as usize, "expired before now"),
-                counted(self.unknown.len(), "unknown"),
+                unless_zero(self.expired as usize, "expired before now"),
+                unless_zero(self.unknown.len(), "unknown"),
             ))?;
+            let skipped = unless_zero(
+                self.skipped.unwrap_or(0) as usize,
+                &format!("skipped before line {}", plan.start.line),
+            );
+            if self.done > 0 || !skipped.is_empty() {
+                env.say(&format!("{} new, {} replaced{skipped}", self.created, self.replaced));
+            }
+            if self.skipped == Some(0) && self.done + self.expired + self.rejects.count == 0 && is_whole {
+                env.say("warning: the file has no records");
+            }
+            if self.repeated > 0 {
+                let (count, keys) = (
+                    counted(self.repeated as usize, "record"),
+                    Vec::from_iter(self.repeated_keys.iter().cloned()).join(", "),
+                );
+                env.say_even_if_quiet(&format!(
+                    "warning: {count} replaced an earlier one with the same key, such as: {keys}"
+                ));
+            }
         }
         if let (true, Some(shard)) = (self.shards.len() == 1 && self.done >= HINT_FROM, self.shards.first()) {
             let split = command!("isxctl shard split {} --into 3", shard);
             env.say(&format!("all went to {shard}; to spread them: {split}"));
         }
-        self.fault(plan, can_resume).map_or(Ok(exit::OK), Err)
+        self.fault(plan).map_or(Ok(exit::OK), Err)
+    }
+
+    fn preview_text(&self) -> String {
+        let facts = self
+            .detected
+            .facts
+            .iter()
+            .map(|(name, value)| format!("{name:12}{value}"));
+        let entities = self.preview.iter().map(|line| {
+            format!(
+                "{line:.PREVIEW_CHARS$}{}",
+                line.chars().nth(PREVIEW_CHARS).map_or("", |_| " ...")
+            )
+        });
+        facts.chain(entities).map(|line| format!("{}\n", cell(&line))).collect()
     }
 
     /// What did not go well.
-    fn fault(self, plan: &Plan, can_resume: bool) -> Option<CtlError> {
+    fn fault(self, plan: &Plan) -> Option<CtlError> {
         let is_open = !plan.is_dry && (self.given_up > 0 || !self.unknown.is_empty());
         let done = if plan.is_dry { 0 } else { self.done };
         // An error tells of one line at most.
@@ -137,7 +162,7 @@ impl Tally {
             (false, _) => error.with_committed(Committed::Yes),
         };
         let next = self.next;
-        let go_on = match can_resume {
+        let go_on = match self.can_resume {
             true => plan.again(&["--resume"]),
             false => plan.again(&["--resume-from", &next.to_string()]),
         };
@@ -153,93 +178,63 @@ impl Tally {
             }
             return Some(of_all(error).next(go_on));
         }
-        let rejects = self.rejects;
+        let Rejects {
+            count,
+            earlier,
+            told,
+            flags,
+            ..
+        } = self.rejects;
+        let verb = match count + earlier {
+            0 => return None,
+            _ if plan.is_dry => "would be",
+            1 => "was",
+            _ => "were",
+        };
+        let file = plan
+            .args
+            .rejects
+            .as_ref()
+            .map(|path| format!("; see `{}`", path.display()))
+            .unwrap_or_default();
         let mut error = CtlError::new(
             exit::PARTLY,
-            match rejects.count {
-                0 => return None,
-                1 if plan.is_dry => "1 line would not be taken".to_owned(),
-                1 => "1 line was not taken".to_owned(),
-                count if plan.is_dry => format!("{count} lines would not be taken"),
-                count => format!("{count} lines were not taken"),
-            },
+            format!(
+                "{} {verb} rejected{file}",
+                counted((count + earlier) as usize, "record")
+            ),
         );
-        let more = rejects.count - rejects.told.len() as u64;
-        error.causes = rejects.told;
-        if more > 0 {
-            error.causes.push(format!("and {more} more"));
-        }
-        Some(advise(of_all(error), plan, rejects.count, rejects.textless))
-    }
-}
-
-/// Where rejected lines go to be mended.
-const MENDED: &str = "mended.jsonl";
-
-/// How the rejected lines are mended: as text from the file of rejects, and at their place in the input where there is no text.
-fn advise(error: CtlError, plan: &Plan, count: u64, textless: u64) -> CtlError {
-    let Some(rejects) = &plan.rejects else {
-        let again = plan.again(&["--rejects", "rejected.jsonl"]);
-        return error.next(format!(
-            "{again}   keeps them; importing the same lines again is harmless"
-        ));
-    };
-    let rejects = word(&rejects.display());
-    let mended = match plan.file.as_os_str() == MENDED {
-        true => "mended-again.jsonl",
-        false => MENDED,
-    };
-    let error = match count - textless {
-        0 => error,
-        _ => error
-            .next(format!(
-                "jq -r '.text // empty' {rejects} > {mended}   gives the lines as they were, to be mended there"
-            ))
-            .next(format!("{}   once they are mended", plan.of_file(mended, &[]))),
-    };
-    match textless {
-        0 => error,
-        count => error.next(format!(
-            "jq -c 'select(.text == null)' {rejects}   names {count} that can't be given as text, each with its offset and bytes: mend \
-             them in the input"
-        )),
+        let more = count - told.len() as u64;
+        error.causes = told;
+        error.causes.extend((more > 0).then(|| format!("and {more} more")));
+        error
+            .causes
+            .extend((earlier > 0).then(|| format!("{earlier} of them before the import was resumed")));
+        let error = plan.suggest(of_all(error), &flags);
+        Some(match plan.args.rejects {
+            Some(_) => error.next(format!("{}   after you correct them in the input", plan.again(&[]))),
+            None => error.next(format!(
+                "{}   lists them all",
+                plan.again(&["--rejects", "rejected.jsonl"])
+            )),
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::rejects::Reject;
     use super::*;
-    use crate::render::shell::Typed;
     use isx_protocol::error::{Code, WireError};
 
-    fn plan() -> Plan {
-        Plan {
-            typed: Typed::default(),
-            service: "campaign".into(),
-            file: "in 1.jsonl".into(),
-            key_field: None,
-            parallel: 1,
-            rate: None,
-            resume: false,
-            from_line: 1,
-            patience: Duration::ZERO,
-            rejects: None,
-            is_dry: false,
-        }
-    }
-
-    fn rejects(texts: &[Option<&str>]) -> Rejects {
+    fn rejects(count: usize) -> Rejects {
         let mut rejects = Rejects::default();
-        for (at, text) in texts.iter().enumerate() {
-            let reject = Reject {
-                offset: 0,
-                bytes: 1,
-                why: "no object; nothing was changed (ISX-1301)".to_owned(),
-                text: text.map(str::to_owned),
-            };
-            rejects.add(at as u64 + 1, reject);
-        }
+        (0..count).for_each(|_| {
+            rejects.add(
+                Default::default(),
+                None,
+                "no object; nothing was changed (ISX-1301)".into(),
+            )
+        });
         rejects.finish().expect("there is no file");
         rejects
     }
@@ -253,7 +248,7 @@ mod tests {
             for (is_stopped, interrupted, rejected) in ends {
                 let tally = Tally {
                     done,
-                    rejects: rejects(&[Some("text"); 1][..rejected]),
+                    rejects: rejects(rejected),
                     unknown: vec![(7, RequestId(1)); unknown],
                     stop: is_stopped.then(|| stop().into()),
                     given_up,
@@ -261,7 +256,7 @@ mod tests {
                     next: 501,
                     ..Tally::default()
                 };
-                let error = tally.fault(&plan(), false).expect("it did not go well");
+                let error = tally.fault(&Plan::default()).expect("it did not go well");
                 let wanted = match (unknown + given_up, done) {
                     (0, 0) => Committed::No,
                     (0, _) => Committed::Yes,
@@ -274,30 +269,6 @@ mod tests {
                 let is_going_on = error.next.iter().all(|next| next.contains("--resume"));
                 assert!(unknown == 0 || !is_stopped || is_going_on, "{}", error.text());
             }
-        }
-    }
-
-    /// The advice covers each reject: by its text, or by its place in the input.
-    #[test]
-    fn the_advice_covers_every_reject() {
-        let plan = Plan {
-            rejects: Some("it's.rej".into()),
-            ..plan()
-        };
-        let texts: [(&[Option<&str>], bool, bool); 3] = [
-            (&[Some("a")], true, false),
-            (&[None], false, true),
-            (&[None, Some("")], true, true),
-        ];
-        for (texts, has_text, has_other) in texts {
-            let tally = Tally {
-                rejects: rejects(texts),
-                ..Tally::default()
-            };
-            let text = tally.fault(&plan, true).expect("rejects").text();
-            assert_eq!(text.contains(".text // empty"), has_text, "{text}");
-            assert_eq!(text.contains("offset"), has_other, "{text}");
-            assert!(text.contains(r"'it'\''s.rej'"), "{text}");
         }
     }
 }

@@ -5,65 +5,79 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
+use super::mark::Reached;
 use crate::error::CtlError;
 use crate::exit;
+use isx_formats::{Place, Problem};
 use isx_security::files::Draft;
 
 /// Rejected lines that the error names.
 const TOLD: usize = 5;
 
 /// From so many bytes of rejected lines on that wait for an earlier line, no more lines are read.
-const HELD_BYTES_MAX: usize = 64 << 20;
+const HELD_BYTES_MAX: usize = 16 << 20;
 
-/// A line that was not taken.
-#[derive(Debug, Clone)]
-pub(super) struct Reject {
-    /// Where it begins in the file. Unit: bytes.
-    pub(super) offset: u64,
-    /// Without its line feed. Unit: bytes.
-    pub(super) bytes: u64,
-    pub(super) why: String,
-    /// `None` for what can't be given as text.
-    pub(super) text: Option<String>,
+#[derive(Debug)]
+struct Reject {
+    place: Place,
+    why: String,
+    text: Option<String>,
 }
 
 /// The lines that an import does not take.
 #[derive(Debug, Default)]
 pub(super) struct Rejects {
     out: Option<(PathBuf, Draft)>,
-    /// Those behind a line that has no outcome yet.
+    /// Those behind a line that has no outcome yet, by offset.
     held: BTreeMap<u64, Reject>,
     held_bytes: usize,
     pub(super) count: u64,
-    /// Of them, those whose text is not in the file.
-    pub(super) textless: u64,
+    /// Those of the runs that this one resumes.
+    pub(super) earlier: u64,
+    /// Those that are no longer held, including the earlier ones.
+    pub(super) settled: u64,
+    /// The first suggestion.
+    pub(super) flags: Vec<String>,
     /// The first few, for the error.
     pub(super) told: Vec<String>,
 }
 
 impl Rejects {
-    /// Begins the file at `path`. What an earlier part of the same import wrote to `earlier` about lines before `first` stays.
-    pub(super) fn to_file(path: &Path, earlier: Option<&Path>, first: u64) -> Result<Self, CtlError> {
-        let failed = |error: io::Error| cannot(path, &error);
-        let mut draft = Draft::replacing(path).map_err(failed)?;
-        let earlier = earlier.filter(|earlier| first > 1 && earlier.is_file());
-        for row in earlier.map_or(Ok(Vec::new()), |earlier| rows_before(earlier, first))? {
-            draft.write_all(row.as_bytes()).map_err(failed)?;
+    /// Begins the file, with the rows that earlier runs wrote about the records before `start`.
+    pub(super) fn new(path: Option<&Path>, start: &Reached) -> Result<Self, CtlError> {
+        let (mut out, mut earlier) = (None, start.rejected);
+        if let Some(path) = path {
+            let mut draft = Draft::replacing(path).map_err(|error| cannot(path, &error))?;
+            if let Some(old) = start
+                .draft
+                .iter()
+                .chain(&start.rejects)
+                .find(|old| old.is_file() && start.is_after(1, 0))
+            {
+                earlier = earlier.max(copy_rows(old, start, &mut draft)?);
+            }
+            out = Some((path.to_owned(), draft));
         }
         Ok(Self {
-            out: Some((path.to_owned(), draft)),
+            out,
+            earlier,
+            settled: earlier,
             ..Self::default()
         })
     }
 
-    pub(super) fn add(&mut self, line: u64, mut reject: Reject) {
-        self.count += 1;
-        self.textless += u64::from(reject.text.is_none());
-        if self.out.is_none() {
-            reject.text = None;
+    pub(super) fn add(&mut self, place: Place, text: Option<String>, problem: Problem) {
+        if self.flags.is_empty() {
+            self.flags = problem.flags;
         }
+        let reject = Reject {
+            place,
+            why: problem.text,
+            text,
+        };
+        self.count += 1;
         self.held_bytes += size(&reject);
-        self.held.insert(line, reject);
+        self.held.insert(place.offset, reject);
     }
 
     /// Whether what waits for an earlier line is as much as may wait.
@@ -71,17 +85,20 @@ impl Rejects {
         self.held_bytes >= HELD_BYTES_MAX
     }
 
-    /// Writes those before a line: all lines before it have an outcome.
+    /// Writes those before an offset: all records before it have an outcome.
     pub(super) fn settle(&mut self, before: u64) -> Result<(), CtlError> {
         while let Some(first) = self.held.first_entry().filter(|first| *first.key() < before) {
-            let (line, reject) = first.remove_entry();
+            let reject = first.remove();
+            let Place {
+                line, offset, bytes, ..
+            } = reject.place;
+            self.settled += 1;
             self.held_bytes -= size(&reject);
             if self.told.len() < TOLD {
                 self.told.push(format!("line {line}: {}", reject.why));
             }
             let Some((path, out)) = &mut self.out else { continue };
-            let row = json!({"line": line, "offset": reject.offset, "bytes": reject.bytes, "why": reject.why,
-                             "text": reject.text});
+            let row = json!({"line": line, "offset": offset, "bytes": bytes, "why": reject.why, "text": reject.text});
             writeln!(out, "{row}").map_err(|error| cannot(path, &error))?;
         }
         Ok(())
@@ -115,100 +132,89 @@ fn cannot(path: &Path, error: &io::Error) -> CtlError {
     CtlError::new(exit::UNEXPECTED, text)
 }
 
-/// The rows of a file of rejected lines that are about lines before `first`.
-fn rows_before(path: &Path, first: u64) -> Result<Vec<String>, CtlError> {
-    let name = path.display();
-    let file = std::fs::File::open(path).map_err(|error| {
+/// Returns the number of rows copied.
+fn copy_rows(path: &Path, start: &Reached, out: &mut Draft) -> Result<u64, CtlError> {
+    let failed = |why: &dyn std::fmt::Display| {
         CtlError::new(
             exit::USAGE,
-            format!("cannot read the rejected lines in `{name}`: {error}"),
+            format!("cannot keep the rejects in `{}`: {why}", path.display()),
         )
-    })?;
-    let mut rows = Vec::new();
-    for row in BufReader::new(file).lines() {
-        let row = row.ok().and_then(|row| {
-            let line = serde_json::from_str::<Value>(&row).ok()?.get("line")?.as_u64()?;
-            Some((line, row + "\n"))
-        });
-        let Some((line, row)) = row else {
-            let text = format!("`{name}` holds something else than rejected lines; name another file with --rejects");
-            return Err(CtlError::new(exit::USAGE, text));
-        };
-        if line < first {
-            rows.push(row);
+    };
+    let mut rows = BufReader::new(std::fs::File::open(path).map_err(|error| failed(&error))?);
+    let (mut row, mut count) = (Vec::new(), 0);
+    while rows.read_until(b'\n', &mut row).map_err(|error| failed(&error))? > 0 {
+        let parsed: Value = serde_json::from_slice(&row).unwrap_or_default();
+        match parsed["line"].as_u64().zip(parsed["offset"].as_u64()) {
+            Some((line, offset)) if start.is_after(line, offset) => {
+                out.write_all(&row).map_err(|error| failed(&error))?
+            }
+            Some(_) => break,
+            // A killed run leaves a partial row, after those that its mark covers.
+            None if start.draft.as_deref() == Some(path) && !row.ends_with(b"\n") => break,
+            None => return Err(failed(&"it holds something else; name another file with --rejects")),
         }
+        count += 1;
+        row.clear();
     }
-    Ok(rows)
+    Ok(count)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn reject(line: u64) -> Reject {
-        Reject {
-            offset: line * 10,
-            bytes: 9,
-            why: format!("why {line}"),
-            text: (!line.is_multiple_of(3)).then(|| format!("\u{0}\"text\\ {line}\r")),
-        }
-    }
-
-    fn rows(path: &Path) -> Vec<Value> {
-        let text = std::fs::read_to_string(path).expect("readable");
-        text.lines()
-            .map(|row| serde_json::from_str(row).expect("JSON"))
-            .collect()
+    fn add(rejects: &mut Rejects, line: u64) {
+        let mut place = Place::default();
+        (place.line, place.offset) = (line, line);
+        rejects.add(place, Some(format!("\0\"text\\ {line}\r")), "why".into());
     }
 
     fn lines(path: &Path) -> Vec<u64> {
-        rows(path)
-            .iter()
-            .map(|row| row["line"].as_u64().expect("a line"))
-            .collect()
+        let text = std::fs::read_to_string(path).unwrap();
+        let rows = text.lines().map(|row| serde_json::from_str::<Value>(row).unwrap());
+        let rows = rows.inspect(|row| assert_eq!(row["text"], format!("\0\"text\\ {}\r", row["line"])));
+        rows.map(|row| row["line"].as_u64().unwrap()).collect()
     }
 
-    /// Whatever order outcomes come in, the file has its rows in the order of the lines, with the very text of each.
     #[test]
-    fn rejects_come_in_the_order_of_their_lines() {
-        let dir = tempfile::tempdir().expect("a directory");
+    fn rows_are_in_order_and_survive_a_kill() {
+        let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("rejects");
-        let mut rejects = Rejects::to_file(&file, None, 1).expect("a file");
+        let mut rejects = Rejects::new(Some(&file), &Reached::default()).unwrap();
         for (line, settled) in [(4, 1), (2, 1), (9, 5), (7, 5), (6, 5), (5, 8)] {
-            rejects.add(line, reject(line));
-            rejects.settle(settled).expect("written");
+            add(&mut rejects, line);
+            rejects.settle(settled).unwrap();
             assert!(!file.exists(), "it is whole or absent");
         }
-        rejects.finish().expect("written");
-        assert_eq!(lines(&file), [2, 4, 5, 6, 7, 9]);
-        assert_eq!((rejects.count, rejects.textless, rejects.held_bytes), (6, 2, 0));
-        assert_eq!(rejects.told.len(), TOLD);
-        assert!(rejects.told.is_sorted());
-        for row in rows(&file) {
-            let wanted = reject(row["line"].as_u64().expect("a line"));
-            assert_eq!(row["text"].as_str(), wanted.text.as_deref());
-            assert_eq!(row["offset"], wanted.offset);
-        }
-    }
+        rejects.finish().unwrap();
+        assert_eq!(
+            (lines(&file), rejects.count, rejects.held_bytes, rejects.told.len()),
+            (vec![2, 4, 5, 6, 7, 9], 6, 0, TOLD)
+        );
 
-    /// An import that goes on keeps what was told of the lines before, and tells the others again.
-    #[test]
-    fn what_was_reported_before_stays() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join("rejects");
-        for (first, added, wanted) in [
-            (1, [1, 5], vec![1, 5]),
-            (5, [6, 7], vec![1, 6, 7]),
-            (1, [2, 3], vec![2, 3]),
-        ] {
-            let mut rejects = Rejects::to_file(&file, Some(&file), first).expect("a file");
-            added.into_iter().for_each(|line| rejects.add(line, reject(line)));
-            rejects.finish().expect("written");
-            assert_eq!(lines(&file), wanted);
+        for (offset, expected) in [(10, vec![2, 4, 5, 6, 7, 9, 10]), (5, vec![2, 4, 5]), (0, vec![0])] {
+            write!(std::fs::File::options().append(true).open(&file).unwrap(), "{{\"li").unwrap();
+            let mut resumed = Rejects::new(
+                Some(&file),
+                &Reached {
+                    offset,
+                    draft: Some(file.clone()),
+                    ..Reached::default()
+                },
+            )
+            .unwrap();
+            add(&mut resumed, offset);
+            resumed.finish().unwrap();
+            assert_eq!((resumed.earlier as usize + 1, lines(&file)), (expected.len(), expected));
         }
-        std::fs::write(&file, "something else\n").expect("written");
-        let error = Rejects::to_file(&file, Some(&file), 2).expect_err("no rejects");
-        assert_eq!(error.exit, exit::USAGE);
-        assert_eq!(std::fs::read_to_string(&file).expect("readable"), "something else\n");
+
+        std::fs::write(&file, "something else").unwrap();
+        let start = Reached {
+            line: 2,
+            rejects: Some(file.clone()),
+            ..Reached::default()
+        };
+        assert_eq!(Rejects::new(Some(&file), &start).unwrap_err().exit, exit::USAGE);
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), "something else");
     }
 }

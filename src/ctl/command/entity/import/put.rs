@@ -1,0 +1,221 @@
+//! Writes one record, and finds out what that did.
+use std::collections::HashSet;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use isx_client::{Client, ClientError};
+use isx_formats::Entity;
+use isx_protocol::commit::Commit;
+use isx_protocol::error::{Code, Proof, without_claims};
+use isx_protocol::generation::is_first_version;
+use isx_protocol::id::{RequestId, ShardId};
+use isx_protocol::request::{Change, Write};
+use isx_protocol::schema::{Document, Pool, Schema};
+
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+const PARENTS_CACHED_MAX: usize = 10_000;
+
+/// A service and a key.
+type Parent = (String, String);
+
+/// A checked write.
+pub(super) struct Put {
+    pub(super) write: Write,
+    parents: Vec<Parent>,
+    /// An earlier record has the same key.
+    pub(super) is_repeat: bool,
+}
+
+pub(super) enum Outcome {
+    /// `is_new` is `None` if the entity's history could not be read.
+    Stored {
+        shard: ShardId,
+        is_new: Option<bool>,
+    },
+    Rejected(String),
+    Unknown(RequestId, String),
+    /// The error would meet every record.
+    Stop(ClientError),
+}
+
+impl Put {
+    /// `pools` is `None` if the schema could not be read.
+    pub(super) fn new(
+        service: &str,
+        entity: Entity,
+        schema: Option<&Schema>,
+        pools: Option<&[Pool]>,
+    ) -> Result<Self, String> {
+        let relations = schema.into_iter().flat_map(|schema| &schema.parents);
+        let parents = relations.filter_map(|relation| {
+            let key = Document::parse(entity.document.as_bytes())
+                .ok()?
+                .text(&relation.field)?
+                .into_owned();
+            Some((relation.service.clone(), key))
+        });
+        let (parents, key) = (parents.collect(), entity.key.clone());
+        let write = Write::new(service, &key, change(entity, pools));
+        write.check().map_err(|error| without_claims(error.to_string()))?;
+        Ok(Self {
+            write,
+            parents,
+            is_repeat: false,
+        })
+    }
+}
+
+/// Sums of pools that the service does not declare have no meaning there, and are left out.
+fn change(record: Entity, pools: Option<&[Pool]>) -> Change {
+    let document = Bytes::from(record.document);
+    let sums = record
+        .confirmed
+        .iter()
+        .filter(|(name, _)| pools.is_none_or(|pools| pools.iter().any(|pool| pool.field == **name)));
+    let commit = sums.fold(Commit::new(), |commit, (pool, &confirmed)| {
+        commit.reset(pool, confirmed)
+    });
+    match (commit.parts().is_empty(), record.expires_ms) {
+        (true, Some(ends_ms)) => Change::PutUntil { document, ends_ms },
+        (true, None) => Change::Put(document),
+        (false, Some(ends_ms)) => Change::Commit(commit.put(document).expire_at_ms(ends_ms)),
+        (false, None) => Change::Commit(commit.put(document)),
+    }
+}
+
+/// Whom a refusal of a line concerns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Concern {
+    /// This line: it is rejected, and the others are not.
+    Line,
+    /// Whatever is sent at the moment: the line is sent again for a while.
+    Moment,
+    /// Every line.
+    All,
+}
+
+fn concern(code: Code) -> Concern {
+    match code {
+        // Nothing but patience helps, and nothing is wrong with the line.
+        Code::DiskFull | Code::ShardOutboxFull | Code::Busy => Concern::Moment,
+        // Its key, or when it ends.
+        Code::BadRequest => Concern::Line,
+        // Judged by the entity and by what the line says.
+        code if code.proof() == Proof::Never => Concern::Line,
+        _ => Concern::All,
+    }
+}
+
+pub(super) struct Writer {
+    pub(super) client: Client,
+    pub(super) patience: Duration,
+    /// Parents that are known not to be deleted.
+    pub(super) parents: Mutex<HashSet<Parent>>,
+}
+
+impl Writer {
+    /// Retries under the same request id until there is an answer or patience ends.
+    pub(super) async fn put(&self, put: &Put) -> Outcome {
+        let (until, mut was_unknown) = (Instant::now() + self.patience, false);
+        loop {
+            let error = match self.attempt(put, was_unknown).await {
+                Ok(outcome) => return outcome,
+                Err(error) => error,
+            };
+            was_unknown |= error.is_unknown();
+            let concern = match &error {
+                ClientError::Refused(wire) => concern(wire.code),
+                ClientError::Encode(_) => Concern::Line,
+                ClientError::Unknown { .. } | ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => {
+                    Concern::Moment
+                }
+                _ => Concern::All,
+            };
+            match concern {
+                // Of this line: others may have been put.
+                Concern::Line => return Outcome::Rejected(without_claims(error.to_string())),
+                Concern::Moment if Instant::now() < until => tokio::time::sleep(RETRY_AFTER).await,
+                _ if was_unknown => {
+                    let why = match error {
+                        ClientError::Unknown { last, .. } => last,
+                        other => other.to_string(),
+                    };
+                    return Outcome::Unknown(put.write.id, why);
+                }
+                _ => return Outcome::Stop(error),
+            }
+        }
+    }
+
+    async fn attempt(&self, put: &Put, may_be_stored: bool) -> Result<Outcome, ClientError> {
+        for parent @ (service, key) in put.parents.iter().filter(|_| !may_be_stored) {
+            if self.is_deleted(parent).await? {
+                return Ok(Outcome::Rejected(format!(
+                    "its parent {service}/{key} is deleted, and would delete or detach it; import the parents first"
+                )));
+            }
+        }
+        let written = self.client.write(put.write.clone()).await?;
+        let is_new = if put.is_repeat || is_first_version(written.version) {
+            Some(!put.is_repeat)
+        } else {
+            // Versions continue after a delete, which is a version without a document.
+            let history = self
+                .client
+                .history(&put.write.service, &written.key)
+                .await
+                .unwrap_or_default();
+            history
+                .iter()
+                .find(|earlier| earlier.version < written.version)
+                .map(|previous| previous.bytes == 0)
+        };
+        Ok(Outcome::Stored {
+            shard: written.shard,
+            is_new,
+        })
+    }
+
+    async fn is_deleted(&self, parent: &Parent) -> Result<bool, ClientError> {
+        let known = || self.parents.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        if known().contains(parent) {
+            return Ok(false);
+        }
+        let is_deleted = self
+            .client
+            .history(&parent.0, &parent.1)
+            .await?
+            .first()
+            .is_some_and(|latest| latest.bytes == 0);
+        let mut known = known();
+        if known.len() >= PARENTS_CACHED_MAX {
+            known.clear();
+        }
+        known.extend((!is_deleted).then(|| parent.clone()));
+        Ok(is_deleted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isx_protocol::error::Class;
+
+    /// A refusal that the content of a line or its entity alone earns never ends an import; what every line would meet always does.
+    #[test]
+    fn a_refusal_of_one_line_is_a_reject() {
+        for &code in Code::ALL {
+            let is_of_line = code.proof() == Proof::Never || code == Code::BadRequest;
+            assert_eq!(concern(code) == Concern::Line, is_of_line, "{code}");
+            if code.class() != Class::Refused {
+                assert_ne!(concern(code), Concern::Line, "{code}");
+            }
+        }
+        for code in [Code::NoService, Code::Forbidden, Code::Internal] {
+            assert_eq!(concern(code), Concern::All, "{code}");
+        }
+        assert_eq!(concern(Code::AgainstSchema), Concern::Line);
+    }
+}
