@@ -21,6 +21,7 @@ use isx_protocol::commit;
 use isx_protocol::error::Proof;
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Write, Written};
+use isx_security::files::read_credentials;
 use isx_security::tls::facts;
 
 /// What is waited for where nothing closer is known.
@@ -556,12 +557,12 @@ impl Environment {
     /// The name in the certificate that the command uses, where it can be read.
     pub(crate) fn own_name(&self) -> Result<Option<String>, CtlError> {
         let (_, context) = self.context(None)?;
-        let pem = std::fs::read_to_string(context.certificate).ok();
+        let pem = read_credentials(context.certificate).ok();
         Ok(pem.and_then(|pem| facts(&pem).ok()).map(|facts| facts.subject))
     }
 
     /// The name of the context in use, where it is protected.
-    fn protected(&self) -> Result<Option<String>, CtlError> {
+    pub(crate) fn protected(&self) -> Result<Option<String>, CtlError> {
         let path = Contexts::path(|variable| std::env::var(variable).ok())?;
         let contexts = Contexts::read(&path)?;
         let used = self.global.context.clone().or(contexts.current);
@@ -580,9 +581,7 @@ fn answer() -> String {
 pub(crate) fn not_connected(error: ConnectError, certificate: &Path) -> CtlError {
     let is_about_certificates = matches!(error, ConnectError::Certificate { .. });
     let mut this = CtlError::from(error);
-    let own = std::fs::read_to_string(certificate)
-        .ok()
-        .and_then(|pem| facts(&pem).ok());
+    let own = read_credentials(certificate).ok().and_then(|pem| facts(&pem).ok());
     let own = own.filter(|_| is_about_certificates);
     match own {
         // To the node it is one alert, whichever end of its time the certificate is outside.

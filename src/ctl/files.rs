@@ -1,6 +1,6 @@
 //! Files that a command line names: what is read is text, and what is written is nothing that is read.
 use std::fs::{File, Metadata};
-use std::io::{self, Read as _};
+use std::io::{self, ErrorKind};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
@@ -8,57 +8,59 @@ use clap::ArgMatches;
 
 use crate::error::CtlError;
 use crate::exit;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::syntax;
 use isx_security::files::identity;
-
-/// A byte order mark in UTF-8, which some programs write at the beginning of a text.
-pub(crate) const MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Arguments that name a file to be written. All others of their type name one that is read.
 pub(crate) const WRITTEN: [&str; 5] = ["bundle", "out", "plan_out", "rejects", "svg"];
 
-/// Beginnings of files that are not UTF-8 text: what such a file is, and the command that makes text of it.
-const FOREIGN: [(&[u8], &str, &str); 8] = [
-    (b"\x1f\x8b", "compressed with gzip", "gzip -dc"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "zstd -dc"),
-    (b"\xfd7zXZ", "compressed with xz", "xz -dc"),
-    (b"PK\x03\x04", "a ZIP archive", "unzip -p"),
-    (b"\xff\xfe", "UTF-16 text", "iconv -f UTF-16 -t UTF-8"),
-    (b"\xfe\xff", "UTF-16 text", "iconv -f UTF-16 -t UTF-8"),
-    (b"{\0", "UTF-16 text", "iconv -f UTF-16LE -t UTF-8"),
-    (b"\0{", "UTF-16 text", "iconv -f UTF-16BE -t UTF-8"),
-];
+/// The limit of settings, lists of keys, and other files that have none of their own.
+pub(crate) const TEXT_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes that tell all of [`FOREIGN`] apart, and a byte order mark.
-pub(crate) const BEGINNING: usize = 5;
-
-/// What a file that begins like this is, if it is not UTF-8 text, and the command that makes text of it.
-pub(crate) fn foreign(beginning: &[u8]) -> Option<(&'static str, &'static str)> {
-    let found = FOREIGN.iter().find(|(start, ..)| beginning.starts_with(start));
-    found.map(|(_, what, command)| (*what, *command))
+/// The text of a file, or of standard input for `-`.
+pub(crate) fn read_text(path: &Path, limit: usize) -> Result<String, CtlError> {
+    isx_text::read(path, limit).map_err(|error| {
+        let text = format!("cannot read `{}`: {error}", path.display());
+        match error.kind() {
+            ErrorKind::FileTooLarge => WireError::new(Code::TooLarge, text).into(),
+            ErrorKind::InvalidData => CtlError::new(exit::INVALID, text),
+            _ => CtlError::new(exit::USAGE, text),
+        }
+    })
 }
 
-/// The text of a file, `-` for standard input, without a byte order mark at its beginning.
-pub(crate) fn read_text(path: &Path) -> Result<String, CtlError> {
-    let name = path.display();
-    let failed = |error: io::Error| CtlError::new(exit::USAGE, format!("cannot read `{name}`: {error}"));
-    let mut bytes = Vec::new();
-    let read = match path == Path::new("-") {
-        true => io::stdin().read_to_end(&mut bytes),
-        false => File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
-    };
-    read.map_err(failed)?;
-    if let Some((what, command)) = foreign(&bytes) {
-        let text = format!("`{name}` is {what}; UTF-8 text is needed");
-        return Err(CtlError::new(exit::INVALID, text).next(format!("{command} {name}   prints the text")));
+/// Also refuses a character that only looks like part of TOML's syntax.
+pub(crate) fn read_toml(path: &Path, limit: usize) -> Result<String, CtlError> {
+    let text = read_text(path, limit)?;
+    match syntax::toml_mistake(&text) {
+        Some(mistake) => Err(CtlError::new(
+            exit::INVALID,
+            format!("`{}` has {mistake}", path.display()),
+        )),
+        None => Ok(text),
     }
-    if bytes.starts_with(MARK) {
-        bytes.drain(..MARK.len());
-    }
-    String::from_utf8(bytes).map_err(|error| {
-        let at = error.utf8_error().valid_up_to();
-        let text = format!("`{name}` is not UTF-8 text: the byte at offset {at} belongs to no character");
-        CtlError::new(exit::INVALID, text)
-    })
+}
+
+/// Opens a file of records, which may have any size.
+pub(crate) fn open(path: &Path) -> Result<isx_text::Stream, CtlError> {
+    isx_text::open(path)
+        .map_err(|error| CtlError::new(exit::USAGE, format!("cannot open `{}`: {error}", path.display())))
+}
+
+pub(crate) fn unreadable(path: &Path, problem: &isx_formats::Problem) -> CtlError {
+    let exit = if problem.is_io { exit::UNEXPECTED } else { exit::INVALID };
+    CtlError::new(exit, format!("cannot read `{}`: {}", path.display(), problem.text))
+}
+
+pub(crate) fn temporary_file_error(error: io::Error) -> CtlError {
+    CtlError::new(
+        exit::UNEXPECTED,
+        format!(
+            "cannot use a temporary file in {}: {error}",
+            std::env::temp_dir().display()
+        ),
+    )
 }
 
 /// Refuses a command line on which a file is to be written that is read too, by whatever name or link, or to which standard input or
@@ -129,36 +131,5 @@ fn collect(matches: &ArgMatches, read: &mut Vec<Read>, written: &mut Vec<(String
     }
     if let Some((_, below)) = matches.subcommand() {
         collect(below, read, written);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::render::shell;
-
-    #[test]
-    fn a_text_has_one_mark_at_most_and_only_at_its_beginning() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join("text");
-        let read = |bytes: &[u8]| {
-            std::fs::write(&file, bytes).expect("written");
-            read_text(&file)
-        };
-        assert_eq!(read(b"\xef\xbb\xbf{}"), Ok("{}".to_owned()));
-        assert_eq!(read(b""), Ok(String::new()));
-        assert_eq!(read(b"\xef\xbb\xbf\xef\xbb\xbf{}"), Ok("\u{feff}{}".to_owned()));
-        for (beginning, what, command) in FOREIGN {
-            assert!(beginning.len() <= BEGINNING);
-            let program = command.split(' ').next().unwrap_or_default();
-            assert!(
-                shell::PROGRAMS.contains(&program),
-                "{program} would be printed as prose"
-            );
-            let error = read(&[beginning, b"..."].concat()).expect_err("no text").text();
-            assert!(error.contains(what) && error.contains(command), "{error}");
-        }
-        let error = read(b"caf\xe9").expect_err("no text").text();
-        assert!(error.contains("offset 3"), "{error}");
     }
 }

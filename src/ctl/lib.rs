@@ -16,6 +16,7 @@ pub mod error;
 pub mod exit;
 mod files;
 mod journal;
+mod key_set;
 mod link;
 mod operation;
 pub mod reference;

@@ -21,7 +21,11 @@ impl Seal {
     pub(super) fn new(key_file: Option<&Path>) -> Result<Self, CtlError> {
         let Some(path) = key_file else { return Ok(Self(None)) };
         let secret = HEXLOWER_PERMISSIVE
-            .decode(crate::files::read_text(path)?.trim().as_bytes())
+            .decode(
+                crate::files::read_text(path, crate::files::TEXT_BYTES_MAX)?
+                    .trim()
+                    .as_bytes(),
+            )
             .ok()
             .filter(|secret| secret.len() == 32);
         let secret = secret.ok_or_else(|| {

@@ -11,7 +11,7 @@ use crate::command::reserved::check_service;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::files::read_text;
+use crate::files::read_toml;
 use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::timestamp;
@@ -130,7 +130,7 @@ pub(crate) async fn records(client: &Client, service: Option<&str>) -> Result<Ve
 fn read(files: &Files) -> Result<Vec<Read>, CtlError> {
     let mut all: Vec<Read> = Vec::new();
     for file in &files.file {
-        let text = read_text(file)?;
+        let text = read_toml(file, isx_protocol::schema::SCHEMA_BYTES_MAX)?;
         let schema = Schema::parse(&text).map_err(|error| {
             let mut failed = CtlError::new(exit::INVALID, format!("`{}` is not a schema", file.display()));
             failed.causes = error.problems;

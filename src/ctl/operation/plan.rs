@@ -33,6 +33,8 @@ pub(crate) struct PlanFile {
 }
 
 const SCHEMA: &str = "isx.plan/1";
+/// A plan comes in one frame, and is several times as long in JSON.
+const PLAN_BYTES_MAX: usize = 32 << 20;
 
 impl PlanFile {
     fn new(cluster: String, because: &str, plan: PlanView) -> Self {
@@ -77,10 +79,7 @@ impl PlanFile {
             let text = format!("`{}` is no plan that can be used: {why}", path.display());
             CtlError::new(exit::INVALID, text).next("make a new one: the command that it came from, with --plan-out")
         };
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            let text = format!("cannot read the plan `{}`: {error}", path.display());
-            CtlError::new(exit::USAGE, text)
-        })?;
+        let text = crate::files::read_text(path, PLAN_BYTES_MAX)?;
         let value: Value = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
         match value["schema"].as_str() {
             Some(SCHEMA) => {}

@@ -99,15 +99,6 @@ impl Typed {
         format!("isxctl{}", words.collect::<String>())
     }
 
-    /// With another word in the place of one, where that stands last.
-    pub(crate) fn replaced(&self, old: &str, new: &str) -> Self {
-        let mut this = self.clone();
-        if let Some(word) = this.words.iter_mut().rfind(|word| *word == old) {
-            new.clone_into(word);
-        }
-        this
-    }
-
     /// "The same with FLAGS" as the command that it means, where the command line is known; other text as it is.
     pub(crate) fn same_with(&self, text: &str) -> String {
         let Some(flags) = text.strip_prefix("the same with ").filter(|_| !self.words.is_empty()) else {
@@ -243,9 +234,7 @@ impl Typed {
 const PROGRAM: &str = "isxctl";
 
 /// Programs that advice may begin with. Other advice is prose.
-pub(crate) const PROGRAMS: [&str; 10] = [
-    PROGRAM, "isxd", "jq", "python3", "gzip", "zstd", "xz", "unzip", "iconv", "printf",
-];
+pub(crate) const PROGRAMS: [&str; 3] = [PROGRAM, "isxd", "printf"];
 
 /// Where the remark begins that two spaces or more set apart from a command; those in quotes belong to their word.
 pub(crate) fn remark_in(command: &str) -> Option<usize> {
@@ -407,8 +396,8 @@ mod tests {
             ("the same with --request-id r-1   has one effect", None),
             ("the same with --resume", Some("isxctl campaign import x --resume")),
             ("make a new one", Some("# make a new one")),
-            ("jq . 'a  b'   can't fail", Some("jq . 'a  b'   # can't fail")),
-            ("jq . 'a  b' > c", Some("jq . 'a  b' > c")),
+            ("printf 'a  b'   can't fail", Some("printf 'a  b'   # can't fail")),
+            ("printf 'a  b' > c", Some("printf 'a  b' > c")),
             ("isxctl op list   # all", Some("isxctl op list   # all")),
         ] {
             let told = first.advice(text);

@@ -22,6 +22,7 @@ use isx_security::ca::{
     Authority, Identity, certificate_request, certificate_request_for, read_key, replace_certificate,
     write_certificate, write_key,
 };
+use isx_security::files::read_credentials;
 use isx_security::lives::{LIFE, Lives};
 use isx_security::tls::CertificateFacts;
 use isx_security::tls::facts;
@@ -178,7 +179,7 @@ fn write_identity(env: &Environment, name: &str, out: &Path, identity: &Identity
 pub(crate) async fn renew(env: &Environment, if_due: bool) -> Ended {
     let file = |error: &dyn std::error::Error| CtlError::from_error(exit::USAGE, error);
     let (_, identity) = env.context(None)?;
-    let read = || std::fs::read_to_string(&identity.certificate);
+    let read = || read_credentials(&identity.certificate);
     let old = facts(&read().map_err(|error| file(&error))?).map_err(|error| file(&error))?;
     if if_due && now_ms() < old.validity.renew_at_ms() && has_new_ca(env).await != Some(true) {
         let (ends, due) = (timestamp(old.validity.ends_ms), timestamp(old.validity.renew_at_ms()));
@@ -210,7 +211,7 @@ pub(super) fn file_error(error: impl std::error::Error) -> CtlError {
 async fn has_new_ca(env: &Environment) -> Option<bool> {
     let (_, identity) = env.context(None).ok()?;
     let signer = trust::of_signer(&env.connect().await.ok()?).await?;
-    let issuer = bundle::issuer(&std::fs::read_to_string(identity.certificate).ok()?).ok()?;
+    let issuer = bundle::issuer(&read_credentials(identity.certificate).ok()?).ok()?;
     Some(
         signer.state.signs_with.last() != Some(&issuer)
             || has_other_authorities(&identity.ca, &signer.state.authorities),
@@ -218,7 +219,7 @@ async fn has_new_ca(env: &Environment) -> Option<bool> {
 }
 
 fn has_other_authorities(path: &Path, ca_pem: &str) -> bool {
-    bundle::authorities(&std::fs::read_to_string(path).unwrap_or_default()).ok() != bundle::authorities(ca_pem).ok()
+    bundle::authorities(&read_credentials(path).unwrap_or_default()).ok() != bundle::authorities(ca_pem).ok()
 }
 
 /// Leaves the file alone unless the CAs have changed, because it may be read-only.
@@ -232,7 +233,7 @@ pub(super) fn store_authorities(path: &Path, ca_pem: &str) -> Result<(), CtlErro
 /// Replaces the context's certificate, and its CAs if they have changed.
 pub(super) async fn renew_context(env: &Environment, client: &Client) -> Result<CertificateFacts, CtlError> {
     let (_, identity) = env.context(None)?;
-    let old = facts(&std::fs::read_to_string(&identity.certificate).map_err(file_error)?).map_err(file_error)?;
+    let old = facts(&read_credentials(&identity.certificate).map_err(file_error)?).map_err(file_error)?;
     let key = read_key(&identity.key).map_err(file_error)?;
     let request = certificate_request_for(&old.subject, &key).map_err(file_error)?;
 
@@ -254,7 +255,7 @@ pub(super) async fn renew_context(env: &Environment, client: &Client) -> Result<
 /// The authority from its files, whose certificates live for `ttl` or as usual.
 pub(super) fn authority(ca: &Path, ca_key: &Path, ttl: Option<Duration>) -> Result<Authority, CtlError> {
     let file = |error: &dyn std::error::Error| CtlError::from_error(exit::USAGE, error);
-    let ca_pem = std::fs::read_to_string(ca)
+    let ca_pem = read_credentials(ca)
         .map_err(|error| CtlError::new(exit::USAGE, format!("cannot read `{}`: {error}", ca.display())))?;
     let key_pem = read_key(ca_key).map_err(|error| file(&error))?;
     let authority = Authority::load(&ca_pem, &key_pem).map_err(|error| file(&error))?;

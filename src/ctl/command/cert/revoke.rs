@@ -13,6 +13,7 @@ use isx_protocol::id::{RequestId, base32};
 use isx_protocol::operator::Order;
 use isx_protocol::request::Request;
 use isx_protocol::user::CertificateUse;
+use isx_security::files::read_credentials;
 use isx_security::tls::{CertificateFacts, facts};
 
 pub(super) async fn revoke(env: &Environment, wanted: &str, is_unseen: bool) -> Ended {
@@ -78,8 +79,8 @@ fn read(path: &Path) -> Result<CertificateFacts, CtlError> {
             format!("cannot read `{}` as a PEM certificate: {why}", path.display()),
         )
     };
-    let pem = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
-    facts(pem.trim_start_matches('\u{feff}')).map_err(|error| unusable(error.to_string()))
+    let pem = read_credentials(path).map_err(|error| unusable(error.to_string()))?;
+    facts(&pem).map_err(|error| unusable(error.to_string()))
 }
 
 fn parse_id(text: &str) -> Result<String, CtlError> {

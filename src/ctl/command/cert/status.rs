@@ -12,6 +12,7 @@ use isx_client::Client;
 use isx_protocol::access_list::key_id;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::user::{CertificateUse, CertificateView};
+use isx_security::files::read_credentials;
 use isx_security::lives::{Validity, span_text};
 use isx_security::tls::{CertificateFacts, facts};
 use tokio::task::JoinSet;
@@ -76,7 +77,7 @@ pub(crate) async fn status(env: &Environment) -> Ended {
         _ => env.say("the directory did not answer, so revocations are not shown"),
     }
     client.close().await;
-    if let Ok(own) = std::fs::read_to_string(&identity.certificate)
+    if let Ok(own) = read_credentials(&identity.certificate)
         && let Ok(facts) = facts(&own)
     {
         let key = (3, facts.subject.clone(), facts.key_hash.0);

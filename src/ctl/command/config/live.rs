@@ -8,7 +8,7 @@ use crate::command::router::RouterArgs;
 use crate::command::settings::settings;
 use crate::error::CtlError;
 use crate::exit;
-use crate::files::read_text;
+use crate::files::{TEXT_BYTES_MAX, read_toml};
 use crate::render::shell::command;
 use isx_client::Client;
 use isx_protocol::op::Settings;
@@ -139,8 +139,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, String)>, CtlError> {
         }
     }
     let invalid = |why: &str| CtlError::new(exit::INVALID, format!("`{}` {why}", path.display()));
-    let table: toml::Table =
-        toml::from_str(&read_text(path)?).map_err(|error| invalid(&format!("is not TOML: {}", error.message())))?;
+    let table: toml::Table = toml::from_str(&read_toml(path, TEXT_BYTES_MAX)?)
+        .map_err(|error| invalid(&format!("is not TOML: {}", error.message())))?;
     if table.contains_key("node") || table.contains_key("tls") {
         return Err(
             invalid("is the configuration of a node").next(command!("isxd check-config --config {}", path.display()))

@@ -1,5 +1,5 @@
 //! Documents and patches, from files or from the command line.
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
@@ -7,9 +7,11 @@ use clap::Args;
 use crate::error::CtlError;
 use crate::exit;
 use crate::files::read_text;
-use isx_protocol::activity::check_document;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::json;
+use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_protocol::schema::{self, Raw};
+use isx_protocol::syntax::check_document;
 
 /// Where a document comes from.
 #[derive(Debug, Clone, Args)]
@@ -34,9 +36,24 @@ pub struct PatchSource {
     pub set: Vec<String>,
 }
 
+fn read_file(path: &Path) -> Result<Bytes, CtlError> {
+    if path.to_string_lossy().starts_with('{') && !path.exists() {
+        return Err(CtlError::new(
+            exit::USAGE,
+            "this flag takes a file; pass JSON with --data or --set, or on standard input as -",
+        ));
+    }
+    match read_text(path, DOCUMENT_BYTES_MAX)? {
+        text if text.trim().is_empty() => {
+            Err(WireError::new(Code::BadDocument, format!("the file `{}` is empty", path.display())).into())
+        }
+        text => Ok(text.into()),
+    }
+}
+
 pub(crate) fn read_document(source: &Document) -> Result<Bytes, CtlError> {
     match (&source.file, &source.data) {
-        (Some(file), _) => Ok(read_text(file)?.into()),
+        (Some(file), _) => Ok(read_file(file)?),
         (None, Some(data)) => Ok(data.clone().into()),
         (None, None) => Err(CtlError::new(exit::USAGE, "no document: give --file or --data")),
     }
@@ -45,7 +62,7 @@ pub(crate) fn read_document(source: &Document) -> Result<Bytes, CtlError> {
 /// The patch as text: what a file says and what the command line sets keep their spelling.
 pub(crate) fn read_patch(source: &PatchSource) -> Result<Bytes, CtlError> {
     let mut patch = match &source.merge {
-        Some(file) => read_text(file)?.into(),
+        Some(file) => read_file(file)?,
         None => Bytes::from_static(b"{}"),
     };
     if source.set.is_empty() {
@@ -94,8 +111,6 @@ fn with_field(object: &[u8], path: &str, value: &Raw) -> Option<Bytes> {
 
 #[cfg(test)]
 mod tests {
-    use isx_protocol::error::Code;
-
     use super::*;
 
     fn patch(merge: Option<&str>, set: &[&str]) -> Result<String, CtlError> {

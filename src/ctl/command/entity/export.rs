@@ -1,4 +1,4 @@
-//! Export: all entities of a service as JSON lines, in key order. A document comes out as it was put.
+//! Export: all entities of a service as JSON lines or CSV, in key order. A document comes out as it was put.
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -7,13 +7,25 @@ use crate::command::activity::ledger::pages;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use crate::files::temporary_file_error;
 use crate::screen::Lines;
 use isx_client::Client;
 use isx_client::ListQuery;
+use isx_formats::CsvWriter;
 use isx_protocol::export::export_line;
 use isx_protocol::key::Position;
 use isx_protocol::request::ListItem;
 use isx_security::files::Draft;
+
+/// The format of an export.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[non_exhaustive]
+pub enum ExportFormat {
+    /// One JSON object per line
+    Jsonl,
+    /// One column per field, for spreadsheets
+    Csv,
+}
 
 /// Where the lines go.
 enum Sink {
@@ -81,7 +93,13 @@ async fn confirmed_sums(
     Ok(all)
 }
 
-pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out: Option<&Path>) -> Ended {
+pub(crate) async fn export(
+    env: &Environment,
+    service: &str,
+    prefix: String,
+    out: Option<&Path>,
+    format: ExportFormat,
+) -> Ended {
     let failed = |error: io::Error| {
         let name = out.map_or("standard output".to_owned(), |path| format!("`{}`", path.display()));
         CtlError::new(exit::UNEXPECTED, format!("cannot write to {name}: {error}"))
@@ -91,6 +109,20 @@ pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out
         None => Sink::Output(Lines::new()),
     };
     let client = env.connect().await?;
+    let mut table = match format {
+        ExportFormat::Csv => Some(
+            CsvWriter::new(super::children::schema_of(&client, service).await?.as_ref())
+                .map_err(temporary_file_error)?,
+        ),
+        ExportFormat::Jsonl => None,
+    };
+    if table.is_none()
+        && out
+            .and_then(Path::extension)
+            .is_some_and(|ending| ending.eq_ignore_ascii_case("csv"))
+    {
+        env.say_even_if_quiet("warning: the file will hold JSON lines; --format csv writes CSV");
+    }
     let bar = env.progress(None, "export {spinner} {pos} entities  {per_sec}");
     let mut query = ListQuery {
         service: service.to_owned(),
@@ -112,6 +144,10 @@ pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out
                 line.truncate(line.len() - b"}\n".len());
                 line.extend(format!(",\"confirmed\":{}}}\n", serde_json::json!(pools)).bytes());
             }
+            if let Some(table) = &mut table {
+                table.add(&line).map_err(temporary_file_error)?;
+                continue;
+            }
             match sink.write(&line) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(exit::OK),
                 other => other.map_err(failed)?,
@@ -124,12 +160,16 @@ pub(crate) async fn export(env: &Environment, service: &str, prefix: String, out
             None => break,
         }
     }
-    match sink.finish() {
+    match table
+        .map_or(Ok(()), |table| table.finish(|line| sink.write(line)))
+        .and_then(|()| sink.finish())
+    {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(exit::OK),
         other => other.map_err(failed)?,
     }
     bar.finish_and_clear();
     client.close().await;
     env.say(&format!("{count} exported"));
+    env.say("an export leaves out versions, history, messages, open reservations and the schema; `isxctl backup create` keeps them");
     Ok(exit::OK)
 }

@@ -1,6 +1,7 @@
 //! Entities: verbs, and what they are given.
 mod children;
 mod commit;
+pub(super) mod consent;
 pub(super) mod document;
 mod export;
 mod history;
@@ -22,7 +23,6 @@ use crate::exit;
 use children::{Cascade, Waiting, With};
 use document::{Document, PatchSource, read_document};
 use history::history;
-use import::Plan;
 use isx_client::Query;
 use isx_protocol::commit::Commit;
 use isx_protocol::id::RequestId;
@@ -200,36 +200,12 @@ pub enum EntityCommand {
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         fields: Vec<String>,
     },
-    /// Import entities from JSON lines: {"key": "...", "document": {...}}
+    /// Import entities from JSON, CSV, TSV or xlsx, or from exports of MongoDB and DynamoDB
     #[command(
-        before_help = "Examples:\n  isxctl campaign import campaigns.jsonl --rejects bad.jsonl\n  isxctl campaign import campaigns.jsonl --resume"
+        before_help = "Examples:\n  isxctl campaign import campaigns.xlsx --key-field id --dry-run\n  isxctl campaign import campaigns.jsonl --rejects bad.jsonl\n  isxctl campaign import campaigns.jsonl --resume"
     )]
-    Import {
-        /// Input file, or - for standard input
-        file: PathBuf,
-        /// Treat each line as a document and take its key from this field
-        #[arg(long, value_name = "FIELD")]
-        key_field: Option<String>,
-        /// Number of concurrent requests
-        #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=4096))]
-        parallel: u32,
-        /// Maximum lines per second
-        #[arg(long, value_name = "PER_S", value_parser = clap::value_parser!(u32).range(1..))]
-        rate: Option<u32>,
-        /// Resume an interrupted import of the same file
-        #[arg(long, conflicts_with = "resume_from")]
-        resume: bool,
-        /// Start at this line number, counting from 1
-        #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
-        resume_from: Option<u64>,
-        /// Keep retrying for this long while the cluster is unavailable
-        #[arg(long, value_name = "SPAN", value_parser = span, default_value = "60s")]
-        patience: Duration,
-        /// Write rejected lines to this file, each with its reason
-        #[arg(long, value_name = "FILE")]
-        rejects: Option<PathBuf>,
-    },
-    /// Export entities as JSON lines, in the order of `list`
+    Import(Box<import::ImportArgs>),
+    /// Export entities as JSON lines or CSV, in the order of `list`
     Export {
         /// Include only keys with this prefix
         #[arg(long, default_value = "")]
@@ -237,6 +213,9 @@ pub enum EntityCommand {
         /// Write to this file instead of standard output
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+        /// Format of the output
+        #[arg(long, value_enum, default_value = "jsonl")]
+        format: export::ExportFormat,
     },
     /// Show an entity's recent versions, their causes and related messages
     #[command(
@@ -302,6 +281,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
                 }
                 env.consent(&format!("delete {service}/{key}"))?;
             } else {
+                consent::confirm_deletes(env, consent::count_deletes(&change))?;
                 env.agreed();
             }
             change_entity(env, service, key, Condition::Always, change, request_id, &waiting).await
@@ -356,6 +336,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
                 to: vec![Position::new(to_service, to_key)],
                 body: Box::new(write::message(env, to_service, &action, data).await?),
             };
+            consent::confirm_deletes(env, consent::count_deletes(&change))?;
             change_entity(env, service, key, Condition::Always, change, request_id, &waiting).await
         }
         EntityCommand::Patch {
@@ -400,34 +381,12 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             (query.prefix, query.from, query.to) = (prefix, from, to);
             list::run(env, query, &fields).await
         }
-        EntityCommand::Import {
-            file,
-            key_field,
-            parallel,
-            rate,
-            resume,
-            resume_from,
-            patience,
-            rejects,
-        } => {
-            let plan = Plan {
-                typed: env.global.typed.clone(),
-                service: service.to_owned(),
-                file,
-                key_field,
-                parallel: parallel as usize,
-                rate,
-                resume,
-                from_line: resume_from.unwrap_or(1),
-                patience,
-                rejects,
-                is_dry: env.global.dry_run,
-            };
-            import::import(env, plan).await
-        }
+        EntityCommand::Import(args) => import::import(env, service, *args).await,
         EntityCommand::History { key, since } => history(env, service, &key, since).await,
         EntityCommand::Watch(args) => watch::run(env, service, args).await,
-        EntityCommand::Export { prefix, out } => export::export(env, service, prefix, out.as_deref()).await,
+        EntityCommand::Export { prefix, out, format } => {
+            export::export(env, service, prefix, out.as_deref(), format).await
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::command::schema::{apply_text, check_text, note_empty_indexes};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::files::read_text;
+use crate::files::read_toml;
 use isx_client::{Client, ClientError};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, base32};
@@ -62,14 +62,25 @@ pub(crate) async fn create(
     schema: Option<&Path>,
     dry_run: bool,
 ) -> Ended {
-    let schema = schema.map(read_text).transpose()?;
+    let schema = schema
+        .map(|path| read_toml(path, isx_protocol::schema::SCHEMA_BYTES_MAX))
+        .transpose()?;
     let client = env.connect().await?;
     // A schema that does not fit is refused before there is a service.
     if let Some(text) = &schema {
         check_text(&client, &name, text).await?;
     }
     let (shards, order) = (cuts.len() + 1, KeyOrder::of(&cuts));
-    let is_up = make(&client, &name, replicas, cuts, dry_run).await?;
+    let is_up = make(&client, &name, replicas, cuts, dry_run).await.map_err(|error| {
+        let nodes = client.cached_map().nodes.iter().filter(|node| node.stays()).count();
+        match error.code == Some(Code::UnsafeOp) && nodes < replicas as usize {
+            true => error.next(env.again(
+                &["--replicas="],
+                &["--replicas", &isx_protocol::shard_map::usual_copies(nodes).to_string()],
+            )),
+            false => error,
+        }
+    })?;
     if let Some(text) = schema.filter(|_| !dry_run) {
         let new = NewSchema {
             service: name.clone(),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::command::shard::view::bounds;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::files::read_text;
+use crate::files::{TEXT_BYTES_MAX, read_text};
 use crate::link::{Cluster, ask, unexpected};
 use crate::operation::begin::{Begun, begin};
 use crate::operation::run_begun;
@@ -20,8 +20,10 @@ use crate::render::shell::quote;
 use crate::render::text::{now_ms, size};
 use crate::{args, exit};
 use isx_client::Client;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange};
+use isx_protocol::op::CUTS_MAX;
 use isx_protocol::op::Goal;
 use isx_protocol::operator::{MarkChange, Order};
 use isx_protocol::request::{LIST_ITEMS_MAX, Request, Response};
@@ -296,7 +298,15 @@ fn cut_name(shard: &ShardDescriptor, at: &str) -> Result<String, CtlError> {
 }
 
 fn keys_from(file: &Path, shard: &ShardDescriptor) -> Result<Vec<String>, CtlError> {
-    let mut keys: Vec<String> = read_text(file)?
+    let limit = format!("a split takes 1 to {CUTS_MAX} keys");
+    let text = read_text(file, TEXT_BYTES_MAX).map_err(|error| match error.code {
+        Some(Code::TooLarge) => CtlError::from(WireError::new(
+            Code::BadSplit,
+            format!("{}, and {limit}", error.message),
+        )),
+        _ => error,
+    })?;
+    let mut keys: Vec<String> = text
         .lines()
         .map(str::trim)
         .filter(|line| !line.is_empty())
@@ -304,7 +314,16 @@ fn keys_from(file: &Path, shard: &ShardDescriptor) -> Result<Vec<String>, CtlErr
         .collect::<Result<_, _>>()?;
     keys.sort();
     keys.dedup();
-    Ok(keys)
+    let count = match keys.len() {
+        0 => "no".to_owned(),
+        1..=CUTS_MAX => return Ok(keys),
+        count => count.to_string(),
+    };
+    Err(WireError::new(
+        Code::BadSplit,
+        format!("`{}` has {count} keys, and {limit}", file.display()),
+    )
+    .into())
 }
 
 /// What each part would hold; refused where a cut is not inside.

@@ -18,6 +18,7 @@ use isx_protocol::shard_map::Membership;
 use isx_protocol::token::{Allowed, NewToken, TokenId, TokenView};
 use isx_security::bundle::authorities;
 use isx_security::ca::{JoinLine, Pin};
+use isx_security::files::read_credentials;
 use isx_security::token::{new_token, token_hash};
 
 /// Makes a token, and the line that holds everything that a new host needs: it knows no node yet, so the line tells it whom
@@ -38,7 +39,7 @@ pub(crate) async fn join_line(
         );
         this
     };
-    let mut pem = std::fs::read_to_string(ca).map_err(|error| unusable(&error))?;
+    let mut pem = read_credentials(ca).map_err(|error| unusable(&error))?;
     // The file may date from a rotation, and only the nodes can tell which CA is theirs now.
     if authorities(&pem).is_ok_and(|all| all.len() > 1)
         && let Some(signer) = trust::of_signer(client).await

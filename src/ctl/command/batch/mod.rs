@@ -2,29 +2,29 @@
 //!
 //! Items begin in the order of the file, and a stop waits for those in flight. So everything before one line has an outcome and nothing
 //! behind it was applied, which is all that resuming needs.
-use std::collections::{BTreeSet, VecDeque};
+mod items;
+
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
+use self::items::{Item, Items};
+use crate::command::entity::consent::confirm_deletes;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
-use crate::files::read_text;
+use crate::key_set::KeySet;
 use crate::render::table::{Format, Listing};
 use crate::render::text::summary;
 use crate::render::visible::cell;
 use crate::{exit, journal};
 use isx_client::{Client, ClientError};
-use isx_protocol::commit::Commit;
-use isx_protocol::id::RequestId;
-use isx_protocol::key::{check_entity_key, check_service};
-use isx_protocol::request::{Change, Condition, Write, Written};
-use isx_protocol::schema::document::Document;
+use isx_protocol::request::{Change, Written};
+
+const IN_FLIGHT_BYTES_MAX: usize = 16 << 20;
 
 /// What is written, and how.
 #[derive(Debug, Clone, Args)]
@@ -41,28 +41,6 @@ pub struct BatchArgs {
     /// Start at this line number, counting from 1
     #[arg(long, value_name = "LINE", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     resume_from: u64,
-}
-
-const FIELDS: [&str; 9] = [
-    "op",
-    "service",
-    "key",
-    "document",
-    "ifVersion",
-    "ifAbsent",
-    "requestId",
-    "ttlSeconds",
-    "commit",
-];
-/// Lines that an error names.
-const WRONG_NAMED: usize = 10;
-
-struct Item {
-    line: u64,
-    op: String,
-    write: Write,
-    /// Its line names its id, so it may have been sent before.
-    is_repeat: bool,
 }
 
 struct Outcome {
@@ -88,106 +66,6 @@ impl Outcome {
     }
 }
 
-fn parse(line: u64, text: &str) -> Result<Item, String> {
-    let fields = Document::parse(text.as_bytes())?;
-    if let Some((name, _)) = fields.fields().find(|(name, _)| !FIELDS.contains(name)) {
-        return Err(format!("`{name}` is none of {}", FIELDS.join(", ")));
-    }
-    let string = |name: &str| {
-        fields
-            .text(name)
-            .map(String::from)
-            .ok_or(format!("`{name}` must be a string"))
-    };
-    let document = || {
-        let raw = fields.field("document").filter(|raw| raw.starts_with('{'));
-        raw.map(|raw| Bytes::copy_from_slice(raw.as_bytes()))
-            .ok_or("`document` must be an object")
-    };
-    let (op, service) = (string("op")?, string("service")?);
-    let change = match op.as_str() {
-        other if other != "commit" && fields.field("commit").is_some() => {
-            return Err(format!("a {other} has no `commit`"));
-        }
-        "put" => Change::Put(document()?),
-        "post" if fields.field("key").is_some() => return Err("a post has no `key`: the router makes one".to_owned()),
-        "post" => Change::Post(document()?),
-        "patch" => Change::Patch(document()?),
-        "delete" => Change::Delete,
-        "commit" if fields.field("document").or(fields.field("ttlSeconds")).is_some() => {
-            return Err("a commit has its document and `ttlSeconds` inside `commit`".to_owned());
-        }
-        "commit" => {
-            let commit = fields.field("commit").ok_or("`commit` must be an object")?;
-            Change::Commit(Commit::from_json(commit.as_bytes()).map_err(|error| error.text)?)
-        }
-        other => return Err(format!("`op` is put, post, patch, delete or commit, not `{other}`")),
-    };
-    let key = if op == "post" { String::new() } else { string("key")? };
-    let condition = match (fields.field("ifVersion").map(str::parse), fields.field("ifAbsent")) {
-        (None, None | Some("false")) => Condition::Always,
-        (None, Some("true")) => Condition::IfAbsent,
-        (Some(Ok(version)), None) => Condition::IfVersion(version),
-        _ => {
-            return Err(
-                "`ifVersion` is a number, `ifAbsent` is true or false, and an item has one of them at most".to_owned(),
-            );
-        }
-    };
-    let named = fields.field("requestId").map(|_| {
-        string("requestId")?
-            .parse::<RequestId>()
-            .map_err(|error| error.to_string())
-    });
-    let named = named.transpose()?;
-    let mut write = Write {
-        service,
-        key,
-        id: named.unwrap_or_else(RequestId::random),
-        condition,
-        change,
-    };
-    if let Some(seconds) = fields.field("ttlSeconds") {
-        let seconds = seconds.parse().map_err(|_| "`ttlSeconds` must be a whole number")?;
-        write = write
-            .with_ttl(Duration::from_secs(seconds))
-            .map_err(|error| error.text)?;
-    }
-    check_service(&write.service)
-        .and_then(|()| check_entity_key(&write.entity_key()))
-        .map_err(|error| error.to_string())?;
-    Ok(Item {
-        line,
-        op,
-        write,
-        is_repeat: named.is_some(),
-    })
-}
-
-/// All items, or none: a file with a wrong line changes nothing.
-fn read(args: &BatchArgs) -> Result<VecDeque<Item>, CtlError> {
-    let (text, mut items, mut wrong) = (read_text(&args.file)?, VecDeque::new(), Vec::new());
-    for (line, text) in (1..)
-        .zip(text.lines())
-        .filter(|(line, text)| *line >= args.resume_from && !text.trim().is_empty())
-    {
-        match parse(line, text) {
-            Ok(item) => items.push_back(item),
-            Err(why) => wrong.push(format!("line {line}: {why}")),
-        }
-    }
-    if wrong.is_empty() {
-        return Ok(items);
-    }
-    let mut error = CtlError::new(
-        exit::INVALID,
-        format!("{} of the lines of `{}` are no items", wrong.len(), args.file.display()),
-    );
-    wrong.truncate(WRONG_NAMED);
-    error.causes = wrong;
-    Err(error.next("isxctl batch --help"))
-}
-
 fn send(client: &Client, item: &Item, is_dry: bool) -> JoinHandle<Result<Written, ClientError>> {
     let (client, write) = (client.clone(), item.write.clone());
     let first_sent =
@@ -200,14 +78,47 @@ fn send(client: &Client, item: &Item, is_dry: bool) -> JoinHandle<Result<Written
     })
 }
 
+#[derive(Default)]
+struct Tally {
+    words: Vec<&'static str>,
+    /// Kept only for the formats that print one document at the end.
+    outcomes: Vec<Outcome>,
+    has_success: bool,
+    first_failure: Option<u8>,
+    /// The line since which every item was refused.
+    refused_from: Option<u64>,
+}
+
+impl Tally {
+    fn add(&mut self, env: &Environment, mut outcome: Outcome) {
+        let word = outcome.word(env.global.dry_run);
+        self.words.push(word);
+        self.has_success |= outcome.result.is_ok();
+        self.first_failure = self.first_failure.or(outcome
+            .result
+            .as_ref()
+            .err()
+            .filter(|_| !outcome.is_dependent)
+            .map(|error| error.exit));
+        self.refused_from = (word == "refused").then(|| self.refused_from.unwrap_or(outcome.item.line));
+        if matches!(env.format(), Format::Json | Format::Yaml) {
+            // Frees the document, which is not printed.
+            outcome.item.write.key = outcome.item.write.entity_key();
+            outcome.item.write.change = Change::Delete;
+            self.outcomes.push(outcome);
+        }
+    }
+}
+
 pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
-    let (mut items, is_dry) = (read(&args)?, env.global.dry_run);
+    let (mut items, is_dry) = (Items::read(&args.file, args.resume_from)?, env.global.dry_run);
     // Wrong columns are refused before anything is written.
     env.print_streamed(&listing(is_dry), "")?;
     let client = env.connect().await?;
+    confirm_deletes(env, items.deletes)?;
     let mut interrupted = pin!(tokio::signal::ctrl_c());
-    let (mut in_flight, mut outcomes) = (VecDeque::<(Item, JoinHandle<_>)>::new(), Vec::new());
-    let (mut stop, mut tried) = (None, BTreeSet::new());
+    let (mut in_flight, mut tally) = (VecDeque::<(Item, JoinHandle<_>)>::new(), Tally::default());
+    let (mut stop, mut tried, mut next, mut bytes) = (None, KeySet::new(), items.next()?, 0);
     loop {
         let is_free = |next: &mut Item, in_flight: &VecDeque<(Item, _)>| {
             let is_same =
@@ -215,9 +126,13 @@ pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
             in_flight.len() < args.parallel as usize
                 && (next.op == "post" || !in_flight.iter().any(|(item, _)| is_same(item)))
         };
-        while let Some(item) = items.pop_front_if(|next| stop.is_none() && is_free(next, &in_flight)) {
+        while let Some(item) =
+            next.take_if(|next| stop.is_none() && bytes < IN_FLIGHT_BYTES_MAX && is_free(next, &in_flight))
+        {
             let sent = send(&client, &item, is_dry);
+            bytes += item.write.change.size();
             in_flight.push_back((item, sent));
+            next = items.next()?;
         }
         let Some((_, oldest)) = in_flight.front_mut() else {
             break;
@@ -230,7 +145,8 @@ pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
             }
         };
         let (item, _) = in_flight.pop_front().expect("it was just waited for");
-        let is_dependent = is_dry && !tried.insert((item.write.service.clone(), item.write.entity_key()));
+        bytes -= item.write.change.size();
+        let is_dependent = is_dry && !tried.insert((&item.write.service, item.write.entity_key()))?;
         if let Some(error) = result.as_ref().err().filter(|_| !is_dependent) {
             if error.committed() != Committed::No && !item.is_repeat {
                 journal::note(&item.write.service, &item.write.entity_key(), item.write.id);
@@ -246,16 +162,15 @@ pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
             is_dependent,
         };
         print_one(env, &outcome)?;
-        outcomes.push(outcome);
+        tally.add(env, outcome);
     }
     client.close().await;
     // Lines that were refused at the end changed nothing either, and are what a second run is for.
-    let refused = outcomes
-        .iter()
-        .rev()
-        .take_while(|outcome| stop.is_some() && outcome.word(is_dry) == "refused");
-    let open = refused.last().map(|outcome| &outcome.item).or(items.front());
-    end(env, &outcomes, open.map(|item| item.line), stop)
+    let open = tally
+        .refused_from
+        .filter(|_| stop.is_some())
+        .or(next.map(|item| item.line));
+    end(env, &tally, open, stop)
 }
 
 fn listing(is_dry: bool) -> Listing<'static, Outcome> {
@@ -296,31 +211,23 @@ fn print_one(env: &Environment, outcome: &Outcome) -> Ended {
     env.print_streamed(&listing(env.global.dry_run).with([outcome]), &text)
 }
 
-fn end(env: &Environment, outcomes: &[Outcome], open: Option<u64>, stop: Option<u8>) -> Ended {
-    let words: Vec<&str> = outcomes
-        .iter()
-        .map(|outcome| outcome.word(env.global.dry_run))
-        .collect();
+fn end(env: &Environment, tally: &Tally, open: Option<u64>, stop: Option<u8>) -> Ended {
     let resume = open.map(|line| env.again(&["--resume-from="], &["--resume-from", &line.to_string()]));
     if matches!(env.format(), Format::Json | Format::Yaml) {
-        let mut listing = listing(env.global.dry_run).with(outcomes);
+        let mut listing = listing(env.global.dry_run).with(&tally.outcomes);
         listing.about.push(("resumeFrom", json!(open)));
         listing.next.extend(resume.clone());
         env.print_listing(&listing)?;
     }
-    env.say(&summary("item", &words));
+    env.say(&summary("item", &tally.words));
     if let (Some(line), Some(resume)) = (open, resume) {
         env.say(&format!("no line from {line} on was applied: {resume}"));
     }
-    let mut errors = outcomes
-        .iter()
-        .filter(|outcome| !outcome.is_dependent)
-        .filter_map(|outcome| outcome.result.as_ref().err());
-    Ok(match errors.next() {
+    Ok(match tally.first_failure {
         _ if stop == Some(exit::INTERRUPTED) => exit::INTERRUPTED,
         None => exit::OK,
-        Some(_) if outcomes.iter().any(|outcome| outcome.result.is_ok()) => exit::PARTLY,
-        Some(_) if words.contains(&"unknown") => exit::UNKNOWN,
-        Some(first) => first.exit,
+        Some(_) if tally.has_success => exit::PARTLY,
+        Some(_) if tally.words.contains(&"unknown") => exit::UNKNOWN,
+        Some(first) => first,
     })
 }
