@@ -8,6 +8,7 @@ mod cli;
 mod configs;
 mod docs;
 mod exits;
+mod files;
 mod first_release;
 mod hosts;
 mod http;

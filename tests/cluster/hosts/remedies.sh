@@ -47,7 +47,7 @@ impossible_rule() {
     isxctl rule set wide --service campaign --copies 5 --zones 5 --yes --even-if-unmet
     diagnosed '' 'RULE_UNMET' '^isxctl'
     says 'needs 5 nodes' isxctl why s-1
-    follow --yes; resolved
+    follow --confirm wide; resolved
 }
 
 full_disk() {
@@ -80,11 +80,13 @@ stopped_process() {
     restart n2; resolved
 }
 
+# The repair is automatic. A stopped node delays it, so that the cause can be seen.
 damaged_copy() {
+    isxctl dev kill n3; write
     isxctl dev chaos damage n2 --shard s-1
-    diagnosed s-1 REPLICA_DAMAGED '^isxctl'
-    follow; resolved
-    isxctl shard verify s-1 --timeout 60s
+    diagnosed s-1 'REPLICA_DAMAGED.*on n2' 'start isxd on n3'
+    start n3; resolved
+    await 'isxctl shard verify s-1 --timeout 60s'
 }
 
 no_signer() {

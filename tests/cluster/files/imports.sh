@@ -1,0 +1,104 @@
+set -E
+trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+export ISX_TIMEOUT=60s
+
+lines() { printf '%s\n' "$@"; }
+create() { isxctl service create "$@" --replicas 1; }
+# `holds SERVICE KEY DOCUMENT`
+holds() { diff <(isxctl entity "$1" get "$2" -o plain -q) - <<< "$3"; }
+# `advice CODE COMMAND...` runs the first command that the failure suggests.
+advice() { fails "$1" '^try' "${@:2}"; eval "$("${@:2}" 2>&1 | sed -n 's/^try *//p' | head -1)"; }
+
+keys_of_other_stores() {
+    lines '{"_id":{"$oid":"65a1f0c2e4b0a1b2c3d4e5f6"},"at":{"$date":"2024-01-12T10:00:00Z"}}' | isxctl campaign import -
+    holds campaign 65a1f0c2e4b0a1b2c3d4e5f6 '{"_id":"65a1f0c2e4b0a1b2c3d4e5f6","at":"2024-01-12T10:00:00Z"}'
+    lines '{"Item":{"pk":{"S":"user#1"},"visits":{"N":"3"}}}' | gzip > dynamo.gz
+    advice 10 isxctl campaign import dynamo.gz
+    says '0 new, 1 replaced' isxctl campaign import dynamo.gz --key-field Item.pk.S
+    holds campaign 'user#1' '{"pk":"user#1","visits":3}'
+    lines '{"id":1}' '{"id":9007199254740993}' > numbers
+    advice 10 isxctl campaign import numbers --key-field ID
+    holds campaign 9007199254740993 '{"id":9007199254740993}'
+    isxctl campaign get 1 -o jsonl > got
+    curl -fsK dev/curl https://isx.internal/v1/campaign > listed
+    for file in got listed; do advice 10 isxctl profile import $file; done
+    diff <(isxctl campaign export -q) <(isxctl profile export -q)
+}
+
+exact_values() {
+    lines '[{"key":"a","document":{"id":9007199254740993,"price":19.90}}]' | isxctl campaign import -
+    holds campaign a '{"id":9007199254740993,"price":19.90}'
+    printf '\357\273\277id,name,zip\r\nb,Zoë,01730\r\n' | isxctl campaign import -
+    holds campaign b '{"id":"b","name":"Zoë","zip":"01730"}'
+    printf 'id,name\r\nc,Zo\353\r\n' > windows.csv
+    advice 17 isxctl campaign import windows.csv
+    holds campaign c '{"id":"c","name":"Zoë"}'
+    lines country,id DE,11 DE,12 FR,13 > countries.csv
+    says '3 new' advice 17 isxctl campaign import countries.csv
+    fails 10 'line 3.*`DE`' isxctl campaign import countries.csv --key-field country
+    lines 'service = "stock"' 'fields = { id.type = "string", count.type = "integer" }' | create stock --schema -
+    lines id,count d,3 e, | isxctl entity stock import -
+    holds stock d '{"id":"d","count":3}'; holds stock e '{"id":"e"}'
+}
+
+true_counts() {
+    printf '{"key":"%s","document":{"n":%s}}\n' x 1 y 2 x 3 > twice
+    for flag in --dry-run --yes; do says '2 new, 1 replaced' isxctl campaign import twice $flag; done
+    says 'same key.*: x$' isxctl campaign import twice -q
+    holds campaign x '{"n":3}'
+
+    lines 'service = "team"' 'child_relation.members = { service = "member", on_delete = "cascade" }' > team.toml
+    lines 'service = "member"' 'parent_relation.team.service = "team"' > member.toml
+    create team; create member; isxctl schema apply -f team.toml -f member.toml
+    isxctl entity team put t --wait children --data '{"members":[{"key":"m1"},{"key":"m2"}]}'
+    for service in team member; do isxctl entity $service export --out $service.jsonl; done
+    isxctl entity team delete t --yes --wait children
+    for flag in --dry-run --yes; do fails 10 'import the parents first' isxctl entity member import member.jsonl $flag; done
+    says '1 new, 0 replaced' isxctl entity team import team.jsonl
+    says '2 new, 0 replaced' isxctl entity member import member.jsonl
+    await delivered; isxctl entity member export | diff - member.jsonl
+
+    gzip < twice | head -c -4 | fails 17 truncated isxctl campaign import -
+}
+
+messages() {
+    fails 17 'is empty' isxctl campaign put a -f /dev/null
+    fails 5 'has no keys' isxctl shard split s-2 --keys-from /dev/null --dry-run
+    seq -f c%07g 200000 | fails 5 '1000 keys' isxctl shard split s-2 --keys-from - --dry-run
+    lines '[' '{}' ']' | fails 17 'JSON array' isxctl batch -f -
+    lines '{"op":"put","service":"campaign","key":"a","key":"b","document":{}}' | fails 17 'occurs twice' isxctl batch -f -
+    printf '{"op":"put","service":"campaign","key":"first","document":%s}\n' {} '{"a":1,"a":2}' | fails 17 'line 2' isxctl batch -f -
+    fails 3 '' isxctl campaign get first
+    printf 'service\302\240= "campaign"\n' > space.toml
+    fails 17 'no-break space.*line 1 column 8' isxctl schema check -f space.toml
+    fails 78 'no-break space' isxd check-config --config space.toml
+    fails 5 'create x --replicas 1' isxctl service create x
+}
+
+csv_export() {
+    create copy
+    isxctl campaign put =k --ttl 1h --data '{"f":"=1+1","n":-5,"s":"5","e":"","l":[1.50,null]}'
+    says 'backup create' isxctl campaign export --prefix = --format csv --out all.csv
+    grep -F "'=k,'=1+1,-5,'5,',\"[1.50,null]\"," all.csv
+    isxctl entity copy import all.csv
+    diff <(isxctl campaign export --prefix = -q) <(isxctl entity copy export -q)
+}
+
+# Of 600 records, the even ones below 20 are invalid, and the last repeats the first key.
+interruptions() {
+    { echo id,n; seq 599 | sed -E 's/^1?[02468]$/&,too,many/; t; s/.*/&,"two\nlines"/'; echo 1,again; } | gzip > table
+    { printf [; seq 599 | sed -E 's/^1?[02468]$/&,/; t; s/.*/{"id":&},/' | tr -d '\n'; echo '{"id":1}]'; } > array
+    for file in table array; do
+        create $file
+        import="isxctl entity $file import $file --key-field id --duplicates reject --rejects $file.rejects --resume"
+        wanted=0
+        for signal in INT KILL INT; do
+            $import --rate 10 &
+            wanted=$((wanted + 25))
+            await '(($(isxctl entity $file export -q | wc -l) >= wanted))'
+            kill -$signal $!; wait $! || (($? > 128))
+        done
+        fails 10 '10 records were rejected' $import
+        [ "$(isxctl entity $file export -q | wc -l) $(sort -u $file.rejects | wc -l) $(wc -l < $file.rejects)" = '590 10 10' ]
+    done
+}

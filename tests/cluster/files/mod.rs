@@ -1,0 +1,22 @@
+//! Files as users have them, and the rules that hold for every way in. `isx-formats` tests the readers themselves.
+mod entry_points;
+
+use crate::support::Sandbox;
+
+fn run(functions: &str) {
+    let home = Sandbox::with_nodes(1, "");
+    for function in functions.split(' ') {
+        home.sh(&format!(r#". "$REPO/tests/cluster/files/imports.sh"; {function}"#));
+    }
+}
+
+#[test]
+fn files_give_their_right_results() {
+    run("keys_of_other_stores exact_values true_counts messages csv_export");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_interrupted_import_accounts_for_every_record() {
+    run("interruptions");
+}
