@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Measures imports into three nodes, with the programs in $ISX_BIN (default: target/release).
+#
+#   benches/import.sh rate ROWS      CSV against JSON lines of the same documents, in three alternating pairs
+#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, and for 300 documents of 1 MB
+set -euo pipefail
+mode=${1:?rate or memory} count=${2:?a count}
+PATH=$(realpath "${ISX_BIN:-target/release}"):$PATH
+scratch=$(mktemp -d)
+cd "$scratch"
+export ISX_DEV_DIR=$scratch/dev ISX_CONFIG=$scratch/contexts.toml XDG_STATE_HOME=$scratch ISX_TIMEOUT=60s
+trap 'isxctl dev down > /dev/null 2>&1; rm -rf "$scratch"' EXIT
+isxctl dev up > /dev/null
+
+# `measure SERVICE FILE` imports into a new service.
+measure() {
+  printf '%s\n' "service = '$1'" '[fields]' 'name.type = "string"' 'count.type = "integer"' 'price.type = "number"' 'starts.type = "timestamp"' |
+    isxctl service create "$1" --schema - > /dev/null
+  python3 -c 'import resource, subprocess, sys
+summary = subprocess.check_output(sys.argv[1:], text=True).strip()
+print(f"{sys.argv[5]}: {summary}, {resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss >> 10} MiB")' \
+    isxctl entity "$1" import "$2" --rejects rejects -q
+}
+
+{ echo 'ID;Name;Count;Price;Starts'; seq -w "$count" | sed 's/.*/k&;"Spring; week &";1.200;1.299,90;31.01.2026 12:30/'; } > rows.csv
+measure first rows.csv
+if [ "$mode" = rate ]; then
+  isxctl entity first export -q --out rows.jsonl
+  for pair in a b c; do measure "json$pair" rows.jsonl; measure "csv$pair" rows.csv; done
+else
+  { echo id,name; for n in $(seq 300); do printf '%s,%01000000d\n' "$n" 0; done; } > large.csv
+  measure large large.csv
+  { printf [; isxctl entity large export -q | paste -sd,; echo ]; } | gzip -1 > large.json.gz
+  measure array large.json.gz
+fi
