@@ -16,7 +16,7 @@ pub use self::options::{Format, Options};
 pub use self::table::export::CsvWriter;
 use self::window::Window;
 use isx_protocol::schema::Schema;
-use isx_text::Stream;
+use isx_text::{Encoding, Stream};
 
 /// The longest record: the largest document, with room for white space and quoting.
 const RECORD_BYTES_MAX: usize = 4 << 20;
@@ -152,6 +152,7 @@ pub fn read(input: Stream, options: &Options, schema: Option<&Schema>, sink: &mu
         return table::xlsx::read(decoded.stream, options, schema, detected, sink);
     };
     detected.facts.push(("encoding", encoding.name().to_owned()));
+    let sink = &mut EncodingCheck { encoding, sink };
     let mut window = Window::new(decoded.stream)?;
     let is_json = match options.format {
         None => json::split::looks_like_json(&mut window)?,
@@ -161,6 +162,33 @@ pub fn read(input: Stream, options: &Options, schema: Option<&Schema>, sink: &mu
     match is_json {
         true => json::read(window, options, schema, detected, sink),
         false => table::csv::read(window, options, schema, detected, sink),
+    }
+}
+
+/// Any bytes are valid in an encoding such as Windows-1252, so UTF-8 would silently turn into other characters.
+struct EncodingCheck<'a> {
+    encoding: &'static Encoding,
+    sink: &'a mut dyn Sink,
+}
+
+impl Sink for EncodingCheck<'_> {
+    fn detected(&mut self, detected: Detected) {
+        self.sink.detected(detected);
+    }
+
+    fn record(&mut self, mut record: Record) -> Result<()> {
+        let text = record
+            .text
+            .as_ref()
+            .filter(|text| self.encoding.is_single_byte() && !text.is_ascii());
+        if text.is_some_and(|text| str::from_utf8(&self.encoding.encode(text).0).is_ok()) {
+            record.entity = Err(format!(
+                "this record is UTF-8, not {}; import it without --encoding",
+                self.encoding.name()
+            )
+            .into());
+        }
+        self.sink.record(record)
     }
 }
 
