@@ -29,6 +29,8 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 || is_among("Reservations MessageOutcome")
                 || matches!(request, Request::BackupDirectory(step) if **step == isx_protocol::backup::DirectoryStep::Catalog)
                 || matches!(request, Request::SignCertificate { user: None, .. })
+                // A renewal reads the certificates of the CAs.
+                || *request == Request::Trust(isx_protocol::trust::TrustStep::Show)
         }
         Role::Writer => is_among("Write TryWrite TracedWrite ChosenIdWrite") || may_ask(Role::Viewer, request),
         Role::Admin => !is_step,
