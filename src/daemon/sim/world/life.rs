@@ -51,6 +51,15 @@ impl World {
         };
         let persisted = opened.recovered.last_seq;
         self.judges.log.found(id, &opened.recovered.log);
+        // A checkpoint that a crash interrupted may have stored the term of an empty replica, which is not loaded at the start.
+        for meta in opened
+            .recovered
+            .replicas
+            .iter()
+            .filter(|meta| meta.shard.epoch.0 == 0 && !meta.destroyed)
+        {
+            self.judges.log.checkpointed(id, meta);
+        }
         self.judges.restarted(id);
         let mut node = Node::new(config, opened.recovered, clock, &mut opened.store, &mut effects)
             .map_err(|error| bad("its rows", &error))?;
