@@ -75,6 +75,8 @@ const CLOCKS_APART_MS: u64 = 60_000;
 
 /// How long an entity lasts (`put --ttl`), and an amount that is reserved of one.
 pub const ENTITY_TTL: SpanRange = SpanRange::new(1, 366 * DAY_MS);
+/// How long a service keeps a deleted entity, if it reclaims them.
+pub const RETENTION: SpanRange = SpanRange::new(1_000, 3_660 * DAY_MS);
 /// How long an operator may freeze a shard at once. Who needs longer asks again.
 pub const FREEZE: SpanRange = SpanRange::new(1, 24 * HOUR_MS);
 /// How long a shard is pinned to a leader, or its parts are kept from being merged.

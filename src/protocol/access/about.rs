@@ -106,6 +106,10 @@ fn order_text(order: &Order) -> String {
             let role = role.map_or_else(String::new, |role| format!(" as {role:?}").to_lowercase());
             format!("CreateUserToken {}: user {user}{role}, {ttl_s} s", hash.id())
         }
+        Order::SetRetention { service, after_ms } => format!(
+            "SetRetention {service}: {}",
+            after_ms.map_or_else(|| "never".to_owned(), crate::units::span_text)
+        ),
         Order::Access(change) => format!("Access: {change}"),
         Order::CreateReplacementToken { old, token } => {
             format!(
@@ -174,6 +178,7 @@ mod tests {
                         vec![name.clone(), scope.to_string()]
                     }
                     Order::Access(AccessChange::SetScope { name, .. }) => vec![name.clone()],
+                    Order::SetRetention { service, .. } => vec![service.clone()],
                     Order::Access(AccessChange::Revoke { key }) => vec![key.clone()],
                     Order::CreateReplacementToken { old, token } => vec![old.to_string(), token.hash.id().to_string()],
                     Order::RevokeToken(token) => vec![token.to_string()],

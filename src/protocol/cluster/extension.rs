@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec::{self, CodecError};
 use crate::level;
 use crate::message::SnapshotManifest;
+use crate::reclaim::{Floors, Residue};
 
 /// What a replica stores beyond the fields of level 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +17,10 @@ pub struct ShardExtension {
     pub level: u32,
     /// The totals are estimates. Each replica recounts at its own pace, so apply must not depend on this.
     pub needs_recount: bool,
+    #[doc(hidden)]
+    pub floors: Floors,
+    #[doc(hidden)]
+    pub residue: Residue,
 }
 
 impl Default for ShardExtension {
@@ -23,6 +28,8 @@ impl Default for ShardExtension {
         Self {
             level: level::BASE,
             needs_recount: false,
+            floors: Floors::default(),
+            residue: Residue::default(),
         }
     }
 }
@@ -32,6 +39,8 @@ impl Default for ShardExtension {
 enum Attribute {
     Level(u32),
     NeedsRecount,
+    Floors(Floors),
+    Residue(Residue),
 }
 
 impl ShardExtension {
@@ -42,6 +51,8 @@ impl ShardExtension {
         }
         let mut attributes = vec![Attribute::Level(self.level)];
         attributes.extend(self.needs_recount.then_some(Attribute::NeedsRecount));
+        attributes.extend((!self.floors.is_zero()).then_some(Attribute::Floors(self.floors)));
+        attributes.extend((self.residue != Residue::default()).then_some(Attribute::Residue(self.residue)));
         codec::encode(&(value, attributes))
     }
 
@@ -56,6 +67,8 @@ impl ShardExtension {
             match attribute {
                 Attribute::Level(level) => extension.level = level,
                 Attribute::NeedsRecount => extension.needs_recount = true,
+                Attribute::Floors(floors) => extension.floors = floors,
+                Attribute::Residue(residue) => extension.residue = residue,
             }
         }
         Ok((value, extension))
@@ -87,10 +100,23 @@ mod tests {
             (2, false, &[7, 1, 0, 2]),
             (2, true, &[7, 2, 0, 2, 1]),
         ] {
-            let extension = ShardExtension { level, needs_recount };
+            let extension = ShardExtension {
+                level,
+                needs_recount,
+                ..ShardExtension::default()
+            };
             assert_eq!(extension.encode_after(&7u8), bytes);
             assert_eq!(ShardExtension::decode_after(bytes), Ok((7u8, extension)));
         }
+    }
+
+    #[test]
+    fn floors_and_residue_keep_their_bytes() {
+        let mut extension = ShardExtension::default();
+        (extension.floors.version, extension.residue.deleted) = (7, 3);
+        let bytes = [7, 3, 0, 1, 2, 7, 0, 0, 0, 0, 0, 3, 6, 0, 0, 0];
+        assert_eq!(extension.encode_after(&7u8), bytes);
+        assert_eq!(ShardExtension::decode_after(&bytes), Ok((7u8, extension)));
     }
 
     #[test]

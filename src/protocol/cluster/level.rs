@@ -53,6 +53,12 @@ pub const CERTIFICATES: u32 = 2;
 pub const HOSTS: u32 = 2;
 /// A shard can predict whether it would close for a drop.
 pub const DROP_TRIALS: u32 = 2;
+/// Heartbeats between nodes renew leases, so a shard sleeps between its requests.
+pub const NODE_LIVENESS: u32 = 2;
+/// Shards reclaim deleted entities and expired requests, and close for a drop at any size.
+pub const RECLAIMING: u32 = 2;
+/// An action or a cascade for many children is sent in pages.
+pub const BROADCASTS: u32 = 2;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;
@@ -98,6 +104,7 @@ impl Request {
                 Order::Finalize { .. } => BASE + 1,
                 Order::CreateUserToken { .. } => USER_TOKENS,
                 Order::Access(_) => ACCESS_LISTS,
+                Order::SetRetention { .. } => RECLAIMING,
                 Order::CreateReplacementToken { .. } => HOSTS,
                 _ => BASE,
             },
@@ -106,6 +113,7 @@ impl Request {
                 trial: ShardTrial::Close,
                 ..
             } => DROP_TRIALS,
+            Request::Question(Question::Retention) => RECLAIMING,
             Request::Trust(_) => CERTIFICATES,
             Request::Inspect(Topic::FileSystem) => HOSTS,
             _ => BASE,
@@ -216,11 +224,13 @@ impl NodeLevels {
 
     /// Whether [`NodeLevels::add_to`] writes this counter. Those are gauges, and count no events.
     pub fn owns_counter(name: &str) -> bool {
-        name.starts_with(LEVEL) || name.starts_with(RECOUNTING)
+        [LEVEL, RECOUNTING, crate::reclaim::COUNTER]
+            .iter()
+            .any(|prefix| name.starts_with(prefix))
     }
 }
 
-fn counter(status: &NodeStatus, prefix: &str, name: &str) -> Option<u64> {
+pub(crate) fn counter(status: &NodeStatus, prefix: &str, name: &str) -> Option<u64> {
     let mut counters = status.counters.iter();
     counters.find_map(|(full, value)| (full.strip_prefix(prefix) == Some(name)).then_some(*value))
 }

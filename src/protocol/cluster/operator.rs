@@ -63,6 +63,8 @@ pub enum Question {
     Events(crate::events::EventFilter),
     /// The access list; answered with [`Told::Access`].
     Access,
+    /// Which services reclaim deleted entities; answered with [`Told::Retention`].
+    Retention,
 }
 
 /// What is told and changes the directory.
@@ -156,6 +158,13 @@ pub enum Order {
         old: NodeId,
         /// The token.
         token: NewToken,
+    },
+    /// Sets when a service reclaims its deleted entities.
+    SetRetention {
+        /// The service.
+        service: String,
+        /// The time after the delete; `None` keeps them. Unit: ms.
+        after_ms: Option<u64>,
     },
 }
 
@@ -331,4 +340,6 @@ pub enum Told {
     Events(Vec<crate::events::ClusterEvent>),
     /// To `Access`.
     Access(crate::access_list::AccessList),
+    /// To `Retention`.
+    Retention(crate::reclaim::Retention),
 }

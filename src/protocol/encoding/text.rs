@@ -146,6 +146,7 @@ rules! {
     "Order::Mute" "code": 1, WORD_BYTES_MAX, Word;
     "Order::RemoveRule" "0": 0, WORD_BYTES_MAX, Word;
     "Order::RemoveUser" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "Order::SetRetention" "service": 1, POSITION_BYTES_MAX, Service;
     "Overlay" "labels": 0, VALUE_BYTES_MAX, Line;
     "Part::Initial" "0": 0, DOCUMENT_BYTES_MAX, Any;
     "Part::Patch" "0": 0, DOCUMENT_BYTES_MAX, Any;

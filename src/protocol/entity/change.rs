@@ -323,7 +323,12 @@ impl Cursor {
 
     /// Takes the changes out of an answer that this reader does not want.
     pub fn filter(&self, answer: &mut Changed) {
-        answer.items.retain(|change| change.key.starts_with(&self.prefix));
+        answer.items.retain(|change| self.wants(change));
+    }
+
+    /// Whether [`Cursor::filter`] keeps a change.
+    pub fn wants(&self, change: &Change) -> bool {
+        change.key.starts_with(&self.prefix)
     }
 
     /// The keys it reads.

@@ -443,6 +443,8 @@ pub enum RowKind {
     Body = 20,
     /// Work: how many messages still refer to a [`RowKind::Body`]; rest: its number.
     BodyUses = 21,
+    /// A message that a parent sends to its children in pages. Not a work row.
+    Broadcast = 22,
 }
 
 impl RowKind {
@@ -451,7 +453,7 @@ impl RowKind {
         use RowKind::*;
         let all = [
             Head, Request, Directory, Source, Relation, Tentative, Rejected, Parked, Skipped, Tally, Partner, Timer,
-            Outbox, Body, BodyUses,
+            Outbox, Body, BodyUses, Broadcast,
         ];
         all.into_iter().find(|&kind| kind as u8 == byte)
     }

@@ -11,6 +11,7 @@ pub mod outcome;
 pub mod parcel;
 pub mod path;
 pub mod predicate;
+pub mod reclaim;
 pub mod reservation;
 pub(super) mod scan;
 pub mod tentative;

@@ -12,6 +12,10 @@ use crate::tentative::{Stage, Tentative};
 
 /// The code with which a receiver reports a message that it did not refuse, but that had no effect.
 pub const NO_EFFECT: Code = Code::NoSuchMessage;
+/// The session of a [`Sent`] that stands for the messages to all children of a large family. Real sessions start at 1.
+pub const BROADCAST_SESSION: u64 = 0;
+/// The key of its receiver.
+pub const ALL_CHILDREN: &str = "*";
 /// How many of a receiver's outstanding messages are searched for a refusal.
 const MESSAGES_BACK: u32 = 256;
 
@@ -88,6 +92,9 @@ pub async fn message_state<L: Lookup>(
     let forth = activities(cluster, sender, Some(&sent.to), 1).await?;
     if sends(&forth).is_some_and(|sends| sends.session == sent.session && sends.acked < sent.number) {
         return Ok(MessageState::Pending);
+    }
+    if sent.session == BROADCAST_SESSION {
+        return Ok(MessageState::Delivered);
     }
     let state = arrived(cluster, (sender, &sent.to), (sent.session, sent.number), origin).await?;
     let Some(number) = sent

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::{Epoch, NodeId, ShardId};
 use crate::key::{KeyRange, Position};
 use crate::principal::Role;
+use crate::reclaim::Floors;
 use crate::request::Response;
 use crate::schema::bundle::SchemaRecord;
 use crate::shard_clock::ShardClock;
@@ -44,6 +45,7 @@ pub enum ShardStep {
         records: u64,
         revision: u64,
         clock: ShardClock,
+        floors: Floors,
     },
 }
 
@@ -124,6 +126,7 @@ pub struct ShardState {
     /// Term and index of the last applied entry.
     pub position: (u64, u64),
     pub clock: ShardClock,
+    pub floors: Floors,
     /// An estimate, for progress bars.
     pub entities: u64,
     /// The number of records so far, while the shard is being restored.

@@ -114,7 +114,13 @@ pub enum Message {
     /// How far the sender is in finalizing an upgrade.
     Level(crate::level::Progress),
     /// As `Map`, once the access list has an entry.
-    MapWithAccess(Box<(MapView, crate::access_list::AccessList)>),
+    MapWithAccess(Box<(MapView, crate::access_list::AccessList, crate::reclaim::Retention)>),
+    /// Asks for the support of the receiver's replicas.
+    Heartbeat(crate::liveness::Heartbeat),
+    /// The answer to a heartbeat.
+    Support(crate::liveness::Support),
+    /// `SleepAccepted` with a pledge, and the number of the sender's next withdrawal.
+    Pledge(SleepOffer, u64),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.
