@@ -175,11 +175,15 @@ fn a_backward_scan_reverses_a_forward_scan_in_short_steps() {
     }
     let rows = |start: &[u8], end: &[u8], backward: bool| {
         let mut rows = Vec::new();
-        let mut visit = |key: &Bytes, value: &Bytes| {
-            rows.push((key.clone(), value.clone()));
+        let mut visit = |key: &Bytes, value: Option<&Bytes>| {
+            rows.push((key.clone(), value.cloned()));
             std::ops::ControlFlow::Continue(())
         };
-        let scan = if backward { State::scan_backward } else { State::scan };
+        let scan = if backward {
+            State::scan_backward
+        } else {
+            State::scan_with_removed
+        };
         scan(&opened.store, start, end, &mut visit).unwrap();
         rows
     };
@@ -192,5 +196,41 @@ fn a_backward_scan_reverses_a_forward_scan_in_short_steps() {
         );
         let step = rows(&opened.store.key_shortly_before(&end).unwrap(), &end, false);
         assert!(step.len() < 200, "{} rows", step.len());
+    }
+}
+
+#[test]
+fn deleted_rows_leave_the_disk_without_another_write_or_a_restart() {
+    use std::os::unix::fs::MetadataExt;
+    let dir = tempfile::tempdir().unwrap();
+    isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+    let open = || open_telling(dir.path(), CHECK, Memory::USUAL, |_, _| {}).unwrap();
+    let (mut opened, value) = (open(), Bytes::from(vec![7; 10_000]));
+    let mut keep_every = |step: u64| {
+        for n in 0..3_000 {
+            opened
+                .store
+                .put(row_of(SHARD, n), (n % step == 0).then(|| value.clone()));
+        }
+        let job = opened.store.checkpoint(vec![isx_core::state::ReplicaMeta {
+            bytes: 30_000_000 / step,
+            ..meta(SHARD, 1)
+        }]);
+        opened.writer.checkpoint(job).unwrap();
+        opened.store.checkpointed();
+        while opened.writer.merge().unwrap() != crate::Merged::Nothing {
+            opened.store.merged();
+        }
+        dir.path().join("state.redb").metadata().unwrap().blocks() * 512
+    };
+    let sizes = [1, 20, 1, 20].map(&mut keep_every);
+    assert!(sizes[1].max(sizes[3]) < sizes[0] / 8, "{sizes:?}");
+    drop(opened);
+    let opened = open();
+    for n in 0..3_000 {
+        assert_eq!(
+            opened.store.get(&row_of(SHARD, n)).unwrap(),
+            (n % 20 == 0).then(|| value.clone())
+        );
     }
 }

@@ -35,7 +35,7 @@ use super::snapshot::slice::KeptSlice;
 use super::snapshot::staging::Staging;
 use super::snapshot::{Layers, SnapshotRows};
 use isx_core::integrity::slice::{SLICES_AT_ONCE, Slice};
-use isx_core::state::{Install, LogSeq, ReplicaMeta, State, StateError, Undo};
+use isx_core::state::{Install, LogSeq, ReplicaMeta, RowVisitor, State, StateError, Undo};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
 
@@ -98,6 +98,31 @@ impl FileReader {
     pub fn load(&self, key: &[u8]) -> bool {
         let cached = self.cache().get(key, hash(key)).map(|value| value.is_some());
         cached.unwrap_or_else(|| self.load_from_file(key))
+    }
+
+    /// Reads the first rows of a range for a listing that will follow, which then finds them in the kernel's page cache.
+    pub fn load_range(&self, start: &[u8], end: &[u8], rows: usize) {
+        let Some(view) = self.lock().upgrade() else { return };
+        let mut bytes = 0;
+        for (key, value) in view
+            .range(start, end, Reading::Sections)
+            .take(rows)
+            .map_while(Result::ok)
+        {
+            bytes += key.len() + value.map_or(0, |value| value.len());
+            if bytes >= isx_core::limits::LOOK_BYTES_MAX {
+                break;
+            }
+        }
+        self.count_scan();
+    }
+
+    /// Counts the time for which this thread's scan has waited for the device.
+    fn count_scan(&self) {
+        let waited = super::direct_read::shortcut::take_waited().min(WAIT_MAX);
+        self.counts
+            .waited_us
+            .fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
     }
 
     pub(super) fn load_from_file(&self, key: &[u8]) -> bool {
@@ -399,6 +424,12 @@ impl State for Store {
         end: &[u8],
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
+        self.scan_with_removed(start, end, &mut |key, value| {
+            value.map_or(ControlFlow::Continue(()), |value| visit(key, value))
+        })
+    }
+
+    fn scan_with_removed(&self, start: &[u8], end: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StateError> {
         self.readable()?;
         if start >= end {
             return Ok(());
@@ -408,10 +439,11 @@ impl State for Store {
         let rows = Layers::new(self.active.copied(start, end), frozen, file);
         for row in rows {
             let (key, value) = row?;
-            if visit(&key, &value).is_break() {
+            if visit(&key, value.as_ref()).is_break() {
                 break;
             }
         }
+        self.reader.count_scan();
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use redb::{BackendError, StorageBackend};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 
 use super::row_shortcut::RowShortcuts;
@@ -64,6 +65,7 @@ pub(crate) struct Shortcuts {
     backend: Box<dyn StorageBackend>,
     /// The same file, where it is a real one.
     file: Option<std::fs::File>,
+    can_tell_waits: bool,
     sets: Vec<Set>,
     pub(crate) rows: RowShortcuts,
     is_open: AtomicBool,
@@ -76,7 +78,8 @@ impl Shortcuts {
         let can_tell = |file: &std::fs::File| matches!(read_cached(file, 0, &mut [0]), Ok(_) | Err(Errno::AGAIN));
         Arc::new(Self {
             backend: Box::new(backend),
-            file: file.filter(can_tell),
+            can_tell_waits: file.as_ref().is_some_and(can_tell),
+            file,
             sets: std::iter::repeat_with(Set::default)
                 .take(room.blocks.div_ceil(size_of::<Set>()))
                 .collect(),
@@ -98,6 +101,23 @@ impl Shortcuts {
         }
         let synced = self.backend.sync_data();
         synced.inspect_err(|_| self.has_lost_writes.store(true, Relaxed))
+    }
+
+    /// See [`crate::pages::free::free_ranges`].
+    pub(crate) fn free_ranges(&self) -> io::Result<Option<Vec<Range<u64>>>> {
+        crate::pages::free::free_ranges(&*self.backend)
+    }
+
+    /// Releases the disk blocks of a range, which then reads as zeros.
+    pub(crate) fn punch(&self, range: Range<u64>) -> io::Result<()> {
+        let (flags, length) = (
+            FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+            range.end - range.start,
+        );
+        match &self.file {
+            Some(file) => Ok(fallocate(file, flags, range.start, length)?),
+            None => self.backend.write(range.start, &vec![0; length as usize]),
+        }
     }
 
     /// Gives `check` a part of the bytes where this key's value was last seen. They may be anything by now.
@@ -138,7 +158,7 @@ impl Shortcuts {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let Some(file) = &self.file else {
+        let Some(file) = self.file.as_ref().filter(|_| self.can_tell_waits) else {
             return self.backend.read(offset, out);
         };
         if read_cached(file, offset, out) == Ok(out.len()) {

@@ -69,7 +69,11 @@ impl Header {
     /// The offset and the length of a page. Unit: bytes.
     pub(crate) fn place(&self, link: Link) -> (u64, u64) {
         let (order, region) = (link.number >> 59, (link.number >> 20) & 0xf_ffff);
-        let index = link.number & (0xf_ffff >> order);
+        self.place_of(region, order, link.number & (0xf_ffff >> order))
+    }
+
+    /// The same for a page of `2^order` smallest pages.
+    pub(super) fn place_of(&self, region: u64, order: u64, index: u64) -> (u64, u64) {
         let before = 1 + region * (self.region_header_pages + self.region_data_pages) + self.region_header_pages;
         (
             (before + (index << order)).saturating_mul(PAGE_BYTES),
@@ -159,7 +163,7 @@ fn count(page: &[u8], kind: u8) -> Option<usize> {
     (found == kind).then_some(usize::from(u16::from_le_bytes([low, high])))
 }
 
-fn number(bytes: &[u8], at: usize) -> Option<usize> {
+pub(super) fn number(bytes: &[u8], at: usize) -> Option<usize> {
     Some(u32::from_le_bytes(field(bytes, at)?) as usize)
 }
 

@@ -135,8 +135,13 @@ impl File {
 
     /// Where rows were last seen; the model has no such notes.
     pub(crate) fn row_shortcuts(&self) -> Option<&RowShortcuts> {
+        Some(&self.shortcuts()?.rows)
+    }
+
+    /// The file beneath redb.
+    pub(crate) fn shortcuts(&self) -> Option<&Shortcuts> {
         match self {
-            File::Redb(database) => Some(&database.shortcuts.as_ref()?.rows),
+            File::Redb(database) => database.shortcuts.as_deref(),
             File::Model(_) => None,
         }
     }

@@ -20,7 +20,7 @@ pub(crate) struct Run {
     pub(crate) bytes: u64,
     /// In these ranges nothing counts that is older than this run.
     pub(crate) clears: Ranges,
-    /// About how much of what is older that hides. Unit: bytes.
+    /// About how much of what is older it hides or deletes. Unit: bytes.
     pub(crate) cleared_bytes: u64,
     /// What it had here can't be read any more: rows that are older may be out of date.
     pub(crate) lost: Ranges,
@@ -94,6 +94,11 @@ impl Levels {
     /// Size of all runs. Unit: bytes.
     pub(crate) fn bytes(&self) -> u64 {
         bytes_of(&self.runs)
+    }
+
+    /// About how much a merge of the base will drop because it was deleted. Unit: bytes.
+    pub(crate) fn cleared_bytes(&self) -> u64 {
+        self.runs.iter().map(|run| run.cleared_bytes).sum()
     }
 
     pub(crate) fn base_bytes(&self) -> u64 {
@@ -234,7 +239,7 @@ impl Levels {
         };
         let cleared: u64 = newer.iter().map(|run| run.cleared_bytes).sum();
         let has_clears = newer.iter().any(|run| !run.clears.is_empty());
-        (newer.len() > 1 || has_clears) && bytes_of(newer) + CLEARED_WEIGHT * cleared >= base.bytes
+        (newer.len() > 1 || has_clears || cleared > 0) && bytes_of(newer) + CLEARED_WEIGHT * cleared >= base.bytes
     }
 
     /// Whether what is newer than the base weighs half as much again as it should before it is merged, and more than `bytes`. What has gone into

@@ -9,6 +9,7 @@ pub(super) mod keys;
 pub(super) mod levels;
 pub(super) mod merge;
 pub(super) mod ranges;
+mod shrink;
 pub(super) mod summary;
 pub(super) mod view;
 pub(super) mod writer;

@@ -209,7 +209,14 @@ impl StateView {
             if from >= to {
                 continue;
             }
-            let runs = part.layers.iter().map(|Layer { run, filter }| {
+            // The rows of a removed replica stay in older runs until a merge, and a scan would read them all.
+            let clears_all = |layer: &Layer| layer.run.clears.iter().any(|(start, end)| *start <= from && to <= *end);
+            let count = part
+                .layers
+                .iter()
+                .position(clears_all)
+                .map_or(part.layers.len(), |last| last + 1);
+            let runs = part.layers[..count].iter().map(|Layer { run, filter }| {
                 let filter = filter.clone().filter(|_| reading == Reading::Sections);
                 (run, run.hides().within(&from, &to), filter)
             });
@@ -240,7 +247,7 @@ struct PartRows {
 }
 
 impl Iterator for StateRows {
-    type Item = Result<(Bytes, Bytes), ReadFault>;
+    type Item = Result<(Bytes, Option<Bytes>), ReadFault>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
@@ -253,9 +260,7 @@ impl Iterator for StateRows {
             }
             match row {
                 Ok(Some(Sealed { key, value, .. })) => {
-                    if let Some(value) = value {
-                        return Some(Ok((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
-                    }
+                    return Some(Ok((Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))));
                 }
                 Ok(None) => drop(self.parts.pop_front()),
                 Err((_, fault)) => {

@@ -12,6 +12,7 @@ use super::filter::Filters;
 use super::levels::{Levels, Run};
 use super::merge::{self, Merge, write_levels};
 use super::ranges::Ranges;
+use super::shrink::{Progress, Shrink};
 use crate::direct_read::refill::Refill;
 use crate::layout::{CHECKPOINT_KEY, Cause, Checkpointed, Files, GENERATION_KEY, StoredReplica, Table, number_key};
 use crate::memory::memtable::Memtable;
@@ -94,6 +95,7 @@ pub struct StateWriter {
     /// Runs that were begun and not finished before the last start.
     left: Vec<u64>,
     merge: Option<Merge>,
+    shrink: Option<Shrink>,
     refill: Option<Refill>,
     /// Written since the last durable commit. Unit: bytes.
     unsynced: usize,
@@ -125,10 +127,13 @@ impl StateWriter {
         written: Written,
         sizes: Sizes,
     ) -> Self {
+        // A stop may have interrupted the last pass.
+        let has_free_pages = (files.bytes)() > 2 * written.levels.bytes() + sizes.slack;
         Self {
             file,
             files,
             sizes,
+            shrink: has_free_pages.then(Shrink::default),
             staging,
             levels: written.levels,
             filters,
@@ -233,13 +238,20 @@ impl StateWriter {
         }
         // A file that is read as it was can't use its pages again: it would grow by all that is merged, and never get smaller.
         let is_read = Arc::strong_count(&self.readers) > OWN_READERS;
+        if !is_read && !self.levels.is_merging() && !self.levels.is_behind(self.sizes.behind) && self.shrink()? {
+            return Ok(Merged::Synced);
+        }
         // Another merge can begin only where the one under way has ended a block.
         let due = self
             .levels
             .due(self.sizes.runs, self.sizes.slack, self.sizes.memtable as u64)
             .filter(|_| self.merge.as_ref().is_none_or(Merge::is_cut));
         if due.is_none() && !self.levels.is_merging() {
-            return Ok(Merged::Nothing);
+            return Ok(if self.shrink.is_some() {
+                Merged::Waits
+            } else {
+                Merged::Nothing
+            });
         }
         if is_read && !self.levels.is_behind(self.sizes.behind) {
             self.merge.take_if(|merge| merge.is_cut());
@@ -268,6 +280,11 @@ impl StateWriter {
             (bytes, is_last) = merge.piece(is_synced, &mut levels, tables)?;
             Ok(bytes)
         });
+        // Overwritten rows leave pages that the next checkpoints need again. Deleted rows do not.
+        let dropped = self.levels.cleared_bytes().saturating_sub(levels.cleared_bytes());
+        if dropped > (levels.bytes() / SHRINK_SHARE).max(self.sizes.piece as u64) {
+            self.shrink = Some(Shrink::default());
+        }
         self.levels = levels;
         written?;
         for stretch in merge.take_stretches() {
@@ -288,6 +305,20 @@ impl StateWriter {
         }
         self.merge = Some(merge);
         Ok(if is_synced { Merged::Synced } else { Merged::Piece })
+    }
+
+    /// Does a step of returning free pages to the file system. Returns false if there is none to do now.
+    fn shrink(&mut self) -> Result<bool, WriteError> {
+        let Some(mut shrink) = self.shrink.take() else {
+            return Ok(false);
+        };
+        self.alive()?;
+        let progress = shrink
+            .step(&self.file)
+            .map_err(|source| self.failed("return free space", source))?;
+        self.unsynced = 0;
+        self.shrink = (!matches!(progress, Progress::Done)).then_some(shrink);
+        Ok(!matches!(progress, Progress::Blocked))
     }
 
     /// Does a piece of what lets a get find its row with one short read: some milliseconds of work. Returns whether there is more to do. It
@@ -424,9 +455,10 @@ impl StateWriter {
         clears: Option<Ranges>,
     ) -> Result<Trim, WriteError> {
         self.alive()?;
+        let before = self.bytes_of(replicas).map_err(|fault| self.failed(step, fault))?;
         let cleared_bytes = match &clears {
-            Some(_) => self.bytes_of(replicas).map_err(|fault| self.failed(step, fault))?,
-            None => 0,
+            Some(_) => before,
+            None => before.saturating_sub(replicas.iter().map(stored_bytes).sum()),
         };
         self.shards.extend(replicas.iter().map(|replica| replica.meta.shard.id));
         let covered = replicas.iter().map(|replica| replica.covered).max();
@@ -479,7 +511,7 @@ impl StateWriter {
         let mut bytes = 0;
         for replica in replicas {
             if let Some(before) = view.get(&number_key(replica.meta.shard.id.0))? {
-                bytes += StoredReplica::decode(&before)?.meta.bytes;
+                bytes += stored_bytes(&StoredReplica::decode(&before)?);
             }
         }
         Ok(bytes)
@@ -504,6 +536,13 @@ impl StateWriter {
     }
 }
 
+/// About what a replica's entities take in the file, deleted ones included. Unit: bytes.
+fn stored_bytes(StoredReplica { meta, .. }: &StoredReplica) -> u64 {
+    let bytes =
+        meta.bytes + ENTITY_OVERHEAD * meta.entities + meta.clients.extension.residue.deleted_bytes.max(0) as u64;
+    if meta.destroyed { 0 } else { bytes }
+}
+
 fn trim_of(replicas: &[StoredReplica], generation: u64) -> Trim {
     let shards = replicas
         .iter()
@@ -514,6 +553,10 @@ fn trim_of(replicas: &[StoredReplica], generation: u64) -> Trim {
     }
 }
 
+/// A head row beyond its key and document. Unit: bytes.
+const ENTITY_OVERHEAD: u64 = 64;
+/// Space is returned after a merge that dropped deleted data of more than one part in so many.
+const SHRINK_SHARE: u64 = 16;
 /// The store and this writer. Unit: references.
 const OWN_READERS: usize = 2;
 /// Pages that merges have freed are used again only after a durable commit, and must fit into the disk's reserve. Unit: syncs.

@@ -41,29 +41,23 @@ where
     A: Iterator<Item = (Bytes, Option<Bytes>)>,
     F: Iterator<Item = (Bytes, Option<Bytes>)>,
 {
-    type Item = Result<(Bytes, Bytes), ReadFault>;
+    type Item = Result<(Bytes, Option<Bytes>), ReadFault>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let file = match self.file.peek() {
-                Some(Ok((key, _))) => Some(key),
-                Some(Err(_)) => return self.file.next(),
-                None => None,
-            };
-            let active = self.active.peek().map(|(key, _)| key);
-            let frozen = self.frozen.peek().map(|(key, _)| key);
-            let least = [active, frozen, file].into_iter().flatten().min()?;
-            let (of_active, of_frozen, of_file) = (active == Some(least), frozen == Some(least), file == Some(least));
-            // All layers step past the key; the upper one's value counts.
-            let file = if of_file { self.file.next() } else { None };
-            let frozen = if of_frozen { self.frozen.next() } else { None };
-            let active = if of_active { self.active.next() } else { None };
-            match (active.or(frozen), file) {
-                (Some((key, Some(value))), _) => return Some(Ok((key, value))),
-                (Some((_, None)), _) => {}
-                (None, file) => return file,
-            }
-        }
+        let file = match self.file.peek() {
+            Some(Ok((key, _))) => Some(key),
+            Some(Err(_)) => return self.file.next(),
+            None => None,
+        };
+        let active = self.active.peek().map(|(key, _)| key);
+        let frozen = self.frozen.peek().map(|(key, _)| key);
+        let least = [active, frozen, file].into_iter().flatten().min()?;
+        let (of_active, of_frozen, of_file) = (active == Some(least), frozen == Some(least), file == Some(least));
+        // All layers step past the key; the upper one's value counts.
+        let file = if of_file { self.file.next() } else { None };
+        let frozen = if of_frozen { self.frozen.next() } else { None };
+        let active = if of_active { self.active.next() } else { None };
+        active.or(frozen).map(Ok).or(file)
     }
 }
 
@@ -99,7 +93,8 @@ impl Iterator for SnapshotRows {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             match self.parts.front_mut()?.next() {
-                Some(Ok(row)) => return Some(Ok(row)),
+                Some(Ok((key, Some(value)))) => return Some(Ok((key, value))),
+                Some(Ok((_, None))) => {}
                 Some(Err(fault)) => {
                     self.parts.clear();
                     return Some(Err(fault.into()));
