@@ -1,4 +1,5 @@
 //! A timer whose time has come: an entity ends, or what was set aside for an operation is given back.
+use super::broadcast;
 use super::context::{Context, Delta};
 use super::draft;
 use super::effects::Rules;
@@ -6,7 +7,7 @@ use super::machine;
 use super::message::read_row;
 use super::subject::Subject;
 use super::tentative;
-use super::timer::{Timer, operation, set, timer_row};
+use super::timer::{Timer, of_broadcast, operation, set, timer_row};
 use crate::state::{State, StateError};
 use isx_protocol::change::How;
 
@@ -22,7 +23,12 @@ pub fn fire(
     if set_for != Some(timer.due_ms) || timer.due_ms > context.shard_time_ms {
         return Ok(());
     }
-    let mut subject = Subject::load(timer.entity.clone(), state)?;
+    let mut subject = Subject::load(timer.entity.clone(), rules.floors(), state)?;
+    if timer.what == of_broadcast() {
+        broadcast::advance(&mut subject, context, state, delta)?;
+        subject.store(state, delta);
+        return Ok(());
+    }
     let mut draft = subject.draft(context, 0, state);
     let decided = match operation(&timer.what) {
         Some((requester, operation)) => {

@@ -1,4 +1,5 @@
 //! One entity and all it owns, in one key range and one log entry.
+pub(crate) mod broadcast;
 mod commit;
 pub mod context;
 pub(crate) mod derived;
@@ -16,6 +17,7 @@ mod packing;
 pub mod pair;
 mod parts;
 pub mod pool;
+pub(crate) mod reclaim;
 pub(crate) mod refusals;
 pub mod schema;
 mod settlement;
@@ -25,6 +27,8 @@ pub mod tentative;
 pub mod timer;
 pub mod traces;
 
+#[cfg(test)]
+mod broadcast_tests;
 #[cfg(test)]
 pub(super) mod cost_tests;
 #[cfg(test)]

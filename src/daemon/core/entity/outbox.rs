@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::broadcast;
 use super::context::{Context, Delta};
 use super::draft::{Draft, Stop, refuse};
 use super::effects::Rules;
@@ -22,12 +23,21 @@ use isx_protocol::schema::index;
 /// Refuses a change that would send too much, or at the end of too long a chain. What is sent learns what is to become of
 /// it if it is refused.
 pub(super) fn check(rules: &dyn Rules, draft: &mut Draft<'_>, state: &dyn State) -> Result<(), Stop> {
-    if draft.sends.is_empty() {
+    if draft.sends.is_empty() && draft.broadcasts.is_empty() {
         return Ok(());
     }
-    for sent in &mut draft.sends {
+    for sent in draft
+        .sends
+        .iter_mut()
+        .chain(draft.broadcasts.iter_mut().map(|(_, sent)| sent))
+    {
         sent.returns = rules.parks(&sent.to, &sent.body);
     }
+    broadcast::check(draft, state)?;
+    check_bounds(draft, state)
+}
+
+pub(super) fn check_bounds(draft: &Draft<'_>, state: &dyn State) -> Result<(), Stop> {
     let from = draft.position;
     let (kept, made) = (kept_by(draft), made_by(draft));
     if legacy::exceeds(made, MADE_BYTES_MAX as u64) {

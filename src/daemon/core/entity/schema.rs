@@ -14,11 +14,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::draft::{Draft, Stop, refuse};
+use super::broadcast;
+use super::draft::{Draft, Stop, outcome, refuse};
 use super::effects::{Rules, receive_plainly};
 use super::head::SchemaMark;
 use super::index;
-use super::message::read_row;
+use super::message::{Outgoing, read_row};
+use super::outbox;
 use crate::state::{State, StateError};
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
@@ -160,9 +162,35 @@ impl BySchema<'_> {
         after: Option<&Document>,
     ) -> Result<(), Stop> {
         let change = Transition { kind, before, after };
-        let mut children = |relation: &str| child_keys(draft, relation);
+        let earlier = draft.sends.len();
+        let has_children = self.record(draft, &change, false)?;
+        if has_children
+            && draft.level >= isx_protocol::level::BROADCASTS
+            && (draft.sends.len() > crate::knobs::unpaged_sends_max()
+                || broadcast::is_pending(draft.position, None, draft.state)?
+                || outcome(outbox::check_bounds(draft, draft.state))?.is_err())
+        {
+            draft.sends.truncate(earlier);
+            self.record(draft, &change, true)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any message is for a child. With `in_pages`, those become broadcasts.
+    fn record(&self, draft: &mut Draft<'_>, change: &Transition<'_>, in_pages: bool) -> Result<bool, Stop> {
+        let mut has_children = false;
+        let mut children = |relation: &str| {
+            let keys = child_keys(draft, relation, if in_pages { 0 } else { SENDS_MAX })?;
+            has_children |= !keys.is_empty();
+            // No entity has the empty key, so it can stand for all children.
+            Ok::<_, Stop>(if in_pages {
+                vec![String::new(); keys.len()]
+            } else {
+                keys
+            })
+        };
         let is_known = draft.revision == self.0.revision;
-        let sends = match self.0.consequences(&change, is_known, &mut children)? {
+        let sends = match self.0.consequences(change, is_known, &mut children)? {
             Ok(sends) => sends,
             Err(Hindrance::TooLarge { action, bytes }) => {
                 let text = format!(
@@ -172,18 +200,38 @@ impl BySchema<'_> {
                 return refuse(Code::TooLarge, text);
             }
             Err(Hindrance::HasChildren(has)) => {
+                let keys = child_keys(draft, &has.relation, SENDS_MAX)?;
+                let count = match keys.len() {
+                    count if count > SENDS_MAX && draft.level >= isx_protocol::level::BROADCASTS => {
+                        format!("over {SENDS_MAX}")
+                    }
+                    count => count.to_string(),
+                };
                 let text = format!(
                     "{} has {} in `{}`, such as {}/{}, and its schema does not let it leave them behind",
-                    draft.position, has.count, has.relation, has.service, has.example
+                    draft.position, count, has.relation, has.service, keys[0]
                 );
                 return refuse(Code::HasChildren, text);
             }
         };
         for send in sends {
-            draft.send(Position::new(&send.service, &send.key), send.body);
+            let to = Position::new(&send.service, &send.key);
+            if in_pages && send.key.is_empty() {
+                let relation = self.relation(&to)?.field.clone();
+                draft.broadcasts.push((
+                    relation,
+                    Outgoing {
+                        to,
+                        body: send.body,
+                        returns: false,
+                    },
+                ));
+            } else {
+                draft.send(to, send.body);
+            }
         }
-        index::follow(&self.0.own.schema, is_known, before, after, draft);
-        Ok(())
+        index::follow(&self.0.own.schema, is_known, change.before, change.after, draft);
+        Ok(has_children)
     }
 
     fn relation(&self, child: &Position) -> Result<&ChildRelation, Stop> {
@@ -313,13 +361,13 @@ pub fn child_rest(relation: &str, key: &str) -> Vec<u8> {
     [relation.as_bytes(), &[0], key.as_bytes()].concat()
 }
 
-/// The children's keys; of more than may be told something at once not all.
-fn child_keys(draft: &Draft<'_>, relation: &str) -> Result<Vec<String>, Stop> {
+/// The children's keys, up to one more than `limit`.
+fn child_keys(draft: &Draft<'_>, relation: &str, limit: usize) -> Result<Vec<String>, Stop> {
     let prefix = child_rest(relation, "");
     let mut keys = Vec::new();
     draft.scan(RowKind::Relation, &prefix, &mut |rest, _| {
         keys.push(String::from_utf8_lossy(&rest[prefix.len()..]).into_owned());
-        match legacy::exceeds(keys.len(), SENDS_MAX) {
+        match legacy::exceeds(keys.len(), limit) {
             false => ControlFlow::Continue(()),
             true => ControlFlow::Break(()),
         }

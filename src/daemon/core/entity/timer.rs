@@ -28,6 +28,11 @@ pub(crate) fn of_entity() -> Bytes {
     Bytes::from_static(&[ENTITY])
 }
 
+/// The next page of the entity's broadcasts.
+pub(crate) fn of_broadcast() -> Bytes {
+    Bytes::from_static(&[BROADCAST])
+}
+
 /// The end of what was set aside for an operation.
 pub(crate) fn of_operation(requester: &Position, operation: u64) -> Bytes {
     let mut what = vec![OPERATION];
@@ -61,6 +66,7 @@ pub(super) fn set(entity: &Position, what: Bytes, due_ms: Option<u64>, state: &m
 
 const ENTITY: u8 = 0;
 const OPERATION: u8 = 1;
+const BROADCAST: u8 = 2;
 
 #[doc(hidden)]
 pub use super::due::fire;

@@ -34,7 +34,8 @@ pub fn traces(entity: &Position, versions: &[Version], state: &dyn State) -> Res
             ..
         } in decode::<Vec<Sent>>(entity, &value)?
         {
-            if sent.len() == TRACES_MAX {
+            // The messages of a broadcast are not remembered with its request.
+            if sent.len() == TRACES_MAX || session == isx_protocol::outcome::BROADCAST_SESSION {
                 has_more = true;
                 break;
             }

@@ -32,11 +32,13 @@ pub(crate) struct Arrived {
 /// Looks which of the parcels can change anything. `elsewhere`: what is answered for an entity outside the shard's range.
 pub(crate) fn look_at(
     parcels: Vec<Parcel>,
-    range: &KeyRange,
+    replica: &Replica,
+    is_disk_full: bool,
     elsewhere: &dyn Fn(&Position) -> Receipt,
     state: &dyn State,
 ) -> Result<Arrived, StateError> {
     let mut arrived = Arrived::default();
+    let range = &replica.shard.range;
     let order = range.order();
     for mut parcel in parcels {
         parcel.to = order.place(parcel.to);
@@ -49,7 +51,7 @@ pub(crate) fn look_at(
         let known = if arrived.is_finish {
             None
         } else {
-            match inbox::inspect(&parcel, state) {
+            match inbox::inspect_above(&parcel, replica.floors(), state) {
                 Err(StateError::Checksum { key }) => {
                     arrived.damaged = Some(key);
                     Some(Receipt::Later)
@@ -59,6 +61,7 @@ pub(crate) fn look_at(
         };
         match known {
             Some(receipt) => arrived.receipts.push((parcel.slot, receipt)),
+            None if is_disk_full && inbox::adds_data(&parcel) => arrived.receipts.push((parcel.slot, Receipt::Later)),
             None => arrived.proposed.push(parcel),
         }
     }

@@ -82,6 +82,12 @@ impl Messages {
         self.senders.get(&shard).is_some_and(|sender| !sender.is_at_rest())
     }
 
+    /// Whether the shard has no outgoing session and no timer. `None` until its leader has read them all.
+    pub(crate) fn is_drained(&self, shard: ShardId) -> Option<bool> {
+        let sender = self.senders.get(&shard).filter(|sender| sender.unread.is_empty())?;
+        Some(sender.is_at_rest() && sender.timers.is_empty())
+    }
+
     /// Messages that the shard's entities have outstanding, and what they keep in rows of messages (unit: bytes), as its leader
     /// knows.
     pub(crate) fn outstanding(&self, shard: ShardId) -> (u64, u64) {
@@ -273,6 +279,7 @@ impl Messages {
             return Ok(Vec::new());
         };
         sender.read_on(replica, now, state)?;
+        replica.renew_lease(&shards.liveness, now);
         if sender.confirm_tickets(replica, now) {
             shards.touch(shard);
         }

@@ -8,6 +8,10 @@ use isx_protocol::parcel::Content;
 /// Sender and receiver.
 pub(crate) type Pair = (Position, Position);
 
+pub(super) fn is_for_index((_, to): &Pair) -> bool {
+    isx_protocol::schema::index::parts(to.parts().0).is_some()
+}
+
 /// How one pair stands.
 #[derive(Debug, Default)]
 pub(super) struct Standing {
@@ -94,7 +98,10 @@ impl Standing {
         }
         let mut letters = Vec::new();
         // Before the first message of a session the receiver is asked whether it knows the session.
-        let knocks = first == 1 && self.ticket.is_none();
+        // Ticket 0 needs no question, because a receiver that has never closed a session cannot have forgotten this one. Most
+        // index entries that get a put are new.
+        let ticket = self.ticket.or((first == 1 && is_for_index(pair)).then_some(0));
+        let knocks = first == 1 && ticket.is_none();
         if !knocks {
             let mut bytes = 0;
             for number in first..partner.next {
@@ -108,11 +115,7 @@ impl Standing {
                 letters.push(filed.letter());
             }
         }
-        Ok(Some(Content::Letters {
-            ticket: self.ticket,
-            first,
-            letters,
-        }))
+        Ok(Some(Content::Letters { ticket, first, letters }))
     }
 }
 

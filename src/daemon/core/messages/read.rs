@@ -21,10 +21,15 @@ impl Sender {
         while let Some((start, end)) = self.unread.pop() {
             let mut go_on = None;
             let (mut found, mut timers, mut tallies) = (Vec::new(), Vec::new(), Vec::new());
-            state.scan(&start, &end, &mut |row, value| {
+            state.scan_with_removed(&start, &end, &mut |row, value| {
                 rows += 1;
-                let Some((from, kind, rest)) = split_row_key(row) else {
-                    return ControlFlow::Continue(());
+                let Some(((from, kind, rest), value)) = split_row_key(row).zip(value) else {
+                    go_on = (rows > READ_ROWS_MAX).then(|| row.clone());
+                    return if go_on.is_some() {
+                        ControlFlow::Break(())
+                    } else {
+                        ControlFlow::Continue(())
+                    };
                 };
                 if kind == RowKind::Outbox as u8 {
                     // Messages of the same entity follow, up to a million: what the pairs' rows said of them is enough.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::batch::{Batches, Origin};
-use super::pair::{Pair, Stage, Standing};
+use super::pair::{Pair, Stage, Standing, is_for_index};
 use super::timers::Timers;
 use crate::broken::broken;
 use crate::command::Command;
@@ -437,7 +437,12 @@ impl Sender {
                 standing.ticket = None;
                 if last > standing.partner.acked {
                     standing.done = standing.done.max(last);
+                    // An index entry rarely gets a second message soon, so its session ends while its rows are still in memory.
+                    let is_done = last == 1 && !standing.has_more() && is_for_index(&pair);
                     self.acknowledge(&pair, session, Known::Applied(last));
+                    if is_done {
+                        self.acknowledge(&pair, session, Known::Idle);
+                    }
                 }
                 self.consider(pair, now);
             }

@@ -14,7 +14,7 @@ use crate::broken::broken;
 use crate::command::Command;
 use crate::entity::due;
 use crate::entity::machine::Delta;
-use crate::entity::timer::{Timer, TimerNews};
+use crate::entity::timer::{Timer, TimerNews, of_broadcast};
 use crate::knobs;
 use crate::limits::{ENTRY_BYTES_MAX, TICK};
 use crate::node::Shards;
@@ -82,6 +82,10 @@ impl Timers {
             self.due_of.remove(&(entity, what));
             self.horizon = due;
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.due_of.is_empty() && self.horizon == u64::MAX
     }
 
     /// What was proposed has been applied.
@@ -200,6 +204,10 @@ pub(crate) fn fire(
         if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
             // The rest is still set, and due.
             break;
+        }
+        // One entry may have the timers of many parents. The others stay due.
+        if due.what == of_broadcast() && delta.pairs.len() >= 2 * knobs::broadcast_page() {
+            continue;
         }
         let context = replica.context(&due.entity, applying.wall_ms);
         due::fire(due, context, applying.rules, state, &mut delta)?;
