@@ -95,7 +95,9 @@ impl Shards {
             let sync = disks.sync_of_majority(&replica.shard, now);
             replica.set_pace(peers.distances.pace(&replica.shard, peers.silent(), sync));
             replica.set_reluctant(is_reluctant);
+            replica.renew_lease(&self.liveness, now);
             replica.tick_times(ticks, now);
+            replica.review_pledge(&mut self.liveness);
             if replica.has_work() {
                 self.touched.insert(shard);
             }
@@ -122,18 +124,23 @@ impl Shards {
         (harmless, unknown)
     }
 
-    /// Works out how many requests per second the awake replicas had. `time`: since that was last done.
+    /// Works out how many requests per second the replicas had. `time`: since that was last done.
     pub(super) fn count_requests(&mut self, time: Span) {
-        for shard in &self.watch.awake {
-            if let Some(replica) = self.replicas.get_mut(shard) {
+        self.watch.busy.retain(|shard| {
+            self.replicas.get_mut(shard).is_some_and(|replica| {
+                // It stays for one more period, so that reports carry its rate of 0.
+                let was_busy = replica.has_requests();
                 replica.count_requests(time.as_millis());
-            }
-        }
+                was_busy
+            })
+        });
     }
 }
 
 /// Ticks that are made up for after a stall.
 const TICKS_AT_ONCE: u64 = 4;
 const _: () = assert!(TICKS_AT_ONCE as usize + HEARTBEAT_TICKS < ELECTION_TICKS_MIN);
+// A pledged follower withdraws before it would vote.
+const _: () = assert!(TICKS_AT_ONCE as usize + crate::replica::pledge::WITHDRAW_TICKS <= crate::limits::ELECTION_TICKS);
 pub(super) const EXPIRE_EVERY: Span = Span::millis(250);
 pub(super) const COUNT_EVERY: Span = Span::secs(2);

@@ -104,6 +104,12 @@ impl Node {
                 self.drop_message(from, "a report in the name of another node", effects);
             }
             Message::Report(report) => self.reported(from, &report, effects),
+            Message::Heartbeat(heartbeat) => self
+                .shards
+                .answer_heartbeat(from, &heartbeat, &mut turn!(self, effects)),
+            Message::Support(support) => self.shards.take_support(from, &support, self.clock.now),
+            Message::Pledge(answer, next_withdrawal) => self.shards.pledge_heard(from, answer, next_withdrawal),
+            Message::Sleep(offer) if self.recovery.is_diverged(offer.shard) => {}
             Message::Sleep(offer) => self.shards.sleep_heard(from, offer, false),
             Message::SleepAccepted(answer) => self.shards.sleep_heard(from, answer, true),
             Message::Ping { at } => turn!(self, effects).send(from, Message::Pong { at }),
@@ -112,8 +118,8 @@ impl Node {
                 self.peers.distances.ponged(from, Time(at), started, now);
             }
             Message::Level(progress) => self.levels.reported(from, progress, &self.shards),
-            Message::Map(view) => self.map_heard(from, &view, &Default::default(), effects),
-            Message::MapWithAccess(both) => self.map_heard(from, &both.0, &both.1, effects),
+            Message::Map(view) => self.map_heard(from, &view, &Default::default(), &Default::default(), effects),
+            Message::MapWithAccess(all) => self.map_heard(from, &all.0, &all.1, &all.2, effects),
         }
     }
 

@@ -36,9 +36,14 @@ impl Node {
             request,
             by: String::new(),
         };
+        replica.renew_lease(&self.shards.liveness, now);
         let Some((read, valid_until)) = replica.read(now, lease_allowed, read) else {
             return self.touch(shard);
         };
+        self.shards
+            .watch
+            .busy
+            .extend(replica.has_first_request().then_some(shard));
         if matches!(read.request, Request::Changes { .. }) {
             let Some(replica) = self.shards.replicas.remove(&shard) else {
                 return;

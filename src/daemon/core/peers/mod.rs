@@ -3,9 +3,11 @@
 //!
 //! * [`standing`]: peers that have lost acknowledged writes are refused.
 //! * [`distance`]: round trips, and what they mean for elections and for silence.
+//! * [`liveness`]: heartbeats between nodes, which renew the leases of sleeping shards.
 //! * [`copies`]: how fast snapshots leave this node.
 mod copies;
 mod distance;
+pub(crate) mod liveness;
 mod standing;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,8 +13,9 @@
 //! * A follower accepts only what it can see for itself: this leader, this term, this index, all applied, nothing unsynced.
 //! * While an offer is open the leader holds its heartbeats back for a few ticks: they would wake those who accepted.
 //! * Replicas on nodes that are known to be silent need not accept. The leader wakes when such a node is heard again.
-//! * A sleeping leader has no lease: its first read asks a majority, like the first read of a new leader.
-//! * Any message of Raft wakes, but for the answer to a heartbeat; so does a command, a read, a change of replicas, a transfer.
+//! * A sleeping leader has a lease only through [pledges](super::pledge). A shard that uses them sleeps as soon as it is at rest.
+//! * Any message of Raft wakes, but for the answer to a heartbeat; so does a command, a read without a lease, a change of
+//!   replicas, a transfer.
 //!   A waking leader begins a new period of its quorum check, and calls every follower.
 //! * A node that loses sight of another one wakes the replicas that follow a leader there (`shards::hibernation`). These do not
 //!   count their sleep as time in which they heard of the leader: nothing came from its node for longer than any lease.
@@ -40,6 +41,10 @@ pub struct Rest {
     without: Vec<NodeId>,
     /// It was woken to be led, not to serve: it sleeps again as soon as it can.
     is_hurried: bool,
+    /// Ticks without a heartbeat after a request has woken the leader: the request's own messages reach the followers.
+    muted_ticks: u32,
+    /// Ticks until the next offer, after one that was not accepted.
+    retry_ticks: u32,
     /// Ticks that an election waits longer than usual, so that the replica that goes first has time.
     pub(super) patience: usize,
 }
@@ -111,6 +116,18 @@ impl Replica {
 
     /// It is asked for something.
     pub(super) fn serve(&mut self) {
+        if self.rest.is_asleep && self.is_leader() && self.uses_pledges() {
+            self.rest.is_asleep = false;
+            self.rest.without.clear();
+            self.rest.muted_ticks = MUTED_TICKS;
+            // A new period of the quorum check, in which only new answers count.
+            self.raft.raft.election_elapsed = 0;
+            self.raft
+                .raft
+                .mut_prs()
+                .iter_mut()
+                .for_each(|(_, progress)| progress.recent_active = false);
+        }
         self.stir();
         self.rest.is_hurried = false;
         self.served += 1;
@@ -122,20 +139,28 @@ impl Replica {
             return false;
         }
         self.rest.quiet_ticks = self.rest.quiet_ticks.saturating_add(1);
-        let Some(offer) = &mut self.rest.offer else { return true };
+        self.rest.retry_ticks = self.rest.retry_ticks.saturating_sub(1);
+        let is_muted = self.rest.muted_ticks > 0;
+        self.rest.muted_ticks = self.rest.muted_ticks.saturating_sub(1);
+        let Some(offer) = &mut self.rest.offer else {
+            return !is_muted;
+        };
         offer.age += 1;
         if offer.age <= OFFER_TICKS * self.pace {
             return false;
         }
         // A follower lacks something, or the answer was lost: heartbeats go out again, and then another offer.
         self.rest.offer = None;
+        self.rest.retry_ticks = OFFER_AGAIN_TICKS;
         self.rest.quiet_ticks -= self.rest.quiet_ticks.min(OFFER_AGAIN_TICKS);
         true
     }
 
     /// Whether this leader should offer sleep, after so many quiet ticks.
     pub fn is_idle_for(&self, after_ticks: u32) -> bool {
-        let after_ticks = if self.rest.is_hurried {
+        let after_ticks = if self.uses_pledges() && self.rest.retry_ticks == 0 {
+            1
+        } else if self.rest.is_hurried {
             HURRIED_TICKS.min(after_ticks)
         } else {
             after_ticks
@@ -189,6 +214,13 @@ impl Replica {
         asked.into_iter().map(offer).collect()
     }
 
+    /// An offer proves that its entry is committed, which saves a heartbeat. Returns whether there are entries to apply.
+    pub(crate) fn commit_offered(&mut self, offer: &SleepOffer) -> bool {
+        let is_from_leader = !self.is_leader() && (self.term(), self.raft.raft.leader_id) == (offer.term, offer.from.0);
+        let is_news = self.committed() < offer.index && self.term_at(offer.index) == Some(offer.term);
+        is_from_leader && is_news && !self.stalled && self.incoming.is_none() && self.prove_committed(offer.index)
+    }
+
     /// A leader's offer, behind everything else that it has said. True where this follower sleeps from now on.
     pub fn accept_sleep(&mut self, offer: &SleepOffer) -> bool {
         let raft = &self.raft.raft;
@@ -239,9 +271,7 @@ impl Replica {
         self.rest.patience = 0;
         self.rest.is_hurried = false;
         self.lease_until = Time(0);
-        self.served = 0;
-        self.requests_per_s = 0;
-        self.traffic = (0, 0);
+
         self.raft.raft.maybe_free_inflight_buffers();
         self.correspondents.clear();
         if is_complete {
@@ -311,6 +341,8 @@ impl Replica {
 
 /// Heartbeats are held back this long for an offer: shorter, with the last heartbeat before it, than any election timeout.
 const OFFER_TICKS: u32 = 6;
+/// Long enough for most writes to end and the shard to sleep again.
+const MUTED_TICKS: u32 = 2;
 /// Quiet ticks after which a leader sleeps that was woken only to lead.
 const HURRIED_TICKS: u32 = 2;
 /// After an offer that not all have accepted it is quiet this much shorter: the next offer comes about then.

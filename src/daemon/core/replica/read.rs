@@ -34,15 +34,20 @@ pub(super) struct ReadRound {
 impl Replica {
     /// A read at the leader: answered at once where the lease allows (`Ok` with the lease's end), or queued.
     pub fn read(&mut self, now: Time, lease_allowed: bool, read: Read) -> Option<(Read, Time)> {
-        self.serve();
         // A watcher that waits for changes asks again and again, and can wait for a round: no lease is kept up for it.
         if !matches!(read.request, Request::Changes { .. }) {
             self.last_read = now;
         }
         let lease = self.lease().filter(|&until| lease_allowed && now < until);
         if let Some(until) = lease.filter(|_| self.is_readable()) {
+            if self.uses_pledges() {
+                self.served += 1;
+            } else {
+                self.serve();
+            }
             return Some((read, until));
         }
+        self.serve();
         self.reads.push(read);
         None
     }

@@ -202,6 +202,10 @@ impl Shards {
         self.sleep_queue.stuck_among = None;
     }
 
+    pub(crate) fn wake_in_turn(&mut self, shards: impl Iterator<Item = ShardId>) {
+        self.sleep_queue.waking[1].extend(shards);
+    }
+
     /// A peer is there again: leaders that sleep without it wake and see to it. With `all`, it was perhaps started anew, and
     /// knows of no leader: all that lead it do.
     pub(crate) fn wake_leaders_of(&mut self, peer: NodeId, all: bool) {
@@ -218,7 +222,27 @@ impl Shards {
 
     /// An offer of sleep, or the answer to one. It is looked at when all that came before it is done.
     pub(crate) fn sleep_heard(&mut self, from: NodeId, offer: SleepOffer, is_answer: bool) {
+        let replica = self
+            .replicas
+            .get_mut(&offer.shard)
+            .filter(|replica| is_addressee(replica, from, &offer));
+        if !is_answer && replica.is_some_and(|replica| replica.commit_offered(&offer)) {
+            self.touched.insert(offer.shard);
+        }
         self.sleep_queue.heard.push((from, offer, is_answer));
+    }
+
+    /// A follower has accepted an offer, and pledges its support.
+    pub(crate) fn pledge_heard(&mut self, from: NodeId, answer: SleepOffer, next_withdrawal: u64) {
+        if let Some(replica) = self
+            .replicas
+            .get_mut(&answer.shard)
+            .filter(|replica| is_addressee(replica, from, &answer))
+            && let Some(generation) = self.liveness.admit_pledge(from, next_withdrawal)
+        {
+            replica.take_pledge(from, &answer, generation);
+        }
+        self.sleep_queue.heard.push((from, answer, true));
     }
 
     /// Behind everything else of this step: offers, answers, and who falls asleep.
@@ -232,7 +256,7 @@ impl Shards {
             let Some(mut replica) = self.replicas.remove(&shard) else {
                 continue;
             };
-            let is_its = replica.id == offer.to && replica.shard.replica(offer.from).is_some_and(|r| r.node == from);
+            let is_its = is_addressee(&replica, from, &offer);
             if is_its && is_answer {
                 replica.sleep_accepted(&offer);
             } else if is_its && replica.accept_sleep(&offer) {
@@ -241,7 +265,12 @@ impl Shards {
                     to: offer.from,
                     ..offer
                 };
-                turn.send(from, Message::SleepAccepted(answer));
+                if replica.uses_pledges() {
+                    replica.give_pledge(from, &offer);
+                    turn.send(from, Message::Pledge(answer, self.liveness.next_withdrawal(from)));
+                } else {
+                    turn.send(from, Message::SleepAccepted(answer));
+                }
             }
             self.put_back(replica, registry);
         }
@@ -258,6 +287,10 @@ impl Shards {
             self.put_back(replica, registry);
         }
     }
+}
+
+fn is_addressee(replica: &Replica, from: NodeId, offer: &SleepOffer) -> bool {
+    replica.id == offer.to && replica.shard.replica(offer.from).is_some_and(|r| r.node == from)
 }
 
 /// Whether a shard's replicas may sleep now.

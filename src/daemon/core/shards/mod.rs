@@ -5,6 +5,7 @@
 //! * [`births`]: replicas of new services.
 //! * [`watch`]: which replicas have something to do.
 //! * [`hibernation`]: which sleep and wake, and when.
+//! * [`support`]: what the heartbeats between nodes mean for them.
 //! * [`progress`]: what the driver has done for them.
 //! * [`removal`]: which are destroyed, and with what proof.
 //! * [`snapshots`]: how many leave at a time, and what one that has arrived takes the place of.
@@ -30,6 +31,7 @@ pub(crate) mod seal;
 pub(crate) mod snapshots;
 pub(crate) mod split;
 mod start;
+mod support;
 mod tails;
 pub(crate) mod unseal;
 mod watch;
@@ -67,6 +69,7 @@ pub(crate) struct Shards {
     replays: replay::Replays,
     pub(crate) watch: Watch,
     sleep_queue: SleepQueue,
+    pub(crate) liveness: crate::peers::liveness::Liveness,
     /// Replicas whose totals are to be recounted.
     pub(crate) recounts: BTreeSet<ShardId>,
     /// Log writes found at start for shards that have no meta yet.

@@ -6,11 +6,11 @@ impl Shards {
     /// Shortens the longest tails until all fit into `bytes`. A shard with a silent member keeps its tail: any replica may lead when that
     /// member returns, and a snapshot costs more than the memory.
     pub(crate) fn trim_tails(&mut self, bytes: usize, is_alive: impl Fn(NodeId) -> bool) {
-        let awake = self.watch.awake.iter().filter_map(|shard| self.replicas.get(shard));
+        let awake = self.watch.active().filter_map(|shard| self.replicas.get(shard));
         let Some(each) = level(awake.map(|replica| replica.log().bytes()).collect(), bytes) else {
             return;
         };
-        for shard in &self.watch.awake {
+        for shard in self.watch.active() {
             if let Some(replica) = self.replicas.get_mut(shard)
                 && replica.shard.replicas.iter().all(|member| is_alive(member.node))
             {

@@ -21,6 +21,8 @@ use isx_protocol::shard_map::ShardDescriptor;
 pub(crate) struct Watch {
     /// Raft's clock moves for these.
     pub(crate) awake: BTreeSet<ShardId>,
+    /// Have had requests lately, whether or not they sleep between them.
+    pub(crate) busy: BTreeSet<ShardId>,
     /// Led here.
     pub(crate) led: BTreeSet<ShardId>,
     /// Wait for the disk.
@@ -39,6 +41,7 @@ impl Watch {
     /// Notes how a replica stands.
     fn note(&mut self, replica: &mut Replica) {
         let shard = replica.shard.id;
+        self.busy.extend(replica.has_requests().then_some(shard));
         let (now, before) = replica.note_standing();
         if before == now {
             return;
@@ -56,11 +59,17 @@ impl Watch {
         set(|w| &mut w.sealed, before.is_sealed, now.is_sealed);
     }
 
+    /// Shards that are awake or busy.
+    pub(crate) fn active(&self) -> impl Iterator<Item = &ShardId> {
+        self.awake.union(&self.busy)
+    }
+
     /// A copy is gone.
     pub(super) fn forget(&mut self, shard: ShardId) {
         self.changes += 1;
         for set in [
             &mut self.awake,
+            &mut self.busy,
             &mut self.led,
             &mut self.unsynced,
             &mut self.sending,
@@ -175,6 +184,7 @@ impl Shards {
     /// Puts a replica that was worked on back in its place.
     pub(crate) fn put_back(&mut self, mut replica: Box<Replica>, registry: &Registry) {
         let shard = replica.shard.id;
+        replica.review_pledge(&mut self.liveness);
         self.watch.note(&mut replica);
         self.recounts.extend(replica.needs_recount().then_some(shard));
         if replica.is_leader() && registry.is_untold(&replica.shard) {
@@ -190,7 +200,7 @@ impl Shards {
         if led.len() <= count {
             return led.clone();
         }
-        let awake = self.watch.awake.iter().filter(|shard| led.contains(shard));
+        let awake = self.watch.active().filter(|shard| led.contains(shard));
         let mut next: BTreeSet<ShardId> = awake.take(AWAKE_TOLD_MAX).copied().collect();
         next.extend(registry.next_round(led, count));
         next
@@ -214,7 +224,11 @@ impl Shards {
 
     /// What this node would tell the directory's leader, were it another: of all that it leads, or of what is awake.
     pub(crate) fn own_load(&self, all: bool, peers: &Peers, disks: &Disks, now: Time) -> Load {
-        let shards = if all { &self.watch.led } else { &self.watch.awake };
+        let shards = if all {
+            &self.watch.led
+        } else {
+            &self.watch.active().copied().collect()
+        };
         self.load_of(shards, peers, disks, now)
     }
 }

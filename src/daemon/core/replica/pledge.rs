@@ -1,0 +1,140 @@
+//! Pledges, by which the [heartbeats between nodes](crate::peers::liveness) renew a shard's lease.
+use isx_protocol::id::{NodeId, ReplicaId};
+use isx_protocol::message::SleepOffer;
+use isx_protocol::shard_map::ReplicaRole;
+
+use super::Replica;
+use super::read::LEASE_RENEW;
+use crate::limits::{ELECTION_TICKS, LEASE};
+use crate::marks::{Mark, reached};
+use crate::peers::liveness::{ANNOUNCE_EVERY, BUSY_FOR, Liveness};
+use crate::time::Time;
+use isx_protocol::id::DIRECTORY_SHARD;
+
+/// An awake follower withdraws after this long without a message from its leader. Unit: ticks.
+pub(crate) const WITHDRAW_TICKS: usize = 6;
+
+#[derive(Debug, Default)]
+pub(super) struct Pledges {
+    given: Option<Pledge>,
+    /// Each with the generation of its node's support.
+    received: Vec<(Pledge, u64)>,
+    /// When the leader last announced that the shard has requests.
+    announced: Option<Time>,
+}
+
+/// The other party of a pledge, and its term.
+#[derive(Debug, Clone, Copy)]
+struct Pledge {
+    node: NodeId,
+    replica: ReplicaId,
+    term: u64,
+}
+
+impl Pledge {
+    fn with(node: NodeId, offer: &SleepOffer) -> Self {
+        Self {
+            node,
+            replica: offer.from,
+            term: offer.term,
+        }
+    }
+}
+
+impl Replica {
+    /// Whether the shard sleeps between requests. Among distant replicas a lease would end before the support arrives.
+    pub(crate) fn uses_pledges(&self) -> bool {
+        self.level() >= isx_protocol::level::NODE_LIVENESS && self.pace == 1 && self.shard.id != DIRECTORY_SHARD
+    }
+
+    /// A leader has a request. Returns whether the shard is to be announced as busy.
+    pub(crate) fn is_announcement_due(&mut self, now: Time) -> bool {
+        let is_due = self.uses_pledges() && self.pledges.announced.is_none_or(|at| now.since(at) >= ANNOUNCE_EVERY);
+        if is_due {
+            self.announced(now);
+        }
+        is_due
+    }
+
+    pub(crate) fn announced(&mut self, now: Time) {
+        self.pledges.announced = Some(now);
+    }
+
+    /// This follower has accepted an offer of sleep, and pledges to its sender.
+    pub(crate) fn give_pledge(&mut self, leader: NodeId, offer: &SleepOffer) {
+        self.raft.raft.election_elapsed = 0;
+        self.pledges.given = Some(Pledge::with(leader, offer));
+    }
+
+    /// Withdraws a pledge before the follower can help to elect another leader.
+    pub(crate) fn review_pledge(&mut self, liveness: &mut Liveness) {
+        let raft = &mut self.raft.raft;
+        let Some(pledge) = self.pledges.given else { return };
+        let follows = (raft.term, raft.leader_id) == (pledge.term, pledge.replica.0);
+        if follows && raft.election_elapsed < WITHDRAW_TICKS {
+            return;
+        }
+        reached(Mark::PledgeWithdrawn);
+        self.pledges.given = None;
+        liveness.withdraw(pledge.node, self.shard.id);
+        if follows {
+            // The last support counts as a heartbeat of this shard.
+            raft.election_elapsed = raft.election_elapsed.min(liveness.silent_ticks(pledge.node));
+        }
+    }
+
+    /// Wakes the follower of a busy shard whose leader's node has been silent for so many ticks. Returns whether it did.
+    pub(crate) fn wake_if_busy(&mut self, leader: NodeId, silent_ticks: usize, now: Time) -> bool {
+        let is_busy = self.pledges.announced.is_some_and(|at| now.since(at) < BUSY_FOR);
+        if !is_busy || !self.is_asleep() || self.leader() != Some(leader) {
+            return false;
+        }
+        reached(Mark::SupportLapsed);
+        self.wake(false);
+        self.raft.raft.election_elapsed = (silent_ticks / self.pace as usize).min(ELECTION_TICKS);
+        true
+    }
+
+    pub(crate) fn take_pledge(&mut self, follower: NodeId, answer: &SleepOffer, generation: u64) {
+        let (term, received) = (self.term(), &mut self.pledges.received);
+        if answer.term == term {
+            received.retain(|(pledge, _)| pledge.node != follower && pledge.term == term);
+            received.push((Pledge::with(follower, answer), generation));
+        }
+    }
+
+    pub(crate) fn drop_pledge(&mut self, follower: NodeId) {
+        self.pledges.received.retain(|(pledge, _)| pledge.node != follower);
+    }
+
+    /// Extends the lease for as long as a majority's pledges hold.
+    pub(crate) fn renew_lease(&mut self, liveness: &Liveness, now: Time) {
+        if !self.leases() || now + LEASE_RENEW <= self.lease_until || !self.uses_pledges() || self.shard.is_joint() {
+            return;
+        }
+        let until = |id: ReplicaId| {
+            let mut received = self.pledges.received.iter();
+            let (pledge, generation) =
+                received.find(|(pledge, _)| (pledge.replica, pledge.term) == (id, self.term()))?;
+            liveness.supported_until(pledge.node, *generation)
+        };
+        let voters = self
+            .shard
+            .replicas
+            .iter()
+            .filter(|replica| replica.role == ReplicaRole::Voter);
+        let mut ends: Vec<Option<Time>> = voters
+            .map(|voter| {
+                if voter.id == self.id {
+                    Some(now + LEASE)
+                } else {
+                    until(voter.id)
+                }
+            })
+            .collect();
+        ends.sort_unstable();
+        if let Some(&Some(end)) = ends.iter().nth_back(ends.len() / 2) {
+            self.lease_until = self.lease_until.max(end);
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! What heartbeats between nodes save, and that they delay no fail-over. The simulator checks their safety.
+use super::*;
+
+const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+
+fn busy_cluster(hibernation: Hibernation, seed: u64) -> Cluster {
+    let mut cluster = Cluster::configured(3, |config| {
+        config.services[0].cuts = KEYS[1..].iter().map(|key| Position::new("campaign", key)).collect();
+        config.hibernation = hibernation;
+        config.seed += 10 * seed;
+    });
+    cluster.run(120);
+    for key in KEYS.iter().cycle().take(60 + seed as usize) {
+        get(&mut cluster, key);
+    }
+    cluster
+}
+
+fn leader(cluster: &Cluster, key: &str) -> Option<NodeId> {
+    let position = Position::new("campaign", key);
+    let leads = |node: &Node| {
+        node.replicas()
+            .any(|replica| replica.is_leader() && replica.shard.range.contains(&position))
+    };
+    cluster
+        .nodes
+        .iter()
+        .find_map(|(&id, (node, _))| leads(node).then_some(id))
+}
+
+fn get(cluster: &mut Cluster, key: &str) {
+    let request = Request::Get {
+        service: "campaign".into(),
+        key: key.into(),
+    };
+    assert_eq!(
+        cluster.ask(leader(cluster, key).unwrap().0, request),
+        Response::Entity(None)
+    );
+}
+
+#[test]
+fn reads_cost_no_message_of_their_shard() {
+    let mut cluster = busy_cluster(Hibernation::USUAL, 0);
+    cluster.is_far = true;
+    for key in KEYS.iter().cycle().take(200) {
+        get(&mut cluster, key);
+        for (node, _) in cluster.nodes.values() {
+            assert!(
+                node.replicas()
+                    .all(|replica| replica.is_asleep() || replica.shard.id == ShardId(0))
+            );
+        }
+    }
+    let counted = cluster
+        .nodes
+        .values()
+        .flat_map(|(node, _)| node.replicas())
+        .filter(|replica| replica.traffic_per_s() > 0);
+    assert_eq!(counted.count(), KEYS.len());
+    cluster.run(160);
+    assert!(
+        cluster
+            .nodes
+            .values()
+            .all(|(node, _)| node.shards.liveness.is_idle(cluster.now))
+    );
+}
+
+#[test]
+fn busy_shards_fail_over_as_fast_as_with_their_own_heartbeats() {
+    let leaderless_ticks = |hibernation, seed| {
+        let mut cluster = busy_cluster(hibernation, seed);
+        cluster.nodes.remove(&NodeId(1 + seed % 3));
+        let leaderless = |_| {
+            cluster.run(1);
+            KEYS.iter().filter(|key| leader(&cluster, key).is_none()).count()
+        };
+        (0..80).map(leaderless).sum::<usize>()
+    };
+    let [by_node, by_shard]: [usize; 2] = [Hibernation::USUAL, Hibernation::NEVER]
+        .map(|hibernation| (0..6).map(|seed| leaderless_ticks(hibernation, seed)).sum());
+    assert!(
+        by_shard > 0 && by_node <= by_shard,
+        "{by_node} ticks against {by_shard}"
+    );
+}
