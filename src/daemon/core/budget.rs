@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::integrity::slice::Slice;
-use super::state::{State, StateError};
+use super::state::{RowVisitor, State, StateError};
 use crate::knobs;
 
 /// Rows as one answer reads them: counts all that is looked at, by whatever function.
@@ -71,6 +71,14 @@ impl State for Budgeted<'_> {
         self.state.scan(start, end, &mut |row, value| {
             let flow = visit(row, value);
             self.count(row.len() + value.len());
+            flow
+        })
+    }
+
+    fn scan_with_removed(&self, start: &[u8], end: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StateError> {
+        self.state.scan_with_removed(start, end, &mut |row, value| {
+            let flow = visit(row, value);
+            self.count(row.len() + value.map_or(0, Bytes::len));
             flow
         })
     }

@@ -16,6 +16,9 @@ use isx_protocol::schema::bundle::Bundle;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardDescriptor;
 
+/// Takes a key and its value, or `None` for a row that was removed.
+pub type RowVisitor<'a> = dyn FnMut(&Bytes, Option<&Bytes>) -> ControlFlow<()> + 'a;
+
 /// Applied rows: the memtable over the state file. The driver gives it to each step.
 pub trait State {
     /// The value of a row. The store has checked its checksum.
@@ -29,18 +32,19 @@ pub trait State {
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), StateError>;
 
+    /// Like [`State::scan`], but also visits the removed rows that the store has to step over, so that the caller can bound its
+    /// work. Those differ between replicas, so no result of apply may depend on them.
+    fn scan_with_removed(&self, start: &[u8], end: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StateError> {
+        self.scan(start, end, &mut |key, value| visit(key, Some(value)))
+    }
+
     /// A key below `end` from which a scan reaches `end` after few rows. It only affects the cost of [`State::scan_backward`].
     fn key_shortly_before(&self, _end: &[u8]) -> Option<Bytes> {
         None
     }
 
-    /// Like [`State::scan`], from the last row to the first. It reverses short forward scans.
-    fn scan_backward(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
-    ) -> Result<(), StateError> {
+    /// Like [`State::scan_with_removed`], from the last row to the first. It reverses short forward scans.
+    fn scan_backward(&self, start: &[u8], end: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StateError> {
         let mut end = Bytes::copy_from_slice(end);
         while start < &end[..] {
             let near = self
@@ -48,11 +52,15 @@ pub trait State {
                 .filter(|key| (start..&end[..]).contains(&&key[..]));
             let from = near.unwrap_or_else(|| Bytes::copy_from_slice(start));
             let mut rows = Vec::new();
-            self.scan(&from, &end, &mut |key, value| {
-                rows.push((key.clone(), value.clone()));
+            self.scan_with_removed(&from, &end, &mut |key, value| {
+                rows.push((key.clone(), value.cloned()));
                 ControlFlow::Continue(())
             })?;
-            if rows.iter().rev().any(|(key, value)| visit(key, value).is_break()) {
+            if rows
+                .iter()
+                .rev()
+                .any(|(key, value)| visit(key, value.as_ref()).is_break())
+            {
                 break;
             }
             end = from;

@@ -329,6 +329,7 @@ pub(crate) struct Shared {
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
     gateways: crate::http::Gateways,
+    feeds: crate::http::SharedFeeds,
     /// What callers hold of this node's memory.
     accounts: Accounts,
     sending: Semaphore,
@@ -531,6 +532,7 @@ fn start(
         overview: Default::default(),
         access: gateway::access::Access::new(),
         gateways: Default::default(),
+        feeds: Default::default(),
         urls: http
             .iter()
             .filter_map(|listener| listener.url(&config.advertise))

@@ -2,7 +2,8 @@
 //!
 //! The core reads rows synchronously. While the state file is in the kernel's page cache that takes microseconds, and this module does
 //! nothing. Once reads wait for the device, other threads load the entities of requests before the core sees the requests, and the
-//! entities of log entries before the core hears that the entries are synced. Listings and an entity's other rows are not loaded ahead.
+//! entities of log entries before the core hears that the entries are synced.  So are listings, forwarded reads and
+//! the sessions of messages.
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,8 +15,11 @@ use tokio::task::JoinSet;
 
 use super::clients::accounts::Account;
 use isx_core::command::{Command, Payload};
+use isx_core::entity::message::{partner_row, source_row};
+use isx_core::limits::LOOK_ROWS_MAX;
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::key::{KeyOrder, Position, RowKind, row_key};
+use isx_protocol::message::Message;
 use isx_protocol::request::{Change, Request};
 use isx_store::{FileReader, Reads};
 
@@ -35,6 +39,27 @@ const COLD_WAIT_ON_FEW_CORES: Duration = Duration::from_millis(25);
 const FEW_CORES: usize = 3;
 /// Rows are loaded ahead for so long after the last such reads. Unit: looks.
 const COLD_FOR: u32 = 4;
+
+/// What the core is about to read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Load {
+    Entity(Position),
+    Row(Bytes),
+    Listing { from: Position, to: Position, rows: usize },
+}
+
+impl Load {
+    fn run(&self, reader: &FileReader) {
+        match self {
+            // Only the core knows the key order of a service.
+            Self::Entity(entity) => {
+                _ = reader.load(&head_row(entity)) || reader.load(&head_row(&KeyOrder::Hashed.place(entity.clone())))
+            }
+            Self::Row(row) => _ = reader.load(row),
+            Self::Listing { from, to, rows } => reader.load_range(&from.0, &to.0, *rows),
+        }
+    }
+}
 
 /// Loads rows on other threads while the file is not in memory.
 pub(super) struct ReadAhead {
@@ -62,7 +87,7 @@ impl ReadAhead {
     }
 
     /// The rows to load before these requests are handed in. Most writes are left to [`Self::entries`].
-    pub(super) fn rows_of<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> Vec<Position> {
+    pub(super) fn rows_of<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> Vec<Load> {
         match self.is_cold.load(Ordering::Relaxed) {
             true => requests.filter_map(row_of_request).collect(),
             false => Vec::new(),
@@ -70,7 +95,7 @@ impl ReadAhead {
     }
 
     /// Loads rows for a caller. Each principal has one place in the queue for threads, however many streams it opens.
-    pub(super) async fn load(&self, account: &Account, rows: Vec<Position>) {
+    pub(super) async fn load(&self, account: &Account, rows: Vec<Load>) {
         if rows.is_empty() {
             return;
         }
@@ -82,6 +107,30 @@ impl ReadAhead {
             reads.spawn_blocking(self.job(part, permit));
         }
         while reads.join_next().await.is_some() {}
+    }
+
+    /// Takes the forwarded reads out of a peer's messages, and passes them to `loaded` once their rows are in memory. They stay if
+    /// no thread is free, because the peer's other messages must not wait.
+    pub(super) fn forwarded(&self, messages: &mut Vec<Message>, loaded: impl FnOnce(Vec<Message>) + Send + 'static) {
+        let Some(Ok(permit)) = self
+            .is_cold
+            .load(Ordering::Relaxed)
+            .then(|| self.threads.clone().try_acquire_owned())
+        else {
+            return;
+        };
+        let load = |message: &Message| match message {
+            Message::Forward { request, .. } if request.id().is_none() => row_of_request(request),
+            _ => None,
+        };
+        let reads: Vec<Message> = messages.extract_if(.., |message| load(message).is_some()).collect();
+        if !reads.is_empty() {
+            let job = self.job(&Vec::from_iter(reads.iter().filter_map(load)), permit);
+            self.runtime.spawn_blocking(move || {
+                job();
+                loaded(reads);
+            });
+        }
     }
 
     /// Begins to load the entities that these entries change. The returned function blocks until that has ended.
@@ -100,13 +149,10 @@ impl ReadAhead {
     }
 
     /// Loads rows, then drops `held`.
-    fn job<H>(&self, rows: &[Position], held: H) -> impl FnOnce() + use<H> {
+    fn job<H>(&self, rows: &[Load], held: H) -> impl FnOnce() + use<H> {
         let (reader, rows) = (self.reader.clone(), rows.to_vec());
         move || {
-            // Only the core knows the key order of a service.
-            for entity in rows.iter().filter(|entity| !reader.load(&head_row(entity))) {
-                reader.load(&head_row(&KeyOrder::Hashed.place(entity.clone())));
-            }
+            rows.iter().for_each(|load| load.run(&reader));
             drop(held);
         }
     }
@@ -144,20 +190,33 @@ fn head_row(entity: &Position) -> Bytes {
     row_key(entity, RowKind::Head, &[])
 }
 
-fn row_of_request(request: &Request) -> Option<Position> {
+fn row_of_request(request: &Request) -> Option<Load> {
     match request {
-        Request::Get { service, key } => Some(Position::new(service, key)),
+        Request::List { from, to, limit, .. }
+        | Request::Scan {
+            from,
+            to,
+            limit,
+            backward: false,
+        } => Some(Load::Listing {
+            from: from.clone(),
+            to: to.clone(),
+            rows: (*limit as usize + 1).min(LOOK_ROWS_MAX),
+        }),
+        Request::Get { service, key } | Request::History { service, key } => {
+            Some(Load::Entity(Position::new(service, key)))
+        }
         // A leader reads the document to estimate what a patch will write.
         Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
-            if matches!(write.change, Change::Patch(_)) =>
+            if matches!(write.change, Change::Patch(_) | Change::Commit(_)) =>
         {
-            Some(Position::new(&write.service, &write.key))
+            Some(Load::Entity(Position::new(&write.service, &write.key)))
         }
         _ => None,
     }
 }
 
-fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Position> {
+fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Load> {
     let entries = batches
         .iter()
         .flat_map(|(_, batch)| &batch.shards)
@@ -167,10 +226,19 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Position> {
     for command in payloads.flat_map(|payload| payload.commands) {
         match command {
             Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => {
-                rows.push(Position::new(&write.service, &write.key))
+                rows.push(Load::Entity(Position::new(&write.service, &write.key)))
             }
-            Command::Deliver(parcels) => rows.extend(parcels.iter().map(|parcel| parcel.to.clone())),
-            Command::Due(timers) => rows.extend(timers.iter().map(|timer| timer.entity.clone())),
+            Command::Deliver(parcels) => rows.extend(parcels.iter().flat_map(|parcel| {
+                [
+                    Load::Entity(parcel.to.clone()),
+                    Load::Row(source_row(&parcel.to, &parcel.from)),
+                ]
+            })),
+            Command::Acknowledge(all) => {
+                rows.extend(all.iter().map(|known| Load::Row(partner_row(&known.from, &known.to))))
+            }
+            Command::Reclaim { rows: nominated, .. } => rows.extend(nominated.into_iter().map(Load::Row)),
+            Command::Due(timers) => rows.extend(timers.iter().map(|timer| Load::Entity(timer.entity.clone()))),
             _ => {}
         }
     }

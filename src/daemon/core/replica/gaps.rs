@@ -1,6 +1,6 @@
-//! Stretches of an index shard that hold only deleted entries.
+//! Stretches of a shard that hold only deleted entities.
 //!
-//! A deleted entry keeps its row, so a field that changes often leaves long stretches of them. The leader records those that a scan
+//! A deleted entity keeps its row, so queues and indexes leave long stretches of them. The leader records those that a scan
 //! has crossed, and later scans jump over them. This is a cache: it is neither stored nor replicated.
 use std::collections::BTreeMap;
 
@@ -15,13 +15,16 @@ const GAPS_MAX: usize = 16_384;
 pub(crate) struct Gaps {
     ranges: BTreeMap<Position, Position>,
     valid_for: Option<(u64, Epoch)>,
+    /// Deletes since the last search for gaps began.
+    pub(super) deletes: u64,
 }
 
 impl Gaps {
     /// Forgets the gaps of other terms and epochs: snapshots and merges bring rows that no change has reported.
-    pub(crate) fn validate(&mut self, term: u64, epoch: Epoch) {
+    pub(crate) fn validate(&mut self, term: u64, epoch: Epoch, deleted: u64) {
         if self.valid_for.replace((term, epoch)) != Some((term, epoch)) {
             self.ranges.clear();
+            self.deletes = deleted;
         }
     }
 
@@ -52,7 +55,8 @@ impl Gaps {
     }
 
     /// Takes an entry that has changed out of its gap.
-    pub(crate) fn changed(&mut self, entry: &Position) {
+    pub(crate) fn changed(&mut self, entry: &Position, is_deleted: bool) {
+        self.deletes += u64::from(is_deleted);
         let before = self.ranges.range(..=entry).next_back();
         if let Some((start, end)) = before.filter(|(_, end)| *end > entry) {
             let (start, end) = (start.clone(), end.clone());

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::serve::Reader;
 use crate::budget::Budgeted;
+use crate::entity::broadcast;
 use crate::entity::machine;
 use crate::entity::message::{
     Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
@@ -19,6 +20,7 @@ use isx_protocol::codec;
 use isx_protocol::key::{
     Position, RowKind, partner_rest, row_key, split_partner_rest, split_row_key, work_key, work_start,
 };
+use isx_protocol::outcome::{ALL_CHILDREN, BROADCAST_SESSION};
 use isx_protocol::request::{LIST_BYTES_MAX, Response};
 
 impl Reader<'_> {
@@ -72,6 +74,22 @@ impl Reader<'_> {
             });
         }
         let has_more = pairs.len() < count;
+        if let Some((to, (service, Some(ALL_CHILDREN)))) = with.map(|to| (to, to.parts()))
+            && pairs.is_empty()
+            && (tally.outstanding > 0 || broadcast::is_pending(entity, Some(service), state)?)
+        {
+            // A caller that waits for a broadcast sees a session without acknowledgements.
+            let partner = Partner {
+                session: BROADCAST_SESSION,
+                next: 1,
+                ..Partner::default()
+            };
+            pairs.push(PartnerView {
+                with: to.clone(),
+                sends: Some(self.send_view(entity, to, &partner, state)?),
+                had: None,
+            });
+        }
         let next = pairs.last().filter(|_| has_more).map(|pair| pair.with.clone());
         let mut messages = Vec::new();
         if let (Some(with), Some(sends)) = (with, pairs.first().and_then(|pair| pair.sends.as_ref())) {

@@ -82,10 +82,10 @@ impl Survey<'_> {
             Pass::Prune | Pass::Resend => (from.0.clone(), range.end.0.clone()),
         };
         let mut next = Ok(range.end.parts().1.map(|_| range.end.0.clone()));
-        rows.scan(&start, &end, &mut |row, value| {
+        rows.scan_with_removed(&start, &end, &mut |row, value| {
             if (rows.is_spent() || self.work >= TASKS_MAX) && row.len() <= RESUME_BYTES_MAX {
                 next = Ok(Some(row.slice(start.len() - from.0.len()..)));
-            } else if let Err(error) = self.visit(pass, row, value) {
+            } else if let Some(Err(error)) = value.map(|value| self.visit(pass, row, value)) {
                 next = Err(error);
             } else {
                 return ControlFlow::Continue(());

@@ -1,11 +1,10 @@
 //! Answers to reads, from the rows of a shard that this node is sure to lead.
-use std::ops::ControlFlow;
 
 use crate::budget::Budgeted;
 use crate::entity::machine::{self, Context, Delta};
 use crate::entity::{outcomes, refusals};
 use crate::entity::{pair, pool, schema, tentative, traces};
-use crate::marks::{Mark, reached};
+
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
@@ -18,7 +17,7 @@ use isx_protocol::change::History;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{self, Position, RowKind};
-use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, LIST_BYTES_MAX, ListItem, Request, Response, Write};
+use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, Request, Response, Write};
 
 /// What an answer is made from.
 pub(crate) struct Reader<'a> {
@@ -189,68 +188,6 @@ impl Reader<'_> {
             Some(Err(error)) => Response::Error(error),
             Some(Ok(written)) => Response::Request(Some(written)),
             None => Response::Request(None),
-        })
-    }
-
-    fn list(&self, from: &Position, to: &Position, limit: u32, documents: bool) -> Result<Response, StateError> {
-        let range = &self.replica.shard.range;
-        if let Err(error) = range.check_bound(from).and(range.check_bound(to)) {
-            return Ok(Response::Error(error));
-        }
-        let end = to.min(&range.end);
-        let (mut items, mut bytes, mut next, mut bad) = (Vec::new(), 0, None, None);
-        self.rows.scan(&from.0, &end.0, &mut |row, value| {
-            let Some((position, kind, _)) = key::split_row_key(row) else {
-                return ControlFlow::Continue(());
-            };
-            let is_head = kind == RowKind::Head as u8;
-            if self.rows.is_spent() {
-                reached(Mark::ListingIsCut);
-                // An entity of which more than the first row is left is done with.
-                next = Some(if is_head { position } else { position.successor() });
-                return ControlFlow::Break(());
-            }
-            if !is_head {
-                return ControlFlow::Continue(());
-            }
-            let entity = match machine::decode_current(row, value) {
-                Ok(head) => machine::entity(head),
-                Err(error) => {
-                    bad = Some(error);
-                    return ControlFlow::Break(());
-                }
-            };
-            let (Some(entity), Some(key)) = (entity, position.parts().1) else {
-                return ControlFlow::Continue(());
-            };
-            if items.len() == limit as usize || bytes >= LIST_BYTES_MAX {
-                next = Some(position.clone());
-                return ControlFlow::Break(());
-            }
-            let size = entity.document.len() as u32;
-            let document = if documents {
-                entity.document
-            } else {
-                bytes::Bytes::new()
-            };
-            bytes += document.len() + key.len() + 32;
-            items.push(ListItem {
-                key: key.to_owned(),
-                version: entity.version,
-                updated_ms: entity.updated_ms,
-                bytes: size,
-                document,
-                expires_ms: entity.expires_ms,
-            });
-            ControlFlow::Continue(())
-        })?;
-        if let Some(error) = bad {
-            return Err(error);
-        }
-        let more_shards = end < to;
-        Ok(Response::Listed {
-            items,
-            next: next.or_else(|| more_shards.then(|| end.clone())),
         })
     }
 }

@@ -137,6 +137,10 @@ impl Access {
         self.revocations.borrow().list.scopes.contains_key(name)
     }
 
+    pub(in crate::shell) fn version(&self) -> u64 {
+        self.revocations.borrow().list.version
+    }
+
     /// Refuses a removed user, a revoked key and a retired CA.
     pub(in crate::shell) fn admit(&self, name: &str, certificate: Option<Fingerprint>) -> Result<(), WireError> {
         if certificate.is_some_and(|certificate| self.is_retired(certificate)) {

@@ -117,6 +117,14 @@ impl Node for Arc<Caller> {
         &self.shared.gateways
     }
 
+    fn feeds(&self) -> &http::SharedFeeds {
+        &self.shared.feeds
+    }
+
+    fn access_version(&self) -> u64 {
+        self.shared.access.version()
+    }
+
     fn hold(&self, bytes: usize) -> Result<Kept, WireError> {
         let mut holding = Holding::new(&self.session.account, Held::Frames);
         holding.set(bytes)?;

@@ -149,9 +149,14 @@ impl Link {
     }
 }
 
-/// Whether it is a heartbeat or the answer to one. Those with a context confirm reads, and don't count.
+/// Whether it is a heartbeat, an offer of sleep, or the answer to one. Those with a context confirm reads, and don't count.
 pub(in crate::shell) fn is_heartbeat(message: &Message) -> bool {
-    let Message::Raft(raft) = message else { return false };
+    let Message::Raft(raft) = message else {
+        return matches!(
+            message,
+            Message::Heartbeat(_) | Message::Support(_) | Message::Sleep(_) | Message::Pledge(..)
+        );
+    };
     let kinds = [MessageType::MsgHeartbeat, MessageType::MsgHeartbeatResponse];
     kinds.contains(&raft.message.msg_type) && raft.message.context.is_empty()
 }
@@ -173,8 +178,11 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             Message::Damaged { why, .. } => why.len(),
             Message::Certificate(message) => message.size(),
             Message::Report(report) => (report.leads.len() + 8 * report.news.len()) * 16,
+            Message::Heartbeat(heartbeat) => 4 * heartbeat.busy.len(),
+            Message::Support(support) => 4 * support.withdrawn.len(),
             Message::Sleep(_)
             | Message::SleepAccepted(_)
+            | Message::Pledge(..)
             | Message::Ping { .. }
             | Message::Pong { .. }
             | Message::Level(_) => 0,

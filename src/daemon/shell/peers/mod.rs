@@ -441,6 +441,17 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
                 let mut messages = batch.into_iter().flat_map(|frame| frame.messages).collect();
                 renewal::take(shared, &link, &mut messages);
                 address.screen(shared, &link, &mut messages);
+                shared.read_ahead.forwarded(&mut messages, {
+                    let (inbox, link) = (shared.inbox.clone(), link.clone());
+                    move |messages| {
+                        inbox.push(Report::Received {
+                            link,
+                            persisted,
+                            messages,
+                            bytes: 0,
+                        })
+                    }
+                });
                 shared.inbox.push(Report::Received {
                     link: link.clone(),
                     persisted,
