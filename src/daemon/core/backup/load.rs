@@ -9,8 +9,10 @@ use super::json;
 use super::record::Record;
 use crate::entity::machine::decode_current;
 use crate::entity::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
+use crate::entity::subject::residue;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
+use isx_protocol::reclaim::Residue;
 
 /// How many records a shard has, while it is being restored. Each record takes one place in the change history.
 pub(crate) fn loaded(replica: &Replica) -> Option<u64> {
@@ -45,8 +47,13 @@ pub(crate) fn put(row: &Bytes, value: &Bytes, replica: &mut Replica, state: &mut
     };
     state.put(row.clone(), Some(value.clone()));
     let kind = RowKind::of(kind);
+    replica.add_residue(Residue {
+        sources: (kind == Some(RowKind::Source)).into(),
+        ..Residue::default()
+    });
     if kind == Some(RowKind::Head) {
         let head = decode_current(row, value)?;
+        replica.add_residue(residue(&head, row, value));
         if head.exists {
             replica.entities += 1;
             replica.bytes += (entity.parts().1.map_or(0, str::len) + head.document.len()) as u64;

@@ -9,6 +9,7 @@ use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange, Position};
 use isx_protocol::op::Settings;
 use isx_protocol::operator::{PlacementRule, RouterSettings};
+use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::schema::index;
 use isx_protocol::shard_clock::ShardClock;
@@ -51,6 +52,9 @@ pub struct Catalog {
     pub users: Vec<User>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub scopes: BTreeMap<String, UserScope>,
+    /// When each service reclaims deleted entities.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub retention_ms: BTreeMap<String, u64>,
     pub rules: Vec<PlacementRule>,
     pub settings: Settings,
     pub router: RouterSettings,
@@ -64,6 +68,8 @@ pub struct Shard {
     /// Term and index of the last log entry that the records include.
     pub position: (u64, u64),
     pub clock: ShardClock,
+    #[serde(default, skip_serializing_if = "Floors::is_zero")]
+    pub floors: Floors,
     pub entities: u64,
     pub chunks: Vec<Chunk>,
 }
@@ -84,6 +90,7 @@ impl From<&ShardState> for Shard {
             epoch: state.epoch,
             position: state.position,
             clock: state.clock.clone(),
+            floors: state.floors,
             ..Self::default()
         }
     }

@@ -18,6 +18,7 @@ use isx_protocol::tentative::Operation;
 use isx_protocol::trace::TraceParent;
 
 use super::json;
+use crate::entity::broadcast::{self, Broadcast};
 use crate::entity::head::{Expiry, Head, Remembered, SchemaMark};
 use crate::entity::machine::decode_head;
 use crate::entity::message::{self, Filed, Parked, Partner, Source};
@@ -113,6 +114,21 @@ pub enum Data {
     /// Without a reservation it is the entity's expiry.
     Timer {
         reservation: Option<(Position, u64)>,
+        due_ms: u64,
+    },
+    /// Messages that a parent is sending to its children in pages.
+    Broadcasts(Vec<Broadcast>),
+    BroadcastBody {
+        number: u64,
+        body: Body,
+    },
+    /// A child that needs no broadcast up to this number.
+    BroadcastMark {
+        relation: String,
+        key: String,
+        number: u64,
+    },
+    BroadcastTimer {
         due_ms: u64,
     },
 }
@@ -268,6 +284,10 @@ impl Record {
             RowKind::Rejected => refusal(&rest, value),
             RowKind::Relation => relation(&rest, value),
             RowKind::Tentative => reservation(&rest, value),
+            RowKind::Broadcast => paged(&rest, value),
+            RowKind::Timer if rest == timer::of_broadcast() => {
+                decode(value).map(|due_ms| Data::BroadcastTimer { due_ms })
+            }
             RowKind::Timer => {
                 let reservation = timer::operation(&rest);
                 let is_known = reservation.is_some() || rest == timer::of_entity();
@@ -349,6 +369,16 @@ impl Record {
             } => (tentative(b'h', &message_rest(&requester, number)), encode(&state)),
             Data::Pool { resource, sums } => (tentative(b's', resource.as_bytes()), encode(&sums)),
             Data::Period { resource, period } => (tentative(b'p', resource.as_bytes()), encode(&period)),
+            Data::Broadcasts(queue) => (broadcast::row(at, broadcast::QUEUE, b""), encode(&queue)),
+            Data::BroadcastBody { number, body } => (
+                broadcast::row(at, broadcast::BODY, &number.to_be_bytes()),
+                encode(&body),
+            ),
+            Data::BroadcastMark { relation, key, number } => (
+                broadcast::row(at, broadcast::MARK, &schema::child_rest(&relation, &key)),
+                encode(&number),
+            ),
+            Data::BroadcastTimer { due_ms } => (timer::timer_row(at, &timer::of_broadcast()), encode(&due_ms)),
             Data::Timer { reservation, due_ms } => {
                 let purpose = reservation.map_or_else(timer::of_entity, |(requester, number)| {
                     timer::of_operation(&requester, number)
@@ -439,6 +469,26 @@ fn relation(rest: &[u8], value: &[u8]) -> Option<Data> {
         relation: relation.to_owned(),
         key: key.to_owned(),
         link: decode(value)?,
+    })
+}
+
+fn paged(rest: &[u8], value: &[u8]) -> Option<Data> {
+    let (&table, rest) = rest.split_first()?;
+    Some(match table {
+        broadcast::QUEUE => Data::Broadcasts(decode(value)?),
+        broadcast::BODY => Data::BroadcastBody {
+            number: number(rest)?,
+            body: decode(value)?,
+        },
+        broadcast::MARK => {
+            let (relation, key) = str::from_utf8(rest).ok()?.split_once('\0')?;
+            Data::BroadcastMark {
+                relation: relation.to_owned(),
+                key: key.to_owned(),
+                number: decode(value)?,
+            }
+        }
+        _ => return None,
     })
 }
 

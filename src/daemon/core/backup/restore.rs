@@ -265,6 +265,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
                     records: shard.records(),
                     revision,
                     clock: shard.clock.clone(),
+                    floors: shard.floors,
                 },
             ));
         }
@@ -292,6 +293,15 @@ fn configuration(source: &Catalog, target: &Catalog, operator: &str) -> Vec<(Str
             Order::SetRule {
                 rule: rule.clone(),
                 unmet: true,
+            },
+        );
+    }
+    for (service, &after_ms) in &source.retention_ms {
+        order(
+            format!("reclaim-after of {service}"),
+            Order::SetRetention {
+                service: service.clone(),
+                after_ms: Some(after_ms),
             },
         );
     }

@@ -1,7 +1,8 @@
 //! What a question for changes is answered with.
 //!
 //! Where the shard does not remember far enough back, the rows are read instead: each entity knows the place of its last
-//! change. Deleted ones keep a row, so their end is not missed either. Only what was between is lost, and the answer says so.
+//! change. Deleted ones keep a row until they are reclaimed, so their end is not missed either.
+//! Only what was between is lost, and the answer says so.
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -80,6 +81,17 @@ pub(super) fn news(
         after > replica.history || !replica.changes.reach(&since.range, after)
     };
     if let Some(since) = wanted.iter().find(is_missing) {
+        if since
+            .after
+            .is_some_and(|after| generation::origin(after) < after && after < replica.floors().place)
+        {
+            let text = format!(
+                "`{}` has reclaimed entities that were deleted after this position: watch it again from its start",
+                shard.service()
+            );
+            // Released clients know this code as the end of a history.
+            return Ok(Some((Response::Error(WireError::new(Code::NoService, text)), None)));
+        }
         let changed = resync(replica, since, limit, *documents, state)?;
         return Ok(Some((Response::Changed(Box::new(changed)), None)));
     }
@@ -145,7 +157,7 @@ fn resync(
     let after = since.after.filter(|&after| after <= replica.history).unwrap_or(0);
     let (mut items, mut bytes) = (Vec::new(), 0);
     let (mut through, mut bad) = (since.range.end.clone(), None);
-    state.scan(&since.range.start.0, &since.range.end.0, &mut |row, value| {
+    state.scan_with_removed(&since.range.start.0, &since.range.end.0, &mut |row, value| {
         let Some((position, kind, _)) = key::split_row_key(row) else {
             return ControlFlow::Continue(());
         };
@@ -155,9 +167,9 @@ fn resync(
             through = if is_head { position } else { position.successor() };
             return ControlFlow::Break(());
         }
-        if !is_head {
+        let Some(value) = value.filter(|_| is_head) else {
             return ControlFlow::Continue(());
-        }
+        };
         let head = match machine::decode_head(row, value) {
             Ok(head) => head,
             Err(error) => {

@@ -119,6 +119,11 @@ impl Watcher {
 }
 
 impl Watchers {
+    /// The shards at which watches wait.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.by_shard.keys().copied()
+    }
+
     /// Lists the watches that wait for a change.
     pub(crate) fn list_waits(&self, reasons: &mut Reasons) {
         for (&shard, queue) in self.by_shard.iter().filter(|(_, queue)| !queue.watchers.is_empty()) {

@@ -41,7 +41,7 @@ impl Conductor {
             let text = format!("{count} {noun} {verb} in it, such as {name}/{key}");
             let next = match index::parts(name) {
                 Some(_) => format!("isxctl index drop {name}"),
-                None => format!("isxctl entity {name} list"),
+                None => format!("isxctl service drop {name} --with-data --dry-run"),
             };
             blockers.push(blocker("NOT_EMPTY", name, text, next));
         }

@@ -15,7 +15,7 @@ use isx_protocol::message::Role;
 use isx_protocol::operator::{MarkChange, Order, PlacementRule, Policy, Question, RuleView, Told};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::ReplicaRole;
-use isx_protocol::units::{MARK, MUTE};
+use isx_protocol::units::{MARK, MUTE, RETENTION};
 
 impl Conductor {
     pub(super) fn answer_question(&self, see: &Seen<'_>, question: Question, by: &str) -> Response {
@@ -30,6 +30,7 @@ impl Conductor {
             }
             Question::Audit { limit } => Ok(Told::Audit(see.directory.audit.latest(limit as usize))),
             Question::Users { name } => Ok(Told::Users(see.directory.users(name.as_deref()))),
+            Question::Retention => Ok(Told::Retention(see.directory.retention.clone())),
             Question::Access => Ok(Told::Access(see.directory.access.clone())),
             Question::Rules => {
                 let view = self.cluster_view(see, None);
@@ -103,6 +104,12 @@ impl Conductor {
                 "a token for a user",
                 level::USER_TOKENS,
             )),
+            Order::SetRetention { .. } if see.directory.level() < level::RECLAIMING => {
+                Err(level::refusal(Code::ProtocolVersion, "reclaiming", level::RECLAIMING))
+            }
+            Order::SetRetention { after_ms, .. } => after_ms
+                .map_or(Ok(()), |ms| RETENTION.check(ms))
+                .or_else(|why| bad(format!("reclaim-after: {why}"))),
             Order::Access(_) if see.directory.level() < level::ACCESS_LISTS => Err(level::refusal(
                 Code::ProtocolVersion,
                 "a scope or a revocation",

@@ -56,6 +56,7 @@ impl Directory {
             recheck: self.level() < level::QUERIES || self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
             users: self.users(None),
             scopes: self.access.scopes.clone(),
+            retention_ms: self.retention.services.clone(),
             rules: map.policy.rules.values().cloned().collect(),
             settings: self.ledger.settings.clone(),
             router: map.policy.router,

@@ -159,6 +159,10 @@ impl Directory {
             self.backups != rows.backups,
             "the state of backups differs from its row"
         );
+        broken!(
+            self.retention != rows.retention,
+            "the retention times differ from their row"
+        );
         broken!(self.access != rows.access, "the access list differs from its row");
         broken!(
             self.replacements != rows.replacements,

@@ -145,6 +145,7 @@ impl Directory {
         remove(state, b'v', name.as_bytes());
         self.map.services.remove(name);
         self.index_is_complete(name, state);
+        self.set_retention(name, None, state);
         self.map.learn_dropped(name, dropped);
         self.configured(format!("service {name} was dropped"), state);
     }

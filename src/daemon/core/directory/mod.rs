@@ -22,6 +22,7 @@ mod past;
 mod policy;
 mod rebuilds;
 mod replacements;
+mod retention;
 mod rows;
 mod shards;
 mod tokens;
@@ -91,6 +92,7 @@ pub struct Directory {
     level: Option<u32>,
     backups: backups::Backups,
     pub(crate) access: AccessList,
+    pub(crate) retention: isx_protocol::reclaim::Retention,
     replacements: replacements::Replacements,
     /// The derived data that is being rebuilt, by name.
     pub(crate) rebuilds: BTreeMap<String, rebuilds::Rebuild>,
@@ -131,7 +133,7 @@ impl Directory {
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
         let mut level = None;
-        let (mut backups, mut access, mut replacements) = Default::default();
+        let (mut backups, mut access, mut retention, mut replacements) = Default::default();
         let mut rebuilds = BTreeMap::new();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
@@ -158,6 +160,7 @@ impl Directory {
                     rebuilds.insert(name, rebuild);
                 }),
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
+                Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
                 Some(&replacements::TABLE) => codec::decode(value).map(|stored| replacements = stored),
                 Some(b'e') => history.load(value),
@@ -214,6 +217,7 @@ impl Directory {
             level,
             rebuilds,
             access,
+            retention,
             replacements,
             backups,
             wall_ms: 0,

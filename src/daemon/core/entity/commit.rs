@@ -5,13 +5,14 @@ use super::context::{Context, Delta};
 use super::draft::{Draft, Lasts};
 use super::head::{Expiry, SchemaMark};
 use super::message::{Outgoing, PairNews, ParkNews, tally_row};
-use super::subject::Subject;
+use super::subject::{Subject, next_version};
 use super::{outbox, past, timer};
 use crate::changes::Noted;
 use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
-use isx_protocol::generation;
+
+use super::broadcast;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
 
@@ -22,6 +23,7 @@ pub(super) struct Decided {
     pairs: Vec<PairNews>,
     lasts: Lasts,
     sends: Vec<Outgoing>,
+    broadcasts: Vec<(String, Outgoing)>,
     parked: Vec<ParkNews>,
     schema: Option<SchemaMark>,
     opened: Vec<(Position, i32)>,
@@ -37,6 +39,7 @@ impl Draft<'_> {
             pairs: self.pairs,
             lasts: self.lasts,
             sends: self.sends,
+            broadcasts: self.broadcasts,
             parked: self.parked,
             schema: self.schema,
             opened: self.opened,
@@ -67,11 +70,12 @@ impl Subject {
                 context.shard,
                 self.head.changed_at
             );
+            let floors = self.floors;
             let head = self.head_mut();
             if head.version > 0 {
                 past::keep_current(head);
             }
-            head.version = generation::next_version(head.version, context.change_at);
+            head.version = next_version(head.version, context.change_at, floors);
             head.updated_ms = context.wall_ms;
             head.changed_at = context.change_at;
             head.exists = document.is_some();
@@ -107,6 +111,7 @@ impl Subject {
         for (what, due_ms) in decided.timers {
             timer::set(&self.position, what, due_ms, state, delta);
         }
+        let owed = broadcast::catch_up(&self.position, &decided.rows, &decided.sends, state)?;
         let tally = tally_row(&self.position);
         let has_tally = decided.rows.iter().any(|(row, _)| *row == tally);
         delta.pairs.extend(decided.pairs);
@@ -117,7 +122,16 @@ impl Subject {
         if has_tally {
             outbox::note_kept(&self.position, state, delta)?;
         }
-        let sent = outbox::send(self, decided.sends, decided.depth, context, state, delta)?;
+        broadcast::send_owed(self, owed, context, state, delta)?;
+        let mut sent = outbox::send(self, decided.sends, decided.depth, context, state, delta)?;
+        sent.extend(broadcast::begin(
+            &self.position,
+            decided.broadcasts,
+            decided.depth,
+            context,
+            state,
+            delta,
+        )?);
         for (to, more) in decided.opened {
             outbox::count_open(&self.position, to, more, state, delta)?;
         }

@@ -41,6 +41,8 @@ pub struct Delta {
     pub kept: Vec<(Position, u64)>,
     /// Steps of traces.
     pub spans: Spans,
+    /// Deleted entities, remembered requests and incoming sessions, more or fewer.
+    pub residue: isx_protocol::reclaim::Residue,
 }
 
 /// A timer's row has changed: for the leader's list.

@@ -16,6 +16,7 @@ use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::json;
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::legacy;
+use isx_protocol::reclaim::Floors;
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_protocol::schema::ChangeKind;
 
@@ -47,6 +48,9 @@ pub struct Draft<'a> {
     pub sends: Vec<Outgoing>,
     /// The shard's feature level, while a schema follows the change.
     pub(crate) level: u32,
+    pub(super) floors: Floors,
+    /// Messages for all children of a relation, to be sent in pages.
+    pub(super) broadcasts: Vec<(String, Outgoing)>,
     /// Tentative operations with other entities, more or fewer.
     pub(super) opened: Vec<(Position, i32)>,
     pub(super) timers: Vec<(Bytes, Option<u64>)>,
@@ -55,7 +59,7 @@ pub struct Draft<'a> {
     pub(super) pairs: Vec<PairNews>,
     /// Messages that were parked and are not any more.
     pub(super) parked: Vec<ParkNews>,
-    state: &'a dyn State,
+    pub(super) state: &'a dyn State,
 }
 
 /// How long an entity lasts.
@@ -101,6 +105,8 @@ impl<'a> Draft<'a> {
             document: None,
             lasts: Lasts::AsBefore,
             sends: Vec::new(),
+            broadcasts: Vec::new(),
+            floors: Floors::default(),
             opened: Vec::new(),
             timers: Vec::new(),
             rows: BTreeMap::new(),

@@ -6,6 +6,7 @@ use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::key::Position;
 use isx_protocol::level;
+use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::Schema;
 
 /// A service's rules, as its shard knows them. Deterministic: what they decide depends on the draft alone.
@@ -21,6 +22,11 @@ pub trait Rules {
     /// The shard's feature level.
     fn level(&self) -> u32 {
         level::BASE
+    }
+
+    /// Where the counters of a key without rows start.
+    fn floors(&self) -> Floors {
+        Floors::default()
     }
 
     /// The service's schema.

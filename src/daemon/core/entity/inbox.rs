@@ -2,6 +2,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::broadcast;
 use super::context::{Context, Delta};
 use super::draft::{Draft, Lasts, Stop, outcome, refuse};
 use super::effects::Rules;
@@ -20,6 +21,7 @@ use isx_protocol::legacy;
 use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::accept::Verdict;
 use isx_protocol::schema::{Accept, Document, Schema};
 
@@ -39,10 +41,41 @@ pub struct Delivered {
 /// The receipt of a parcel that can't change anything, from the rows as they are: for a leader, who need not trouble the
 /// log with it.
 pub fn inspect(parcel: &Parcel, state: &dyn State) -> Result<Option<Receipt>, StateError> {
-    judge(parcel, read_row(&source_row(&parcel.to, &parcel.from), state)?, state)
+    inspect_above(parcel, Floors::default(), state)
 }
 
-fn judge(parcel: &Parcel, source: Option<Source>, state: &dyn State) -> Result<Option<Receipt>, StateError> {
+/// The same in a shard that may have reclaimed entities.
+pub(crate) fn inspect_above(parcel: &Parcel, floors: Floors, state: &dyn State) -> Result<Option<Receipt>, StateError> {
+    judge(
+        parcel,
+        read_row(&source_row(&parcel.to, &parcel.from), state)?,
+        floors,
+        state,
+    )
+}
+
+/// Whether a parcel has to wait while the disk is full. Cascades and their index updates do not, because they free space.
+pub(crate) fn adds_data(parcel: &Parcel) -> bool {
+    let Content::Letters { letters, .. } = &parcel.content else {
+        return false;
+    };
+    let mut bodies = letters
+        .iter()
+        .map(|letter| codec::decode::<Letter>(split_trace(letter).1).map(|letter| letter.body));
+    !bodies.any(|body| {
+        matches!(
+            body,
+            Ok(Body::Delete | Body::Leave { .. } | Body::Detach { .. } | Body::Cancel { .. })
+        )
+    })
+}
+
+fn judge(
+    parcel: &Parcel,
+    source: Option<Source>,
+    floors: Floors,
+    state: &dyn State,
+) -> Result<Option<Receipt>, StateError> {
     match (&parcel.content, source) {
         (Content::Finish, Some(source)) if source.session <= parcel.session => Ok(None),
         (Content::Finish, _) => Ok(Some(Receipt::Closed)),
@@ -52,7 +85,7 @@ fn judge(parcel: &Parcel, source: Option<Source>, state: &dyn State) -> Result<O
             Ok((!brings_next).then_some(Receipt::Applied { last: source.last }))
         }
         (Content::Letters { ticket, first, letters }, _) => {
-            let closed = Subject::load(parcel.to.clone(), state)?.head.closed;
+            let closed = Subject::load(parcel.to.clone(), floors, state)?.head.closed;
             let opens = *ticket == Some(closed) && *first == 1 && !letters.is_empty();
             Ok((!opens).then_some(Receipt::Ticket { closed }))
         }
@@ -75,14 +108,15 @@ pub fn deliver(
     };
     let row = source_row(&parcel.to, &parcel.from);
     let known: Option<Source> = read_row(&row, state)?;
-    if let Some(receipt) = judge(parcel, known, state)? {
+    if let Some(receipt) = judge(parcel, known, rules.floors(), state)? {
         return Ok(nothing(receipt));
     }
-    let mut subject = Subject::load(parcel.to.clone(), state)?;
+    let mut subject = Subject::load(parcel.to.clone(), rules.floors(), state)?;
     let Content::Letters { first, letters, .. } = &parcel.content else {
         subject.head_mut().closed += 1;
         subject.store(state, delta);
         state.put(row, None);
+        delta.residue.sources -= 1;
         return Ok(nothing(Receipt::Closed));
     };
     let last = known
@@ -131,6 +165,7 @@ pub fn deliver(
     };
     subject.store(state, delta);
     state.put(row, Some(codec::encode(&source)));
+    delta.residue.sources += i64::from(known.is_none());
     Ok(Delivered {
         receipt: Receipt::Applied { last: number },
         applied: last + 1..number + 1,
@@ -356,6 +391,8 @@ fn tell(
         body: Arc::new(body),
         returns: false,
     };
+    let owed = broadcast::catch_up(&subject.position, &[], std::slice::from_ref(&told), state)?;
+    broadcast::send_owed(subject, owed, context, state, delta)?;
     outbox::send(subject, vec![told], depth, context, state, delta).map(|_| ())
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::draft::Draft;
 use isx_protocol::activity::Body;
-use isx_protocol::generation;
+
 use isx_protocol::key::Position;
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::{Schema, index};
@@ -31,7 +31,7 @@ pub(super) fn follow(
             draft.send(Position::new(&service, &entry), Body::Delete);
         }
         for value in new.iter().filter(|&value| !is_known || !old.contains(value)) {
-            let version = generation::next_version(draft.version, draft.context.change_at);
+            let version = super::subject::next_version(draft.version, draft.context.change_at, draft.floors);
             send_entry(&service, &index::entry_key(value, key_of(draft)), version, draft);
         }
     }

@@ -70,7 +70,11 @@ pub(crate) fn apply_pinning(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Result<Written, WireError>, StateError> {
-    let mut subject = Subject::load(context.order.position(&write.service, &write.key), state)?;
+    let mut subject = Subject::load(
+        context.order.position(&write.service, &write.key),
+        rules.floors(),
+        state,
+    )?;
     let digest = digest(write);
     if let Some(known) = remembered(&subject.head, &subject.position, write.id, context, state)? {
         return answer_again(write, &known, digest, context, state);
@@ -127,7 +131,11 @@ pub(crate) fn apply_pinning(
         &position,
         is_answered,
         state,
-    )?;
+    );
+    // Later levels leave this to `reclaim`: each write would scan over the rows that earlier writes have removed.
+    if rules.level() < isx_protocol::level::RECLAIMING {
+        expire_requests(subject.head_mut(), &position, context.shard_time_ms, state)?;
+    }
     subject.store(state, delta);
     Ok(outcome.map(|sent| Written {
         key: write.key.clone(),
@@ -166,7 +174,11 @@ pub(crate) fn respond(
         Ok(written) if returns_document(write) => written,
         other => return Ok(other.map_or_else(Response::Error, Response::Written)),
     };
-    let Subject { position, head, .. } = Subject::load(context.order.position(&write.service, &write.key), state)?;
+    let Subject { position, head, .. } = Subject::load(
+        context.order.position(&write.service, &write.key),
+        Default::default(),
+        state,
+    )?;
     let document = match remembered(&head, &position, write.id, context, state)? {
         _ if head.version == written.version => head.exists.then_some(head.document),
         Some(known) => state.get(&returned_row(&position, &known))?,
@@ -395,7 +407,7 @@ fn outcome_of(
     }))
 }
 
-const BUCKET_MS: u64 = REQUEST_DEDUP.as_millis() / 2;
+pub(crate) const BUCKET_MS: u64 = REQUEST_DEDUP.as_millis() / 2;
 
 /// Requests of a bucket are forgotten when the one two further on begins: each is kept for one to one and a half times
 /// `REQUEST_DEDUP`.
@@ -403,7 +415,7 @@ fn first_that_counts(now_ms: u64) -> u64 {
     (now_ms / BUCKET_MS).saturating_sub(2)
 }
 
-fn bucket_counts(bucket: u64, now_ms: u64) -> bool {
+pub(super) fn bucket_counts(bucket: u64, now_ms: u64) -> bool {
     bucket >= first_that_counts(now_ms)
 }
 
@@ -450,7 +462,7 @@ fn remember(
     position: &Position,
     is_answered: &dyn Fn(RequestId) -> bool,
     state: &mut dyn State,
-) -> Result<(), StateError> {
+) {
     let now = known.shard_time_ms;
     if is_pinned {
         state.put(
@@ -478,7 +490,10 @@ fn remember(
         }
     }
     head.requests.push(known);
-    // Expired buckets go piecemeal with later writes, a bounded number of rows each.
+}
+
+/// Expired buckets go piecemeal with later writes, a bounded number of rows each.
+fn expire_requests(head: &mut Head, position: &Position, now: u64, state: &mut dyn State) -> Result<(), StateError> {
     if let Some((first, last)) = head.overflow.filter(|&(first, _)| !bucket_counts(first, now)) {
         let mut expired = Vec::new();
         state.scan(

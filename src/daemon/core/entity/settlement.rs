@@ -202,8 +202,16 @@ pub(super) fn take(
 }
 
 pub(super) fn start_period(resource: &str, draft: &mut Draft<'_>) -> Result<(), StateError> {
-    let next = current_period(resource, draft)? + 1;
+    let next = (current_period(resource, draft)? + 1).max(draft.floors.period);
     write(draft, &period_rest(resource), Some(&next));
+    Ok(())
+}
+
+/// Moves an unused pool past the periods of reclaimed holders, whose refunds it must not accept.
+pub(super) fn raise_period(resource: &str, draft: &mut Draft<'_>) -> Result<(), StateError> {
+    if draft.floors.period > 0 && current_period(resource, draft)? == 0 {
+        start_period(resource, draft)?;
+    }
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use super::head::Head;
 use super::packing::decode_head;
 use crate::state::{State, StateError};
 use isx_protocol::key::{Position, RowKind, row_key};
+use isx_protocol::reclaim::{Floors, Residue};
 
 pub(crate) struct Subject {
     pub(super) position: Position,
@@ -14,18 +15,27 @@ pub(crate) struct Subject {
     row: Bytes,
     existed: bool,
     size_before: i64,
+    residue_before: Residue,
+    pub(super) floors: Floors,
     changed: bool,
 }
 
 impl Subject {
-    pub(super) fn load(position: Position, state: &dyn State) -> Result<Self, StateError> {
+    pub(super) fn load(position: Position, floors: Floors, state: &dyn State) -> Result<Self, StateError> {
         let row = row_key(&position, RowKind::Head, &[]);
-        let head = match state.get(&row)? {
-            Some(value) => decode_head(&row, &value)?,
-            None => Head::default(),
+        let value = state.get(&row)?;
+        let head = match &value {
+            Some(value) => decode_head(&row, value)?,
+            None => Head {
+                sessions: floors.sessions,
+                closed: floors.closed,
+                ..Head::default()
+            },
         };
         Ok(Self {
             existed: head.exists,
+            residue_before: value.map(|value| residue(&head, &row, &value)).unwrap_or_default(),
+            floors,
             size_before: size(&head, &position),
             position,
             head,
@@ -37,6 +47,7 @@ impl Subject {
     pub(super) fn draft<'a>(&'a self, context: Context, depth: u8, state: &'a dyn State) -> Draft<'a> {
         let before = self.head.exists.then_some(&self.head.document);
         let mut draft = Draft::new(&self.position, context, depth, before, self.head.version, state);
+        draft.floors = self.floors;
         draft.revision = self.head.schema.revision;
         draft
     }
@@ -52,8 +63,28 @@ impl Subject {
         if self.changed {
             delta.entities += i64::from(self.head.exists) - i64::from(self.existed);
             delta.bytes += size(&self.head, &self.position) - self.size_before;
-            state.put(self.row, Some(self.head.encode()));
+            let value = self.head.encode();
+            delta.residue -= self.residue_before;
+            delta.residue += residue(&self.head, &self.row, &value);
+            state.put(self.row, Some(value));
         }
+    }
+}
+
+/// The version that a change at `place` makes. A key without a version may have been reclaimed.
+pub(super) fn next_version(current: u64, place: u64, floors: Floors) -> u64 {
+    let floor = if current == 0 { floors.version } else { 0 };
+    isx_protocol::generation::next_version(current, place).max(floor + 1)
+}
+
+/// What a head row adds to its shard's residue.
+pub(crate) fn residue(head: &Head, row: &[u8], value: &[u8]) -> Residue {
+    let deleted = i64::from(!head.exists);
+    Residue {
+        deleted,
+        deleted_bytes: deleted * (row.len() + value.len()) as i64,
+        with_requests: head.overflow.is_some().into(),
+        sources: 0,
     }
 }
 

@@ -97,6 +97,9 @@ pub(super) fn reserve(
         let text = format!("{} has {OPEN_OPERATIONS_MAX} operations open", draft.position);
         return refuse(Code::TooManyOperations, text);
     }
+    if requests.last == 0 {
+        requests.last = draft.floors.reservations;
+    }
     requests.last += 1;
     requests.open += 1;
     let operation = Operation {
@@ -281,6 +284,9 @@ fn set_aside(
             until_ms: draft.context.wall_ms.saturating_add(ttl_ms),
         };
         (state, until_ms) = (OperationState::Reserved, reservation.until_ms);
+        if sums == Sums::default() {
+            settlement::raise_period(resource, draft)?;
+        }
         sums.reserved += amount;
         sums.open += 1;
         write(draft, &sums_rest(resource), Some(&sums));
