@@ -136,7 +136,23 @@ pub enum Command {
         rows: Vec<(Bytes, Bytes)>,
     },
     /// Ends the restore of the shard. Its entities continue with the times of this clock.
-    Open(isx_protocol::shard_clock::ShardClock),
+    Open(isx_protocol::shard_clock::ShardClock, isx_protocol::reclaim::Floors),
+    /// Removes expired requests and deleted entities.
+    Reclaim {
+        /// Keys of request rows and head rows.
+        rows: Vec<Bytes>,
+        /// Entities that were deleted later stay. Unit: ms since 1970.
+        deleted_before_ms: u64,
+    },
+    /// A `Seal` for a drop, of a shard that is too large to be scanned in one entry.
+    Close {
+        /// The shard must still be at this epoch.
+        epoch: Epoch,
+        /// Names the drop.
+        left_epoch: Epoch,
+        /// The place in history at which the leader found the shard empty.
+        place: u64,
+    },
 }
 
 impl Payload {
@@ -164,6 +180,7 @@ impl Command {
             | Command::Legacy
             | Command::Level(_)
             | Command::Load { .. }
+            | Command::Reclaim { .. }
             | Command::Verify { .. } => true,
             Command::Split { .. }
             | Command::ChangeReplicas { .. }
@@ -175,7 +192,8 @@ impl Command {
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Schema(_)
-            | Command::Open(_)
+            | Command::Open(..)
+            | Command::Close { .. }
             | Command::Directory(_) => false,
         }
     }
@@ -228,7 +246,8 @@ impl Command {
             | Command::BumpEpoch { .. }
             | Command::Quarantine { .. }
             | Command::Level(_)
-            | Command::Open(_)
+            | Command::Open(..)
+            | Command::Close { .. }
             | Command::Schema(_) => true,
             Command::Write(_)
             | Command::TracedWrite(..)
@@ -239,6 +258,7 @@ impl Command {
             | Command::Deliver(_)
             | Command::Acknowledge(_)
             | Command::Load { .. }
+            | Command::Reclaim { .. }
             | Command::Due(_) => false,
         }
     }
@@ -252,7 +272,7 @@ impl Command {
             }
             Command::Split { .. } => 600,
             Command::Load { rows, .. } => rows.iter().map(|(row, value)| row.len() + value.len() + 6).sum(),
-            Command::Open(clock) => codec::length(clock),
+            Command::Open(..) | Command::Close { .. } | Command::Reclaim { .. } => codec::length(self),
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

@@ -44,29 +44,42 @@ knobs! {
     turn_answers_bytes_max: usize = TURN_ANSWERS_BYTES_MAX, 100, 1 << 30;
     stash_messages_max: usize = STASH_MESSAGES_MAX, 2, 4_096;
     watchers_max: usize = WATCHERS_MAX, 1, 1 << 20;
+    withdrawals_max: usize = WITHDRAWALS_MAX, 1, WITHDRAWALS_MAX;
+    unpaged_sends_max: usize = UNPAGED_SENDS_MAX, 1, UNPAGED_SENDS_MAX;
+    broadcast_page: usize = BROADCAST_PAGE, 1, BROADCAST_PAGE;
 }
 
 const _: () = assert!(2 * NAMES.len() <= u64::BITS as usize);
 
+/// The setting that makes the named bounds tiny.
+pub fn tiny(names: &[&str]) -> u64 {
+    NAMES
+        .iter()
+        .enumerate()
+        .filter(|(_, name)| names.contains(name))
+        .map(|(at, _)| 2 << (2 * at))
+        .sum()
+}
+
 /// The setting that makes every bound tiny.
 pub const TINY: u64 = u64::MAX / 3 * 2;
 
-#[cfg(feature = "planted")]
+#[cfg(any(test, feature = "planted"))]
 thread_local! {
     static SETTING: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 /// Sets the bounds of all nodes on this thread, with two bits for each. 0 gives the usual ones.
 pub fn set(setting: u64) {
-    #[cfg(feature = "planted")]
+    #[cfg(any(test, feature = "planted"))]
     SETTING.set(setting);
     let _ = setting;
 }
 
 #[inline]
 fn setting() -> u64 {
-    #[cfg(feature = "planted")]
+    #[cfg(any(test, feature = "planted"))]
     return SETTING.get();
-    #[cfg(not(feature = "planted"))]
+    #[cfg(not(any(test, feature = "planted")))]
     return 0;
 }

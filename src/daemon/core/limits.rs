@@ -24,6 +24,8 @@ pub const HEARTBEAT_TICKS: usize = 2;
 /// `ELECTION_TICKS` after they heard from it; one tick is lost to rounding, a tenth is the stated drift bound between
 /// any two clocks.
 pub const LEASE: Span = Span((TICK.0 * (ELECTION_TICKS as u64 - 1)) / 10 * 9);
+/// Withdrawn pledges that a node keeps for one leader. A leader that has missed more drops all pledges of that node.
+pub const WITHDRAWALS_MAX: usize = 1_024;
 /// Most bytes of commands in one log entry. Unit: bytes.
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 /// Raft's `max_size_per_msg`: an append carries at least one entry and stops behind this. Unit: bytes.
@@ -87,6 +89,10 @@ pub const OUTBOX_SHARD_BYTES_MAX: u64 = 1 << 30;
 /// by actions. One that would write more is refused, the same on every replica. What several such changes of one command write
 /// is bounded by what they begin with below this. Unit: bytes.
 pub const MADE_BYTES_MAX: usize = 16 << 20;
+/// A change that would send more messages than this reaches its children in pages. Unit: messages.
+pub const UNPAGED_SENDS_MAX: usize = OUTBOX_ENTITY_MAX as usize;
+/// One such page. Unit: children.
+pub const BROADCAST_PAGE: usize = 500;
 /// Messages that a shard may have outstanding. Unit: messages.
 pub const OUTBOX_SHARD_MAX: u64 = 1_000_000;
 /// A session between two entities with nothing outstanding ends after this long.

@@ -102,6 +102,18 @@ marks! {
     MergeGivenUp,
     /// The conductor removes a learner that has no task.
     StrayLearner,
+    /// A follower withdraws its pledge.
+    PledgeWithdrawn,
+    /// A node's heartbeats lapse, and the follower of a busy shard wakes.
+    SupportLapsed,
+    /// An expired request row is removed without a write.
+    RequestRowExpired,
+    /// A deleted entity is reclaimed.
+    EntityReclaimed,
+    /// A child gets a broadcast ahead of its page.
+    ChildCatchesUp,
+    /// A shard closes for a drop by its counts, without a full scan.
+    ClosedByCounts,
 }
 
 /// How often each mark was reached.

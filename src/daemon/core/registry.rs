@@ -13,6 +13,7 @@ use crate::turn::Turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, RequestId, ShardId};
 use isx_protocol::message::{Message, Report};
+use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::{MapView, Membership, ShardDescriptor, ShardMap};
 
 /// What this node knows of what the directory knows.
@@ -168,11 +169,18 @@ impl Registry {
     /// A report comes to a node that does not lead the directory. Its sender may have just started, and know the members of
     /// long ago. The directory may be with none of them by now, so that it would tell its leader nothing and hear nothing from
     /// there.
-    pub(crate) fn greet(&self, report: &Report, map: &ShardMap, access: &AccessList, turn: &mut Turn) {
+    pub(crate) fn greet(
+        &self,
+        report: &Report,
+        map: &ShardMap,
+        access: &AccessList,
+        retention: &Retention,
+        turn: &mut Turn,
+    ) {
         if report.map_version == 0 && self.told.version > 0 {
             let mut view = self.told.view();
             view.schemas = map.schemas_since(report.schema_revision);
-            tell(report.node, view, access, turn);
+            tell(report.node, view, access, retention, turn);
         }
     }
 
@@ -181,7 +189,7 @@ impl Registry {
     pub(crate) fn answer(&mut self, report: &Report, directory: &Directory, shards: &mut Shards, turn: &mut Turn) {
         if directory.map.version > report.map_version {
             let view = directory.view_since(report.map_version, report.schema_revision);
-            tell(report.node, view, &directory.access, turn);
+            tell(report.node, view, &directory.access, &directory.retention, turn);
         }
         if let Some(known) = directory.map.nodes.get(&report.node) {
             let mut info = known.clone();
@@ -259,11 +267,14 @@ impl Shards {
 }
 
 /// Sends a node this much of the map.
-fn tell(to: NodeId, view: MapView, access: &AccessList, turn: &mut Turn) {
+fn tell(to: NodeId, view: MapView, access: &AccessList, retention: &Retention, turn: &mut Turn) {
     for part in view.parts() {
-        match access.version {
+        match access.version.max(retention.version) {
             0 => turn.send(to, Message::Map(part)),
-            _ => turn.send(to, Message::MapWithAccess(Box::new((part, access.clone())))),
+            _ => turn.send(
+                to,
+                Message::MapWithAccess(Box::new((part, access.clone(), retention.clone()))),
+            ),
         }
     }
 }

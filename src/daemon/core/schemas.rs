@@ -17,6 +17,7 @@ use isx_protocol::activity::Body;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::legacy;
+use isx_protocol::reclaim::Floors;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
 use isx_protocol::shard_map::ShardMap;
@@ -37,6 +38,7 @@ pub(crate) struct Judge {
     schema: Option<Arc<Ruleset>>,
     plain: &'static dyn Rules,
     level: u32,
+    floors: Floors,
 }
 
 impl Rules for Judge {
@@ -59,6 +61,10 @@ impl Rules for Judge {
         self.level
     }
 
+    fn floors(&self) -> Floors {
+        self.floors
+    }
+
     fn pools(&self) -> Vec<&str> {
         match &self.schema {
             Some(rules) => rules.own.schema.pools.iter().map(|pool| pool.field.as_str()).collect(),
@@ -79,12 +85,17 @@ impl Rules for Judge {
 }
 
 impl Judge {
-    fn new(schema: Option<Arc<Ruleset>>, level: u32, config: &NodeConfig) -> Self {
+    fn new(schema: Option<Arc<Ruleset>>, replica: &Replica, config: &NodeConfig) -> Self {
         let plain: &'static dyn Rules = match config.tells_messages {
             true => &RelayRules,
             false => &NoRules,
         };
-        Self { schema, plain, level }
+        Self {
+            schema,
+            plain,
+            level: replica.level(),
+            floors: replica.floors(),
+        }
     }
 }
 
@@ -97,7 +108,7 @@ pub(crate) fn judge_to_read(replica: &Replica, config: &NodeConfig) -> Result<Ju
             read.map_err(|error| StateError::Malformed(error.to_string()))?,
         ));
     }
-    Ok(Judge::new(rules, replica.level(), config))
+    Ok(Judge::new(rules, replica, config))
 }
 
 impl Schemas {
@@ -107,14 +118,14 @@ impl Schemas {
             // The legacy rules spell a schema's constants differently, so the replica must not keep this result.
             return Ok(Judge::new(
                 self.read(replica.shard.range.service(), &replica.schema)?,
-                replica.level(),
+                replica,
                 config,
             ));
         }
         if replica.rules.is_none() && !replica.schema.is_empty() {
             replica.rules = self.read(replica.shard.range.service(), &replica.schema)?;
         }
-        Ok(Judge::new(replica.rules.clone(), replica.level(), config))
+        Ok(Judge::new(replica.rules.clone(), replica, config))
     }
 
     fn read(&mut self, service: &str, schema: &Bundle) -> Result<Option<Arc<Ruleset>>, StateError> {

@@ -60,6 +60,7 @@ pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, StateError>) -> Result
 pub(crate) struct Before {
     clock: ShardClock,
     history: u64,
+    extension: isx_protocol::extension::ShardExtension,
     entities: u64,
     bytes: u64,
     effects: usize,
@@ -71,6 +72,7 @@ impl Before {
         Self {
             clock: replica.clock.clone(),
             history: replica.history,
+            extension: replica.clients.extension.clone(),
             entities: replica.entities,
             bytes: replica.bytes,
             effects: effects.len(),
@@ -80,6 +82,7 @@ impl Before {
     /// Takes back all that the entry did.
     pub(crate) fn restore(self, replica: &mut Replica, state: &mut dyn State, effects: &mut Effects) {
         state.undo();
+        replica.clients.extension = self.extension;
         effects.truncate(self.effects);
         (replica.clock, replica.history) = (self.clock, self.history);
         replica.clients.restore(std::mem::take(&mut replica.noted));

@@ -64,16 +64,16 @@ impl Integrity {
             return;
         }
         // Not its totals: they are estimates, and a copy that was made from a snapshot may have others.
-        let bookkeeping = (shard, &replica.clock, &replica.clients);
+        let mut bookkeeping = codec::encode(&(shard, &replica.clock, &replica.clients)).to_vec();
+        if !replica.floors().is_zero() {
+            bookkeeping.extend(codec::encode(&replica.floors()));
+        }
         state.keep(Slice {
             shard: shard.id,
             index,
             ranges: ranges_from(&shard.range, from),
             rows: rows.clamp(1, SLICE_ROWS),
-            seed: mix(
-                u64::from(replica.level() - isx_protocol::level::BASE),
-                &codec::encode(&bookkeeping),
-            ),
+            seed: mix(u64::from(replica.level() - isx_protocol::level::BASE), &bookkeeping),
         });
         self.summing.insert((shard.id, index), (replica.id, by));
         while self.summing.len() > SUMMING_MAX {

@@ -207,7 +207,17 @@ impl Node {
             }
             Command::Legacy => Response::Asked,
             Command::Load { first, rows } => self.apply_load(replica, *first, rows, state)?,
-            Command::Open(clock) => self.apply_open(replica, clock),
+            Command::Open(clock, floors) => self.apply_open(replica, clock, *floors),
+            Command::Reclaim {
+                rows,
+                deleted_before_ms,
+            } => {
+                let entities = replica.reclaim(rows, *deleted_before_ms, state)?;
+                if replica.is_leader() {
+                    self.counters.add("entities_reclaimed", entities);
+                }
+                Response::Asked
+            }
             Command::Level(level) if *level > level::NEWEST => {
                 return Err(StateError::Malformed(format!(
                     "feature level {level} needs a newer isxd"
@@ -220,6 +230,7 @@ impl Node {
             }
             Command::Split { .. }
             | Command::Seal { .. }
+            | Command::Close { .. }
             | Command::Freeze { .. }
             | Command::Unseal { .. }
             | Command::BumpEpoch { .. }
@@ -337,17 +348,17 @@ impl Node {
     ) -> Result<Response, StateError> {
         Ok(match command {
             Command::Split { epoch, at, child, .. } => self.apply_split(replica, *epoch, at, *child, effects),
-            Command::Seal {
-                epoch,
-                into,
-                left_epoch,
-                ..
-            } => {
+            Command::Seal { epoch, left_epoch, .. } | Command::Close { epoch, left_epoch, .. } => {
+                let into = if let Command::Seal { into, .. } = command {
+                    into
+                } else {
+                    &DIRECTORY_SHARD
+                };
                 if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) {
                     return Ok(Response::Error(error));
                 }
                 if *into == DIRECTORY_SHARD
-                    && let Some(error) = closing::refusal(replica, state)?
+                    && let Some(error) = closing::refusal(replica, command, state)?
                 {
                     return Ok(Response::Error(error));
                 }
@@ -518,6 +529,8 @@ impl Node {
         }
         left.add_totals(&taken);
         left.merge_level(&taken);
+        left.clients.extension.floors.raise(taken.floors());
+        left.add_residue(taken.residue());
         self.watchers.joined(left, std::mem::take(&mut taken.changes), boundary);
         self.messages.take_clock(left, &taken.clock, boundary);
         left.clients.take_over(&taken.clients, left.clock.now_ms());

@@ -22,6 +22,7 @@ use crate::replica::{Read, Replica, Waiting, not_leader};
 use crate::request::serve;
 use crate::state::{State, StateError};
 use crate::time::Span;
+use isx_protocol::reclaim::Floors;
 
 #[derive(Default)]
 pub(super) struct Backups {
@@ -122,6 +123,7 @@ impl Node {
                     records,
                     revision,
                     clock,
+                    floors,
                 },
                 Some(loaded),
             ) => {
@@ -131,7 +133,7 @@ impl Node {
                         format!("{shard} has {loaded} of {records} records, or lacks its schema"),
                     ));
                 }
-                Command::Open(clock.clone())
+                Command::Open(clock.clone(), *floors)
             }
         };
         self.require_level(shard, "a restore", level::BACKUPS)?;
@@ -223,9 +225,11 @@ impl Node {
         Ok(state_of(replica))
     }
 
-    pub(super) fn apply_open(&mut self, replica: &mut Replica, clock: &ShardClock) -> Response {
+    pub(super) fn apply_open(&mut self, replica: &mut Replica, clock: &ShardClock, floors: Floors) -> Response {
         if replica.shard.is_restoring() {
             replica.shard.frozen = None;
+            // A restored shard starts a new change history.
+            replica.clients.extension.floors = Floors { place: 0, ..floors };
             replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
             replica.clock.adopt(clock, &replica.shard.range);
             replica.changes = Changes::behind(replica.history);

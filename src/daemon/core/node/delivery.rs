@@ -78,7 +78,7 @@ impl Node {
         };
         let takes = |replica: &&Replica| {
             let stands = replica.shard.sealed.is_some() || freeze::refusal_now(replica, now).is_some();
-            let leads = replica.is_leader() && !stands && !self.disks.is_refusing() && replica.blocked().is_none();
+            let leads = replica.is_leader() && !stands && replica.blocked().is_none();
             leads && replica.waiting() < PENDING_REQUESTS_MAX
         };
         let router = self.router();
@@ -90,7 +90,8 @@ impl Node {
             self.reply(waiting, receipts, None, None, effects);
             return Ok(());
         };
-        let arrived = deliver::look_at(parcels, &replica.shard.range, &elsewhere, state)?;
+        let arrived = deliver::look_at(parcels, replica, self.disks.is_refusing(), &elsewhere, state)?;
+        self.shards.note_request(shard, &mut turn!(self, effects));
         if !arrived.receipts.is_empty() {
             self.reply(waiting, Response::Receipts(arrived.receipts), None, None, effects);
         }
@@ -156,8 +157,9 @@ impl Node {
     ) {
         replica.entities = replica.entities.saturating_add_signed(delta.entities);
         replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
+        replica.add_residue(delta.residue);
         for change in &delta.changes {
-            replica.gaps.get_mut().changed(&change.position);
+            replica.gaps.get_mut().changed(&change.position, change.deleted);
         }
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
         // A later leader may apply the entry again after a restart.

@@ -36,6 +36,7 @@ use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 mod apply;
 mod backup;
+mod cleanup;
 mod clockwork;
 mod config;
 mod damage;
@@ -89,6 +90,7 @@ pub struct Node {
     /// Schemas as read, and on their way into logs.
     schemas: Schemas,
     backups: backup::Backups,
+    cleanups: cleanup::Cleanups,
 }
 
 impl Node {
@@ -130,8 +132,10 @@ impl Node {
             messages: Messages::new(first_batch),
             schemas: Schemas::default(),
             backups: Default::default(),
+            cleanups: Default::default(),
             config,
         };
+        node.shards.liveness.incarnation = names.u64(..);
         for founder in &node.config.founders {
             node.map.nodes.insert(founder.id, founder.clone());
         }
@@ -187,6 +191,7 @@ impl Node {
             Input::Ticked => {
                 if clock.now >= self.clockwork.next_tick() {
                     self.recount(state, effects);
+                    self.clean_up(state, effects);
                 }
                 self.ticked(effects);
                 self.conduct(state, effects);
@@ -437,6 +442,7 @@ impl Node {
     pub fn slack(&self) -> Span {
         let awake = &self.shards.watch.awake;
         let is_idle = self.next_deadline() > self.clock.now && awake.iter().all(|&shard| shard == DIRECTORY_SHARD);
+        let is_idle = is_idle && self.shards.liveness.is_idle(self.clock.now);
         let directory = self.shards.replicas.get(&DIRECTORY_SHARD).filter(|_| is_idle);
         Span(crate::limits::TICK.0 * directory.map_or(0, |replica| replica.idle_ticks()))
     }
@@ -797,11 +803,14 @@ impl Node {
         if ticks == 0 {
             return;
         }
+        self.shards.tick_liveness(ticks, &self.peers, &mut turn!(self, effects));
         self.shards.tick(ticks, &self.disks, &self.peers, &turn!(self, effects));
         self.tend_disk(effects);
         let turn = &mut turn!(self, effects);
         for peer in self.peers.tend(self.life.started(), &self.map, turn) {
             self.shards.wake_followers_of(peer, &self.peers, turn);
+            // A leader that has lost its quorum must send its watchers away.
+            self.shards.wake_in_turn(self.watchers.shards());
         }
         self.recovery.tick(&mut self.shards, &self.map, &self.peers, turn);
         self.shards.tend_sleep_queue(&self.peers, self.life.may_vote(now), turn);
@@ -893,8 +902,12 @@ impl Node {
         self.shards.take_back_offers(&self.disks);
         if !self.disks.health(now).is_well() {
             let successors = self.disks.successors(&self.peers, now);
-            // Those that sleep stay: no request waits for them, and they wake as leaders that are looked at here.
-            let led = self.shards.watch.led.intersection(&self.shards.watch.awake);
+            // Idle shards stay: no request waits for them, and they wake as leaders that are looked at here.
+            let led = self
+                .shards
+                .watch
+                .active()
+                .filter(|shard| self.shards.watch.led.contains(shard));
             let led = led.copied().collect();
             self.shards.hand_over(led, &successors, now);
         }

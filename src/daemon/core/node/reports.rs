@@ -12,6 +12,7 @@ use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::message::{CopyRules, Message, Report};
+use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::MapView;
 
 /// Shards that one report names in turn.
@@ -24,6 +25,7 @@ impl Node {
     /// thousands, and hardly any has changed.
     pub(super) fn report(&mut self, effects: &mut Effects) {
         let named = self.shards.next_led(LED_PER_REPORT, &mut self.registry);
+        self.plan_cleanups(&named);
         let report = self.own_report(&named);
         let directory = self.shards.replicas.get(&DIRECTORY_SHARD).and_then(Replica::leader);
         let directory = directory.or_else(|| self.map.leader(DIRECTORY_SHARD).map(|(_, node)| node));
@@ -103,7 +105,9 @@ impl Node {
         }
         let turn = &mut turn!(self, effects);
         if !self.shards.lead_directory() {
-            return self.registry.greet(report, &self.map, self.access.list(), turn);
+            return self
+                .registry
+                .greet(report, &self.map, self.access.list(), &self.cleanups.retention, turn);
         }
         self.conductor.led_reported(from, report);
         if let Some(directory) = &self.directory {
@@ -113,7 +117,14 @@ impl Node {
 
     /// `Message::Map`. Copies are destroyed and nodes are turned away for what the directory says, so only who holds it can
     /// say that. Of any other node's map it is taken where shards are: that is checked where it leads.
-    pub(super) fn map_heard(&mut self, from: NodeId, view: &MapView, access: &AccessList, effects: &mut Effects) {
+    pub(super) fn map_heard(
+        &mut self,
+        from: NodeId,
+        view: &MapView,
+        access: &AccessList,
+        retention: &Retention,
+        effects: &mut Effects,
+    ) {
         let (shards, peers, turn) = (&self.shards, &self.peers, &turn!(self, effects));
         if view.version == 0 || !self.registry.believes(from, shards, peers, &self.life, turn) {
             return self.map.learn_shards(view);
@@ -124,6 +135,7 @@ impl Node {
         }
         let has_rows = self.directory.is_some() && shards.follow_directory();
         self.access.learn(access);
+        self.cleanups.learn(retention);
         self.registry.learn(view, has_rows, &mut self.map);
         self.note_births(&view.shards);
     }
@@ -132,6 +144,7 @@ impl Node {
     pub(super) fn learn_directory(&mut self, directory: &Directory) {
         self.learn_level(directory.level());
         self.access.learn(&directory.access);
+        self.cleanups.learn(&directory.retention);
         let news = self.registry.read(directory, &mut self.map);
         self.note_births(&news);
     }

@@ -12,7 +12,7 @@ use crate::replica::{Replica, Waiting};
 use crate::request::route::{Route, Router};
 use crate::request::serve::known_or;
 use crate::request::{Asked, admit, intake};
-use crate::shards::{freeze, membership, merge, seal, split, unseal};
+use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
 use crate::state::State;
 use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
@@ -219,6 +219,10 @@ impl Node {
             }
             intake::note_sample(replica, &request);
         }
+        // A watch of an idle shard must not keep heartbeats going.
+        if !matches!(request, Request::Changes { .. }) {
+            self.shards.note_request(shard, &mut turn!(self, effects));
+        }
         if request.is_commit()
             && let Err(error) = self.require_level(shard, "a commit", level::COMMITS)
         {
@@ -270,7 +274,9 @@ impl Node {
                 let Some(replica) = self.shards.replicas.get(&shard) else {
                     return;
                 };
-                match self.command_for(replica, request) {
+                let prepare =
+                    |command| closing::prepare(replica, command, &self.messages, state).map_err(Response::Error);
+                match self.command_for(replica, request).and_then(prepare) {
                     Ok(command) => self.shards.propose(shard, command, waiting),
                     Err(response) => self.reply(waiting, response, None, None, effects),
                 }

@@ -81,6 +81,9 @@ impl Node {
         let recounting = self.replicas().filter(|replica| replica.needs_recount());
         self.levels()
             .add_to(&mut status, recounting.map(|replica| replica.shard.id));
+        for replica in self.shards.leaders() {
+            replica.residue().add_to(&mut status, replica.shard.id);
+        }
         for replica in &mut status.replicas {
             if let Some(state) = self.recovery.state_of(replica.shard.id) {
                 state.clone_into(&mut replica.state);

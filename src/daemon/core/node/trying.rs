@@ -1,8 +1,11 @@
 //! Dry runs of what concerns a shard as a whole.
 use super::Node;
+use crate::command::Command;
+use crate::replica::Replica;
 use crate::shards::closing;
 use crate::state::State;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
@@ -16,16 +19,27 @@ pub(super) fn try_shard(node: &Node, shard: ShardId, trial: ShardTrial, state: &
         ShardTrial::TransferLeader { to } => {
             may_lead(&replica.shard, to).map_or_else(Response::Error, |_| Response::Asked)
         }
-        ShardTrial::Close => match closing::refusal(replica, state) {
-            Ok(refusal) => refusal.map_or_else(is_done, Response::Error),
-            Err(error) => Response::Error(WireError::new(Code::UnsafeOp, format!("cannot read {shard}: {error}"))),
-        },
+        ShardTrial::Close => try_close(node, replica, state).map_or_else(Response::Error, |()| is_done()),
         ShardTrial::HoldShard { for_ms: 0 } if node.shards.is_sealed(shard) => is_done(),
         ShardTrial::HoldShard { .. } => match node.command_for(replica, trial.request(shard)) {
             Ok(_) => is_done(),
             Err(response) => response,
         },
     })
+}
+
+fn try_close(node: &Node, replica: &Replica, state: &dyn State) -> Result<(), WireError> {
+    let ShardDescriptor { id: shard, epoch, .. } = replica.shard;
+    let seal = Command::Seal {
+        epoch,
+        into: DIRECTORY_SHARD,
+        left_epoch: epoch,
+        id: Default::default(),
+    };
+    match closing::refusal(replica, &closing::prepare(replica, seal, &node.messages, state)?, state) {
+        Ok(refusal) => refusal.map_or(Ok(()), Err),
+        Err(error) => Err(WireError::new(Code::UnsafeOp, format!("cannot read {shard}: {error}"))),
+    }
 }
 
 /// The copy on this node, where it may lead the shard.

@@ -111,7 +111,7 @@ impl Replica {
             self.lease_until
         );
         broken!(
-            self.is_asleep() && (has_lease || has_round || self.waiting() > 0),
+            self.is_asleep() && (has_lease && !self.uses_pledges() || has_round || self.waiting() > 0),
             "it sleeps, and has a lease until {:?}, {} who wait, a round: {has_round}",
             self.lease_until,
             self.waiting()

@@ -110,6 +110,7 @@ impl Replica {
             epoch: self.shard.epoch,
             position: (term, index),
             clock: self.clock.clone(),
+            floors: self.floors(),
             entities: self.entities,
             loaded: load::loaded(self),
             paused_ms: 0,

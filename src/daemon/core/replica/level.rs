@@ -13,7 +13,9 @@ impl Replica {
         let before = self.level();
         if level > before && self.shard.sealed.is_none() {
             self.clients.extension.level = level;
-            if before < level::EXACT_TOTALS && level::may_have_been_split(&self.shard) {
+            // Level 1 does not count the residue of writes.
+            let has_writes = self.history > isx_protocol::generation::origin(self.history);
+            if before < level::EXACT_TOTALS && (has_writes || level::may_have_been_split(&self.shard)) {
                 self.start_recount();
             }
         }

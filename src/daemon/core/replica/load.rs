@@ -50,6 +50,16 @@ impl Replica {
         self.traffic = (0, self.traffic.0 * 1_000 / elapsed_ms);
     }
 
+    /// Whether it has had requests since the count before the last one.
+    pub(crate) fn has_requests(&self) -> bool {
+        self.served + self.requests_per_s + self.traffic.0 + self.traffic.1 > 0
+    }
+
+    /// Whether it has had exactly one request since the last count.
+    pub(crate) fn has_first_request(&self) -> bool {
+        self.served == 1
+    }
+
     /// The latest request was the node's own.
     pub fn uncount_request(&mut self) {
         self.served = self.served.saturating_sub(1);

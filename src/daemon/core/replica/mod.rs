@@ -15,9 +15,11 @@
 //! a synced term; its appends could reach a learner, a crash could forget the term, and the same term be used again.
 mod apply;
 mod check;
+pub(crate) mod cleanup;
 mod election;
 mod expiry;
 pub(crate) mod gaps;
+mod heads;
 pub mod hibernate;
 mod hold;
 mod level;
@@ -26,6 +28,7 @@ pub mod log_view;
 mod members;
 mod message;
 mod meta;
+pub(crate) mod pledge;
 mod position;
 mod propose;
 mod read;
@@ -219,6 +222,8 @@ pub struct Replica {
     correspondents: BTreeMap<ReplicaId, NodeId>,
     standing: Standing,
     rest: Rest,
+    pledges: pledge::Pledges,
+    cleanup: cleanup::Cleanup,
     /// Raft's clock moves every so many ticks.
     pace: u32,
     /// Counted ticks for which this copy does not come forward, see [`Self::give_way`].
@@ -329,6 +334,8 @@ impl Replica {
             correspondents: BTreeMap::new(),
             standing: Standing::default(),
             rest: Rest::default(),
+            pledges: Default::default(),
+            cleanup: Default::default(),
             pace: 1,
             way_given: 0,
             probed: BTreeMap::new(),
@@ -397,6 +404,7 @@ impl Replica {
         let half = (self.entities / 2, self.bytes / 2);
         self.entities -= half.0;
         self.bytes -= half.1;
+        self.clients.extension.residue = self.residue().map(|count| count / 2);
         self.start_recount();
         half
     }

@@ -8,10 +8,12 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::entity::machine::decode_current;
+use crate::entity::subject::residue;
 use crate::integrity::slice::Slice;
-use crate::state::{State, StateError};
+use crate::state::{RowVisitor, State, StateError};
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::level;
+use isx_protocol::reclaim::Residue;
 
 /// What visiting a row costs beyond its value. Unit: bytes.
 pub(crate) const ROW_COST: usize = 256;
@@ -22,16 +24,21 @@ pub(crate) struct Recount {
     next: Bytes,
     entities: u64,
     bytes: u64,
+    residue: Residue,
 }
 
 impl Recount {
-    /// Adds a row to the sums, or subtracts it if `sign` is -1. Only the head of an existing entity counts.
+    /// Adds a row to the sums, or subtracts it if `sign` is -1.
     fn add(&mut self, sign: i64, row: &Bytes, value: &Bytes) {
-        if let Some((position, kind, _)) = split_row_key(row)
-            && kind == RowKind::Head as u8
-            && let Ok(head) = decode_current(row, value)
-            && head.exists
-        {
+        let Some((position, kind, _)) = split_row_key(row) else {
+            return;
+        };
+        self.residue.sources += sign * i64::from(kind == RowKind::Source as u8);
+        let Some(Ok(head)) = (kind == RowKind::Head as u8).then(|| decode_current(row, value)) else {
+            return;
+        };
+        self.residue += residue(&head, row, value).map(|count| sign * count);
+        if head.exists {
             let bytes = position.parts().1.map_or(0, str::len) + head.document.len();
             self.entities = self.entities.saturating_add_signed(sign);
             self.bytes = self.bytes.saturating_add_signed(sign * bytes as i64);
@@ -57,15 +64,16 @@ impl Replica {
             next: range.start.0.clone(),
             entities: 0,
             bytes: 0,
+            residue: Residue::default(),
         });
         let mut next = None;
-        state.scan(&recount.next.clone(), &range.end.0, &mut |row, value| {
+        state.scan_with_removed(&recount.next.clone(), &range.end.0, &mut |row, value| {
             if *budget == 0 {
                 next = Some(Bytes::copy_from_slice(row));
                 return ControlFlow::Break(());
             }
-            *budget = budget.saturating_sub(ROW_COST + value.len());
-            recount.add(1, row, value);
+            *budget = budget.saturating_sub(ROW_COST + value.map_or(0, Bytes::len));
+            value.iter().for_each(|value| recount.add(1, row, value));
             ControlFlow::Continue(())
         })?;
         match next {
@@ -73,6 +81,7 @@ impl Replica {
             None => {
                 (self.entities, self.bytes) = (recount.entities, recount.bytes);
                 self.clients.extension.needs_recount = false;
+                self.clients.extension.residue = recount.residue;
                 self.mark_changed();
             }
         }
@@ -131,6 +140,10 @@ impl State for Counting<'_> {
         visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
     ) -> Result<(), StateError> {
         self.state.scan(start, end, visit)
+    }
+
+    fn scan_with_removed(&self, start: &[u8], end: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StateError> {
+        self.state.scan_with_removed(start, end, visit)
     }
 
     fn begin(&mut self) {

@@ -2,10 +2,15 @@
 //! shard that has nothing left in it.
 use std::ops::ControlFlow;
 
+use crate::budget::Budgeted;
+use crate::command::Command;
 use crate::entity::machine;
+use crate::marks::{Mark, reached};
+use crate::messages::Messages;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::{RowKind, split_row_key, work_start};
 use isx_protocol::shard_map::ShardDescriptor;
 
@@ -13,7 +18,11 @@ use isx_protocol::shard_map::ShardDescriptor;
 pub(crate) const DROPPED: &str = "its service was dropped";
 
 /// Why this copy does not let its shard be closed.
-pub(crate) fn refusal(replica: &Replica, state: &dyn State) -> Result<Option<WireError>, StateError> {
+pub(crate) fn refusal(
+    replica: &Replica,
+    command: &Command,
+    state: &dyn State,
+) -> Result<Option<WireError>, StateError> {
     // Rows that stopped at some entry may look empty where the others' are not: it must not say that it is closed.
     if replica.is_written_off() {
         let text = format!("whether {} is empty can't be seen in damaged rows", replica.shard.id);
@@ -22,7 +31,67 @@ pub(crate) fn refusal(replica: &Replica, state: &dyn State) -> Result<Option<Wir
     if replica.shard.sealed.is_some() {
         return Ok(None);
     }
-    what_is_left(&replica.shard, state)
+    match command {
+        Command::Close { place, .. } if *place == replica.history => Ok(None),
+        Command::Close { .. } => Ok(Some(WireError::new(
+            Code::Busy,
+            format!("{} has changed since it was found empty", replica.shard.id),
+        ))),
+        _ => what_is_left(&replica.shard, state),
+    }
+}
+
+/// The command with which a leader closes its shard. A `Seal` makes each replica scan all rows, so a large shard is judged here
+/// by its counts. Other commands pass unchanged.
+pub(crate) fn prepare(
+    replica: &Replica,
+    command: Command,
+    messages: &Messages,
+    state: &dyn State,
+) -> Result<Command, WireError> {
+    let Command::Seal {
+        into: DIRECTORY_SHARD,
+        epoch,
+        left_epoch,
+        ..
+    } = command
+    else {
+        return Ok(command);
+    };
+    let id = replica.shard.id;
+    if replica.level() < isx_protocol::level::RECLAIMING || is_small(&replica.shard, state) {
+        return Ok(command);
+    }
+    let left = match messages.is_drained(id).filter(|_| !replica.needs_recount()) {
+        None => return Err(WireError::new(Code::Busy, format!("{id} is still counting its rows"))),
+        _ if replica.entities > 0 => "it has entities",
+        _ if replica.residue().sources > 0 => "deleted entities still have sessions with their senders",
+        Some(false) => "deleted entities still have messages or sessions open",
+        Some(true) => {
+            reached(Mark::ClosedByCounts);
+            return Ok(Command::Close {
+                epoch,
+                left_epoch,
+                place: replica.history,
+            });
+        }
+    };
+    Err(WireError::new(Code::UnsafeOp, format!("{id} can't be closed: {left}")))
+}
+
+/// Whether one step can read all rows. An unreadable row counts as the end, where the `Seal` will report it.
+fn is_small(shard: &ShardDescriptor, state: &dyn State) -> bool {
+    let rows = Budgeted::new(state);
+    for (start, end) in shard.range.row_ranges() {
+        let _ = rows.scan_with_removed(&start, &end, &mut |_, _| {
+            if rows.is_spent() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+    }
+    !rows.is_spent()
 }
 
 /// What is in the way of closing a shard: an entity, or what one that was deleted still has to do with others. What remains
@@ -54,7 +123,7 @@ fn what_is_left(shard: &ShardDescriptor, state: &dyn State) -> Result<Option<Wir
             }
         } else if is(RowKind::Source) {
             "is deleted, and still remembers messages of others"
-        } else if is(RowKind::Partner) || is(RowKind::Outbox) {
+        } else if is(RowKind::Partner) || is(RowKind::Outbox) || is(RowKind::Broadcast) {
             "is deleted, and its messages are not all known to be applied"
         } else {
             return ControlFlow::Continue(());

@@ -1,0 +1,69 @@
+//! Runs the [background scans](crate::replica::cleanup) of the shards that this node leads, one step per tick.
+use std::collections::BTreeSet;
+
+use isx_protocol::id::ShardId;
+use isx_protocol::reclaim::Retention;
+
+use super::Node;
+use crate::effect::Effects;
+use crate::state::{State, StateError};
+
+#[derive(Debug, Default)]
+pub(super) struct Cleanups {
+    pub(super) retention: Retention,
+    running: BTreeSet<ShardId>,
+    /// The shards take turns, from this one on.
+    next: ShardId,
+}
+
+impl Cleanups {
+    pub(super) fn learn(&mut self, retention: &Retention) {
+        if retention.version > self.retention.version {
+            self.retention = retention.clone();
+        }
+    }
+}
+
+impl Node {
+    /// Starts the scans that are due in these shards.
+    pub(super) fn plan_cleanups(&mut self, shards: &BTreeSet<ShardId>) {
+        for &shard in shards {
+            if let Some(replica) = self.shards.replicas.get_mut(&shard)
+                && replica.plan_cleanup(
+                    self.cleanups.retention.of(replica.shard.range.service()),
+                    self.clock.now,
+                )
+            {
+                self.cleanups.running.insert(shard);
+            }
+        }
+    }
+
+    pub(super) fn clean_up(&mut self, state: &dyn State, effects: &mut Effects) {
+        let Cleanups {
+            retention,
+            running,
+            next,
+        } = &mut self.cleanups;
+        let Some(&shard) = running.range(*next..).next().or(running.first()) else {
+            return;
+        };
+        running.remove(&shard);
+        *next = ShardId(shard.0 + 1);
+        let Some(replica) = self.shards.replicas.get_mut(&shard) else {
+            return;
+        };
+        let retention_ms = retention.of(replica.shard.range.service());
+        if !replica.plan_cleanup(retention_ms, self.clock.now) {
+            return;
+        }
+        match replica.clean_up(retention_ms, self.clock, state) {
+            Ok(()) => running.extend(replica.is_cleaning_up().then_some(shard)),
+            Err(StateError::Checksum { key }) => self.row_damaged(shard, &key, effects),
+            // A request for that row reports it.
+            Err(StateError::Malformed(_)) => self.counters.add("cleanups_failed", 1),
+            Err(error) => self.halt(format!("scanning {shard}: {error}"), effects),
+        }
+        self.touch(shard);
+    }
+}

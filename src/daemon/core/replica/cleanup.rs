@@ -1,0 +1,245 @@
+//! A leader's background scans. One finds [gaps](super::gaps) before a listing meets them. The other nominates rows for
+//! [reclaiming](crate::entity::reclaim). Both live in memory, and a new leader starts them again.
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use isx_protocol::id::{Epoch, RequestId};
+use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
+use isx_protocol::level;
+use isx_protocol::reclaim::{Floors, Residue};
+
+use super::{Replica, Waiter, Waiting};
+use crate::budget::Budgeted;
+use crate::command::Command;
+use crate::entity::machine::{BUCKET_MS, decode_head};
+use crate::entity::reclaim::{self, Criteria};
+use crate::state::{State, StateError};
+use crate::time::{Clock, Span, Time};
+
+/// A search for gaps starts after so many deletes, and one for every `ENTITIES_PER_DELETE` entities, which bounds its cost per delete.
+const DELETES_MIN: u64 = 64;
+const ENTITIES_PER_DELETE: u64 = 8;
+/// What one step reads without finding anything: 4 MiB/s. Unit: bytes.
+const STEP_BYTES: usize = 100 << 10;
+/// What one step nominates.
+const STEP_ROWS: usize = 1_000;
+/// The longest interval between two passes that a retention time asks for. Unit: ms.
+const INTERVAL_MS_MAX: u64 = 3_600_000;
+/// A pass is followed by a rest of 1 ms for each so many bytes that it read in vain.
+const BYTES_PER_REST_MS: usize = 2 << 10;
+const PROPOSAL_TIMEOUT: Span = Span::secs(2);
+
+#[derive(Debug, Default)]
+pub(super) struct Cleanup {
+    valid_for: (u64, Epoch),
+    gap_search: Option<Position>,
+    pass: Option<Pass>,
+    /// The interval to the next pass counts from here.
+    rested: Time,
+}
+
+#[derive(Debug, Default)]
+struct Pass {
+    next: Bytes,
+    /// A head row is nominated after its request rows, so that a new leader still sees a reason for a pass.
+    head: Option<Bytes>,
+    /// The entity of `head` is to be reclaimed, unless one of its rows holds it.
+    is_deleted: bool,
+    wasted_bytes: usize,
+    /// The log index of the last proposal, at the earliest.
+    proposed: u64,
+}
+
+impl Replica {
+    /// Where a key without rows starts.
+    pub(crate) fn floors(&self) -> Floors {
+        self.clients.extension.floors
+    }
+
+    pub(crate) fn residue(&self) -> Residue {
+        self.clients.extension.residue
+    }
+
+    pub(crate) fn add_residue(&mut self, change: Residue) {
+        if self.level() >= level::RECLAIMING {
+            self.clients.extension.residue += change;
+        }
+    }
+
+    /// Starts the scans that are due. Returns whether one is running.
+    pub(crate) fn plan_cleanup(&mut self, retention_ms: Option<u64>, now: Time) -> bool {
+        let is_whole = !self.is_quarantined() && self.damage.is_none() && self.blocked.is_none() && !self.stalled;
+        if !self.is_leader() || !is_whole || self.shard.sealed.is_some() || self.shard.is_restoring() {
+            return false;
+        }
+        let (valid_for, start) = ((self.term(), self.shard.epoch), &self.shard.range.start);
+        if self.cleanup.valid_for != valid_for {
+            self.cleanup = Cleanup {
+                valid_for,
+                rested: now,
+                ..Cleanup::default()
+            };
+        }
+        let deletes = self.valid_gaps().deletes;
+        if self.cleanup.gap_search.is_none() && deletes >= DELETES_MIN.max(self.entities / ENTITIES_PER_DELETE) {
+            self.gaps.get_mut().deletes = 0;
+            self.cleanup.gap_search = Some(start.clone());
+        }
+        let Residue {
+            deleted, with_requests, ..
+        } = self.residue();
+        let has_waited = |ms: u64| now >= self.cleanup.rested + Span::millis(ms);
+        let has_deleted = deleted > 0 && retention_ms.is_some_and(|ms| has_waited((ms / 4).min(INTERVAL_MS_MAX)));
+        if has_deleted || with_requests > 0 && has_waited(BUCKET_MS) {
+            self.cleanup.pass.get_or_insert_with(|| Pass {
+                next: start.0.clone(),
+                ..Pass::default()
+            });
+        }
+        self.is_cleaning_up()
+    }
+
+    pub(crate) fn is_cleaning_up(&self) -> bool {
+        self.cleanup.gap_search.is_some() || self.cleanup.pass.is_some()
+    }
+
+    /// Does one step of each running scan.
+    pub(crate) fn clean_up(
+        &mut self,
+        retention_ms: Option<u64>,
+        clock: Clock,
+        state: &dyn State,
+    ) -> Result<(), StateError> {
+        if let Some(start) = self.cleanup.gap_search.take() {
+            let (range, mut recent) = (
+                KeyRange {
+                    start,
+                    end: self.shard.range.end.clone(),
+                },
+                0,
+            );
+            self.cleanup.gap_search = self.walk_heads(
+                range,
+                false,
+                clock.wall_ms,
+                &Budgeted::share(state, 2),
+                &mut |_, head| {
+                    recent += u64::from(!head.exists);
+                    true
+                },
+            )?;
+            self.gaps.get_mut().deletes += recent;
+        }
+        let is_waiting = self
+            .cleanup
+            .pass
+            .as_ref()
+            .is_some_and(|pass| self.is_to_apply(pass.proposed));
+        let Some(mut pass) = self.cleanup.pass.take_if(|_| !is_waiting) else {
+            return Ok(());
+        };
+        let mut shard_clock = self.clock.clone();
+        shard_clock.advance(self.clock_now(clock.now).1.as_millis());
+        let deleted_before_ms = retention_ms.map_or(0, |ms| clock.wall_ms.saturating_sub(ms));
+        let criteria = Criteria {
+            clock: &shard_clock,
+            clients: &self.clients,
+            deleted_before_ms,
+        };
+        let rows = pass.nominate(&self.shard.range.end.0, &criteria, state)?;
+        if !rows.is_empty() {
+            let waiting = Waiting {
+                waiter: Waiter::Own,
+                deadline: clock.now + PROPOSAL_TIMEOUT,
+                id: RequestId(0),
+            };
+            self.propose(
+                Command::Reclaim {
+                    rows,
+                    deleted_before_ms,
+                },
+                waiting,
+            );
+            self.uncount_request();
+            pass.proposed = self.last_index() + 1;
+        }
+        self.cleanup.rested = clock.now + Span::millis((pass.wasted_bytes / BYTES_PER_REST_MS) as u64);
+        self.cleanup.pass = Some(pass).filter(|pass| pass.next < self.shard.range.end.0);
+        Ok(())
+    }
+
+    /// Applies `Command::Reclaim`. Returns the number of entities that it has removed.
+    pub(crate) fn reclaim(
+        &mut self,
+        rows: &[Bytes],
+        deleted_before_ms: u64,
+        state: &mut dyn State,
+    ) -> Result<u64, StateError> {
+        if self.shard.sealed.is_some() || self.level() < level::RECLAIMING {
+            return Ok(0);
+        }
+        let criteria = Criteria {
+            clock: &self.clock,
+            clients: &self.clients,
+            deleted_before_ms,
+        };
+        let done = reclaim::apply(rows, &self.shard.range, &criteria, state)?;
+        self.clients.extension.floors.raise(done.floors);
+        self.add_residue(done.residue);
+        Ok(done.residue.deleted.unsigned_abs())
+    }
+}
+
+impl Pass {
+    fn nominate(&mut self, end: &Bytes, criteria: &Criteria<'_>, state: &dyn State) -> Result<Vec<Bytes>, StateError> {
+        let (state, mut rows, mut result) = (Budgeted::new(state), Vec::new(), Ok(()));
+        let (start, wasted_max) = (
+            std::mem::replace(&mut self.next, end.clone()),
+            self.wasted_bytes + STEP_BYTES,
+        );
+        state.scan_with_removed(&start, end, &mut |row, value| {
+            if result.is_err() || state.is_spent() || rows.len() >= STEP_ROWS || self.wasted_bytes >= wasted_max {
+                self.next = row.clone();
+                return ControlFlow::Break(());
+            }
+            if let Some(value) = value {
+                result = self.visit(row, value, criteria, &mut rows);
+            }
+            ControlFlow::Continue(())
+        })?;
+        rows.extend(self.head.take_if(|_| self.next == *end));
+        result.map(|()| rows)
+    }
+
+    fn visit(
+        &mut self,
+        row: &Bytes,
+        value: &Bytes,
+        criteria: &Criteria<'_>,
+        rows: &mut Vec<Bytes>,
+    ) -> Result<(), StateError> {
+        let Some((entity, kind, rest)) = split_row_key(row) else {
+            return Ok(());
+        };
+        if kind == RowKind::Request as u8 && criteria.is_expired(&entity, &rest) {
+            rows.push(row.clone());
+            return Ok(());
+        }
+        if kind == RowKind::Head as u8 {
+            rows.extend(self.head.take());
+            let head = decode_head(row, value)?;
+            self.is_deleted = criteria.is_reclaimable(&entity, &head);
+            if self.is_deleted || criteria.has_only_expired(&entity, &head) {
+                self.head = Some(row.clone());
+                return Ok(());
+            }
+        } else if [RowKind::Source, RowKind::Relation, RowKind::Parked]
+            .iter()
+            .any(|&held| kind == held as u8)
+        {
+            self.head.take_if(|_| self.is_deleted);
+        }
+        self.wasted_bytes += row.len() + value.len();
+        Ok(())
+    }
+}
