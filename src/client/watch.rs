@@ -24,8 +24,10 @@ const WAIT: Duration = Duration::from_secs(25);
 const WAIT_IN_TURN: Duration = Duration::from_millis(250);
 // Nodes refuse to wait for longer.
 const _: () = assert!(WAIT.as_millis() <= CHANGES_WAIT_MS_MAX as u128 && WAIT_IN_TURN.as_millis() < WAIT.as_millis());
-/// Questions under way at once. Each may bring an answer of 256 KiB that no caller has taken yet.
-const POLLS_MAX: usize = 256;
+/// Questions under way at once: half of what one caller may have waiting at a node.
+const POLLS_MAX: usize = 4_096;
+/// So many of them may each bring 256 KiB that no caller has taken yet. More questions ask for fewer changes.
+const FULL_POLLS_MAX: usize = 256;
 /// Pause before a question that failed is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -264,6 +266,10 @@ impl Watch {
             }
         }
         let is_crowded = self.polls.len() + parts.len() > POLLS_MAX;
+        let changes = CHANGES_MAX
+            / (self.polls.len() + parts.len())
+                .clamp(1, POLLS_MAX)
+                .div_ceil(FULL_POLLS_MAX) as u32;
         let first = parts.partition_point(|part| part.start < self.turn);
         parts.rotate_left(first);
         for part in parts {
@@ -271,15 +277,15 @@ impl Watch {
                 self.turn = part.start;
                 break;
             }
-            self.poll(part, if is_crowded { WAIT_IN_TURN } else { WAIT });
+            self.poll(part, changes, if is_crowded { WAIT_IN_TURN } else { WAIT });
         }
     }
 
-    fn poll(&mut self, part: KeyRange, wait: Duration) {
+    fn poll(&mut self, part: KeyRange, changes: u32, wait: Duration) {
         let ranges = self.cursor.since(&part);
         let request = Request::Changes {
             ranges,
-            limit: CHANGES_MAX,
+            limit: changes,
             documents: self.documents,
             wait_ms: wait.as_millis() as u32,
         };

@@ -1,6 +1,7 @@
 //! Server-sent events: `GET /v1/{service}` with `Accept: text/event-stream`. This file opens a stream, and `feed` fills it.
 mod feed;
 mod layout;
+pub(super) mod shared;
 
 use std::time::Duration;
 

@@ -59,6 +59,7 @@ pub(crate) use self::body::{Body, Held};
 use self::call::Call;
 pub(crate) use self::cluster::Gateways;
 pub(crate) use self::console::Overview;
+pub(crate) use self::events::shared::SharedFeeds;
 pub(crate) use self::problem::Problem;
 use self::target::Target;
 use isx_protocol::trace::TraceSpan;
@@ -77,6 +78,11 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
     fn id(&self) -> NodeId;
 
     fn gateways(&self) -> &Gateways;
+
+    fn feeds(&self) -> &SharedFeeds;
+
+    /// Changes whenever any user's rights do.
+    fn access_version(&self) -> u64;
 
     /// Counts bytes against the caller until the result is dropped. Unlike unsent answers, they do not pause its session.
     fn hold(&self, bytes: usize) -> Result<Held, WireError>;

@@ -1,4 +1,4 @@
-//! Polls the shards of one stream and writes its events. Each shard has its own poll, so an unavailable one does not stop the others.
+//! Follows the shards of one stream and writes its events. Each shard has its own long poll, so an unavailable one does not stop the others.
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -10,21 +10,22 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::layout::Layout;
+use super::shared::{Batch, Outcome};
 use crate::http::Node;
 use crate::http::body::{Held, Piece};
-use crate::http::list::document_line;
-use isx_protocol::change::{CHANGES_MAX, Change, Changed, Cursor};
-use isx_protocol::error::{Class, Code, WireError};
+use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX, Changed, Cursor};
+use isx_protocol::error::{Class, WireError};
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::request::{Request, Response};
-use isx_protocol::units::instant_text;
+use isx_protocol::request::Request;
 
 /// How long a poll waits for changes. Only the next poll shows that an idle leader has lost its quorum.
 const WAIT_MS: u32 = 5_000;
+/// A stream of many shards waits so long for each, which bounds what it costs while idle.
+const WAIT_MS_PER_SHARD: u32 = 100;
 /// How much longer the answer may take.
 const ANSWER_MS: u32 = 5_000;
 /// Polls under way for one reader. With more shards than this, polls do not wait, and repeat after [`TURN`].
-const POLLS_MAX: usize = 64;
+const POLLS_MAX: usize = 4_096;
 /// Further polls for shards that may have a backlog. Their answers are large.
 const BACKLOG_POLLS_MAX: usize = 8;
 const TURN: Duration = Duration::from_secs(1);
@@ -50,6 +51,7 @@ pub(super) struct Feed<N> {
     permits: Arc<Semaphore>,
     backlog_permits: Arc<Semaphore>,
     range_count: usize,
+    last_id: String,
     /// The starts of the ranges that have stalled.
     stalled: BTreeSet<Position>,
 }
@@ -66,7 +68,7 @@ struct Polled {
     range: KeyRange,
     /// Since when a good answer has been due.
     due: Instant,
-    response: Response,
+    outcome: Outcome,
     held: Held,
     /// Bounds the answers that wait for a slow reader.
     _permit: OwnedSemaphorePermit,
@@ -106,6 +108,7 @@ impl<N: Node> Feed<N> {
             permits: Arc::new(Semaphore::new(POLLS_MAX)),
             backlog_permits: Arc::new(Semaphore::new(BACKLOG_POLLS_MAX)),
             range_count: 0,
+            last_id: String::new(),
             stalled: BTreeSet::new(),
         }
     }
@@ -113,7 +116,7 @@ impl<N: Node> Feed<N> {
     pub(super) async fn run(mut self, first: Changed) -> Result<Infallible, Ended> {
         let ranges = self.layout.divide(self.cursor.scope());
         self.range_count = ranges.len();
-        self.publish(first, None).await?;
+        self.publish(&Batch::new(first), None).await?;
         for range in ranges {
             self.poll(range, Progress::Behind);
         }
@@ -126,7 +129,7 @@ impl<N: Node> Feed<N> {
                 Err(_) => {}
             }
             if Instant::now() >= comment_due {
-                self.send(":\n\n".to_owned(), None).await?;
+                self.keep_alive().await?;
                 comment_due = Instant::now() + COMMENT_EVERY;
             }
         }
@@ -138,7 +141,11 @@ impl<N: Node> Feed<N> {
         }
         let (permits, pause, wait_ms) = match progress {
             Progress::Behind => (&self.backlog_permits, Duration::ZERO, 0),
-            Progress::CaughtUp if self.range_count <= POLLS_MAX => (&self.permits, Duration::ZERO, WAIT_MS),
+            Progress::CaughtUp if self.range_count <= POLLS_MAX => (
+                &self.permits,
+                Duration::ZERO,
+                (self.range_count as u32 * WAIT_MS_PER_SHARD).clamp(WAIT_MS, CHANGES_WAIT_MS_MAX),
+            ),
             Progress::CaughtUp => (&self.permits, TURN, 0),
             Progress::Failing { pause, .. } => (&self.permits, pause, 0),
         };
@@ -153,11 +160,19 @@ impl<N: Node> Feed<N> {
                 Progress::Failing { since, .. } => since,
                 _ => Instant::now() + Duration::from_millis(wait_ms.into()),
             };
-            let (response, held) = node.ask(request, wait_ms + ANSWER_MS).await;
+            let (outcome, held) = if wait_ms == 0 {
+                let (response, held) = node.ask(request, ANSWER_MS).await;
+                (Batch::of(response), held)
+            } else {
+                match node.feeds().wait(&node, request, wait_ms + ANSWER_MS).await {
+                    Ok((batch, held)) => (Ok(batch), held),
+                    Err(error) => (Err(error), None),
+                }
+            };
             Polled {
                 range,
                 due: due.min(Instant::now()),
-                response,
+                outcome,
                 held,
                 _permit: permit,
             }
@@ -165,13 +180,12 @@ impl<N: Node> Feed<N> {
     }
 
     async fn handle(&mut self, polled: Polled) -> Result<(), Ended> {
-        let error = match polled.response {
-            Response::Changed(answer) => match self.cursor.check_generation(&answer) {
-                Ok(()) => return self.advance(polled.range, *answer, polled.held).await,
+        let error = match polled.outcome {
+            Ok(batch) => match self.cursor.check_generation(&batch.changed) {
+                Ok(()) => return self.advance(polled.range, &batch, polled.held).await,
                 Err(error) => error,
             },
-            Response::Error(error) => error,
-            _ => WireError::new(Code::Internal, "unexpected answer to a poll for changes"),
+            Err(error) => error,
         };
         if !matches!(error.class(), Class::Retry | Class::Unknown) {
             self.send(notice("error", &error), None).await?;
@@ -195,7 +209,8 @@ impl<N: Node> Feed<N> {
     }
 
     /// Publishes a shard's answer and polls it again.
-    async fn advance(&mut self, mut range: KeyRange, answer: Changed, held: Held) -> Result<(), Ended> {
+    async fn advance(&mut self, mut range: KeyRange, batch: &Batch, held: Held) -> Result<(), Ended> {
+        let answer = &batch.changed;
         if self.stalled.remove(&range.start) && self.stalled.is_empty() {
             self.send("event: resumed\ndata: {}\n\n".to_owned(), None).await?;
         }
@@ -208,7 +223,7 @@ impl<N: Node> Feed<N> {
         }
         let is_new_shard = self.layout.lacks(&answer.shard, self.cursor.scope());
         let has_all = answer.is_all && answer.range.end >= range.end;
-        self.publish(answer, held).await?;
+        self.publish(batch, held).await?;
         if is_new_shard && self.layout_loaded.elapsed() >= TURN {
             self.layout.load(&self.node, range.service()).await;
             self.layout_loaded = Instant::now();
@@ -217,32 +232,32 @@ impl<N: Node> Feed<N> {
         Ok(())
     }
 
-    async fn publish(&mut self, mut answer: Changed, held: Held) -> Result<(), Ended> {
-        self.cursor.filter(&mut answer);
-        if self.latest_only {
-            answer
-                .items
-                .retain(|change| change.deleted || change.document.is_some());
-        }
+    async fn publish(&mut self, batch: &Batch, held: Held) -> Result<(), Ended> {
+        let wanted = batch.events().filter(|(change, _)| {
+            self.cursor.wants(change) && (!self.latest_only || change.deleted || change.document.is_some())
+        });
+        let events: Vec<&str> = wanted.map(|(_, event)| event).collect();
         let was_incomplete = self.opening.is_some() || self.cursor.has_unread();
-        self.cursor.took(&answer);
+        self.cursor.took(&batch.changed);
         let completes = was_incomplete && !self.cursor.has_unread();
-        if answer.items.is_empty() && !completes {
+        if events.is_empty() && !completes {
             return Ok(());
         }
         self.begin();
-        let events: Vec<String> = answer
-            .items
-            .iter()
-            .map(|change| event(change, answer.is_resync))
-            .collect();
+        self.last_id = self.layout.id(&self.node, &self.cursor);
         // The id covers the whole batch, so only its last event has one.
-        let text = format!(
-            "{}id: {}\n\n",
-            events.join("\n"),
-            self.layout.id(&self.node, &self.cursor)
-        );
+        let text = format!("{}id: {}\n\n", events.join("\n"), self.last_id);
         self.send(text, held).await
+    }
+
+    /// Also renews the id of a quiet stream, which would otherwise fall behind reclaimed entities.
+    async fn keep_alive(&mut self) -> Result<(), Ended> {
+        let id = self.layout.id(&self.node, &self.cursor);
+        if self.last_id.is_empty() || self.last_id == id {
+            return self.send(":\n\n".to_owned(), None).await;
+        }
+        self.last_id = id;
+        self.send(format!(":\n\nid: {}\n\n", self.last_id), None).await
     }
 
     fn begin(&mut self) {
@@ -260,22 +275,4 @@ impl<N: Node> Feed<N> {
 fn notice(kind: &str, error: &WireError) -> String {
     let data = json!({"code": error.code.to_string(), "detail": error.text});
     format!("event: {kind}\ndata: {data}\n\n")
-}
-
-/// A change, without the empty line behind it.
-fn event(change: &Change, after_gap: bool) -> String {
-    let mut data = json!({
-        "key": change.key,
-        "version": change.version,
-        "deleted": change.deleted,
-        "updated": instant_text(change.updated_ms),
-        "afterGap": after_gap,
-        "cause": change.cause.as_ref().map(|cause| cause.to_string()),
-    })
-    .to_string();
-    if let Some(document) = &change.document {
-        data.pop();
-        data += &format!(",\"document\":{}}}", String::from_utf8_lossy(&document_line(document)));
-    }
-    format!("event: change\ndata: {data}\n")
 }
