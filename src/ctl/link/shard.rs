@@ -26,6 +26,8 @@ pub(crate) struct ShardHealth<'a> {
     furthest: Option<&'a ReplicaStatus>,
     /// Its size and entity count are estimates, because it has not been recounted since a split.
     pub(crate) is_estimate: bool,
+    /// The deleted entities that it keeps and their bytes, if its leader counts them.
+    pub(crate) deleted: Option<(u64, u64)>,
     /// It speaks for the shard also without a majority.
     takes_stale: bool,
     /// Its service is being dropped.
@@ -194,6 +196,7 @@ impl Cluster {
                 .or(furthest)
                 .is_some_and(|(node, status)| is_estimate(&self.answered[&node], status)),
             takes_stale: self.takes_stale,
+            deleted: leader.and_then(|(node, _)| isx_protocol::reclaim::deleted(&self.answered[&node], shard.id)),
             is_closing: is_closing(shard.range.service()),
             lag: leader.map(|(_, leader)| self.lag(shard, leader)),
             leaderless_ms: leaderless_ms.filter(|_| leader.is_none()),

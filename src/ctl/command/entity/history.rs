@@ -23,11 +23,15 @@ pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: 
         has_more,
     } = history?;
     let Some(oldest) = versions.last() else {
-        let error = CtlError::new(exit::NOT_FOUND, format!("there never was a {service}/{key}"));
+        let error = CtlError::new(
+            exit::NOT_FOUND,
+            format!("there never was a {service}/{key}, or it was deleted and reclaimed"),
+        );
         return Err(error.next(command!("isxctl entity {} list", service)));
     };
     let first = generation::first_version(oldest.version);
-    if oldest.version > first {
+    // A shorter history is complete: its key started above reclaimed versions.
+    if oldest.version > first && versions.len() >= isx_core::limits::HEAD_VERSIONS_MAX {
         env.say(&format!(
             "{service}/{key}: {} versions are remembered, v{first} to v{} are not",
             versions.len(),

@@ -7,6 +7,7 @@ mod export;
 mod history;
 mod import;
 mod list;
+pub(crate) mod purge;
 mod read;
 pub(super) mod watch;
 pub(crate) mod write;
@@ -156,10 +157,18 @@ pub enum EntityCommand {
         #[command(flatten)]
         waiting: Waiting,
     },
-    /// Delete an entity
+    /// Delete an entity, or all entities with a prefix
+    #[command(group(clap::ArgGroup::new("many").args(["prefix", "all"]).conflicts_with_all(["key", "if_version", "cascade", "request_id", "Waiting"])))]
     Delete {
         /// Entity key
-        key: String,
+        #[arg(required = true)]
+        key: Option<String>,
+        /// Delete every entity whose key starts with this text
+        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        prefix: Option<String>,
+        /// Delete every entity of the service
+        #[arg(long)]
+        all: bool,
         /// Fail unless the entity is at this version
         #[arg(long, value_name = "V")]
         if_version: Option<u64>,
@@ -350,12 +359,14 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             let change = commit::patch(&document, *edits)?;
             change_entity(env, service, key, version(if_version), change, request_id, &waiting).await
         }
+        EntityCommand::Delete { key: None, prefix, .. } => purge::run(env, service, &prefix.unwrap_or_default()).await,
         EntityCommand::Delete {
-            key,
+            key: Some(key),
             if_version,
             cascade,
             request_id,
             waiting,
+            ..
         } => {
             let condition = version(if_version);
             // What can't be deleted is said before the operator is asked; but what an earlier attempt did is for the real one to say.

@@ -3,26 +3,37 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use crate::command::entity::purge::{Selection, entities};
+use crate::command::schema::records;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
 use crate::link::Services;
 use crate::render::shell::command;
-use isx_client::Client;
+use crate::screen::waiting;
+use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::request::Request;
+use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::index;
 use isx_protocol::shard_map::{MapView, ServiceInfo};
 use isx_protocol::trial::ShardTrial;
 
-pub(crate) async fn drop(env: &Environment, name: &str, dry_run: bool) -> Ended {
+/// The messages of deleted entities have this long to arrive, and their sessions to end, unless `--timeout` is longer.
+const DRAINS_WITHIN: Duration = Duration::from_secs(120);
+
+pub(crate) async fn drop(env: &Environment, name: &str, with_data: bool, dry_run: bool) -> Ended {
     if index::parts(name).is_some() {
         let text = format!("{name} is an index and goes another way");
         return Err(CtlError::new(exit::USAGE, text).next(command!("isxctl index drop {}", name)));
     }
     let client = env.connect().await?;
-    let ended = drop_with(env, &client, name, dry_run).await;
+    let ended = if with_data {
+        drop_with_data(env, &client, name, dry_run).await
+    } else {
+        drop_with(env, &client, name, dry_run).await
+    };
     client.close().await;
     ended
 }
@@ -49,6 +60,117 @@ async fn drop_with(env: &Environment, client: &Client, name: &str, dry_run: bool
     env.print(&format!("{name}   dropped, with its schema and its shards\n"))
 }
 
+async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run: bool) -> Ended {
+    let map = client.map().await?;
+    let services = Services::of(&map);
+    let service = services.find(name)?;
+    check_other_blockers(client, service).await?;
+    let selection = Selection {
+        client,
+        service: name,
+        prefix: "",
+    };
+    let mut count = selection.count(env).await?;
+    if !dry_run {
+        env.type_name(
+            &format!("drop service {name} and its {} for good", entities(count)),
+            name,
+        )?;
+        count = selection.delete(env, count).await?;
+        drop_emptied(env, client, &map, service)
+            .await
+            .map_err(|error| error.with_committed(Committed::Yes).next(env.again(&[], &[])))?;
+    }
+    if env.wants_document() {
+        return env.print_json(
+            &json!({"schema": "isx.service.drop/1", "service": name, "deleted": count, "dryRun": dry_run}),
+        );
+    }
+    let verb = if dry_run { "can be dropped" } else { "dropped" };
+    env.print(&format!("{name}   {verb}, with {}\n", entities(count)))
+}
+
+/// Fails for what would prevent the drop even after the entities and indexes are gone.
+async fn check_other_blockers(client: &Client, service: &ServiceInfo) -> Result<(), CtlError> {
+    match client.request(drop_request(service, true)).await {
+        Err(ClientError::Refused(mut error)) if !error.blockers.is_empty() => {
+            error
+                .blockers
+                .retain(|blocker| !["NOT_EMPTY", "HAS_INDEX"].contains(&blocker.code.as_str()));
+            error.text = format!("service {} can't be dropped", service.name);
+            if error.blockers.is_empty() {
+                Ok(())
+            } else {
+                Err(ClientError::Refused(error).into())
+            }
+        }
+        other => Ok(other.map(|_| ())?),
+    }
+}
+
+async fn drop_emptied(
+    env: &Environment,
+    client: &Client,
+    map: &MapView,
+    service: &ServiceInfo,
+) -> Result<(), CtlError> {
+    let (name, limit) = (service.name.as_str(), env.global.timeout.max(DRAINS_WITHIN));
+    waiting::wait_for("the messages of the deleted entities");
+    let deadline = Instant::now() + limit;
+    while let Err(error) = try_closing(client, &client.map().await?, name).await {
+        let first = ListQuery {
+            service: name.to_owned(),
+            limit: 1,
+            ..ListQuery::default()
+        };
+        if let Some(item) = client.list(&first).await?.items.first() {
+            return Err(CtlError::new(
+                exit::PARTLY,
+                format!("{name}/{} was written meanwhile: stop the service's writers", item.key),
+            ));
+        }
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    let is_index = |other: &&ServiceInfo| index::parts(&other.name).is_some_and(|(owner, _)| owner == name);
+    let indexes: Vec<&ServiceInfo> = map.services.iter().filter(is_index).collect();
+    if !indexes.is_empty() {
+        clear_schema(client, name).await?;
+    }
+    for service in indexes.into_iter().chain([service]) {
+        ask_drop(client, service, false).await?;
+        until_dropped(client, service, limit).await?;
+    }
+    Ok(())
+}
+
+/// An index can be dropped only when no schema declares it.
+async fn clear_schema(client: &Client, name: &str) -> Result<(), CtlError> {
+    let expected = records(client, Some(name))
+        .await?
+        .iter()
+        .map(|record| record.schema.version)
+        .max()
+        .unwrap_or(0);
+    let schemas = vec![NewSchema {
+        service: name.to_owned(),
+        text: format!("service = \"{name}\"\n"),
+        expected,
+    }];
+    client
+        .request(Request::SetSchemas {
+            schemas,
+            allow_breaking: true,
+            because: "service drop --with-data".to_owned(),
+            dry_run: false,
+            id: RequestId::random(),
+        })
+        .await?;
+    Ok(())
+}
+
 /// The directory sees only live entities. A shard also refuses for what deleted ones have left behind.
 async fn try_closing(client: &Client, map: &MapView, name: &str) -> Result<(), CtlError> {
     for shard in map.shards.iter().filter(|shard| shard.range.service() == name) {
@@ -67,14 +189,17 @@ async fn try_closing(client: &Client, map: &MapView, name: &str) -> Result<(), C
 }
 
 pub(crate) async fn ask_drop(client: &Client, service: &ServiceInfo, dry_run: bool) -> Result<(), CtlError> {
-    let request = Request::DropService {
+    client.request(drop_request(service, dry_run)).await?;
+    Ok(())
+}
+
+fn drop_request(service: &ServiceInfo, dry_run: bool) -> Request {
+    Request::DropService {
         name: service.name.clone(),
         number: service.number,
         dry_run,
         id: RequestId::random(),
-    };
-    client.request(request).await?;
-    Ok(())
+    }
 }
 
 fn again(name: &str) -> String {

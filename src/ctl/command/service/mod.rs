@@ -1,6 +1,7 @@
 //! Services: what there is, new ones, and those that go.
 pub(crate) mod create;
 pub(crate) mod drop;
+mod retention;
 mod set;
 pub(crate) mod view;
 
@@ -57,18 +58,21 @@ pub enum ServiceCommand {
         #[arg(long)]
         dry_run: bool,
     },
-    /// Drop an empty service with its schema and shards
+    /// Drop a service with its schema and shards
     #[command(
-        before_help = "Examples:\n  isxctl service drop click --dry-run\n  isxctl service drop click --confirm click"
+        before_help = "Examples:\n  isxctl service drop click --dry-run\n  isxctl service drop click --with-data --confirm click"
     )]
     Drop {
         /// Service name
         service: String,
+        /// Delete its entities and indexes first; otherwise it must be empty
+        #[arg(long)]
+        with_data: bool,
         /// Check the request without changing anything
         #[arg(long)]
         dry_run: bool,
     },
-    /// Change a service's replication, split and merge settings
+    /// Change a service's replication, split, merge and reclaim settings
     Set {
         /// Service name
         service: String,
@@ -99,7 +103,11 @@ pub(crate) async fn run(env: &Environment, command: ServiceCommand) -> Ended {
             };
             create::create(env, service, replicas, cuts, schema.as_deref(), dry_run).await
         }
-        ServiceCommand::Drop { service, dry_run } => drop::drop(env, &service, dry_run).await,
+        ServiceCommand::Drop {
+            service,
+            with_data,
+            dry_run,
+        } => drop::drop(env, &service, with_data, dry_run).await,
         ServiceCommand::Set { service, change } => set::change_service(env, &service, &change).await,
     }
 }

@@ -1,6 +1,7 @@
 //! `service set`: how shards are cut and copied.
 use clap::Args;
 
+use super::retention::ReclaimAfter;
 use crate::environment::{Ended, Environment};
 use crate::link::{Services, ask};
 use crate::operation::begin::loss;
@@ -37,6 +38,9 @@ pub struct ServiceArgs {
     /// Split into this many even ranges of the keys that `post` generates; existing boundaries stay
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(2..=1024))]
     presplit: Option<u32>,
+    /// Remove all traces of an entity this long after its delete, or `never`; new keys then start above version 1
+    #[arg(long, value_name = "SPAN")]
+    reclaim_after: Option<ReclaimAfter>,
     /// Show what would change, without changing it
     #[arg(long)]
     dry_run: bool,
@@ -66,6 +70,14 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         let count: usize = cuts.iter().map(|(_, at)| at.len()).sum();
         let shards = map.shards.iter().filter(|shard| shard.range.service() == name).count();
         text += &format!("{name} shards  {shards} -> {}\n", shards + count);
+    }
+    let mut retention = None;
+    if let Some(new) = args.reclaim_after {
+        let old = ReclaimAfter::of(&client, name).await?;
+        if old != new {
+            text += &format!("{name} reclaim-after  {old} -> {new}\n");
+            ask(&client, retention.insert(new.request(name)).clone()).await?;
+        }
     }
     if text.is_empty() {
         return env.print("nothing to change\n");
@@ -104,12 +116,17 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         return env.print(&text);
     }
     // More copies cost room, and nothing is lost by them.
-    match (replicas > service.replicas, sizes == service.sizes && cuts.is_empty()) {
+    match (
+        replicas > service.replicas,
+        sizes == service.sizes && cuts.is_empty() && retention.is_none(),
+    ) {
         (true, true) => env.agreed(),
         _ if env.only_tries() => env.consent(&format!("set service {name}"))?,
         _ => {}
     }
-    ask(&client, request).await?;
+    for request in [request].into_iter().chain(retention) {
+        ask(&client, request).await?;
+    }
     for (shard, at) in &cuts {
         watch(env, &client, start(*shard, at).await?, None, false, None).await?;
     }

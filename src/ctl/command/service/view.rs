@@ -1,6 +1,7 @@
 //! Services as they are shown.
 use serde_json::{Value, json};
 
+use super::retention::ReclaimAfter;
 use crate::command::schema;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -27,6 +28,13 @@ impl Known<'_> {
     /// What its shards hold together.
     fn sum(&self, of: fn(&ReplicaStatus) -> u64) -> Amount {
         Amount::sum(self.shards.iter().map(|shard| shard.held(of)))
+    }
+
+    /// The deleted entities that it keeps and their bytes, if all shards have counted them.
+    fn deleted(&self) -> Option<(u64, u64)> {
+        self.shards.iter().try_fold((0, 0), |sum, shard| {
+            shard.deleted.map(|(count, bytes)| (sum.0 + count, sum.1 + bytes))
+        })
     }
 
     fn is_estimate(&self) -> bool {
@@ -100,6 +108,8 @@ fn listing<'a>() -> Listing<'a, Known<'a>> {
         .json("splitLoad", |known| known.info.sizes.split_load)
         .json("mergeBytes", |known| known.info.sizes.merge_bytes)
         .json("minShards", |known| known.info.sizes.min_shards)
+        .json("deleted", |known| known.deleted().map(|(count, _)| count))
+        .json("deletedBytes", |known| known.deleted().map(|(_, bytes)| bytes))
         .json("estimated", |known| known.is_estimate())
         .json_order(&[
             "service",
@@ -125,6 +135,13 @@ async fn schemas(env: &Environment, service: Option<&str>) -> Option<Vec<SchemaR
     let records = schema::records(&client, service).await;
     client.close().await;
     records.ok()
+}
+
+async fn reclaim_after(env: &Environment, service: &str) -> Option<ReclaimAfter> {
+    let client = env.connect().await.ok()?;
+    let after = ReclaimAfter::of(&client, service).await;
+    client.close().await;
+    after.ok()
 }
 
 /// A service's newest schema among the records.
@@ -190,6 +207,11 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     let info = cluster.services.find(name)?;
     let records = schemas(env, Some(name)).await;
     let known = known(&cluster, info, records.as_deref().unwrap_or_default())?;
+    let reclaim_after = if records.is_some() {
+        reclaim_after(env, name).await
+    } else {
+        None
+    };
     if env.wants_document() {
         let mut object = json!({"schema": "isx.service.show/1"});
         for (name, part) in cluster.envelope() {
@@ -198,6 +220,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
         object["item"] = listing().item(&known);
         let one = |health: &ShardHealth<'_>| json!({"shard": health.shard.id.to_string(), "state": health.state()});
         object["item"]["shardList"] = known.shards.iter().map(one).collect::<Vec<_>>().into();
+        if let Some(ReclaimAfter(after_ms)) = reclaim_after {
+            object["item"]["reclaimAfterMs"] = after_ms.into();
+        }
         return env.print_json(&object);
     }
     if env.format() == Format::Name {
@@ -230,6 +255,16 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
         known.sum(|r| r.entities).text(|n| marked(n, known.is_estimate())),
         known.sum(|r| r.bytes).text(|n| marked(size(n), known.is_estimate()))
     );
+    if let Some((count @ 1.., bytes)) = known.deleted() {
+        text += &format!(
+            "deleted   {} kept, {}\n",
+            marked(count, known.is_estimate()),
+            marked(size(bytes), known.is_estimate())
+        );
+    }
+    if let Some(after @ ReclaimAfter(Some(_))) = reclaim_after {
+        text += &format!("reclaim   {after} after a delete\n");
+    }
     let merged = match sizes.merge_bytes {
         0 => "never merged by themselves".to_owned(),
         bytes => format!("merged below {}", size(bytes)),

@@ -114,6 +114,16 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
         })
         .wide("TERM", "term", |health| led(health, |s| s.term))
         .wide("COMMITTED", "committed", |health| led(health, |s| s.committed))
+        .wide("DELETED", "deleted", |health| {
+            health
+                .deleted
+                .map(|(count, _)| (marked(count, health.is_estimate), count))
+        })
+        .wide("DELETED SIZE", "deletedBytes", |health| {
+            health
+                .deleted
+                .map(|(_, bytes)| (marked(size(bytes), health.is_estimate), bytes))
+        })
         .json("estimated", |health| health.is_estimate)
         .json_order(&[
             "shard",

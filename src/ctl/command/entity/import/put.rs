@@ -171,6 +171,8 @@ impl Writer {
                 .iter()
                 .find(|earlier| earlier.version < written.version)
                 .map(|previous| previous.bytes == 0)
+                // Where deleted entities are reclaimed, a new key starts above version 1.
+                .or((history.len() == 1).then_some(true))
         };
         Ok(Outcome::Stored {
             shard: written.shard,

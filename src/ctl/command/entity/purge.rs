@@ -1,0 +1,144 @@
+//! Deletes all entities with a prefix. Each is an ordinary delete, so cascades, indexes and watchers see it.
+use futures_util::{StreamExt, stream};
+use serde_json::json;
+
+use crate::environment::{Ended, Environment};
+use crate::error::{Committed, CtlError};
+use crate::exit;
+use isx_client::{Client, ClientError, ListQuery};
+use isx_protocol::error::Code;
+
+const DELETES_IN_FLIGHT: usize = 256;
+const PAGE_KEYS: u32 = 4_096;
+
+/// The entities of a service whose keys start with a prefix.
+pub(crate) struct Selection<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) service: &'a str,
+    pub(crate) prefix: &'a str,
+}
+
+pub(crate) fn entities(count: u64) -> String {
+    format!("{count} {}", if count == 1 { "entity" } else { "entities" })
+}
+
+pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended {
+    let client = env.connect().await?;
+    let selection = Selection {
+        client: &client,
+        service,
+        prefix,
+    };
+    let deleted = async {
+        let count = selection.count(env).await?;
+        if count == 0 || env.global.dry_run {
+            return Ok(count);
+        }
+        env.consent(&format!("delete {} of {service}/{prefix}*", entities(count)))?;
+        selection.delete(env, count).await
+    }
+    .await;
+    client.close().await;
+    let (deleted, dry_run) = (deleted?, env.global.dry_run);
+    if env.wants_document() {
+        return env.print_json(&json!({"schema": "isx.deleted/1", "service": service, "prefix": prefix, "deleted": deleted, "dryRun": dry_run}));
+    }
+    let verb = if dry_run { "would be deleted" } else { "deleted" };
+    env.print(&format!("{service}/{prefix}*   {} {verb}\n", entities(deleted)))
+}
+
+impl Selection<'_> {
+    /// Counts the entities. Before consent it also tries one delete, which shows a missing right.
+    pub(crate) async fn count(&self, env: &Environment) -> Result<u64, CtlError> {
+        let (bar, mut count) = (env.progress(None, "counting {spinner} {pos} entities"), 0);
+        let counted = self
+            .each_page(async |keys| {
+                if let Some(first) = keys.first().filter(|_| count == 0 && env.only_tries()) {
+                    self.delete_one(first).await?;
+                }
+                count += keys.len() as u64;
+                bar.set_position(count);
+                Ok(())
+            })
+            .await;
+        bar.finish_and_clear();
+        Ok(counted.map(|()| count)?)
+    }
+
+    /// Returns how many it has deleted. An entity that refuses does not stop the others.
+    pub(crate) async fn delete(&self, env: &Environment, expected: u64) -> Result<u64, CtlError> {
+        let bar = env.progress(Some(expected), "delete {wide_bar} {pos}/{len}  {per_sec}  eta {eta}");
+        let (mut deleted, mut kept, mut refusal) = (0, 0, None);
+        let ended = self
+            .each_page(async |keys| {
+                let mut outcomes = stream::iter(&keys)
+                    .map(|key| self.delete_one(key))
+                    .buffer_unordered(DELETES_IN_FLIGHT);
+                while let Some(outcome) = outcomes.next().await {
+                    match outcome? {
+                        Outcome::Deleted => deleted += 1,
+                        Outcome::Gone => {}
+                        Outcome::Refused(error) => (kept, refusal) = (kept + 1, refusal.take().or(Some(error))),
+                    }
+                    bar.inc(1);
+                }
+                Ok(())
+            })
+            .await;
+        bar.finish_and_clear();
+        let (text, cause) = match (ended, refusal) {
+            (Ok(()), None) => return Ok(deleted),
+            (Ok(()), Some(error)) => (
+                format!("deleted {}, and {kept} refused the delete", entities(deleted)),
+                error,
+            ),
+            (Err(error), _) => (
+                format!("stopped after deleting at least {} of {expected}", entities(deleted)),
+                error,
+            ),
+        };
+        let mut error = CtlError::new(exit::PARTLY, text).with_committed(Committed::Yes);
+        error.causes.push(cause.to_string());
+        Err(error.next(env.again(&[], &[])))
+    }
+
+    async fn delete_one(&self, key: &str) -> Result<Outcome, ClientError> {
+        let Err(error) = self.client.delete(self.service, key).await else {
+            return Ok(Outcome::Deleted);
+        };
+        match error.wire().map(|error| error.code) {
+            Some(Code::NotFound) => Ok(Outcome::Gone),
+            Some(Code::HasChildren | Code::PoolInUse | Code::OutboxFull | Code::TooLarge) => {
+                Ok(Outcome::Refused(error))
+            }
+            _ => Err(error),
+        }
+    }
+
+    async fn each_page(
+        &self,
+        mut visit: impl AsyncFnMut(Vec<String>) -> Result<(), ClientError>,
+    ) -> Result<(), ClientError> {
+        let mut query = ListQuery {
+            service: self.service.to_owned(),
+            prefix: self.prefix.to_owned(),
+            limit: PAGE_KEYS,
+            ..ListQuery::default()
+        };
+        loop {
+            let page = self.client.list(&query).await?;
+            visit(page.items.into_iter().map(|item| item.key).collect()).await?;
+            query.resume = page.next;
+            if query.resume.is_none() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+enum Outcome {
+    Deleted,
+    /// A cascade, an expiry or another client was first.
+    Gone,
+    Refused(ClientError),
+}
