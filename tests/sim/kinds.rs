@@ -92,6 +92,12 @@ kinds! {
     Backups: 6, 6;
     /// The same with families, indexes and parked messages, or with plain messages and expiries.
     OtherBackups: 4, 8;
+    /// Deleted entities are reclaimed while months pass, and old messages and writes arrive.
+    Reclaiming: 12, 12;
+    /// Families whose actions and cascades go to one child at a time.
+    Paging: 6, 12;
+    /// Leases rest on the heartbeats between nodes, whose clocks drift and whose links fail in one direction.
+    Leases: 6, 12;
 }
 
 impl Kind {
@@ -185,6 +191,32 @@ impl Kind {
                 ..usual
             },
             Kind::Faults => usual,
+            Kind::Reclaiming => reclaiming(usual),
+            Kind::Paging => Options {
+                families: true,
+                parks: seed % 3 == 1,
+                backs_up: seed.is_multiple_of(7),
+                plan: Some(Plan {
+                    knobs: isx_core::knobs::tiny(&["UNPAGED_SENDS_MAX", "BROADCAST_PAGE"]),
+                    ..Plan::drawn(seed)
+                }),
+                ..usual
+            },
+            Kind::Leases => {
+                let mut plan = Plan {
+                    gap_max: Span::millis(1_200),
+                    length_max: Span::millis(1_500),
+                    knobs: seed % 2 * isx_core::knobs::tiny(&["WITHDRAWALS_MAX"]),
+                    ..Plan::only(&[Fault::OneWay, Fault::OneWay, Fault::Pair, Fault::Isolate, Fault::Blink])
+                };
+                plan.weather = Plan::drawn(seed).weather;
+                Options {
+                    shards: 5,
+                    compares: false,
+                    plan: Some(plan),
+                    ..usual
+                }
+            }
             Kind::Bank => Options {
                 bank: true,
                 hurries: seed % 2 == 1,
@@ -257,6 +289,32 @@ impl Kind {
                 ..usual
             },
         }
+    }
+}
+
+fn reclaiming(usual: Options) -> Options {
+    let seed = usual.seed;
+    let plan = Plan {
+        late_copies: 300,
+        late_max: Span::secs(10),
+        late_requests: 100,
+        close_sessions_after: Span::millis(200),
+        log_tail: 60,
+        gap_max: Span::secs(3),
+        length_max: Span::secs(1),
+        cold_keys: 10,
+        ..Plan::only(&[Fault::Leap, Fault::Leap, Fault::Crash, Fault::Isolate])
+    };
+    let has_families = seed % 10 == 4;
+    Options {
+        reclaims: true,
+        nodes: 3 + usize::from(seed.is_multiple_of(4)),
+        families: has_families,
+        indexes: has_families,
+        hashed: seed.is_multiple_of(7),
+        follows: seed.is_multiple_of(3),
+        plan: Some(plan),
+        ..usual
     }
 }
 

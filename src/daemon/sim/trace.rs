@@ -247,7 +247,11 @@ impl fmt::Display for BriefMessage<'_> {
             Message::Ping { at } => write!(f, "ping {at}"),
             Message::Level(progress) => write!(f, "level {progress:?}"),
             Message::Pong { at } => write!(f, "pong {at}"),
-            Message::SleepAccepted(offer) => write!(f, "{} t{} asleep at {}", offer.shard, offer.term, offer.index),
+            Message::Heartbeat(heartbeat) => write!(f, "{heartbeat:?}"),
+            Message::Support(support) => write!(f, "{support:?}"),
+            Message::SleepAccepted(offer) | Message::Pledge(offer, _) => {
+                write!(f, "{} t{} asleep at {}", offer.shard, offer.term, offer.index)
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option
         RowKind::Source,
         RowKind::Timer,
         RowKind::Parked,
+        RowKind::Broadcast,
     ];
     let kinds = kinds.map(|kind| kind as u8);
     for machine in living {

@@ -10,7 +10,7 @@ use isx_core::limits::{ELECTION_TICKS, LEASE, TICK};
 use isx_core::node::Node;
 use isx_core::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
-use isx_protocol::message::Message;
+use isx_protocol::message::{Message, SleepOffer};
 use isx_protocol::shard_map::ShardDescriptor;
 
 use super::{Cover, Lead, Property, Violation};
@@ -67,7 +67,11 @@ pub struct Promises {
     is_synced: bool,
     /// Term and time of each replica's last promise.
     made: BTreeMap<(ShardId, ReplicaId), (u64, Time)>,
+    /// By follower and leader: the number of the next withdrawal, and the open pledges, each with that number as it then was.
+    pledges: BTreeMap<(NodeId, NodeId), (u64, Pledges)>,
 }
+
+type Pledges = BTreeMap<ShardId, (SleepOffer, u64)>;
 
 impl Promises {
     /// An input of the round.
@@ -86,7 +90,7 @@ impl Promises {
     }
 
     /// The effects of the round. `now` is the world's time.
-    pub fn judge(&mut self, node: &Node, effects: &Effects, now: Time) -> Result<(), Violation> {
+    pub fn judge(&mut self, id: NodeId, node: &Node, effects: &Effects, now: Time) -> Result<(), Violation> {
         let sent = effects.iter().filter_map(|effect| match effect {
             Effect::Send {
                 message: Message::Raft(raft),
@@ -129,8 +133,43 @@ impl Promises {
         }) {
             self.made.insert((raft.shard, raft.from), (raft.message.term, now));
         }
+        for effect in effects {
+            if let Effect::Send { to, message } = effect {
+                self.follow_pledges((id, *to), message, now);
+            }
+        }
         self.heard.clear();
         self.is_synced = false;
         Ok(())
+    }
+
+    /// A node's support is a promise of every replica whose pledge it does not withdraw.
+    fn follow_pledges(&mut self, pair: (NodeId, NodeId), message: &Message, now: Time) {
+        match message {
+            Message::Pledge(offer, number) => {
+                _ = self
+                    .pledges
+                    .entry(pair)
+                    .or_default()
+                    .1
+                    .insert(offer.shard, (*offer, *number))
+            }
+            Message::Support(support) => {
+                let (next, pledges) = self.pledges.entry(pair).or_default();
+                let numbers = support.first_withdrawal..=support.first_withdrawal + support.withdrawn.len() as u64;
+                if !numbers.contains(&std::mem::replace(next, *numbers.end())) {
+                    pledges.clear();
+                }
+                for (number, shard) in numbers.zip(&support.withdrawn) {
+                    pledges.retain(|pledged, (_, since)| pledged != shard || number < *since);
+                }
+                self.made.extend(
+                    pledges
+                        .values()
+                        .map(|(offer, _)| ((offer.shard, offer.from), (offer.term, now))),
+                );
+            }
+            _ => {}
+        }
     }
 }

@@ -108,7 +108,10 @@ impl Mail {
 
     /// What a client was told of a write of its: the messages exist.
     pub fn told(&self, from: &Position, sent: &[Sent]) -> Result<(), Violation> {
-        for sent in sent {
+        for sent in sent
+            .iter()
+            .filter(|sent| sent.session != isx_protocol::outcome::BROADCAST_SESSION)
+        {
             let name = (from.clone(), sent.to.clone(), sent.session, sent.number);
             if !self.messages.contains_key(&name) {
                 let text = format!("{from} has written, and its message {sent:?} is nowhere");

@@ -81,21 +81,21 @@ impl Watcher {
         }
     }
 
-    /// Takes in an answer, and judges it.
-    pub fn took(&mut self, answer: &Changed) -> Result<(), Violation> {
+    /// Takes in an answer, and judges it. Where the service `reclaims`, an absent key may start at any higher version.
+    pub fn took(&mut self, answer: &Changed, reclaims: bool) -> Result<(), Violation> {
         let bad = |text: String| Err(Violation::new(Property::Watch, text));
         for item in &answer.items {
             let (service, key, version) = (&self.service, &item.key, item.version);
             if !answer.range.contains(&Position::new(service, key)) {
                 return bad(format!("{service}/{key} is outside {}", answer.range));
             }
-            let known = self.seen.get(key).map_or(0, |&(version, _)| version);
+            let (known, is_absent) = self.seen.get(key).copied().unwrap_or((0, true));
             if version <= known {
                 return bad(format!(
                     "{service}/{key}: version {version} was told after version {known}"
                 ));
             }
-            if version != known + 1 && !answer.is_resync {
+            if version != known + 1 && !answer.is_resync && !(reclaims && is_absent && !item.deleted) {
                 let text = format!("version {version} was told after version {known}, and not that any is missing");
                 return bad(format!("{service}/{key}: {text}"));
             }
@@ -174,7 +174,7 @@ mod tests {
     fn what_is_missing_or_goes_back_is_found() {
         let judge = |answers: &[Changed]| {
             let mut watcher = Watcher::new("campaign");
-            answers.iter().try_for_each(|answer| watcher.took(answer))?;
+            answers.iter().try_for_each(|answer| watcher.took(answer, false))?;
             watcher.judge("campaign", "k", Some(3))
         };
         assert_eq!(judge(&[told(&[1, 2], false), told(&[3], false)]), Ok(()));

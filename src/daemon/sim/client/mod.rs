@@ -9,6 +9,7 @@
 //! | `budget.rs` | reserve, confirm and cancel, and put entities for a time |
 //! | `bank.rs` | transfer money with commits; confirm in part and refund |
 //! | `family.rs` | put combined objects, and change parents and children |
+//! | `churn.rs` | create and delete entities, which are then reclaimed |
 //! | `visits.rs` | use a service that is created and dropped over and over |
 //! | `hedge.rs` | send one write several times |
 //! | `orders.rs` | make users, labels and drains, and ask for them back |
@@ -36,6 +37,7 @@ use isx_protocol::shard_map::ShardMap;
 
 pub mod bank;
 mod budget;
+mod churn;
 mod entities;
 mod family;
 mod hedge;
@@ -70,6 +72,8 @@ pub struct Stage {
     pub parks: bool,
     /// Rows go bad: what has one copy only would be lost, and rightly called so.
     pub rots: bool,
+    /// Deleted entities are reclaimed.
+    pub reclaims: bool,
 }
 
 /// What a client wants done.
@@ -120,6 +124,8 @@ pub enum Mode {
     Messages,
     /// Draws tentative operations, and entities that end by themselves.
     Budget,
+    /// Draws puts, deletes and messages of short-lived entities.
+    Churn,
     /// Draws transfers between accounts.
     Bank,
     /// Draws combined objects, and changes of parents and children.
@@ -213,6 +219,7 @@ impl Client {
         let think_max = match mode {
             Mode::Operator => Span::millis([600, 2_000, 6_000][rng.usize(..3)]),
             Mode::Watch => Span::millis(20),
+            Mode::Churn => Span::millis(100),
             _ => Span::millis([20, 60, 150, 300][rng.usize(..4)]),
         };
         Self {
@@ -482,11 +489,20 @@ impl Client {
                 Ok(())
             }
             (Kind::Watch, Response::Changed(changed)) => match &mut self.watcher {
-                Some(watcher) => watcher.took(&changed),
+                Some(watcher) => watcher.took(&changed, turn.stage.reclaims),
                 None => Ok(()),
             },
+            (Kind::Watch, Response::Error(error))
+                if turn.stage.reclaims
+                    && error.code == Code::NoService
+                    && let Request::Changes { ranges, .. } = request =>
+            {
+                self.watcher = Some(Watcher::new(ranges[0].range.service()));
+                Ok(())
+            }
             (Kind::Map | Kind::Watch, response) => Err(unexpected(request, &response)),
             (Kind::Order, _) => Ok(()),
+            (Kind::Churn, response) => self.take_churn(request, response),
             (Kind::Bank, response) => self.take_bank(request, response),
             (Kind::Mail, response) => self.take_mail(request, response),
             (Kind::Budget(kind), response) => self.take_budget(kind, request, response, turn.now),
@@ -542,6 +558,7 @@ impl Client {
             Mode::Messages => self.start_messages(turn),
             Mode::Budget => self.start_budget(turn),
             Mode::Family => self.start_family(turn),
+            Mode::Churn => self.start_churn(turn),
             Mode::Bank => self.start_bank(turn),
             Mode::Hedges => self.start_hedge(turn),
             Mode::Visits | Mode::VisitOut => self.start_visit(turn),

@@ -77,6 +77,7 @@ pub(super) enum Kind {
     Op(Box<Step>),
     /// Any answer will do here.
     Order,
+    Churn,
 }
 
 /// What a budget's client asks for.
@@ -306,6 +307,10 @@ impl Client {
             Kind::Op(step) => {
                 let id = self.request_id();
                 return op(step.after_failure(id));
+            }
+            Kind::Churn => {
+                self.restart_ids();
+                return Next::Done;
             }
             _ => return Next::Done,
         };

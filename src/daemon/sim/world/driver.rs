@@ -77,7 +77,7 @@ impl World {
         self.judges.why.answers(owner.id, &effects);
         // In a scenario the world's time stands still.
         if !self.is_manual {
-            self.judges.promises.judge(&process.node, &effects, now)?;
+            self.judges.promises.judge(owner.id, &process.node, &effects, now)?;
         }
         if self.dies_unseen(machine, &mut effects) {
             return Ok(());

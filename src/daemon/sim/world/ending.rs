@@ -199,6 +199,7 @@ impl World {
         }
         self.compare_rows()?;
         self.check_ledger()?;
+        self.judge_residue()?;
         judge_hedged(self.all_hedged(), |entity| self.document_of(entity))?;
         self.check_families()?;
         index_entries(&self.stage.schemas, &self.machines)?;

@@ -51,7 +51,7 @@ impl World {
         plan.kinds.retain(|&kind| kind != Fault::Rot || nodes >= 3);
         // It is the conductor that closes the shards of what is dropped.
         plan.conducts |= options.visits || options.indexes;
-        let usual_clients = rng.usize(5..10);
+        let usual_clients = rng.usize(5..if options.reclaims { 7 } else { 10 });
         let client_count = usual_clients + if options.orders { 2 } else { 0 };
         let operators = 1 + rng.usize(..2);
         let senders = 1 + rng.usize(..2);
@@ -100,6 +100,8 @@ impl World {
                 Mode::Bank
             } else if options.families {
                 Mode::Family
+            } else if options.reclaims && number < operators + 3 {
+                Mode::Churn
             } else if number < operators + senders {
                 Mode::Messages
             } else if number == operators + senders {
@@ -193,6 +195,7 @@ impl World {
                 is_in_effect: false,
                 is_bank: options.bank,
                 parks: options.parks,
+                reclaims: options.reclaims,
                 rots: plan.kinds.contains(&Fault::Rot),
             },
             plan,
@@ -220,6 +223,7 @@ impl World {
             tails: Default::default(),
             upgrade: options.upgrades.then(Default::default),
             backs_up: options.backs_up,
+            retention_orders: 0,
             backups: Default::default(),
             lost: None,
             sick: Sick::default(),

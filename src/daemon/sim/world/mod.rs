@@ -52,6 +52,7 @@ mod loss;
 mod manual;
 mod options;
 mod quorum;
+mod reclaiming;
 mod sick;
 mod storage;
 mod stragglers;
@@ -120,6 +121,8 @@ pub struct World {
     sick: Sick,
     upgrade: Option<upgrade::Upgrade>,
     backs_up: bool,
+    /// How often reclaiming was ordered.
+    retention_orders: u64,
     backups: backups::Backups,
     stragglers: stragglers::Stragglers,
     /// By client and tag.
@@ -461,6 +464,7 @@ impl World {
                 self.housekeeping()?;
                 self.advance_upgrade();
                 self.change_users();
+                self.order_retention();
                 self.schedule.after(HOUSEKEEPING, Event::Housekeeping);
             }
             Event::Late(_) if self.is_healed => {}

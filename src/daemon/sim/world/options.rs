@@ -54,6 +54,8 @@ pub struct Options {
     pub upgrades: bool,
     /// Backups are taken during the run, and the last one is restored into another cluster.
     pub backs_up: bool,
+    /// Services reclaim their deleted entities after a second.
+    pub reclaims: bool,
     /// Print every line to standard error.
     pub print: bool,
 }
@@ -82,6 +84,7 @@ impl Options {
             hashed: false,
             upgrades: false,
             backs_up: false,
+            reclaims: false,
             print: false,
         }
     }

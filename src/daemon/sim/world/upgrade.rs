@@ -52,6 +52,8 @@ fn is_level_two(command: &Command) -> bool {
         command,
         Command::Level(_)
             | Command::ChosenIdWrite(..)
+            | Command::Reclaim { .. }
+            | Command::Close { .. }
             | Command::Directory(DirectoryCommand::Level { .. } | DirectoryCommand::Rebuilt { .. })
     )
 }
@@ -174,7 +176,8 @@ impl World {
                     ..
                 } => upgrade.orders == 0,
                 Effect::Send {
-                    message: Message::MapWithAccess(_),
+                    message:
+                        Message::MapWithAccess(_) | Message::Heartbeat(_) | Message::Support(_) | Message::Pledge(..),
                     ..
                 } => !is_fenced,
                 Effect::Persist { batch, .. } if !is_fenced => {

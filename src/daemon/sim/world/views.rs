@@ -166,11 +166,13 @@ impl World {
             )?;
         }
         let numbers: Vec<u64> = history.versions.iter().map(|shown| shown.version).collect();
-        shows(
-            &request,
-            numbers,
-            (1..=newest).rev().take(knobs::head_versions_max()).collect(),
-        )
+        // Reclaiming ends a history.
+        let kept = if self.stage.reclaims {
+            numbers.len()
+        } else {
+            knobs::head_versions_max()
+        };
+        shows(&request, numbers, (1..=newest).rev().take(kept).collect())
     }
 
     /// A write that was acknowledged, and that its client may still ask for, is not shown as unknown.
@@ -250,6 +252,9 @@ impl World {
             let Response::Activities(view) = self.look(&request)? else {
                 return Err(self.unfit(&request));
             };
+            // A reclaimed sender has no count, or starts again from its shard's.
+            let is_reclaimed = self.stage.reclaims && (view.sessions == 0 || view.sessions > sessions);
+            let sessions = if is_reclaimed { view.sessions } else { sessions };
             shows(
                 &request,
                 (view.sessions, view.outstanding, view.pairs),
