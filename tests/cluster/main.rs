@@ -10,6 +10,7 @@ mod docs;
 mod exits;
 mod files;
 mod first_release;
+mod growth;
 mod hosts;
 mod http;
 mod inspect;

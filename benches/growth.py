@@ -1,0 +1,212 @@
+#!/usr/bin/env python3
+"""Measures the servers' CPU time per operation at two sizes, and prints the ratios.
+
+    ISX_BIN=target/release benches/growth.py [CASE...]
+
+The cases are deleted, requests, shards, watchers, index, nodes and drop. Each starts its own clusters.
+"""
+
+import contextlib
+import http.client
+import json
+import os
+import re
+import ssl
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+ISXCTL = Path(os.environ.get("ISX_BIN", "target/release")).resolve() / "isxctl"
+ENTITIES = 40_000
+
+
+class Cluster:
+    def __init__(self, home: Path) -> None:
+        self.home = home
+
+    def run(self, line: str, text: str = "") -> str:
+        env = {"HOME": str(self.home), "ISX_DEV_DIR": f"{self.home}/dev", "ISX_TIMEOUT": "60s"}
+        done = subprocess.run([ISXCTL, *line.split()], env=env, input=text, capture_output=True, text=True, check=False)
+        if done.returncode:
+            sys.exit(f"isxctl {line}: {done.stderr}")
+        return done.stdout
+
+    def pids(self) -> list[int]:
+        return [int(path.read_text().split()[0]) for path in sorted(self.home.glob("dev/n*/*pid"))]
+
+    def cpu(self) -> float:
+        # Linux derives the id of a process's CPU clock from its pid.
+        return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids())
+
+    def core_threads(self) -> list[float]:
+        threads = [thread for pid in self.pids() for thread in Path(f"/proc/{pid}/task").iterdir()]
+        cores = [thread for thread in threads if re.match(r"isx-n\d", (thread / "comm").read_text())]
+        return [int((thread / "schedstat").read_text().split()[0]) / 1e9 for thread in cores]
+
+    def cost(self, work: Callable[[], object], times: int = 1) -> float:
+        before = self.cpu()
+        for _ in range(times):
+            work()
+        return (self.cpu() - before) / times
+
+    def idle(self, seconds: float) -> float:
+        return self.cost(partial(time.sleep, seconds)) / seconds
+
+    def settle(self) -> None:
+        for _ in range(60):
+            if self.idle(0.5) < 0.1:
+                return
+
+    def create(self, service: str, indexed: bool = False) -> None:
+        schema = f'service = "{service}"\nfields.text.type = "string"\nfields.state.type = "string"\n'
+        self.run(f"service create {service} --schema -", schema + f"fields.state.index = {json.dumps(indexed)}\n")
+
+    def fill(self, service: str, prefix: str, count: int, state: str, size: int = 280) -> None:
+        rows = ({"key": f"{prefix}{n:06}", "document": {"state": state, "text": "x" * size}} for n in range(count))
+        self.run(f"entity {service} import -", "\n".join(map(json.dumps, rows)))
+        self.settle()
+
+    def bench(self, workload: str, clients: int = 64) -> int:
+        flags = f"--service campaign --keys 30000 --warmup 0 --duration 3 --clients {clients} --workload {workload}"
+        return sum(kind["count"] for kind in json.loads(self.run(f"bench -o json {flags}"))["kinds"].values())
+
+    def per_request(self, workload: str) -> float:
+        def once() -> float:
+            before, count = self.cpu(), self.bench(workload)
+            return (self.cpu() - before) / count
+
+        return statistics.median(once() for _ in range(3))
+
+    def connect(self) -> http.client.HTTPSConnection:
+        tls = ssl.create_default_context(cafile=self.home / "dev/ca.pem")
+        tls.load_cert_chain(self.home / "dev/admin.pem", self.home / "dev/admin.key")
+        [port] = re.findall(r'\[http]\nlisten = ".*:(\d+)"', (self.home / "dev/n1/isxd.toml").read_text())
+        connection = http.client.HTTPSConnection("127.0.0.1", int(port), context=tls)
+        connection.connect()
+        return connection
+
+    def listing(self, path: str) -> float:
+        connection = self.connect()
+
+        def first_items() -> None:
+            page = json.loads(ask(connection, "GET", path))
+            while not page["items"]:
+                page = json.loads(ask(connection, "GET", f"{path}&continue={page['continue']}"))
+
+        return self.cost(first_items, 50)
+
+
+def ask(connection: http.client.HTTPSConnection, method: str, path: str, body: bytes | None = None) -> bytes:
+    connection.request(method, f"/v1/{path}", body, {"content-type": "application/json"})
+    answer = connection.getresponse()
+    if answer.status >= 300:
+        sys.exit(f"{method} {path}: {answer.read()!r}")
+    return answer.read()
+
+
+@contextlib.contextmanager
+def running(shards: int = 3, nodes: int = 3) -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as home:
+        cluster = Cluster(Path(home))
+        try:
+            cluster.run(f"dev up --presplit {shards} --nodes {nodes}")
+            cluster.run("cluster set --auto-split false --yes")
+            cluster.settle()
+            yield cluster
+        finally:
+            cluster.run("dev down")
+
+
+def report(title: str, base: float, other: float) -> None:
+    print(f"{title}: {other * 1e6:.1f} against {base * 1e6:.1f} us, ratio {other / base:.2f}", flush=True)
+
+
+def deleted() -> None:
+    with running() as cluster:
+        cluster.create("q", indexed=True)
+        cluster.fill("q", "z", 1, "new")
+        before = {path: cluster.listing(path) for path in ["q?limit=1", "q?limit=1&where=state=new"]}
+        cluster.fill("q", "k", ENTITIES, "new")
+        cluster.run("entity q delete --prefix k --yes")
+        cluster.settle()
+        # A look-up still follows index entries for two seconds after their delete.
+        time.sleep(3)
+        for path, base in before.items():
+            report(f"{path} behind {ENTITIES} deleted, against none", base, cluster.listing(path))
+
+
+def requests() -> None:
+    with running() as cluster:
+        cluster.fill("campaign", "k", 100, "new")
+        base, connection = cluster.listing("campaign?limit=100"), cluster.connect()
+        for n in range(40_000):
+            ask(connection, "PUT", f"campaign/k{n % 100:06}", json.dumps({"state": "new", "text": "x" * 280}).encode())
+        cluster.settle()
+        report("list after 400 HTTP puts to each entity, against none", base, cluster.listing("campaign?limit=100"))
+
+
+def shards() -> None:
+    costs: dict[str, list[float]] = {"put": [], "get": []}
+    for count in (30, 3_000):
+        with running(count) as cluster:
+            cluster.bench("put --preload")
+            for workload, found in costs.items():
+                found.append(cluster.per_request(workload))
+    for workload, found in costs.items():
+        report(f"{workload} at 3,000 busy shards, against 30", *found)
+
+
+def watchers() -> None:
+    with running(300) as cluster:
+        base, connection = cluster.idle(10), cluster.connect()
+        connection.request("GET", "/v1/campaign", headers={"accept": "text/event-stream"})
+        with connection.getresponse():
+            cluster.settle()
+            report("an idle second of 300 shards with one watcher, against none", base, cluster.idle(32))
+
+
+def index() -> None:
+    with running() as cluster:
+        costs: dict[str, list[float]] = {"plain": [], "indexed": []}
+        for service in costs:
+            cluster.create(service, indexed=service == "indexed")
+        for state in "abcd":
+            for service, found in costs.items():
+                found.append(cluster.cost(partial(cluster.fill, service, "k", ENTITIES, state)) / ENTITIES)
+        medians = [statistics.median(found[1:]) for found in costs.values()]
+        report("put that changes an indexed field, against a plain put", *medians)
+
+
+def nodes() -> None:
+    busiest = []
+    for count in (9, 3):
+        with running(4 * count, count) as cluster:
+            cluster.bench("put --preload")
+            before, puts = cluster.core_threads(), sum(cluster.bench("put", 64 * count // 3) for _ in range(3))
+            busiest.append(max(end - start for start, end in zip(before, cluster.core_threads(), strict=True)) / puts)
+    report("busiest core thread per put with 3 nodes, against 9", *busiest)
+
+
+def drop() -> None:
+    with running() as cluster:
+        cluster.create("q")
+        cluster.fill("q", "k", 100_000, "new", 4_000)
+        state = cluster.home / "dev/n1/data/state.redb"
+        before = state.stat().st_blocks
+        cluster.run("service drop q --with-data --confirm q")
+        time.sleep(120)
+        after = state.stat().st_blocks
+        print(f"state file two minutes after a drop: {after >> 11} of {before >> 11} MiB, {after / before:.1%}")
+
+
+if __name__ == "__main__":
+    cases = {case.__name__: case for case in (deleted, requests, shards, watchers, index, nodes, drop)}
+    if not set(sys.argv[1:]) <= set(cases):
+        sys.exit(__doc__)
+    for name in sys.argv[1:] or cases:
+        cases[name]()

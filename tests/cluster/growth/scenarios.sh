@@ -1,0 +1,103 @@
+export ISX_TIMEOUT=60s
+# `fill SERVICE PREFIX COUNT DOCUMENT`
+fill() { seq -w "$3" | sed "s/.*/{\"key\":\"$2&\",\"document\":$4}/" | isxctl entity "$1" import - -q > /dev/null; }
+count() { isxctl entity "$1" export -q | grep -c -- "${2:-.}" || true; }
+shard() { isxctl shard list --service "$1" -o plain --columns "$2" | head -1; }
+
+delete_prefix() {
+    isxctl service create q --replicas 1 --key-order hashed
+    fill q a- 300 '{}'
+    fill q b- 2 '{}'
+    fails 2 prefix isxctl entity q delete --prefix '' --yes
+    fails 2 'cannot be used' isxctl entity q delete b-1 --prefix a- --yes
+    fails 13 '300 entities' isxctl entity q delete --prefix a-
+    says '300 entities would be' isxctl entity q delete --prefix a- --dry-run
+    [ "$(count q)" = 302 ]
+    says '"deleted": 300' isxctl entity q delete --prefix a- --yes -o json
+    says 'deleted +300 kept' isxctl service show q
+    says '2 entities deleted' isxctl entity q delete --all --yes
+    fails 13 consent isxctl service set q --reclaim-after 1h
+    says 'never -> 1h' isxctl service set q --reclaim-after 1h --yes
+    says 'reclaim +1h' isxctl service show q
+    isxctl service drop q --confirm q
+    isxctl service create q --replicas 1
+    says '"reclaimAfterMs": null' isxctl service show q -o json
+}
+
+drop_with_data() {
+    isxctl service create big --replicas 1 --schema - <<< $'service = "big"\nfields.state = { type = "string", index = true }'
+    isxctl cluster set --auto-split false --yes
+    fill big k "$1" '{"state":"new"}'
+    fails 5 with-data isxctl service drop big --confirm big
+    isxctl rule set keep --service big --zones 1 --yes --confirm keep
+    fails 5 'rule keep' isxctl service drop big --with-data --confirm big
+    isxctl rule rm keep --yes --confirm keep
+    fails 13 "$1 entities" isxctl service drop big --with-data --yes
+    says "can be dropped, with $1" isxctl service drop big --with-data --dry-run
+    says "dropped, with $1" isxctl service drop big --with-data --confirm big
+    [ -z "$(isxctl shard list -o plain --columns SERVICE | grep big)" ]
+}
+
+make_family() {
+    cat > parent.toml <<'END'
+service = "campaign"
+fields.status.type = "string"
+child_relation.profiles = { service = "profile", key = "key", on_delete = "cascade" }
+action = [{ name = "pause", on = ["patch"], to = "profiles", call = "pause" }]
+END
+    cat > child.toml <<'END'
+service = "profile"
+fields.pauses = { type = "integer", default = 0 }
+parent_relation.campaign.service = "campaign"
+accept = [{ call = "pause", ops = [{ op = "inc", path = "pauses", value = 1 }] }]
+END
+    isxctl schema apply --yes -f parent.toml -f child.toml > /dev/null
+    await "! isxctl campaign put c --data '{\"other\":1}' --dry-run &> /dev/null && ! isxctl profile put c --data '{\"other\":1}' --dry-run &> /dev/null"
+    isxctl campaign put c --data '{}'
+    fill profile p "$1" '{"campaign":"c"}'
+    await delivered
+}
+
+# Kills the leaders of the parent and of the children in turn, while a command waits for its messages.
+while_leaders_die() {
+    local kills=0 services=(campaign profile) node
+    "$@" --fail-on-pending --timeout 200s &
+    while kill -0 $! 2> /dev/null && ((kills < 6)); do
+        await 'node=$(shard ${services[kills % 2]} LEADER) && [[ $node = n* ]]'
+        restart "$node" &> /dev/null
+        await serving
+        kills=$((kills + 1))
+    done
+    wait $!
+    echo "$kills leaders were killed in $SECONDS s"
+    ((kills >= 2))
+}
+
+pause_family() {
+    while_leaders_die isxctl campaign patch c --data '{"status":"paused"}'
+    [ "$(count profile '"pauses":1[,}]')" = "$1" ]
+}
+
+delete_family() {
+    while_leaders_die isxctl campaign delete c --yes
+    [ "$(count profile)" = 0 ]
+    await delivered
+}
+
+fill_and_empty() {
+    isxctl dev down > /dev/null
+    truncate -s 600M disk
+    mkfs.ext4 -q -d dev/n1/data disk
+    mount -o loop disk dev/n1/data
+    trap 'isxctl dev down > /dev/null; umount -l dev/n1/data' EXIT
+    isxctl dev up > /dev/null
+    printf '{"text":"%0500000d"}' 0 > large.json
+    local puts=0
+    while isxctl campaign put "k$puts" -f large.json &> refusal; do puts=$((puts + 1)); done
+    grep -q ISX-1601 refusal
+    echo "refused after $puts puts, with $(du -m dev/n1/data/state.redb)"
+    isxctl campaign delete --all --yes
+    SECONDS=0
+    await 'isxctl campaign put again -f large.json &> /dev/null'
+    echo "resumed after $SECONDS s, with $(du -m dev/n1/data/state.redb)"
+}
