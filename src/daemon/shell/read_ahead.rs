@@ -2,8 +2,8 @@
 //!
 //! The core reads rows synchronously. While the state file is in the kernel's page cache that takes microseconds, and this module does
 //! nothing. Once reads wait for the device, other threads load the entities of requests before the core sees the requests, and the
-//! entities of log entries before the core hears that the entries are synced.  So are listings, forwarded reads and
-//! the sessions of messages.
+//! entities of log entries before the core hears that the entries are synced. They also load listings, forwarded reads, the sessions
+//! of messages, and the next pages of long scans.
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use super::clients::accounts::Account;
 use isx_core::command::{Command, Payload};
 use isx_core::entity::message::{partner_row, source_row};
+use isx_core::entity::schema::child_rest;
 use isx_core::limits::LOOK_ROWS_MAX;
 use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::key::{KeyOrder, Position, RowKind, row_key};
@@ -45,7 +46,14 @@ const COLD_FOR: u32 = 4;
 pub(super) enum Load {
     Entity(Position),
     Row(Bytes),
-    Listing { from: Position, to: Position, rows: usize },
+    Range {
+        from: Bytes,
+        to: Bytes,
+        rows: usize,
+        backward: bool,
+    },
+    /// The rows that follow this one of an entity.
+    RowsOf(Position, RowKind, Vec<u8>),
 }
 
 impl Load {
@@ -56,7 +64,24 @@ impl Load {
                 _ = reader.load(&head_row(entity)) || reader.load(&head_row(&KeyOrder::Hashed.place(entity.clone())))
             }
             Self::Row(row) => _ = reader.load(row),
-            Self::Listing { from, to, rows } => reader.load_range(&from.0, &to.0, *rows),
+            Self::Range {
+                from,
+                to,
+                rows,
+                backward: false,
+            } => reader.load_range(from, to, *rows),
+            Self::Range { from, to, rows, .. } => reader.load_range_backward(from, to, *rows),
+            Self::RowsOf(entity, kind, rest) => {
+                for entity in [entity, &KeyOrder::Hashed.place(entity.clone())] {
+                    if reader.load(&head_row(entity)) {
+                        reader.load_range(
+                            &row_key(entity, *kind, rest),
+                            &row_key(entity, *kind, &[0xff]),
+                            LOOK_ROWS_MAX,
+                        );
+                    }
+                }
+            }
         }
     }
 }
@@ -83,6 +108,22 @@ impl ReadAhead {
             runtime: Handle::current(),
         });
         tokio::spawn(watch(Arc::downgrade(&this), cold_wait));
+        let ahead = Arc::downgrade(&this);
+        this.reader.on_next_page(move |from, to, rows| {
+            if let Some(ahead) = ahead.upgrade()
+                && let Ok(permit) = ahead.threads.clone().try_acquire_owned()
+            {
+                ahead.runtime.spawn_blocking(ahead.job(
+                    &[Load::Range {
+                        from,
+                        to,
+                        rows,
+                        backward: false,
+                    }],
+                    permit,
+                ));
+            }
+        });
         this
     }
 
@@ -191,21 +232,38 @@ fn head_row(entity: &Position) -> Bytes {
 }
 
 fn row_of_request(request: &Request) -> Option<Load> {
+    let range = |from: &Position, to: &Position, limit: u32, backward| Load::Range {
+        from: from.0.clone(),
+        to: to.0.clone(),
+        rows: (limit as usize + 1).min(LOOK_ROWS_MAX),
+        backward,
+    };
     match request {
-        Request::List { from, to, limit, .. }
-        | Request::Scan {
+        Request::List { from, to, limit, .. } => Some(range(from, to, *limit, false)),
+        Request::Scan {
             from,
             to,
             limit,
-            backward: false,
-        } => Some(Load::Listing {
-            from: from.clone(),
-            to: to.clone(),
-            rows: (*limit as usize + 1).min(LOOK_ROWS_MAX),
-        }),
-        Request::Get { service, key } | Request::History { service, key } => {
-            Some(Load::Entity(Position::new(service, key)))
-        }
+            backward,
+        } => Some(range(from, to, *limit, *backward)),
+        Request::Children {
+            service,
+            key,
+            relation,
+            after,
+        } => Some(Load::RowsOf(
+            Position::new(service, key),
+            RowKind::Relation,
+            child_rest(relation, after),
+        )),
+        Request::Operations { service, key } | Request::Reservations { service, key, .. } => Some(Load::RowsOf(
+            Position::new(service, key),
+            RowKind::Tentative,
+            Vec::new(),
+        )),
+        Request::Get { service, key }
+        | Request::History { service, key }
+        | Request::ShowRequest { service, key, .. } => Some(Load::Entity(Position::new(service, key))),
         // A leader reads the document to estimate what a patch will write.
         Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
             if matches!(write.change, Change::Patch(_) | Change::Commit(_)) =>

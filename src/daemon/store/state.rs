@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::direct_read::paged::PagedScans;
 use super::layout::{Files, ReadFault, StoredReplica};
 use super::memory::cache::RowCache;
 use super::memory::memtable::{FrozenRows, Memtable, Slot};
@@ -69,6 +70,7 @@ pub struct FileReader {
     counts: Arc<ReadCounts>,
     /// Never differs from what the memtables and the store's view say. Other threads look rows up in it, and change no value.
     cache: Arc<Mutex<RowCache>>,
+    scans: Arc<PagedScans>,
 }
 
 /// A read counts for at most so long: one stall of the device or the process does not show that the file is out of memory.
@@ -117,9 +119,35 @@ impl FileReader {
         self.count_scan();
     }
 
+    /// Like [`Self::load_range`], for the last rows of the range.
+    pub fn load_range_backward(&self, start: &[u8], end: &[u8], mut rows: usize) {
+        let Some(view) = self.lock().upgrade() else { return };
+        let (mut end, mut bytes) = (Bytes::copy_from_slice(end), 0);
+        while rows > 0 && bytes < isx_core::limits::LOOK_BYTES_MAX && *start < *end {
+            let Some(from) = view.last_block_start(&end).filter(|from| *from < end) else {
+                break;
+            };
+            for (key, value) in view.range(&from, &end, Reading::Sections).map_while(Result::ok) {
+                bytes += key.len() + value.map_or(0, |value| value.len());
+                rows = rows.saturating_sub(1);
+            }
+            end = from;
+        }
+        self.count_scan();
+    }
+
+    /// Sets who loads the next page of a long scan while scans wait for the device. It gets the arguments for [`Self::load_range`],
+    /// on the store's thread.
+    pub fn on_next_page(&self, load: impl Fn(Bytes, Bytes, usize) + Send + Sync + 'static) {
+        self.scans.set_loader(Box::new(load));
+    }
+
     /// Counts the time for which this thread's scan has waited for the device.
     fn count_scan(&self) {
         let waited = super::direct_read::shortcut::take_waited().min(WAIT_MAX);
+        if !waited.is_zero() {
+            self.scans.waited();
+        }
         self.counts
             .waited_us
             .fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
@@ -182,6 +210,7 @@ impl Store {
             reader: FileReader {
                 view: Arc::new(Mutex::new(Arc::downgrade(&view))),
                 counts: Arc::default(),
+                scans: Arc::default(),
                 cache: Arc::new(Mutex::new(RowCache::new(sizes.cache + sizes.notes, sizes.seed))),
             },
             active: Memtable::new(sizes.memtable),
@@ -412,8 +441,10 @@ impl State for Store {
         let mut cache = self.reader.cache();
         cache.allow(self.cache_bytes());
         // An entry reads most rows in order to replace them.
-        if value.is_none() || !self.undo.is_begun() {
+        if !self.undo.is_begun() {
             cache.keep(key, value.as_deref(), hash);
+        } else if value.is_none() {
+            cache.offer_absent(key, hash);
         }
         Ok(value)
     }
@@ -437,10 +468,14 @@ impl State for Store {
         let frozen = self.frozen.iter().flat_map(|frozen| frozen.copied(start, end));
         let file = self.view.range(start, end, Reading::Sections);
         let rows = Layers::new(self.active.copied(start, end), frozen, file);
-        for row in rows {
+        let mut bytes = 0;
+        for (count, row) in rows.enumerate() {
             let (key, value) = row?;
+            bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
             if visit(&key, value.as_ref()).is_break() {
-                break;
+                self.reader.count_scan();
+                self.reader.scans.paused(key, end, count + 1, bytes);
+                return Ok(());
             }
         }
         self.reader.count_scan();

@@ -25,6 +25,7 @@ pub(crate) struct RowCache {
     forgotten: Vec<(Bytes, Bytes)>,
     /// Counts the puts of other keys while it is full.
     offers: usize,
+    absent_offers: usize,
     seed: u64,
 }
 
@@ -37,6 +38,8 @@ const FORGOTTEN_MAX: usize = 256;
 const SHRINK_BYTES: usize = 512 << 10;
 /// A full cache takes one of so many other keys that are put. Most are not needed again, and a key that is put often soon gets in.
 const OFFERS_PER_ROW: usize = 8;
+/// Entries look for absent rows of each new or deleted key, and seldom twice. A prime, so that each row of a hot key gets its turn.
+const OFFERS_PER_ABSENT_ROW: usize = 31;
 
 impl RowCache {
     /// A cache that will never be allowed more than `bytes_max`. Callers who don't know `seed` can't crowd one table of the index.
@@ -48,6 +51,7 @@ impl RowCache {
             epoch: 0,
             forgotten: Vec::new(),
             offers: 0,
+            absent_offers: 0,
             seed,
         }
     }
@@ -81,6 +85,14 @@ impl RowCache {
             self.stamp(spot, print);
         }
         Some(row(self.slabs.get(spot)).1)
+    }
+
+    /// Sometimes keeps that an entry has found no row.
+    pub(crate) fn offer_absent(&mut self, key: &[u8], hash: u64) {
+        self.absent_offers += 1;
+        if self.absent_offers.is_multiple_of(OFFERS_PER_ABSENT_ROW) {
+            self.keep(key, None, hash);
+        }
     }
 
     /// Keeps what was read from the file after [`Self::get`] has missed.
