@@ -67,8 +67,10 @@ class Cluster:
         self.run(f"service create {service} --schema -", schema + f"fields.state.index = {json.dumps(indexed)}\n")
 
     def fill(self, service: str, prefix: str, count: int, state: str, size: int = 280) -> None:
-        rows = ({"key": f"{prefix}{n:06}", "document": {"state": state, "text": "x" * size}} for n in range(count))
-        self.run(f"entity {service} import -", "\n".join(map(json.dumps, rows)))
+        # Not `import`, which also reads the history of each entity that exists.
+        put = {"op": "put", "service": service, "document": {"state": state, "text": "x" * size}}
+        rows = (put | {"key": f"{prefix}{n:06}"} for n in range(count))
+        self.run("batch -f - --parallel 64", "\n".join(map(json.dumps, rows)))
         self.settle()
 
     def bench(self, workload: str, clients: int = 64) -> int:

@@ -115,7 +115,7 @@ mod tests {
         let mut extension = ShardExtension::default();
         (extension.floors.version, extension.residue.deleted) = (7, 3);
         let bytes = [7, 3, 0, 1, 2, 7, 0, 0, 0, 0, 0, 3, 6, 0, 0, 0];
-        assert_eq!(extension.encode_after(&7u8), bytes);
+        assert_eq!(extension.encode_after(&7u8), bytes[..]);
         assert_eq!(ShardExtension::decode_after(&bytes), Ok((7u8, extension)));
     }
 

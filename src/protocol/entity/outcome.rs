@@ -94,7 +94,18 @@ pub async fn message_state<L: Lookup>(
         return Ok(MessageState::Pending);
     }
     if sent.session == BROADCAST_SESSION {
-        return Ok(MessageState::Delivered);
+        let is_its = |refusal: &&Rejection| {
+            refusal.code != NO_EFFECT && refusal.wall_ms >= origin.1 && refusal.by.parts().0 == sent.to.parts().0
+        };
+        let rejected = |refusal: &Rejection| {
+            let (service, key) = names(&refusal.by);
+            MessageState::Rejected(format!("{service}/{key}: {}", refusal.reason))
+        };
+        return Ok(forth
+            .rejections
+            .iter()
+            .find(is_its)
+            .map_or(MessageState::Delivered, rejected));
     }
     let state = arrived(cluster, (sender, &sent.to), (sent.session, sent.number), origin).await?;
     let Some(number) = sent

@@ -36,6 +36,12 @@ mod sweep {
         }
     }
 
+    #[test]
+    #[ignore = "sweep"]
+    fn one_refusal_in_a_large_family_is_reported() {
+        run(&Sandbox::with_nodes(1, ""), "make_family 12000; refuse_in_family");
+    }
+
     /// Needs the right to mount.
     #[test]
     #[ignore = "sweep"]

@@ -15,6 +15,12 @@ delete_prefix() {
     [ "$(count q)" = 302 ]
     says '"deleted": 300' isxctl entity q delete --prefix a- --yes -o json
     says 'deleted +300 kept' isxctl service show q
+    isxctl service create pool --replicas 1 --schema - <<< $'service = "pool"\nfields.n.type = "integer"\n[pool.n]'
+    fill pool p 2 '{"n":5}'
+    isxctl profile put r --data '{}'
+    isxctl activity reserve profile/r pool/p1 --resource n --amount 1
+    fails 5 'pool/p1 has open reservations' isxctl service drop pool --with-data --confirm pool
+    fails 10 'deleted 1 entity, and 1 refused' isxctl entity pool delete --all --yes
     says '2 entities deleted' isxctl entity q delete --all --yes
     fails 13 consent isxctl service set q --reclaim-after 1h
     says 'never -> 1h' isxctl service set q --reclaim-after 1h --yes
@@ -74,11 +80,17 @@ while_leaders_die() {
 }
 
 pause_family() {
-    while_leaders_die isxctl campaign patch c --data '{"status":"paused"}'
+    while_leaders_die isxctl campaign patch c --set status=paused
     [ "$(count profile '"pauses":1[,}]')" = "$1" ]
 }
 
+refuse_in_family() {
+    isxctl profile put a --data '{"campaign":"c","pauses":9223372036854775807}' --fail-on-pending
+    fails 10 'rejected +profile/a' isxctl campaign patch c --set status=paused --fail-on-pending
+}
+
 delete_family() {
+    fails 13 'children in profile' isxctl campaign delete --all
     while_leaders_die isxctl campaign delete c --yes
     [ "$(count profile)" = 0 ]
     await delivered

@@ -13,6 +13,7 @@ use crate::render::text::{named, now_ms, timestamp};
 use isx_client::{Client, ClientError};
 use isx_protocol::activity::{ActivityView, Body, MessageView, ParkedView, PartnerView, Rejection, SendView};
 use isx_protocol::key::Position;
+use isx_protocol::outcome::BROADCAST_SESSION;
 use isx_protocol::request::LIST_ITEMS_MAX;
 
 pub(crate) async fn show_entity(env: &Environment, entity: &Position) -> Ended {
@@ -166,6 +167,14 @@ impl Direction {
             }
             Ok(_) => self.sends(),
         };
+        if let Ok(view) = &self.near
+            && sends.is_some_and(|sends| sends.session == BROADCAST_SESSION)
+        {
+            return format!(
+                "{text}   pending: sent in pages, with {} messages outstanding now\n",
+                view.outstanding
+            );
+        }
         if let Some(sends) = sends {
             text += &format!("   session {}   {}", sends.session, state(sends));
             if sends.attempts > 0 {

@@ -15,6 +15,7 @@ use crate::render::text::timestamp;
 use crate::render::visible;
 use isx_client::Client;
 use isx_protocol::activity::Sent;
+use isx_protocol::outcome::BROADCAST_SESSION;
 use isx_protocol::outcome::MessageState;
 use isx_protocol::request::{Child, Entity, Written};
 use isx_protocol::schema::{OnDelete, Schema};
@@ -84,6 +85,8 @@ pub(crate) enum State {
     Cancelled(String),
     /// Arrived; the outcome is no longer kept.
     Delivered,
+    /// Arrived at all children of a large family, and no refusal is known.
+    DeliveredToAll,
 }
 
 impl State {
@@ -94,7 +97,7 @@ impl State {
             State::Applied(_) => "applied",
             State::Rejected(_) => "rejected",
             State::Cancelled(_) => "cancelled",
-            State::Delivered => "delivered",
+            State::Delivered | State::DeliveredToAll => "delivered",
         }
     }
 
@@ -134,6 +137,7 @@ pub(crate) async fn states(
             }
             MessageState::Rejected(reason) => State::Rejected(reason),
             MessageState::Cancelled(reason) => State::Cancelled(reason),
+            _ if sent.session == BROADCAST_SESSION => State::DeliveredToAll,
             _ => State::Delivered,
         });
     }
@@ -142,7 +146,7 @@ pub(crate) async fn states(
 
 /// The exit code that the states mean.
 pub(crate) fn ended(states: &[State], waiting: &Waiting) -> u8 {
-    let is_open = |state: &State| !matches!(state, State::Recorded | State::Applied(_));
+    let is_open = |state: &State| !matches!(state, State::Recorded | State::Applied(_) | State::DeliveredToAll);
     if waiting.fail_on_pending && states.iter().any(is_open) {
         exit::PARTLY
     } else {

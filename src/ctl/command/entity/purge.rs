@@ -2,11 +2,13 @@
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
+use super::children::schema_of;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
+use isx_protocol::schema::OnDelete;
 
 const DELETES_IN_FLIGHT: usize = 256;
 const PAGE_KEYS: u32 = 4_096;
@@ -31,6 +33,12 @@ pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended
     };
     let deleted = async {
         let count = selection.count(env).await?;
+        if count == 0 && prefix.ends_with('*') {
+            env.say("--prefix takes plain text: leave out the `*`");
+        }
+        if count > 0 {
+            selection.warn_of_cascades(env).await?;
+        }
         if count == 0 || env.global.dry_run {
             return Ok(count);
         }
@@ -65,27 +73,53 @@ impl Selection<'_> {
         Ok(counted.map(|()| count)?)
     }
 
+    async fn warn_of_cascades(&self, env: &Environment) -> Result<(), CtlError> {
+        let schema = schema_of(self.client, self.service).await?;
+        for relation in schema.iter().flat_map(|schema| &schema.children) {
+            if relation.on_delete == OnDelete::Cascade {
+                env.say_even_if_quiet(&format!(
+                    "this also deletes their children in {}, which are not counted",
+                    relation.service
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns how many it has deleted. An entity that refuses does not stop the others.
     pub(crate) async fn delete(&self, env: &Environment, expected: u64) -> Result<u64, CtlError> {
         let bar = env.progress(Some(expected), "delete {wide_bar} {pos}/{len}  {per_sec}  eta {eta}");
         let (mut deleted, mut kept, mut refusal) = (0, 0, None);
-        let ended = self
-            .each_page(async |keys| {
-                let mut outcomes = stream::iter(&keys)
-                    .map(|key| self.delete_one(key))
-                    .buffer_unordered(DELETES_IN_FLIGHT);
-                while let Some(outcome) = outcomes.next().await {
-                    match outcome? {
-                        Outcome::Deleted => deleted += 1,
-                        Outcome::Gone => {}
-                        Outcome::Refused(error) => (kept, refusal) = (kept + 1, refusal.take().or(Some(error))),
-                    }
-                    bar.inc(1);
+        let deleting = self.each_page(async |keys| {
+            let mut outcomes = stream::iter(&keys)
+                .map(|key| self.delete_one(key))
+                .buffer_unordered(DELETES_IN_FLIGHT);
+            while let Some(outcome) = outcomes.next().await {
+                match outcome? {
+                    Outcome::Deleted => deleted += 1,
+                    Outcome::Gone => {}
+                    Outcome::Refused(error) => (kept, refusal) = (kept + 1, refusal.take().or(Some(error))),
                 }
-                Ok(())
-            })
-            .await;
+                bar.inc(1);
+            }
+            Ok(())
+        });
+        let ended = tokio::select! { ended = deleting => Some(ended), _ = tokio::signal::ctrl_c() => None };
         bar.finish_and_clear();
+        let Some(ended) = ended else {
+            let text = format!(
+                "interrupted after deleting at least {} of {expected}",
+                entities(deleted)
+            );
+            return Err(CtlError::new(exit::INTERRUPTED, text)
+                .with_committed(Committed::Unknown)
+                .next(env.again(&[], &[])));
+        };
+        let committed = match (deleted, &ended) {
+            (1.., _) => Committed::Yes,
+            (0, Ok(())) => Committed::No,
+            (0, Err(_)) => Committed::Unknown,
+        };
         let (text, cause) = match (ended, refusal) {
             (Ok(()), None) => return Ok(deleted),
             (Ok(()), Some(error)) => (
@@ -97,8 +131,10 @@ impl Selection<'_> {
                 error,
             ),
         };
-        let mut error = CtlError::new(exit::PARTLY, text).with_committed(Committed::Yes);
-        error.causes.push(cause.to_string());
+        let mut error = CtlError::new(exit::PARTLY, text).with_committed(committed);
+        error
+            .causes
+            .push(cause.wire().map_or_else(|| cause.to_string(), ToString::to_string));
         Err(error.next(env.again(&[], &[])))
     }
 

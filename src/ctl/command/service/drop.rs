@@ -3,6 +3,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use crate::command::activity::ledger;
 use crate::command::entity::purge::{Selection, entities};
 use crate::command::schema::records;
 use crate::environment::{Ended, Environment};
@@ -10,10 +11,12 @@ use crate::error::{Committed, CtlError};
 use crate::exit;
 use crate::link::Services;
 use crate::render::shell::command;
+use crate::render::text::named;
 use crate::screen::waiting;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
+use isx_protocol::key::Position;
 use isx_protocol::request::Request;
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::index;
@@ -65,6 +68,7 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
     let services = Services::of(&map);
     let service = services.find(name)?;
     check_other_blockers(client, service).await?;
+    check_reservations(client, name).await?;
     let selection = Selection {
         client,
         service: name,
@@ -77,9 +81,11 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
             name,
         )?;
         count = selection.delete(env, count).await?;
-        drop_emptied(env, client, &map, service)
-            .await
-            .map_err(|error| error.with_committed(Committed::Yes).next(env.again(&[], &[])))?;
+        let dropped = tokio::select! {
+            dropped = drop_emptied(env, client, &map, service) => dropped,
+            _ = tokio::signal::ctrl_c() => Err(CtlError::new(exit::INTERRUPTED, "interrupted after deleting the entities")),
+        };
+        dropped.map_err(|error| error.with_committed(Committed::Yes).next(env.again(&[], &[])))?;
     }
     if env.wants_document() {
         return env.print_json(
@@ -106,6 +112,16 @@ async fn check_other_blockers(client: &Client, service: &ServiceInfo) -> Result<
         }
         other => Ok(other.map(|_| ())?),
     }
+}
+
+/// An entity with open reservations refuses its delete, which would leave the service half empty.
+async fn check_reservations(client: &Client, name: &str) -> Result<(), CtlError> {
+    let open = ledger::pages(client, Position::new(name, ""), Position::end_of(name)).await?;
+    let Some(holder) = open.items.first().map(|item| named(&item.holder)) else {
+        return Ok(());
+    };
+    let text = format!("service {name} can't be dropped: {holder} has open reservations");
+    Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl activity ledger {}", holder)))
 }
 
 async fn drop_emptied(

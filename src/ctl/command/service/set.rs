@@ -121,6 +121,11 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         sizes == service.sizes && cuts.is_empty() && retention.is_none(),
     ) {
         (true, true) => env.agreed(),
+        _ if env.only_tries() && retention.is_some() && args.reclaim_after.is_some_and(|after| after.0.is_some()) => {
+            env.consent(&format!(
+                "set service {name}, and discard the history of its deleted entities"
+            ))?
+        }
         _ if env.only_tries() => env.consent(&format!("set service {name}"))?,
         _ => {}
     }

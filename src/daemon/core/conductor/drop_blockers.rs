@@ -83,7 +83,9 @@ fn schemas(directory: &Directory, name: &str) -> Vec<OpBlocker> {
         };
         if let Some(as_what) = as_what {
             let text = format!("the schema of {other} names it {as_what}");
-            let next = format!("isxctl schema apply -f {other}.toml      without that");
+            let next = format!(
+                "isxctl schema apply -f {other}.toml -f {name}.toml --allow-breaking      both without the relation"
+            );
             blockers.push(blocker("NAMED_BY_SCHEMA", other, text, next));
         }
         let is_wanted = |(of, field): (&str, &str)| of == other && schema.indexes().any(|known| known.name == field);
