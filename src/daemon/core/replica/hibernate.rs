@@ -13,7 +13,7 @@
 //! * A follower accepts only what it can see for itself: this leader, this term, this index, all applied, nothing unsynced.
 //! * While an offer is open the leader holds its heartbeats back for a few ticks: they would wake those who accepted.
 //! * Replicas on nodes that are known to be silent need not accept. The leader wakes when such a node is heard again.
-//! * A sleeping leader has a lease only through [pledges](super::pledge). A shard that uses them sleeps as soon as it is at rest.
+//! * A sleeping leader has a lease only through pledges (`pledge.rs`). A shard that uses them sleeps as soon as it is at rest.
 //! * Any message of Raft wakes, but for the answer to a heartbeat; so does a command, a read without a lease, a change of
 //!   replicas, a transfer.
 //!   A waking leader begins a new period of its quorum check, and calls every follower.
