@@ -32,10 +32,10 @@ use self::cluster::{policy, shard};
 pub use self::encoding::raft_codec;
 pub use self::encoding::{codec, decode, sample, text, walk};
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
-pub use self::entity::{commit, generation, outcome, path, predicate, reclaim, reservation};
+pub use self::entity::{commit, generation, outcome, path, predicate, reclaim, reservation, timer};
 use self::entity::{scan, write};
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, trace, verify, waits};
 #[doc(hidden)]
-pub use self::rpc::{backup, liveness, v1};
+pub use self::rpc::{backup, inbox, liveness, v1};
 pub use self::rpc::{calls, client_record, endpoint, hello, message, request, stranger, target, trial};

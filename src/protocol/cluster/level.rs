@@ -59,6 +59,8 @@ pub const NODE_LIVENESS: u32 = 2;
 pub const RECLAIMING: u32 = 2;
 /// An action or a cascade for many children is sent in pages.
 pub const BROADCASTS: u32 = 2;
+/// Inboxes, workers and named timers.
+pub const HANDLERS: u32 = 2;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;
@@ -96,6 +98,7 @@ impl Request {
     pub fn level(&self) -> u32 {
         match self {
             _ if self.is_commit() => COMMITS,
+            _ if self.is_for_handlers() => HANDLERS,
             Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
             Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
@@ -128,6 +131,7 @@ impl Request {
         match self {
             _ if self.level() <= level.max(BASE) => Ok(self),
             _ if self.is_commit() => Err(refusal(Code::ProtocolVersion, "a commit", COMMITS)),
+            _ if self.is_for_handlers() => Err(refusal(Code::ProtocolVersion, "a handler", HANDLERS)),
             Request::Scan { backward: true, .. } => Err(refusal(Code::ProtocolVersion, "descending order", QUERIES)),
             Request::Scan { from, to, limit, .. } => Ok(Request::List {
                 from,

@@ -123,6 +123,15 @@ pub enum BodyOf<R> {
     },
     /// A partial confirm, a refund, or the answer to one. Only nodes see it: see [`Body::for_clients`].
     Settlement(Settlement),
+    /// A handler's reply to a call. Only nodes see it.
+    Reply {
+        /// The handler.
+        action: String,
+        /// The data of the call.
+        params: Bytes,
+        /// Any JSON value.
+        reply: Bytes,
+    },
 }
 
 /// What became of a tentative operation.
@@ -382,6 +391,9 @@ impl Body {
 
     /// A form for display that released clients can decode.
     pub fn for_clients(self) -> Self {
+        if let Self::Reply { reply, .. } = &self {
+            return Self::named("reply", [br#"{"reply":"#, &reply[..], b"}"].concat().into());
+        }
         let Self::Settlement(message) = &self else { return self };
         let (action, number, amount) = message.summary();
         Self::named(
@@ -452,6 +464,7 @@ impl<R> BodyOf<R> {
             },
             Self::Cancelled { by } => BodyOf::Cancelled { by },
             Self::Settlement(message) => BodyOf::Settlement(message),
+            Self::Reply { action, params, reply } => BodyOf::Reply { action, params, reply },
         }
     }
 
@@ -472,6 +485,7 @@ impl<R> BodyOf<R> {
             Self::Refused { .. } => "refused",
             Self::Cancelled { .. } => "cancelled",
             Self::Settlement(message) => message.summary().0,
+            Self::Reply { .. } => "reply",
         }
     }
 
@@ -509,6 +523,7 @@ impl<R> BodyOf<R> {
             Self::Reserve { resource, .. } => resource.len() + 30,
             Self::Decided { reason, .. } => reason.len() + 30,
             Self::Settlement(_) => NAME_BYTES_MAX + 40,
+            Self::Reply { action, params, reply } => action.len() + params.len() + reply.len(),
             Self::Delete | Self::Confirm { .. } | Self::Cancel { .. } => 20,
         }
     }
@@ -546,7 +561,7 @@ impl Body {
                     self.action()
                 ),
             ),
-            Body::Decided { .. } | Body::Refused { .. } | Body::Cancelled { .. } => bad(
+            Body::Decided { .. } | Body::Refused { .. } | Body::Cancelled { .. } | Body::Reply { .. } => bad(
                 Code::BadRequest,
                 format!("`{}` is said by entities themselves and not by hand", self.action()),
             ),

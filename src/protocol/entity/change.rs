@@ -45,6 +45,8 @@ impl std::fmt::Display for Cause {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Cause::Request(id) => write!(f, "{id}"),
+            // A handler or a timer.
+            Cause::Message { from, number: 0 } => f.write_str(from),
             Cause::Message { from, number } => write!(f, "message {number} from {from}"),
         }
     }
@@ -82,7 +84,7 @@ impl How {
             Change::Delete => How::Delete,
             Change::Commit(commit) if commit.deletes() => How::Delete,
             Change::Commit(commit) if commit.replaces() => How::Put,
-            Change::Commit(_) => How::Patch,
+            Change::Commit(_) | Change::Inbox(_) => How::Patch,
             // Changes nothing of its sender.
             Change::Send { .. } | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => How::Patch,
         }

@@ -431,6 +431,10 @@ pub enum RowKind {
     Parked = 8,
     /// Where a shard begins: an entry of its log that was skipped; rest: the shard, then the index.
     Skipped = 9,
+    /// The messages in an entity's inbox, and its named timers.
+    Queued = 10,
+    /// Work: the header of an inbox that is not empty.
+    Inbox = 15,
     /// Work: how many messages an entity has outstanding.
     Tally = 16,
     /// Work: an entity's open session with one receiver; rest: the receiver.
@@ -453,7 +457,7 @@ impl RowKind {
         use RowKind::*;
         let all = [
             Head, Request, Directory, Source, Relation, Tentative, Rejected, Parked, Skipped, Tally, Partner, Timer,
-            Outbox, Body, BodyUses, Broadcast,
+            Outbox, Body, BodyUses, Broadcast, Queued, Inbox,
         ];
         all.into_iter().find(|&kind| kind as u8 == byte)
     }

@@ -15,4 +15,5 @@ pub mod reclaim;
 pub mod reservation;
 pub(super) mod scan;
 pub mod tentative;
+pub mod timer;
 pub(super) mod write;

@@ -5,6 +5,7 @@ use crate::activity::{ActivityView, Body, OperationState, REJECTIONS_KEPT, Rejec
 use crate::change::{History, TraceState};
 use crate::commit::Part;
 use crate::error::Code;
+use crate::inbox::{InboxQuery, InboxResponse};
 use crate::key::Position;
 use crate::request::{Change, Request, Response, Written};
 use crate::reservation::{Reservation, Reservations};
@@ -23,7 +24,7 @@ const MESSAGES_BACK: u32 = 256;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MessageState {
-    /// The message, or the receiver's answer, has not arrived yet.
+    /// The message has not arrived or waits in an inbox, or the receiver's answer has not arrived.
     Pending,
     /// The receiver did what the message requested.
     Applied,
@@ -136,6 +137,17 @@ async fn arrived<L: Lookup>(
     name: (u64, u64),
     (version, sent_ms): Origin,
 ) -> Result<MessageState, L::Error> {
+    let (service, key) = names(receiver);
+    let query = InboxQuery::IsQueued {
+        from: sender.clone(),
+        session: name.0,
+        number: name.1,
+    };
+    match cluster.lookup(Request::Inbox { service, key, query }).await {
+        Ok(Response::Inbox(answer)) if *answer == InboxResponse::Flag(true) => return Ok(MessageState::Pending),
+        Err(error) if !matches!(L::code(&error), Some(Code::ProtocolVersion | Code::Forbidden)) => return Err(error),
+        _ => {}
+    }
     // The receiver comes first, so that a refusal in transit is seen at one of the two.
     let (back, is_visible) = match activities(cluster, receiver, Some(sender), MESSAGES_BACK).await {
         Err(error) if L::code(&error) == Some(Code::Forbidden) => (ActivityView::default(), false),

@@ -50,6 +50,7 @@ impl Write {
             }
             Change::Commit(commit) => commit.check(),
             Change::Tentative(step) => step.check(),
+            Change::Inbox(write) => write.check(),
             Change::Delete | Change::Send { .. } | Change::Reindex { .. } | Change::Activity { .. } => Ok(()),
         }
     }
@@ -169,6 +170,9 @@ pub enum Change {
     },
     /// Conditions, a change, messages and reservations together.
     Commit(Commit),
+    /// A call, a worker's results, or an operator's decision on parked messages.
+    #[doc(hidden)]
+    Inbox(Box<crate::inbox::InboxWrite>),
 }
 
 /// Entries of one entity that are taken back at once.
@@ -190,6 +194,7 @@ impl Change {
             Change::PutFor { document, .. } | Change::PutUntil { document, .. } => document.len() + 8,
             Change::Tentative(wanted) => wanted.size(),
             Change::Commit(commit) => commit.size(),
+            Change::Inbox(write) => crate::codec::length(write),
             Change::Reindex { field, stale, .. } => {
                 field.len() + stale.iter().map(|entry| entry.len() + 2).sum::<usize>()
             }

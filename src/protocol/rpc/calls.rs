@@ -9,6 +9,7 @@ use crate::activity::ActivityAction;
 use crate::client_record::looks_numbered;
 use crate::error::REQUEST_MEMORY;
 use crate::id::{DIRECTORY_SHARD, RequestId};
+use crate::inbox::{InboxQuery, InboxWrite};
 use crate::key::Position;
 use crate::principal::Role;
 use crate::request::Request;
@@ -149,6 +150,10 @@ calls! {
     BackupDirectory(step): Operator, step.role(), DIRECTORY, None, "admin";
     BackupNode { .. }: Local, Admin, Target::Any, None, "admin";
     Trust(step): Local, step.role(), Target::Any, None, "certificates";
+    Pull(_): Local, Role::Writer, Target::Any, None, "pull";
+    Inbox { service, key, query }: Read, inbox_role(query), at(service, key), None, "inbox";
+    ListInboxes { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "inbox";
+    HandlerStats(_): Local, Viewer, Target::Any, None, "status";
 }
 
 impl Request {
@@ -160,6 +165,21 @@ impl Request {
             | Request::ChosenIdWrite(write, _)
             | Request::TryWrite(write) => matches!(write.change, Change::Commit(_)),
             _ => false,
+        }
+    }
+
+    /// Whether it concerns inboxes or workers.
+    #[doc(hidden)]
+    pub fn is_for_handlers(&self) -> bool {
+        match self {
+            Request::Write(write)
+            | Request::TracedWrite(write, _)
+            | Request::ChosenIdWrite(write, _)
+            | Request::TryWrite(write) => matches!(write.change, Change::Inbox(_)),
+            _ => matches!(
+                self,
+                Request::Pull(_) | Request::Inbox { .. } | Request::ListInboxes { .. } | Request::HandlerStats(_)
+            ),
         }
     }
 
@@ -221,7 +241,9 @@ impl Request {
     /// Whether an attempt that was sent and whose answer is not known may have changed something. More than what carries an
     /// id: who leads a shard, and what a token or a joining host leaves behind.
     pub fn may_change(&self) -> bool {
-        !self.is_dry_run() && (self.id().is_some() || self.role() != Viewer)
+        // A lease is only in memory, and expires.
+        let is_lease = matches!(self, Request::Pull(_) | Request::Inbox { .. });
+        !self.is_dry_run() && !is_lease && (self.id().is_some() || self.role() != Viewer)
     }
 
     /// Whether it is part of a service's traffic: it reads or writes entities. What is asked of activities, ledgers and indexes to look
@@ -260,8 +282,16 @@ fn sign_role(user: &Option<String>) -> Role {
     }
 }
 
+fn inbox_role(query: &InboxQuery) -> Role {
+    match query {
+        InboxQuery::Extend { .. } => Role::Writer,
+        _ => Viewer,
+    }
+}
+
 fn write_role(write: &Write) -> Role {
     match &write.change {
+        Change::Inbox(write) if matches!(**write, InboxWrite::Skip { .. }) => Admin,
         // Ending a message without its effect takes more than writing its sender.
         Change::Activity { action, .. } => match action {
             ActivityAction::Cancel { .. } | ActivityAction::Skip | ActivityAction::Drop { .. } => Admin,
@@ -278,6 +308,7 @@ fn write_role(write: &Write) -> Role {
         | Change::Delete
         | Change::Send { .. }
         | Change::Tentative(_)
+        | Change::Inbox(_)
         | Change::Commit(_)
         | Change::Reindex { .. } => Role::Writer,
     }
@@ -294,6 +325,11 @@ fn write_counter(write: &Write) -> &'static str {
         Change::Tentative(_) => "tentative",
         Change::Commit(_) => "commit",
         Change::Reindex { .. } => "reindex",
+        Change::Inbox(ref write) => match **write {
+            InboxWrite::Call { .. } => "call",
+            InboxWrite::Results { .. } => "results",
+            InboxWrite::Retry(_) | InboxWrite::Skip { .. } => "activity",
+        },
     }
 }
 

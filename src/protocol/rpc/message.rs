@@ -121,6 +121,12 @@ pub enum Message {
     Support(crate::liveness::Support),
     /// `SleepAccepted` with a pledge, and the number of the sender's next withdrawal.
     Pledge(SleepOffer, u64),
+    /// Workers at the sender pull for these handlers.
+    #[doc(hidden)]
+    WorkWanted(Vec<crate::inbox::HandlerName>),
+    /// The sender has work for these handlers, each with the time at which the oldest was queued.
+    #[doc(hidden)]
+    WorkOffered(Vec<(crate::inbox::HandlerName, u64)>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

@@ -4,6 +4,7 @@ pub mod calls;
 pub mod client_record;
 pub mod endpoint;
 pub mod hello;
+pub mod inbox;
 pub mod liveness;
 pub mod message;
 pub mod request;

@@ -535,6 +535,27 @@ pub enum Request {
     },
     /// A step of a CA rotation at the node that is asked.
     Trust(crate::trust::TrustStep),
+    /// A worker asks for tasks.
+    #[doc(hidden)]
+    Pull(Box<crate::inbox::Pull>),
+    /// Reads an entity's inbox, or renews a lease.
+    #[doc(hidden)]
+    Inbox {
+        service: String,
+        key: String,
+        query: crate::inbox::InboxQuery,
+    },
+    /// The inboxes of one shard that are not empty, from `from` up to `to`.
+    #[doc(hidden)]
+    ListInboxes {
+        from: Position,
+        to: Position,
+        only_parked: bool,
+        limit: u32,
+    },
+    /// The figures of the handlers on this node. Any node forwards it.
+    #[doc(hidden)]
+    HandlerStats(NodeId),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -689,6 +710,9 @@ pub enum Response {
     Backup(Box<crate::backup::BackupResponse>),
     /// To `Trust`.
     Trust(Box<crate::trust::TrustState>),
+    /// The answer to a request about handlers.
+    #[doc(hidden)]
+    Inbox(Box<crate::inbox::InboxResponse>),
 }
 
 /// What a joining host gets.

@@ -210,7 +210,7 @@ impl Schema {
     }
 }
 
-fn kind_of(body: &Body) -> Option<Taken> {
+pub(super) fn kind_of(body: &Body) -> Option<Taken> {
     Some(match body {
         Body::Put { .. } => Taken::Put,
         Body::Merge { .. } => Taken::Set,

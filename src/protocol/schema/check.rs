@@ -111,6 +111,16 @@ fn relations(schema: &Schema, schemas: &Schemas, problems: &mut Vec<String>) {
             }
         }
     }
+    for handler in schema.handlers() {
+        for from in handler
+            .from
+            .iter()
+            .flatten()
+            .filter(|from| !schemas.contains_key(*from))
+        {
+            say(format!("handler.{}.from", handler.name), unknown(from));
+        }
+    }
     for accept in &schema.accepts {
         if let Some(from) = accept.from.as_ref().filter(|from| !schemas.contains_key(*from)) {
             say(
@@ -143,6 +153,7 @@ fn actions(schema: &Schema, schemas: &Schemas, problems: &mut Vec<String>) {
                     problems.push(format!("{place}.copy: {} has no field `{name}`", receiver.service));
                 }
             }
+            Does::Call { name, .. } if receiver.handler(name).is_some_and(|handler| handler.takes_from(me)) => {}
             Does::Call { name, params, copy } => {
                 let Some(accept) = accepted(receiver, me, name) else {
                     problems.push(format!(

@@ -109,6 +109,7 @@ pub(super) fn check(schema: &Schema, problems: &mut Vec<String>) {
         }
     }
     check_accepts(schema, &mut say);
+    schema.check_handlers(&mut say);
     for pool in &schema.pools {
         if !matches!(field_of(&pool.field).map(|f| &f.kind), Some(FieldType::Integer { .. })) {
             say(
@@ -265,7 +266,7 @@ fn check_when(schema: &Schema, place: &str, when: &When, say: &mut impl FnMut(St
     }
 }
 
-fn check_bounds(place: &str, kind: &FieldType, say: &mut impl FnMut(String, String)) {
+pub(super) fn check_bounds(place: &str, kind: &FieldType, say: &mut impl FnMut(String, String)) {
     match kind {
         FieldType::Integer { min, max } | FieldType::Number { min, max } => {
             if let (Some(min), Some(max)) = (min, max)
@@ -315,7 +316,7 @@ fn check_bounds(place: &str, kind: &FieldType, say: &mut impl FnMut(String, Stri
 
 const NAME_RULE: &str = "a field's name has 1 to 64 of a to z, A to Z, 0 to 9, `_` and `-`";
 
-pub(super) fn is_name(name: &str) -> bool {
+pub(crate) fn is_name(name: &str) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
     (1..=64).contains(&name.len()) && name.bytes().all(allowed)
 }

@@ -48,7 +48,17 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         &mut say,
     );
     parts("action", &old.actions, &new.actions, |part| &part.name, &mut say);
-    if old.accepts != new.accepts {
+    let [old_handlers, new_handlers] = [old, new].map(|schema| Vec::from_iter(schema.handlers()));
+    parts("handler", &old_handlers, &new_handlers, |part| &part.name, &mut say);
+    let [old_timers, new_timers] = [old, new].map(|schema| Vec::from_iter(schema.timers()));
+    parts("timer", &old_timers, &new_timers, |part| &part.timer.name, &mut say);
+    if old.allows_direct_writes() != new.allows_direct_writes() {
+        let why = old
+            .allows_direct_writes()
+            .then_some("puts, patches, deletes and commits are refused");
+        say("direct_writes".into(), new.allows_direct_writes().to_string(), why);
+    }
+    if !old.declarative_accepts().eq(new.declarative_accepts()) {
         say("accept".into(), "other messages or conditions".into(), None);
     }
     for pool in old.pools.iter().filter(|pool| !new.pools.contains(pool)) {

@@ -31,6 +31,7 @@ pub mod column;
 pub mod combined;
 pub mod diff;
 pub mod document;
+pub mod handler;
 pub mod index;
 pub mod number;
 pub mod parse;
@@ -41,6 +42,7 @@ mod source;
 pub mod validate;
 pub mod wanted;
 
+pub(crate) use coherent::is_name;
 pub use document::{Document, Raw};
 pub use parse::SchemaError;
 
@@ -318,6 +320,10 @@ pub enum Taken {
     Procedure(Box<procedure::Procedure>),
     /// The refusal of a call that this entity sent.
     Compensation(Box<procedure::Procedure>),
+    /// A `[handler.NAME]`.
+    Handler(Box<handler::Handler>),
+    /// A `[timer.NAME]`.
+    Timer(Box<handler::TimerRule>),
 }
 
 /// A field that others may reserve amounts of.

@@ -12,6 +12,7 @@ use crate::codec::DOCUMENT_BYTES_MAX;
 use crate::legacy;
 use crate::units::parse_size;
 
+mod handlers;
 mod indexes;
 mod procedure;
 
@@ -305,6 +306,7 @@ fn read_schema(table: Table, problems: &mut Vec<String>) -> Schema {
     let actions = top.listed("action", read_action);
     let mut accepts = top.listed("accept", read_accept);
     accepts.extend(top.listed("compensation", procedure::read_compensation));
+    accepts.extend(handlers::read(&mut top));
     let pools = top.named("pool", |field, _| Pool { field });
     let limits = top.one("limits", |inner| Limits {
         document_bytes: inner.size("document_bytes").unwrap_or(DOCUMENT_BYTES_MAX as u64) as usize,

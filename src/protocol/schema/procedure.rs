@@ -14,6 +14,8 @@ pub struct Procedure {
     /// Each with the parameter that replaces its value. A path that starts with `$` reads a parameter too.
     pub(super) conditions: Vec<(Predicate, Option<String>)>,
     pub(super) edits: Vec<(Edit, Option<String>)>,
+    /// Pools that start a new period.
+    pub(super) resets: Vec<String>,
 }
 
 impl Accept {
@@ -75,7 +77,9 @@ impl Schema {
             .actions
             .iter()
             .any(|action| action.on.contains(&ChangeKind::Attach));
-        let own = if has_procedures || acts_on_attach {
+        let own = if self.handlers().next().is_some() || self.timers().next().is_some() {
+            level::HANDLERS
+        } else if has_procedures || acts_on_attach {
             level::COMMITS
         } else {
             level::BASE
@@ -115,6 +119,15 @@ impl Schema {
             }
         }
         all
+    }
+
+    /// The pools that a call from `service` resets.
+    pub fn resets(&self, service: &str, call: &str) -> &[String] {
+        let fits = |accept: &&Accept| {
+            accept.call_name() == Some(call) && accept.from.as_deref().is_none_or(|from| from == service)
+        };
+        let procedure = self.accepts.iter().find(fits).and_then(Accept::procedure);
+        procedure.map_or(&[], |procedure| &procedure.resets)
     }
 
     /// The compensation for a call that an entity of `service` refuses.
@@ -178,6 +191,13 @@ impl Schema {
                 place.to_owned(),
                 "only a `call` can have `ops` and parameters".to_owned(),
             );
+        }
+        for name in &procedure.resets {
+            if !matches!(procedure.what, Taken::Call(_)) {
+                say(format!("{place}.reset"), "only a `call` can reset a pool".to_owned());
+            } else if !self.pools.iter().any(|pool| pool.field == *name) {
+                say(format!("{place}.reset"), format!("there is no pool `{name}`"));
+            }
         }
         for (at, (test, name)) in procedure.conditions.iter().enumerate() {
             let checked = self

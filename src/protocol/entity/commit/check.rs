@@ -45,7 +45,16 @@ impl Commit {
 
     fn check_conflicts(&self, at: usize) -> Result<(), WireError> {
         let excluded: &[&str] = match self.parts[at] {
-            Part::Delete => &["put", "patch", "initial", "ops", "ttlSeconds", "reserve", "reset"],
+            Part::Delete => &[
+                "put",
+                "patch",
+                "initial",
+                "ops",
+                "ttlSeconds",
+                "reserve",
+                "reset",
+                "timers",
+            ],
             Part::Put(_) => &["put", "patch", "initial"],
             Part::Patch(_) => &["patch"],
             Part::Initial(_) => &["initial"],
@@ -87,6 +96,8 @@ impl Part {
             Self::Confirm { amount: Some(..=0), .. } | Self::Refund { amount: Some(..=0), .. } => {
                 Err(invalid("`amount` must be at least 1"))
             }
+            Self::SetTimer(timer) => timer.check(),
+            Self::CancelTimer(name) => crate::timer::check_name(name),
             Self::Reset { confirmed: ..0, .. } => Err(invalid("`confirmed` cannot be negative")),
             _ => Ok(()),
         }

@@ -6,6 +6,7 @@ use crate::activity::Body;
 use crate::key::Position;
 use crate::predicate::Predicate;
 use crate::request::{Condition, Written};
+use crate::timer::Timer;
 use crate::units::millis;
 
 mod check;
@@ -76,6 +77,8 @@ pub enum Part {
         confirmed: i64,
     },
     Return,
+    SetTimer(Box<Timer>),
+    CancelTimer(String),
 }
 
 /// The answer to a commit.
@@ -218,6 +221,24 @@ impl Commit {
         self.with(Part::Reset { resource, confirmed })
     }
 
+    /// Sets a timer, or replaces the one of the same name.
+    pub fn set_timer(self, timer: Timer) -> Self {
+        self.with(Part::SetTimer(Box::new(timer)))
+    }
+
+    /// Cancels a timer, if the entity has it.
+    pub fn cancel_timer(self, name: &str) -> Self {
+        self.with(Part::CancelTimer(name.to_owned()))
+    }
+
+    /// The timers that it sets.
+    pub fn timers(&self) -> impl Iterator<Item = &Timer> {
+        self.parts.iter().filter_map(|part| match part {
+            Part::SetTimer(timer) => Some(&**timer),
+            _ => None,
+        })
+    }
+
     /// Asks for the new document in the answer. The shard stores a copy for ten minutes, to answer retries.
     pub fn returning(self) -> Self {
         if self.returns() { self } else { self.with(Part::Return) }
@@ -286,6 +307,8 @@ impl Part {
             Self::Forget { .. } => ("forget", true),
             Self::Reset { .. } => ("reset", true),
             Self::Return => ("return", false),
+            Self::SetTimer(_) => ("timers", true),
+            Self::CancelTimer(_) => ("cancelTimers", true),
         }
     }
 }

@@ -11,12 +11,14 @@ use crate::key::{Position, check_entity_key, check_service};
 use crate::predicate::{Operator, Predicate, list};
 use crate::request::Condition;
 use crate::schema::{Document, document};
+use crate::timer::{Schedule, Timer};
+use crate::units::parse_instant;
 
 type Parsed<T> = Result<T, String>;
 type ReadPart = fn(&mut Object<'_>) -> Parsed<Part>;
 
 /// The lists of a commit, in the order in which they apply. Amounts return to a pool before new ones are reserved.
-const LISTS: [(&str, ReadPart); 9] = [
+const LISTS: [(&str, ReadPart); 11] = [
     ("if", condition),
     ("ops", operation),
     ("send", message),
@@ -49,6 +51,10 @@ const LISTS: [(&str, ReadPart); 9] = [
         })
     }),
     ("reserve", reservation),
+    ("cancelTimers", |item| {
+        item.required("name", text).map(Part::CancelTimer)
+    }),
+    ("timers", timer),
 ];
 
 impl Commit {
@@ -84,9 +90,10 @@ fn parts(top: &mut Object<'_>) -> Parsed<Vec<Part>> {
     let mut parts: Vec<Part> = settings.into_iter().flatten().collect();
     for (name, read) in LISTS {
         for (at, item) in top.optional(name, list)?.into_iter().flatten().enumerate() {
-            let part = match name == "if" && item.starts_with('"') {
-                true => parsed(item).map(Part::If),
-                false => Object::read(item.as_bytes(), read),
+            let part = match (name, item.starts_with('"')) {
+                ("if", true) => parsed(item).map(Part::If),
+                ("cancelTimers", true) => text(item).map(Part::CancelTimer),
+                _ => Object::read(item.as_bytes(), read),
             };
             parts.push(part.map_err(|why| format!("{name}[{at}]: {why}"))?);
         }
@@ -138,6 +145,42 @@ fn reservation(item: &mut Object<'_>) -> Parsed<Part> {
             .optional("ttlSeconds", seconds)?
             .unwrap_or(RESERVATION_TTL_S * 1_000),
     })
+}
+
+fn timer(item: &mut Object<'_>) -> Parsed<Part> {
+    let name = item.required("name", text)?;
+    let after_ms = item.optional("afterSeconds", |json| {
+        let delay = json
+            .parse()
+            .ok()
+            .and_then(|seconds| std::time::Duration::try_from_secs_f64(seconds).ok());
+        let delay = delay.ok_or_else(|| format!("{json:.60} is not a number of 0 or more"))?;
+        Ok(u64::try_from(delay.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+    })?;
+    let at_ms = item.optional("at", |json| parse_instant(&text(json)?))?;
+    let (cron, zone, missed) = (
+        item.optional("cron", text)?,
+        item.optional("zone", text)?,
+        item.optional("missed", parsed)?,
+    );
+    let action = item.optional("action", text)?.unwrap_or_else(|| name.clone());
+    let data = item.optional("data", bytes)?.unwrap_or(Bytes::from_static(b"{}"));
+    if cron.is_none() && (zone.is_some() || missed.is_some()) {
+        return Err("`zone` and `missed` need `cron`".to_owned());
+    }
+    let schedule = match (after_ms, at_ms, cron) {
+        (Some(after_ms), None, None) => Schedule::After(after_ms),
+        (None, Some(at_ms), None) => Schedule::At(at_ms),
+        (None, None, Some(expression)) => Schedule::Cron {
+            expression,
+            zone: zone.unwrap_or_else(|| "UTC".to_owned()),
+            missed: missed.unwrap_or_default(),
+        },
+        _ => return Err("give one of `afterSeconds`, `at` and `cron`".to_owned()),
+    };
+    Ok(Part::SetTimer(Box::new(
+        Timer::new(&name, schedule).sending(&action, data),
+    )))
 }
 
 /// An object whose members are read by name. A member that was not requested is an error.

@@ -9,7 +9,7 @@ use crate::schema::{Accept, PARTS_MAX, Taken};
 
 /// Wraps `what` in a procedure if the `[[accept]]` has conditions or operations.
 pub(super) fn read_procedure(what: Taken, inner: &mut Reader) -> Taken {
-    if !inner.table.contains_key("if") && !inner.table.contains_key("ops") {
+    if !["if", "ops", "reset"].iter().any(|key| inner.table.contains_key(*key)) {
         return what;
     }
     let mut conditions = Vec::new();
@@ -27,6 +27,7 @@ pub(super) fn read_procedure(what: Taken, inner: &mut Reader) -> Taken {
         what,
         conditions,
         edits,
+        resets: inner.texts("reset").unwrap_or_default(),
     }))
 }
 
@@ -39,6 +40,7 @@ pub(super) fn read_compensation(inner: &mut Reader) -> Accept {
         what: Taken::Call(inner.text_required("call")),
         conditions: Vec::new(),
         edits: edits.into_iter().flatten().collect(),
+        resets: Vec::new(),
     };
     Accept {
         what: Taken::Compensation(Box::new(procedure)),

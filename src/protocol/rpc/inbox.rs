@@ -1,0 +1,506 @@
+//! Calls, workers and inboxes on the wire. docs/internals/handlers.md describes the protocol.
+#![allow(missing_docs, reason = "only fields with a unit or a rule have a comment")]
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::activity::{REASON_BYTES_MAX, check_document};
+use crate::codec::{self, DOCUMENT_BYTES_MAX};
+use crate::commit::Commit;
+use crate::error::{Code, WireError};
+use crate::id::RequestId;
+use crate::key::Position;
+use crate::request::{Change, Request};
+use crate::timer::{Timer, check_name};
+use crate::trace::TraceParent;
+
+/// Largest data of a message for a handler, in bytes.
+pub const DATA_BYTES_MAX: usize = 256 << 10;
+/// Largest reply, in bytes.
+pub const REPLY_BYTES_MAX: usize = 64 << 10;
+/// Most messages in a task, and so most results in a write.
+pub const BATCH_MAX: u32 = 256;
+/// Most bytes of results in a write.
+pub const RESULTS_BYTES_MAX: usize = DOCUMENT_BYTES_MAX + (128 << 10);
+/// Most tasks in the answer to a pull.
+pub const TASKS_MAX: u32 = 1_000;
+/// Most handlers that a pull names.
+pub const PULL_HANDLERS_MAX: usize = 256;
+/// Longest wait for work or for a reply, in milliseconds.
+pub const WAIT_MS_MAX: u32 = crate::change::CHANGES_WAIT_MS_MAX;
+/// Most messages or inboxes in a listing.
+pub const LIST_MAX: u32 = 1_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct HandlerName {
+    pub service: String,
+    pub handler: String,
+}
+
+impl HandlerName {
+    pub fn new(service: &str, handler: &str) -> Self {
+        Self {
+            service: service.to_owned(),
+            handler: handler.to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for HandlerName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.service, self.handler)
+    }
+}
+
+impl std::str::FromStr for HandlerName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parts = text.split_once('.');
+        let parts =
+            parts.filter(|(service, name)| crate::key::check_service(service).is_ok() && check_name(name).is_ok());
+        let (service, handler) = parts.ok_or_else(|| format!("`{text:.140}` is not SERVICE.HANDLER"))?;
+        Ok(Self::new(service, handler))
+    }
+}
+
+/// A write to an entity's inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InboxWrite {
+    /// Queues a message. The answer is [`InboxResponse::Call`], once the message is handled or `wait_ms` has passed.
+    Call { handler: String, data: Bytes, wait_ms: u32 },
+    /// Commits the results of a task's first messages, in order. The answer is [`InboxResponse::Receipt`].
+    ///
+    /// The entity does not remember this request. A repeat finds other messages at the front, and commits nothing.
+    Results { version: u64, results: Vec<HandlerResult> },
+    /// Gives parked messages a new set of attempts. A message that waits for its next attempt is retried at once.
+    Retry(Selection),
+    /// Refuses parked messages. With an id, it also refuses the message at the front.
+    Skip { selection: Selection, by: String },
+}
+
+/// The messages that an operator means. `None` matches all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Selection {
+    pub handler: Option<String>,
+    pub id: Option<RequestId>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandlerResult {
+    pub id: RequestId,
+    /// [`InboxMessage::failures`] as the task had it, so that an attempt counts once.
+    pub failures: u32,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// An empty commit leaves the version as it is. The reply is any JSON value.
+    Done { commit: Commit, reply: Option<Bytes> },
+    /// Consumes the message, and returns this reason to its sender.
+    Refused(String),
+    /// Counts an attempt, and ends the batch.
+    Failed(String),
+}
+
+/// What became of the results of one task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultsReceipt {
+    /// How many of the first results were committed. The other messages are handed out again, unless another run has handled them.
+    pub committed: u32,
+    /// Why the next result counted as a failed attempt.
+    pub error: Option<String>,
+}
+
+/// Asks any node for work. The answer is [`InboxResponse::Tasks`], which may be empty before the wait is over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pull {
+    pub handlers: Vec<HandlerName>,
+    pub max_tasks: u32,
+    /// Per task.
+    pub max_messages: u32,
+    /// A lease lasts this long, or the handler's timeout if that is less.
+    pub lease_ms: u32,
+    pub wait_ms: u32,
+}
+
+/// An entity that is leased to a worker, with the first messages of its inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    pub service: String,
+    pub key: String,
+    pub version: u64,
+    /// `None` if the entity does not exist.
+    pub document: Option<Bytes>,
+    pub lease_ms: u32,
+    /// How long a worker should let one message run: the longest timeout of the messages' handlers.
+    pub timeout_ms: u32,
+    /// At least one.
+    pub messages: Vec<InboxMessage>,
+}
+
+/// A message in an inbox. Backups store it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxMessage {
+    /// The same in every attempt, and never used for another message.
+    pub id: RequestId,
+    /// For a declarative message that waits behind others, its action.
+    pub handler: String,
+    pub data: Bytes,
+    pub origin: Origin,
+    /// Milliseconds since 1970.
+    pub queued_ms: u64,
+    /// Failed attempts so far.
+    pub failures: u32,
+    /// The reason of the last one.
+    pub error: Option<String>,
+    pub is_parked: bool,
+    /// The span that queued it.
+    pub trace: Option<TraceParent>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Origin {
+    /// A client's call with this request id.
+    Call(RequestId),
+    Message {
+        from: Position,
+        session: u64,
+        number: u64,
+    },
+    /// `due_ms` is the tick, in milliseconds since 1970.
+    Timer {
+        name: String,
+        due_ms: u64,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CallState {
+    /// The entity has no such call, or its reply has expired.
+    Unknown,
+    Queued,
+    /// With the entity's version after the handler's commit.
+    Replied {
+        version: u64,
+        reply: Option<Bytes>,
+    },
+    Refused(String),
+}
+
+/// A request about one entity's inbox that writes nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InboxQuery {
+    /// Answered with [`InboxResponse::Call`]. It waits only while the call is queued.
+    Reply { request: RequestId, wait_ms: u32 },
+    /// Renews the lease of the task whose first message is `id`; 0 returns the task without an attempt. The answer is
+    /// [`InboxResponse::Flag`]: whether the lease was still held.
+    Extend { id: RequestId, lease_ms: u32 },
+    /// Answered with [`InboxResponse::View`].
+    Show { limit: u32 },
+    /// Whether this message is still in the inbox. Answered with [`InboxResponse::Flag`].
+    IsQueued { from: Position, session: u64, number: u64 },
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxView {
+    /// `None` if the inbox is empty.
+    pub summary: Option<InboxSummary>,
+    /// The first messages in their order, then the parked ones that others may pass.
+    pub messages: Vec<InboxMessage>,
+    pub timers: Vec<TimerView>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxSummary {
+    pub key: String,
+    /// All messages, including parked and declarative ones.
+    pub messages: u64,
+    pub bytes: u64,
+    pub handlers: Vec<HandlerCount>,
+    /// `None` if all messages are parked, and others may pass them.
+    pub front: Option<Front>,
+    pub last_error: Option<LastError>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandlerCount {
+    pub handler: String,
+    /// Messages that are not parked.
+    pub waiting: u64,
+    pub parked: u64,
+}
+
+/// The message that an inbox hands out next.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Front {
+    pub id: RequestId,
+    /// Empty for a declarative message.
+    pub handler: String,
+    pub queued_ms: u64,
+    pub failures: u32,
+    /// It blocks the messages behind it.
+    pub is_parked: bool,
+    /// The start of its backoff in milliseconds since 1970, and the length.
+    pub backoff: Option<(u64, u64)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastError {
+    pub handler: String,
+    pub wall_ms: u64,
+    pub text: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TimerView {
+    pub timer: Timer,
+    /// In milliseconds since 1970. `None` until the leader has computed the first tick of a schedule.
+    pub next_ms: Option<u64>,
+    /// Whether the schema sets it.
+    pub is_declared: bool,
+}
+
+/// One handler's figures, for the shards that one node leads.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandlerStats {
+    pub name: HandlerName,
+    pub waiting: u64,
+    pub parked: u64,
+    /// Leased entities.
+    pub running: u64,
+    /// When the oldest message at the front of an inbox was queued, of those that the node has in memory.
+    pub oldest_ms: Option<u64>,
+    /// These three count since the node's start.
+    pub handled: u64,
+    pub refused: u64,
+    pub failed: u64,
+    /// With the entity's key.
+    pub last_error: Option<(String, LastError)>,
+    /// Whether a worker has pulled from any node in the last seconds, or holds a lease.
+    pub has_worker: bool,
+    /// The node is still counting the inboxes of a shard, so `waiting` and `parked` are lower bounds.
+    pub is_partial: bool,
+}
+
+impl HandlerStats {
+    /// Combines the figures of several nodes, in the order of the names.
+    pub fn merge(all: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut all = Vec::from_iter(all);
+        all.sort_by(|one, other| one.name.cmp(&other.name));
+        all.dedup_by(|other, sum| {
+            if other.name != sum.name {
+                return false;
+            }
+            sum.waiting += other.waiting;
+            sum.parked += other.parked;
+            sum.running += other.running;
+            sum.handled += other.handled;
+            sum.refused += other.refused;
+            sum.failed += other.failed;
+            sum.oldest_ms = sum.oldest_ms.into_iter().chain(other.oldest_ms).min();
+            let errors = sum.last_error.take().into_iter().chain(other.last_error.take());
+            sum.last_error = errors.max_by_key(|(_, error)| error.wall_ms);
+            sum.has_worker |= other.has_worker;
+            sum.is_partial |= other.is_partial;
+            true
+        });
+        all
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum InboxResponse {
+    Call(CallState),
+    Receipt(ResultsReceipt),
+    Tasks(Vec<Task>),
+    Flag(bool),
+    View(InboxView),
+    /// `next` is where the listing continues, in this shard or the next one.
+    Listed {
+        items: Vec<InboxSummary>,
+        next: Option<Position>,
+    },
+    Stats(Vec<HandlerStats>),
+}
+
+impl From<InboxResponse> for crate::request::Response {
+    fn from(response: InboxResponse) -> Self {
+        Self::Inbox(Box::new(response))
+    }
+}
+
+impl From<InboxWrite> for Change {
+    fn from(write: InboxWrite) -> Self {
+        Self::Inbox(Box::new(write))
+    }
+}
+
+impl Request {
+    /// How long a node may hold this request before it answers, in milliseconds.
+    pub fn wait_ms(&self) -> u32 {
+        match self {
+            Request::Changes { wait_ms, .. }
+            | Request::Inbox {
+                query: InboxQuery::Reply { wait_ms, .. },
+                ..
+            } => *wait_ms,
+            Request::Pull(pull) => pull.wait_ms,
+            Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+                write.change.wait_ms()
+            }
+            _ => 0,
+        }
+    }
+}
+
+impl Change {
+    /// How long a call waits for its reply, in milliseconds.
+    #[doc(hidden)]
+    pub fn wait_ms(&self) -> u32 {
+        match self {
+            Change::Inbox(write) if let InboxWrite::Call { wait_ms, .. } = **write => wait_ms,
+            _ => 0,
+        }
+    }
+}
+
+impl InboxWrite {
+    /// The commits among its results.
+    pub fn commits(&self) -> impl Iterator<Item = &Commit> {
+        let results = if let Self::Results { results, .. } = self {
+            &results[..]
+        } else {
+            &[]
+        };
+        results.iter().filter_map(|result| match &result.outcome {
+            Outcome::Done { commit, .. } => Some(commit),
+            _ => None,
+        })
+    }
+
+    /// Results pass: [`screen`] turns an invalid one into a failed attempt.
+    pub(crate) fn check(&self) -> Result<(), WireError> {
+        match self {
+            Self::Call { handler, data, .. } => {
+                check_name(handler)?;
+                check_data_size(data).and_then(|()| check_document(data))
+            }
+            Self::Results { .. } | Self::Retry(_) | Self::Skip { .. } => Ok(()),
+        }
+    }
+}
+
+pub fn check_data_size(data: &[u8]) -> Result<(), WireError> {
+    if data.len() <= DATA_BYTES_MAX {
+        return Ok(());
+    }
+    let text = format!(
+        "the data has {} bytes; a handler takes at most {DATA_BYTES_MAX}",
+        data.len()
+    );
+    Err(WireError::new(Code::TooLarge, text))
+}
+
+/// Makes results fit for a write. The first invalid one becomes a failed attempt, and those after it or beyond the limits are
+/// dropped. `check` makes further checks of each commit.
+pub fn screen(results: &mut Vec<HandlerResult>, check: &mut dyn FnMut(&Commit) -> Result<(), WireError>) {
+    let (mut kept, mut bytes) = (0, 0);
+    for result in results.iter_mut().take(BATCH_MAX as usize) {
+        match &mut result.outcome {
+            Outcome::Refused(reason) | Outcome::Failed(reason) => *reason = reason_text(reason),
+            Outcome::Done { commit, reply } => {
+                let checked = commit.check().and_then(|()| check_reply(reply.as_deref()));
+                if let Err(error) = checked
+                    .and_then(|()| crate::text::check(commit))
+                    .and_then(|()| check(commit))
+                {
+                    result.outcome = Outcome::Failed(invalid_result(&error));
+                }
+            }
+        }
+        bytes += codec::length(result);
+        if bytes > RESULTS_BYTES_MAX {
+            break;
+        }
+        kept += 1;
+        if matches!(result.outcome, Outcome::Failed(_)) {
+            break;
+        }
+    }
+    results.truncate(kept);
+}
+
+/// The reason of the failed attempt that an invalid result counts as.
+pub fn invalid_result(error: &WireError) -> String {
+    reason_text(&format!("invalid result: {}", error.text))
+}
+
+fn check_reply(reply: Option<&[u8]>) -> Result<(), WireError> {
+    let Some(reply) = reply else { return Ok(()) };
+    if reply.len() > REPLY_BYTES_MAX {
+        let text = format!("the reply has {} bytes; the limit is {REPLY_BYTES_MAX}", reply.len());
+        return Err(WireError::new(Code::TooLarge, text));
+    }
+    let invalid = |why| WireError::new(Code::BadDocument, format!("the reply is not JSON: {why}"));
+    let text = str::from_utf8(reply).map_err(|error| invalid(error.to_string()))?;
+    crate::json::value(text).map_err(invalid)?;
+    check_document(format!(r#"{{"reply":{text}}}"#).as_bytes())
+}
+
+/// Cuts a reason to its limit, and replaces control characters other than newlines.
+pub fn reason_text(text: &str) -> String {
+    let text = &text[..text.floor_char_boundary(REASON_BYTES_MAX)];
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn done(commit: Commit, reply: &str) -> HandlerResult {
+        let outcome = Outcome::Done {
+            commit,
+            reply: Some(reply.to_owned().into()),
+        };
+        HandlerResult {
+            id: RequestId(1),
+            failures: 0,
+            outcome,
+        }
+    }
+
+    #[test]
+    fn an_invalid_result_becomes_a_failure_and_keeps_those_before_it() {
+        let long = format!("\"{}\"", "x".repeat(REPLY_BYTES_MAX));
+        for (bad, reason) in [
+            (done(Commit::new().put("[]"), "1"), "put"),
+            (done(Commit::new(), &long), "the limit is 65536"),
+            (done(Commit::new(), r#"1,"a":2"#), "not JSON"),
+            (
+                done(Commit::new().put(format!("{{\"a\":\"{}\"}}", "x".repeat(2 << 20))), "1"),
+                "limit",
+            ),
+        ] {
+            let good = done(Commit::new().put("{}"), "null");
+            let mut results = vec![good.clone(), bad, good.clone()];
+            screen(&mut results, &mut |_| Ok(()));
+            assert_eq!((results.len(), &results[0]), (2, &good));
+            assert!(
+                matches!(&results[1].outcome, Outcome::Failed(why) if why.contains(reason)),
+                "{:?}",
+                results[1]
+            );
+        }
+    }
+
+    #[test]
+    fn results_beyond_the_size_of_a_write_are_left_for_later() {
+        let large = done(Commit::new().put(format!("{{\"a\":\"{}\"}}", "x".repeat(500_000))), "1");
+        let mut results = vec![large.clone(); 5];
+        screen(&mut results, &mut |_| Ok(()));
+        assert_eq!(results, [large.clone(), large]);
+    }
+}

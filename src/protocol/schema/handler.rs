@@ -1,0 +1,275 @@
+//! A schema's `[handler.NAME]` and `[timer.NAME]` tables.
+use super::validate::{check_value, tell};
+use super::{Document, FieldType, Schema, Taken};
+use crate::timer::{Schedule, Timer};
+use crate::units::parse_instant;
+
+/// A function of the application that takes messages for an entity.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Handler {
+    /// The action of its messages.
+    pub name: String,
+    /// An object type. `None` allows any object.
+    pub params: Option<FieldType>,
+    /// An object type. `None` allows any value.
+    pub reply: Option<FieldType>,
+    /// The services that may send to it. `None` allows all.
+    pub from: Option<Vec<String>>,
+    /// Whether clients may call it.
+    pub clients: bool,
+    /// Whether it also runs for an entity that does not exist.
+    pub create: bool,
+    /// The longest lease, in milliseconds.
+    pub timeout_ms: u64,
+    /// A message is parked after this many failed attempts.
+    pub attempts: u32,
+    /// The wait after the first failure, in milliseconds. It doubles up to `max_backoff_ms`.
+    pub backoff_ms: u64,
+    /// The longest wait between two attempts, in milliseconds.
+    pub max_backoff_ms: u64,
+    /// Whether later messages pass a parked one.
+    pub pass_parked: bool,
+    /// Makes it a callback, which takes nothing but these events.
+    pub trigger: Option<Trigger>,
+    /// The schema's `direct_writes`.
+    pub(super) direct_writes: bool,
+}
+
+// A type has no floating-point number: its bounds are texts.
+impl Eq for Handler {}
+
+/// The event that a callback takes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    /// The reply to a message that this entity sent to this service, with this action.
+    Reply(String, String),
+    /// The refusal of such a message.
+    Refusal(String, String),
+    /// A holder's decision on one of this entity's reservations.
+    Reservation,
+}
+
+/// A timer that the schema gives to each entity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TimerRule {
+    /// With a `field`, its time is a placeholder.
+    pub timer: Timer,
+    /// The timestamp field at which it fires.
+    pub field: Option<String>,
+}
+
+impl Handler {
+    /// A handler with the default settings.
+    pub fn new(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            params: None,
+            reply: None,
+            from: None,
+            clients: true,
+            create: false,
+            timeout_ms: 30_000,
+            attempts: 20,
+            backoff_ms: 100,
+            max_backoff_ms: 60_000,
+            pass_parked: false,
+            trigger: None,
+            direct_writes: true,
+        }
+    }
+
+    /// Whether entities of `service` may send to it.
+    pub fn takes_from(&self, service: &str) -> bool {
+        self.trigger.is_none()
+            && self
+                .from
+                .as_ref()
+                .is_none_or(|from| from.iter().any(|name| name == service))
+    }
+
+    /// Checks a message's data against `params`.
+    pub fn check_data(&self, data: &[u8]) -> Result<(), String> {
+        check("data", self.params.as_ref(), data)
+    }
+
+    /// Checks a reply against `reply`.
+    pub fn check_reply(&self, reply: Option<&[u8]>) -> Result<(), String> {
+        check("reply", self.reply.as_ref(), reply.unwrap_or(b"{}"))
+    }
+
+    /// The wait after so many failed attempts, in milliseconds.
+    pub fn backoff_after(&self, failures: u32) -> u64 {
+        (self.backoff_ms << failures.saturating_sub(1).min(30)).min(self.max_backoff_ms)
+    }
+}
+
+fn check(path: &str, kind: Option<&FieldType>, json: &[u8]) -> Result<(), String> {
+    let Some(kind) = kind else { return Ok(()) };
+    let found = check_value(path, kind, String::from_utf8_lossy(json).trim_ascii());
+    if found.is_empty() { Ok(()) } else { Err(tell(&found)) }
+}
+
+impl TimerRule {
+    /// The timer of an entity with this document. A time before 1970 is overdue.
+    pub fn timer_for(&self, document: &Document<'_>) -> Option<Timer> {
+        let mut timer = self.timer.clone();
+        if let Some(field) = &self.field {
+            timer.schedule = Schedule::At(parse_instant(&document.text(field)?).unwrap_or(0));
+        }
+        Some(timer)
+    }
+}
+
+impl Schema {
+    /// Its handlers, by name.
+    pub fn handlers(&self) -> impl Iterator<Item = &Handler> {
+        self.accepts.iter().filter_map(|accept| match &accept.what {
+            Taken::Handler(handler) => Some(&**handler),
+            _ => None,
+        })
+    }
+
+    /// The handler of this name.
+    pub fn handler(&self, name: &str) -> Option<&Handler> {
+        self.handlers().find(|handler| handler.name == name)
+    }
+
+    /// The callback for an event.
+    pub fn callback(&self, trigger: &Trigger) -> Option<&Handler> {
+        self.handlers()
+            .find(|handler| handler.trigger.as_ref() == Some(trigger))
+    }
+
+    /// Whether a callback takes the reply to this message, or its refusal.
+    pub fn awaits_answer(&self, to: &str, call: &str) -> bool {
+        self.handlers().any(|handler| {
+            matches!(&handler.trigger, Some(Trigger::Reply(service, action) | Trigger::Refusal(service, action)) if service == to && action == call)
+        })
+    }
+
+    /// Its timers, by name.
+    pub fn timers(&self) -> impl Iterator<Item = &TimerRule> {
+        self.accepts.iter().filter_map(|accept| match &accept.what {
+            Taken::Timer(rule) => Some(&**rule),
+            _ => None,
+        })
+    }
+
+    /// Its `[[accept]]` and `[[compensation]]` tables.
+    pub fn declarative_accepts(&self) -> impl Iterator<Item = &super::Accept> {
+        self.accepts
+            .iter()
+            .filter(|accept| !matches!(accept.what, Taken::Handler(_) | Taken::Timer(_)))
+    }
+
+    /// Whether clients may change entities without a handler.
+    pub fn allows_direct_writes(&self) -> bool {
+        self.handlers().all(|handler| handler.direct_writes)
+    }
+
+    /// Checks that the entity would take the timer's message.
+    pub fn check_timer(&self, timer: &Timer) -> Result<(), String> {
+        let (service, action) = (&self.service, &timer.action);
+        if let Some(handler) = self.handler(action).filter(|handler| handler.trigger.is_none()) {
+            return handler.check_data(&timer.data);
+        }
+        let kind = super::accept::kind_of(&timer.body());
+        let mut own = self
+            .accepts
+            .iter()
+            .filter(|accept| accept.from.as_ref() == Some(service));
+        match own.any(|accept| Some(accept.kind()) == kind.as_ref()) {
+            true => Ok(()),
+            false => Err(format!(
+                "`{action}` is neither a handler of {service} nor an [[accept]] with `from = \"{service}\"`"
+            )),
+        }
+    }
+
+    /// Reports handlers and timers that could never work.
+    pub(super) fn check_handlers(&self, say: &mut impl FnMut(String, String)) {
+        for handler in self.handlers() {
+            let (name, place) = (&handler.name, format!("handler.{}", handler.name));
+            if let Err(error) = crate::timer::check_name(name) {
+                say(place.clone(), error.text);
+            }
+            let is_accepted = self.accepts.iter().any(|accept| accept.call_name() == Some(name));
+            if is_accepted || ["put", "merge", "delete"].contains(&name.as_str()) {
+                say(
+                    place.clone(),
+                    "a declarative message has this name; choose another".to_owned(),
+                );
+            }
+            for (key, kind) in [("params", &handler.params), ("reply", &handler.reply)] {
+                kind.iter()
+                    .for_each(|kind| super::coherent::check_bounds(&format!("{place}.{key}"), kind, say));
+            }
+            let first = handler.trigger.as_ref().and_then(|trigger| self.callback(trigger));
+            if let Some(first) = first.filter(|first| first.name != *name) {
+                say(place, format!("`{}` already takes this event", first.name));
+            }
+        }
+        for TimerRule { timer, field } in self.timers() {
+            let place = format!("timer.{}", timer.name);
+            if let Err(why) = timer
+                .check()
+                .map_err(|error| error.text)
+                .and_then(|()| self.check_timer(timer))
+            {
+                say(place.clone(), why);
+            }
+            if let Some(name) = field
+                && self.field(name).is_none_or(|field| field.kind != FieldType::Timestamp)
+            {
+                say(format!("{place}.at"), format!("`{name}` is not a timestamp field"));
+            }
+        }
+        let most = crate::timer::TIMERS_MAX;
+        if self.timers().count() > most {
+            say("timer".to_owned(), format!("at most {most} timers are allowed"));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handler_or_timer_that_cannot_work_is_refused_with_its_place() {
+        for (table, problem) in [
+            ("handler.put = {}", "handler.put: a declarative message"),
+            ("handler.'a.b' = {}", "is not a name"),
+            ("handler.h.timeout = '0s'", "handler.h.timeout"),
+            ("handler.h.attempts = 0", "handler.h.attempts"),
+            ("handler.h.parked = 'drop'", "handler.h.parked"),
+            ("handler.h.on_reply = 'pay'", "SERVICE.HANDLER"),
+            ("handler.h = { on_reply = 'a.h', on_reservation = true }", "only one of"),
+            ("handler.h = { on_reservation = true, from = [] }", "handler.h.from"),
+            (
+                "handler.g.on_reservation = true\nhandler.h.on_reservation = true",
+                "already takes",
+            ),
+            (
+                "handler.h.params.x = { type = 'integer', min = 2, max = 1 }",
+                "handler.h.params.fields.x",
+            ),
+            ("direct_writes = false", "needs a handler"),
+            ("timer.t = { cron = '@daily' }", "neither a handler"),
+            ("handler.t = {}\ntimer.t = { at = 'n' }", "timer.t.at"),
+            ("handler.t = {}\ntimer.t = {}", "either `at` or `cron`"),
+            (
+                "handler.t.params = {}\ntimer.t = { cron = '@daily', params.x = 1 }",
+                "data.x",
+            ),
+            ("accept = [{ call = 'c', reset = ['n'] }]", "no pool `n`"),
+        ] {
+            let text = format!("service = 'a'\nfields.n.type = 'integer'\n{table}");
+            let error = Schema::parse(&text).unwrap_err().to_string();
+            assert!(error.contains(problem), "{table}: {error}");
+        }
+    }
+}

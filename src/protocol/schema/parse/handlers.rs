@@ -1,0 +1,118 @@
+//! Reads `[handler.NAME]`, `[timer.NAME]` and `direct_writes`.
+use super::{Reader, read_field};
+use crate::inbox::HandlerName;
+use crate::schema::handler::{Handler, TimerRule, Trigger};
+use crate::schema::source::Value;
+use crate::schema::{Accept, FieldType, Taken};
+use crate::timer::{Schedule, Timer};
+use crate::units::{SpanRange, millis};
+
+const TIMEOUT: SpanRange = SpanRange::new(100, 24 * 3_600_000);
+const BACKOFF: SpanRange = SpanRange::new(1, 24 * 3_600_000);
+
+/// They are kept among the accepts, because a released `Schema` cannot gain a field.
+pub(super) fn read(top: &mut Reader) -> Vec<Accept> {
+    let direct_writes = flag_or_true(top, "direct_writes");
+    let mut all = top.named("handler", |name, inner| {
+        Taken::Handler(Box::new(Handler {
+            direct_writes,
+            ..read_handler(&name, inner)
+        }))
+    });
+    if all.is_empty() && !direct_writes {
+        top.problem("direct_writes", "a service without direct writes needs a handler");
+    }
+    all.extend(top.named("timer", |name, inner| Taken::Timer(Box::new(read_timer(&name, inner)))));
+    let accept = |what| Accept {
+        what,
+        from: None,
+        refuse_when: None,
+        reason: String::new(),
+        set: Vec::new(),
+        copy: Vec::new(),
+    };
+    all.into_iter().map(accept).collect()
+}
+
+fn read_handler(name: &str, inner: &mut Reader) -> Handler {
+    let mut handler = Handler::new(name);
+    let mut triggers = [
+        target(inner, "on_reply").map(|to| Trigger::Reply(to.service, to.handler)),
+        target(inner, "on_refusal").map(|to| Trigger::Refusal(to.service, to.handler)),
+        inner.flag("on_reservation").then_some(Trigger::Reservation),
+    ]
+    .into_iter()
+    .flatten();
+    handler.trigger = triggers.next();
+    if triggers.next().is_some() {
+        inner.problem(
+            "on_reply",
+            "give only one of `on_reply`, `on_refusal` and `on_reservation`",
+        );
+    }
+    if handler.trigger.is_some() {
+        for key in ["params", "reply", "from", "clients"] {
+            if inner.table.remove(key).is_some() {
+                inner.problem(key, "a callback cannot have this setting");
+            }
+        }
+    }
+    (handler.params, handler.reply) = (object(inner, "params"), object(inner, "reply"));
+    handler.from = inner.texts("from");
+    handler.clients = flag_or_true(inner, "clients") && handler.trigger.is_none();
+    handler.create = inner.flag("create");
+    handler.timeout_ms = span(inner, "timeout", TIMEOUT).unwrap_or(handler.timeout_ms);
+    handler.backoff_ms = span(inner, "backoff", BACKOFF).unwrap_or(handler.backoff_ms);
+    handler.max_backoff_ms =
+        span(inner, "max_backoff", BACKOFF).unwrap_or(handler.max_backoff_ms.max(handler.backoff_ms));
+    match inner.count("attempts").map(u32::try_from) {
+        Some(Ok(attempts @ 1..)) => handler.attempts = attempts,
+        Some(_) => inner.problem("attempts", format!("1 to {} are allowed", u32::MAX)),
+        None => {}
+    }
+    match inner.text("parked").as_deref() {
+        Some("pass") => handler.pass_parked = true,
+        Some("block") | None => {}
+        Some(other) => inner.problem("parked", format!("`{other}` is not block or pass")),
+    }
+    handler
+}
+
+fn read_timer(name: &str, inner: &mut Reader) -> TimerRule {
+    let (field, cron) = (inner.text("at"), inner.text("cron"));
+    if field.is_some() == cron.is_some() {
+        inner.problem("at", "give either `at` or `cron`");
+    }
+    let schedule = cron.map_or(Schedule::At(0), |expression| Schedule::Cron {
+        expression,
+        zone: inner.text("zone").unwrap_or_else(|| "UTC".to_owned()),
+        missed: parsed(inner, "missed", str::parse).unwrap_or_default(),
+    });
+    let action = inner.text("call").unwrap_or_else(|| name.to_owned());
+    let data = Value::Table(inner.table("params").unwrap_or_default()).to_string();
+    TimerRule {
+        timer: Timer::new(name, schedule).sending(&action, data),
+        field,
+    }
+}
+
+fn flag_or_true(inner: &mut Reader, key: &str) -> bool {
+    !inner.table.contains_key(key) || inner.flag(key)
+}
+
+fn object(inner: &mut Reader, key: &str) -> Option<FieldType> {
+    let is_given = inner.table.contains_key(key);
+    is_given.then(|| FieldType::Object(inner.named(key, |name, member| read_field(name, member, 1))))
+}
+
+fn target(inner: &mut Reader, key: &str) -> Option<HandlerName> {
+    parsed(inner, key, str::parse)
+}
+
+fn span(inner: &mut Reader, key: &str, range: SpanRange) -> Option<u64> {
+    parsed(inner, key, |text| range.parse(text).map(millis))
+}
+
+fn parsed<T>(inner: &mut Reader, key: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Option<T> {
+    parse(&inner.text(key)?).map_err(|why| inner.problem(key, why)).ok()
+}
