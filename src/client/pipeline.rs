@@ -322,10 +322,7 @@ impl Pipeline {
 
 /// How long the node itself may take over the answer by rights.
 fn may_wait(request: &Request) -> Duration {
-    match request {
-        Request::Changes { wait_ms, .. } => Duration::from_millis((*wait_ms).into()),
-        _ => Duration::ZERO,
-    }
+    Duration::from_millis(request.wait_ms().into())
 }
 
 impl Inner {

@@ -18,8 +18,8 @@ use isx_protocol::trace::TraceParent;
 /// Content of a normal log entry. An entry without data is a new leader's no-op.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Payload {
-    /// Monotonic time since the same leader's previous entry, or since it became leader. The sum over a shard's
-    /// log is the shard's own clock: it stands still without a leader and never runs ahead of real time, whatever
+    /// Monotonic time since the same leader's previous entry, or since the last one arrived at a new leader. The sum over a shard's
+    /// log is the shard's own clock: it never runs ahead of real time, whatever
     /// wall clocks do. Unit: ms.
     pub elapsed_ms: u64,
     /// The leader's wall clock: a label. Unit: ms since 1970.
@@ -153,6 +153,8 @@ pub enum Command {
         /// The place in history at which the leader found the shard empty.
         place: u64,
     },
+    /// Timers of the wall clock whose time has come.
+    Tick(Vec<super::entity::schedule::Tick>),
 }
 
 impl Payload {
@@ -176,6 +178,7 @@ impl Command {
             | Command::ChosenIdWrite(..)
             | Command::Deliver(_)
             | Command::Acknowledge(_)
+            | Command::Tick(_)
             | Command::Due(_)
             | Command::Legacy
             | Command::Level(_)
@@ -259,6 +262,7 @@ impl Command {
             | Command::Acknowledge(_)
             | Command::Load { .. }
             | Command::Reclaim { .. }
+            | Command::Tick(_)
             | Command::Due(_) => false,
         }
     }
@@ -272,7 +276,9 @@ impl Command {
             }
             Command::Split { .. } => 600,
             Command::Load { rows, .. } => rows.iter().map(|(row, value)| row.len() + value.len() + 6).sum(),
-            Command::Open(..) | Command::Close { .. } | Command::Reclaim { .. } => codec::length(self),
+            Command::Open(..) | Command::Close { .. } | Command::Reclaim { .. } | Command::Tick(_) => {
+                codec::length(self)
+            }
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

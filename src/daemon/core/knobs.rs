@@ -47,6 +47,8 @@ knobs! {
     withdrawals_max: usize = WITHDRAWALS_MAX, 1, WITHDRAWALS_MAX;
     unpaged_sends_max: usize = UNPAGED_SENDS_MAX, 1, UNPAGED_SENDS_MAX;
     broadcast_page: usize = BROADCAST_PAGE, 1, BROADCAST_PAGE;
+    inbox_messages_max: u64 = INBOX_MESSAGES_MAX, 3, INBOX_MESSAGES_MAX;
+    ready_inboxes_max: usize = READY_INBOXES_MAX, 2, READY_INBOXES_MAX;
 }
 
 const _: () = assert!(2 * NAMES.len() <= u64::BITS as usize);

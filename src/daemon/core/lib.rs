@@ -15,12 +15,15 @@ pub mod changes;
 mod checkpoint;
 pub mod command;
 mod conductor;
+#[doc(hidden)]
+pub mod cron;
 pub mod directory;
 mod disk;
 pub mod effect;
 pub mod entity;
 pub mod event;
 mod founding;
+mod handlers;
 pub mod input;
 pub mod integrity;
 pub mod knobs;

@@ -93,6 +93,12 @@ pub const MADE_BYTES_MAX: usize = 16 << 20;
 pub const UNPAGED_SENDS_MAX: usize = OUTBOX_ENTITY_MAX as usize;
 /// One such page. Unit: children.
 pub const BROADCAST_PAGE: usize = 500;
+/// An inbox with this many messages is full. Unit: messages.
+pub const INBOX_MESSAGES_MAX: u64 = 10_000;
+/// So is one of this size. Unit: bytes.
+pub const INBOX_BYTES_MAX: u64 = 64 << 20;
+/// Inboxes that a node lists as ready for one handler. It finds the others in the rows. Unit: inboxes.
+pub const READY_INBOXES_MAX: usize = 8_192;
 /// Messages that a shard may have outstanding. Unit: messages.
 pub const OUTBOX_SHARD_MAX: u64 = 1_000_000;
 /// A session between two entities with nothing outstanding ends after this long.

@@ -114,6 +114,22 @@ marks! {
     ChildCatchesUp,
     /// A shard closes for a drop by its counts, without a full scan.
     ClosedByCounts,
+    /// A declarative message waits in an inbox.
+    DeclarativeQueued,
+    /// An inbox is full.
+    InboxFull,
+    /// A write waits for a handler that other writes have starved.
+    WriteYieldsToHandler,
+    /// A worker's result is for a message that is no longer at the front.
+    ResultIsLate,
+    /// A worker's result is for an older version.
+    ResultConflicts,
+    /// A worker's lease expires.
+    LeaseExpires,
+    /// A pull goes to a peer that has offered work.
+    PullForwarded,
+    /// A ready inbox does not fit the leader's list.
+    ReadyListOverflows,
 }
 
 /// How often each mark was reached.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::requests::Checked;
 use isx_protocol::access_list::UserScope;
 use isx_protocol::activity::Body;
-use isx_protocol::commit::Part;
+use isx_protocol::commit::{Commit, Part};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Write};
 use isx_protocol::schema::{ChildRelation, Document, Does, Schema, document};
@@ -34,19 +34,35 @@ pub(super) fn check(scope: &UserScope, write: &Write, map: &ShardMap, cache: &mu
         | Change::PutFor { document, .. }
         | Change::PutUntil { document, .. } => links.document(service, document, true),
         Change::Send { to, body } => links.message(service, to, body),
-        Change::Commit(commit) => commit.parts().iter().try_for_each(|part| match part {
-            Part::Initial(document) | Part::Put(document) | Part::Patch(document) => {
-                links.document(service, document, true)
-            }
-            Part::Edit(edit) => links.edit(service, edit.path.root().0, &edit.value),
-            Part::Send { to, body } => links.message(service, to, body),
-            _ => Ok(()),
-        }),
+        Change::Commit(commit) => links.commit(service, commit),
+        Change::Inbox(change) => change.commits().try_for_each(|commit| links.commit(service, commit)),
         Change::Delete | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => Ok(()),
     }
 }
 
+pub(super) fn check_commit(
+    scope: &UserScope,
+    service: &str,
+    commit: &Commit,
+    map: &ShardMap,
+    cache: &mut SchemaCache,
+) -> Checked {
+    Links { scope, map, cache }.commit(service, commit)
+}
+
 impl Links<'_> {
+    fn commit(&mut self, service: &str, commit: &Commit) -> Checked {
+        commit.parts().iter().try_for_each(|part| match part {
+            Part::Initial(document) | Part::Put(document) | Part::Patch(document) => {
+                self.document(service, document, true)
+            }
+            Part::Edit(edit) => self.edit(service, edit.path.root().0, &edit.value),
+            Part::Send { to, body } => self.message(service, to, body),
+            Part::SetTimer(timer) => self.message(service, &[Position::new(service, "")], &timer.body()),
+            _ => Ok(()),
+        })
+    }
+
     /// `None` if the service has no relations.
     fn schema(&mut self, service: &str) -> Result<Option<Arc<Schema>>, String> {
         let Some(text) = self.map.schemas.get(service) else {

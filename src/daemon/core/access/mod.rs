@@ -16,6 +16,7 @@ use crate::recovery::local_row;
 use crate::state::{State, StateError};
 use isx_protocol::access_list::AccessList;
 use isx_protocol::codec;
+use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::Request;
@@ -74,6 +75,23 @@ impl AccessControl {
             state.put(row(), Some(codec::encode(&*self.list)));
         }
         is_unsaved
+    }
+
+    /// Refuses a handler's commit that reaches outside its worker's scope.
+    pub(crate) fn check_result(
+        &mut self,
+        principal: &Principal,
+        service: &str,
+        commit: &Commit,
+        map: &ShardMap,
+    ) -> Result<(), WireError> {
+        let name = &principal.name;
+        let Some(scope) = self.list.scopes.get(name) else {
+            return Ok(());
+        };
+        let checked = requests::check_commit(scope, commit)
+            .and_then(|()| links::check_commit(scope, service, commit, map, &mut self.schemas));
+        checked.map_err(|why| WireError::new(Code::Forbidden, format!("`{name}` is limited to {scope:.300}: {why}")))
     }
 
     /// Refuses a removed user, and a request that reaches outside its user's scope.

@@ -1,6 +1,8 @@
 //! What a user with a scope may request. Any request that is not named here is refused.
 use isx_protocol::access_list::UserScope;
 use isx_protocol::change::prefix_range;
+use isx_protocol::commit::Commit;
+use isx_protocol::inbox::InboxWrite;
 use isx_protocol::key::{KeyOrder, Position};
 use isx_protocol::operator::Question;
 use isx_protocol::request::{Change, Request, Write};
@@ -34,14 +36,17 @@ pub(super) fn check<'r>(
         | Request::ShowRequest { .. }
         | Request::Operations { .. }
         | Request::Reservations { .. }
+        | Request::Inbox { .. }
         | Request::MessageOutcome { .. }
             if let Target::Position(position) = request.target() =>
         {
             entity(scope, &position)?
         }
-        Request::List { from, to, .. } | Request::Scan { from, to, .. } | Request::Ledger { from, to, .. } => {
-            range(scope, from, to, map)?
-        }
+        Request::Pull(pull) => pull.handlers.iter().try_for_each(|name| whole(scope, &name.service))?,
+        Request::ListInboxes { from, to, .. }
+        | Request::List { from, to, .. }
+        | Request::Scan { from, to, .. }
+        | Request::Ledger { from, to, .. } => range(scope, from, to, map)?,
         Request::ListActivities { from, to, after, .. } => {
             range(scope, from, to, map)?;
             // The scan starts there, whatever `from` is.
@@ -85,7 +90,12 @@ fn check_write(scope: &UserScope, write: &Write) -> Checked {
     entity(scope, &Position::new(&write.service, &write.key))?;
     match &write.change {
         Change::Send { to, .. } => to.iter().try_for_each(|to| entity(scope, to)),
-        Change::Commit(commit) => commit.receivers().try_for_each(|to| entity(scope, to)),
+        Change::Commit(commit) => check_commit(scope, commit),
+        // Only a worker, which has all of the service, may claim that a message is handled.
+        Change::Inbox(change) if matches!(**change, InboxWrite::Results { .. }) => {
+            whole(scope, &write.service)?;
+            change.commits().try_for_each(|commit| check_commit(scope, commit))
+        }
         Change::Tentative(step) => entity(scope, step.holder()),
         Change::Activity { with, .. } => entity(scope, with),
         Change::Put(_)
@@ -94,8 +104,13 @@ fn check_write(scope: &UserScope, write: &Write) -> Checked {
         | Change::Post(_)
         | Change::Patch(_)
         | Change::Delete
+        | Change::Inbox(_)
         | Change::Reindex { .. } => Ok(()),
     }
+}
+
+pub(super) fn check_commit(scope: &UserScope, commit: &Commit) -> Checked {
+    commit.receivers().try_for_each(|to| entity(scope, to))
 }
 
 fn entity(scope: &UserScope, entity: &Position) -> Checked {

@@ -10,6 +10,7 @@ use isx_protocol::activity::{Body, Rejection, Sent};
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec::{self, encode};
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::CallState;
 use isx_protocol::key::{self, KeyRange, Position, RowKind, message_rest, row_key, split_partner_rest};
 use isx_protocol::outcome::MessageState;
 use isx_protocol::reservation::Reservation;
@@ -22,7 +23,9 @@ use crate::entity::broadcast::{self, Broadcast};
 use crate::entity::head::{Expiry, Head, Remembered, SchemaMark};
 use crate::entity::machine::decode_head;
 use crate::entity::message::{self, Filed, Parked, Partner, Source};
+use crate::entity::queue::{self, Backlog, Header, Queued};
 use crate::entity::refusals::Archive;
+use crate::entity::schedule::{self, NamedTimer};
 use crate::entity::schema::{self, ChildRow};
 use crate::entity::{tentative, timer};
 use crate::limits::{HEAD_REQUESTS_MAX, HEAD_VERSIONS_MAX};
@@ -129,6 +132,29 @@ pub enum Data {
         number: u64,
     },
     BroadcastTimer {
+        due_ms: u64,
+    },
+    Inbox(Header),
+    /// Without a number it is parked outside the queue.
+    InboxMessage {
+        number: Option<u64>,
+        queued: Queued,
+    },
+    /// A call that is in the inbox.
+    QueuedCall(RequestId),
+    QueuedFrom {
+        from: Position,
+        backlog: Backlog,
+    },
+    CallOutcome {
+        bucket: u64,
+        id: RequestId,
+        outcome: CallState,
+    },
+    NamedTimers(Vec<NamedTimer>),
+    NamedTimerDue {
+        name: String,
+        by_wall_clock: bool,
         due_ms: u64,
     },
 }
@@ -239,6 +265,7 @@ impl Record {
                 entity.history.len().max(entity.requests.len()) <= HEAD_VERSIONS_MAX + HEAD_REQUESTS_MAX
             }
             Data::Sending { state, .. } => state.acked < state.next,
+            Data::Inbox(header) => header.first <= header.next && header.next.max(header.set_aside) < 1 << 62,
             // Higher first bytes mark traces and shared bodies.
             Data::Message { depth, .. } => *depth < 0x80,
             _ => true,
@@ -285,6 +312,15 @@ impl Record {
             RowKind::Relation => relation(&rest, value),
             RowKind::Tentative => reservation(&rest, value),
             RowKind::Broadcast => paged(&rest, value),
+            RowKind::Inbox => decode(value).map(|header| Data::Inbox(Header { place: 0, ..header })),
+            RowKind::Queued => queued(&rest, value),
+            RowKind::Timer if let Some((name, by_wall_clock)) = timer::name(&rest) => {
+                decode(value).map(|due_ms| Data::NamedTimerDue {
+                    name: name.to_owned(),
+                    by_wall_clock,
+                    due_ms,
+                })
+            }
             RowKind::Timer if rest == timer::of_broadcast() => {
                 decode(value).map(|due_ms| Data::BroadcastTimer { due_ms })
             }
@@ -379,6 +415,32 @@ impl Record {
                 encode(&number),
             ),
             Data::BroadcastTimer { due_ms } => (timer::timer_row(at, &timer::of_broadcast()), encode(&due_ms)),
+            Data::Inbox(header) => (queue::header_row(at), encode(&Header { place: 0, ..header })),
+            Data::InboxMessage { number, queued } => {
+                let row = match number {
+                    Some(number) => queue::row(at, queue::MESSAGE, &number.to_be_bytes()),
+                    None => queue::row(at, queue::PARKED, &queued.message.id.0.to_be_bytes()),
+                };
+                (row, encode(&queued))
+            }
+            Data::QueuedCall(id) => (
+                queue::row(at, queue::CALL, &id.0.to_be_bytes()),
+                Bytes::from_static(&[1]),
+            ),
+            Data::QueuedFrom { from, backlog } => (
+                queue::row(at, queue::SENDER, &key::partner_rest(&from)),
+                encode(&backlog),
+            ),
+            Data::CallOutcome { bucket, id, outcome } => (request_row(bucket, id, b"r"), encode(&outcome)),
+            Data::NamedTimers(all) => (schedule::list_row(at), encode(&all)),
+            Data::NamedTimerDue {
+                name,
+                by_wall_clock,
+                due_ms,
+            } => (
+                timer::timer_row(at, &timer::of_name(&name, by_wall_clock)),
+                encode(&due_ms),
+            ),
             Data::Timer { reservation, due_ms } => {
                 let purpose = reservation.map_or_else(timer::of_entity, |(requester, number)| {
                     timer::of_operation(&requester, number)
@@ -421,6 +483,7 @@ fn request(rest: &[u8], value: &Bytes) -> Option<Data> {
     match end {
         b"" => decode(value).map(|request| Data::Request { bucket, request }),
         b"\x01" => decode(value).map(|messages| Data::RequestMessages { bucket, id, messages }),
+        b"r" => decode(value).map(|outcome| Data::CallOutcome { bucket, id, outcome }),
         b"\x01d" => Some(Data::RequestDocument {
             bucket,
             id,
@@ -488,6 +551,20 @@ fn paged(rest: &[u8], value: &[u8]) -> Option<Data> {
                 number: decode(value)?,
             }
         }
+        _ => return None,
+    })
+}
+
+fn queued(rest: &Bytes, value: &[u8]) -> Option<Data> {
+    let (&table, rest) = (rest.first()?, rest.slice(1..));
+    Some(match table {
+        queue::MESSAGE | queue::PARKED => Data::InboxMessage {
+            number: number(&rest),
+            queued: decode(value)?,
+        },
+        queue::CALL => Data::QueuedCall(RequestId(u128::from_be_bytes(rest[..].try_into().ok()?))),
+        queue::SENDER => partner(&rest, value).map(|(from, _, backlog)| Data::QueuedFrom { from, backlog })?,
+        schedule::TIMERS => Data::NamedTimers(decode(value)?),
         _ => return None,
     })
 }

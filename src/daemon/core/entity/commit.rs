@@ -6,7 +6,7 @@ use super::draft::{Draft, Lasts};
 use super::head::{Expiry, SchemaMark};
 use super::message::{Outgoing, PairNews, ParkNews, tally_row};
 use super::subject::{Subject, next_version};
-use super::{outbox, past, timer};
+use super::{outbox, past, schedule, timer};
 use crate::changes::Noted;
 use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
@@ -60,6 +60,7 @@ impl Subject {
         state: &mut dyn State,
         delta: &mut Delta,
     ) -> Result<Vec<Sent>, StateError> {
+        let deletes = decided.document == Some(None);
         if let Some(document) = decided.document {
             // A watcher that follows the entity's changes would not hear of this one.
             assert!(
@@ -118,6 +119,9 @@ impl Subject {
         delta.parked.extend(decided.parked);
         for (row, value) in decided.rows {
             state.put(row, value);
+        }
+        if deletes && isx_protocol::schema::index::parts(self.position.parts().0).is_none() {
+            schedule::clear(&self.position, state, delta)?;
         }
         if has_tally {
             outbox::note_kept(&self.position, state, delta)?;

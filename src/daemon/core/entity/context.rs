@@ -43,6 +43,8 @@ pub struct Delta {
     pub spans: Spans,
     /// Deleted entities, remembered requests and incoming sessions, more or fewer.
     pub residue: isx_protocol::reclaim::Residue,
+    /// Changes of inboxes.
+    pub inboxes: super::queue::News,
 }
 
 /// A timer's row has changed: for the leader's list.

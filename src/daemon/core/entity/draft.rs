@@ -49,6 +49,8 @@ pub struct Draft<'a> {
     /// The shard's feature level, while a schema follows the change.
     pub(crate) level: u32,
     pub(super) floors: Floors,
+    /// A handler's commit may fill the outbox as far as a message may.
+    pub(super) is_handler: bool,
     /// Messages for all children of a relation, to be sent in pages.
     pub(super) broadcasts: Vec<(String, Outgoing)>,
     /// Tentative operations with other entities, more or fewer.
@@ -107,6 +109,7 @@ impl<'a> Draft<'a> {
             sends: Vec::new(),
             broadcasts: Vec::new(),
             floors: Floors::default(),
+            is_handler: false,
             opened: Vec::new(),
             timers: Vec::new(),
             rows: BTreeMap::new(),

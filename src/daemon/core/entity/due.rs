@@ -19,6 +19,9 @@ pub fn fire(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<(), StateError> {
+    if super::timer::name(&timer.what).is_some() {
+        return super::schedule::fire((timer, None), context, rules, state, delta);
+    }
     let set_for: Option<u64> = read_row(&timer_row(&timer.entity, &timer.what), state)?;
     if set_for != Some(timer.due_ms) || timer.due_ms > context.shard_time_ms {
         return Ok(());

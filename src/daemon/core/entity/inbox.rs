@@ -8,15 +8,17 @@ use super::draft::{Draft, Lasts, Stop, outcome, refuse};
 use super::effects::Rules;
 use super::message::*;
 use super::outbox;
+use super::queue::arrival::{self, Arrival};
 use super::subject::Subject;
 use super::tentative;
-use super::{refusals, schema};
+use super::{refusals, schema, settlement};
 use crate::knobs;
 use crate::state::{State, StateError};
 use isx_protocol::activity::{Body, REASON_BYTES_MAX, Rejection, Returned};
 use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::inbox::Origin;
 use isx_protocol::legacy;
 use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
@@ -142,14 +144,38 @@ pub fn deliver(
         {
             break;
         }
+        delta.spans.begin_message(trace, parcel, number + 1, letter.as_ref());
+        let arrival = match &letter {
+            Some(letter) => arrival::arrive(
+                &subject,
+                (origin(parcel, number + 1), letter),
+                context,
+                rules,
+                state,
+                delta,
+            )?,
+            None => Arrival::Apply,
+        };
+        if matches!(arrival, Arrival::Later) {
+            delta.spans.abandon();
+            break;
+        }
         number += 1;
         lags_ms.extend(
             letter
                 .as_ref()
                 .map(|letter| context.wall_ms.saturating_sub(letter.wall_ms)),
         );
-        delta.spans.begin_message(trace, parcel, number, letter.as_ref());
-        let is_taken = take(&mut subject, parcel, number, letter, context, rules, state, delta)?;
+        let is_taken = take(
+            &mut subject,
+            parcel,
+            number,
+            (letter, arrival),
+            context,
+            rules,
+            state,
+            delta,
+        )?;
         delta.spans.end(is_taken);
         if !is_taken {
             refused.push(number);
@@ -189,10 +215,51 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Confirm { .. }
         | Body::Cancel { .. }
         | Body::Decided { .. }
+        | Body::Reply { .. }
         | Body::Settlement(_)
         | Body::Refused { .. }
         | Body::Cancelled { .. } => false,
     }
+}
+
+fn origin(parcel: &Parcel, number: u64) -> Origin {
+    Origin::Message {
+        from: parcel.from.clone(),
+        session: parcel.session,
+        number,
+    }
+}
+
+/// Applies a message that comes from the entity's inbox or from a timer. A timer sends as the entity itself, without a session.
+pub(super) fn take_from(
+    subject: &mut Subject,
+    (origin, letter, arrival): (Origin, Letter, Arrival),
+    context: Context,
+    rules: &dyn Rules,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<bool, StateError> {
+    let (from, session, number) = match origin {
+        Origin::Message { from, session, number } => (from, session, number),
+        Origin::Call(_) | Origin::Timer { .. } => (subject.position.name(), 0, 0),
+    };
+    let parcel = Parcel {
+        slot: 0,
+        from,
+        to: subject.position.clone(),
+        session,
+        content: Content::Finish,
+    };
+    take(
+        subject,
+        &parcel,
+        number,
+        (Some(letter), arrival),
+        context,
+        rules,
+        state,
+        delta,
+    )
 }
 
 /// One message takes effect, or is refused (`false`), which its sender is told in the same entry.
@@ -201,7 +268,7 @@ fn take(
     subject: &mut Subject,
     parcel: &Parcel,
     number: u64,
-    letter: Option<Letter>,
+    (letter, arrival): (Option<Letter>, Arrival),
     context: Context,
     rules: &dyn Rules,
     state: &mut dyn State,
@@ -223,6 +290,9 @@ fn take(
         )?;
         return Ok(false);
     };
+    if matches!(arrival, Arrival::Queued) {
+        return Ok(true);
+    }
     let mut draft = subject.draft(context, letter.depth, state);
     // These are never refused: what became of the operation is the answer.
     if tentative::receive(&parcel.from, &letter.body, rules, &mut draft)? {
@@ -230,9 +300,13 @@ fn take(
         let from = parcel.from.to_string();
         let how = How::Message { from, number };
         subject.commit(decided, how, None, context, state, delta)?;
+        call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
         return Ok(true);
     }
-    let decided = decide(&letter.body, parcel, rules, &mut draft, state);
+    let decided = match arrival {
+        Arrival::Refused(error) => Err(error.into()),
+        _ => decide(&letter.body, parcel, rules, &mut draft, state),
+    };
     let ignored = decided
         .is_ok()
         .then(|| why_ignored(&letter.body, parcel, rules, &draft))
@@ -250,9 +324,13 @@ fn take(
         }
     }
     let decided = decided.map(|()| draft.decided());
+    call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
     match outcome(decided)? {
         Ok(decided) => {
-            let from = parcel.from.to_string();
+            let from = match parcel.session {
+                0 => format!("timer:{}", letter.body.action()),
+                _ => parcel.from.to_string(),
+            };
             let how = How::Message { from, number };
             subject.commit(decided, how, None, context, state, delta)?;
             if let Some(why) = ignored {
@@ -287,6 +365,24 @@ fn take(
             Ok(false)
         }
     }
+}
+
+/// Queues the callback for this message, if the schema has one. A refusal that a callback takes is not parked.
+fn call_back(
+    parcel: &Parcel,
+    number: u64,
+    body: &mut Body,
+    context: Context,
+    rules: &dyn Rules,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<(), StateError> {
+    if arrival::call_back(&parcel.to, (origin(parcel, number), body), context, rules, state, delta)?
+        && let Body::Refused { returned, .. } = body
+    {
+        *returned = None;
+    }
+    Ok(())
 }
 
 /// The compensation that a refusal triggers, and the parameters of the refused call.
@@ -344,6 +440,11 @@ fn decide(
             Verdict::Nothing | Verdict::Delete => {}
         }
     }
+    if let (Body::Call { action, .. }, Some(schema)) = (body, rules.schema()) {
+        for pool in schema.resets(parcel.from.parts().0, action) {
+            settlement::reset(pool, 0, rules, draft)?;
+        }
+    }
     if let Body::Put { .. } = body {
         draft.lasts = Lasts::ForEver;
     }
@@ -391,6 +492,18 @@ fn tell(
         body: Arc::new(body),
         returns: false,
     };
+    answer(subject, told, depth, context, state, delta)
+}
+
+/// Records a refusal or a reply, however full the outbox is.
+pub(super) fn answer(
+    subject: &mut Subject,
+    told: Outgoing,
+    depth: u8,
+    context: Context,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<(), StateError> {
     let owed = broadcast::catch_up(&subject.position, &[], std::slice::from_ref(&told), state)?;
     broadcast::send_owed(subject, owed, context, state, delta)?;
     outbox::send(subject, vec![told], depth, context, state, delta).map(|_| ())

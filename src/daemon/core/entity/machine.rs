@@ -18,6 +18,7 @@ use super::message::read_row;
 use super::outbox;
 pub use super::packing::{decode_current, decode_head};
 use super::past;
+use super::queue::{arrival, operate, view};
 use super::subject::Subject;
 use super::tentative;
 use super::{parts, settlement};
@@ -27,9 +28,10 @@ use crate::state::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec;
-use isx_protocol::commit::Committed;
+use isx_protocol::commit::{Commit, Committed};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{RequestId, ShardId};
+use isx_protocol::inbox::{InboxResponse, InboxWrite};
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::legacy;
 use isx_protocol::request::Response;
@@ -85,27 +87,13 @@ pub(crate) fn apply_pinning(
         let text = format!("the write {} was done or refused before, and is forgotten", write.id);
         return Ok(Err(WireError::new(Code::OutcomeUnknown, text)));
     }
-    let mut draft = subject.draft(context, 0, state);
-    draft.id = write.id;
-    draft.kind = match &write.change {
-        Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Post(_) => Some(ChangeKind::Put),
-        Change::Patch(_) => Some(ChangeKind::Patch),
-        Change::Delete => Some(ChangeKind::Delete),
-        Change::Send { .. } | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => None,
-        // Its parts decide.
-        Change::Commit(_) => None,
-    };
-    let decided = decide(write, &subject.head, rules, &mut draft, state).map(|()| draft.decided());
-    let outcome = match draft::outcome(decided)? {
-        Ok(decided) => {
-            let how = How::of(&write.change);
-            Ok(subject.commit(decided, how, Some(write.id), context, state, delta)?)
-        }
-        Err(mut error) => {
-            error.version = subject.head.exists.then_some(subject.head.version);
-            Err(error)
-        }
-    };
+    if let Some(busy) = arrival::delay(write, &subject.position, context, rules, state)? {
+        return Ok(Err(busy));
+    }
+    let outcome = draft::outcome(perform(write, &mut subject, context, rules, state, delta))?.map_err(|mut error| {
+        error.version = subject.head.exists.then_some(subject.head.version);
+        error
+    });
     let (version, exists) = (subject.head.version, subject.head.exists);
     let sent = outcome.as_ref().map_or(&[][..], |sent| sent.as_slice());
     let known = Remembered {
@@ -147,6 +135,33 @@ pub(crate) fn apply_pinning(
     }))
 }
 
+/// Makes the change, and returns its messages. A refusal changes nothing.
+fn perform(
+    write: &Write,
+    subject: &mut Subject,
+    context: Context,
+    rules: &dyn Rules,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<Vec<Sent>, Stop> {
+    let mut draft = subject.draft(context, 0, state);
+    draft.id = write.id;
+    draft.kind = match &write.change {
+        Change::Put(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Post(_) => Some(ChangeKind::Put),
+        Change::Patch(_) => Some(ChangeKind::Patch),
+        Change::Delete => Some(ChangeKind::Delete),
+        Change::Send { .. } | Change::Activity { .. } | Change::Tentative(_) | Change::Reindex { .. } => None,
+        // Its parts decide.
+        Change::Commit(_) | Change::Inbox(_) => None,
+    };
+    decide(write, &subject.head, rules, &mut draft, state)?;
+    let decided = draft.decided();
+    if let Change::Inbox(change) = &write.change {
+        return operate::apply(subject, (write.id, change), context, rules, state, delta).map(|()| Vec::new());
+    }
+    Ok(subject.commit(decided, How::of(&write.change), Some(write.id), context, state, delta)?)
+}
+
 /// What became of this write, if it is still remembered: what `apply` would answer, without applying anything.
 pub fn recall(
     write: &Write,
@@ -172,6 +187,10 @@ pub(crate) fn respond(
 ) -> Result<Response, StateError> {
     let written = match outcome {
         Ok(written) if returns_document(write) => written,
+        Ok(_) if matches!(&write.change, Change::Inbox(call) if matches!(**call, InboxWrite::Call { .. })) => {
+            let entity = context.order.position(&write.service, &write.key);
+            return Ok(InboxResponse::Call(view::call(&entity, write.id, context.shard_time_ms, state)?).into());
+        }
         other => return Ok(other.map_or_else(Response::Error, Response::Written)),
     };
     let Subject { position, head, .. } = Subject::load(
@@ -252,6 +271,7 @@ fn decide(
     state: &dyn State,
 ) -> Result<(), Stop> {
     let name = || format!("{}/{}", write.service, write.key);
+    arrival::check_direct(&write.change, rules)?;
     check_condition(write.condition, draft)?;
     match &write.change {
         Change::Post(_) if before.exists => {
@@ -308,13 +328,22 @@ fn decide(
             draft.document = Some(Some(before.document.clone()));
             tentative::ask(wanted, draft)?;
         }
-        Change::Commit(commit) => {
-            parts::draft(commit, rules, draft)?;
-            follow(rules, draft, state)?;
-            return settlement::check_resets(commit, rules, draft);
-        }
+        Change::Commit(commit) => return draft_commit(commit, rules, draft, state),
+        Change::Inbox(_) => return Ok(()),
     }
     follow(rules, draft, state)
+}
+
+/// Drafts a client's or a handler's commit, with all that follows from it.
+pub(super) fn draft_commit(
+    commit: &Commit,
+    rules: &dyn Rules,
+    draft: &mut Draft<'_>,
+    state: &dyn State,
+) -> Result<(), Stop> {
+    parts::draft(commit, rules, draft)?;
+    follow(rules, draft, state)?;
+    settlement::check_resets(commit, rules, draft)
 }
 
 pub(super) fn check_condition(condition: Condition, draft: &Draft<'_>) -> Result<(), Stop> {
@@ -432,11 +461,7 @@ fn remembered(
         let has_expired = legacy::is_active() && !bucket_counts(known.shard_time_ms / BUCKET_MS, now);
         return Ok((!has_expired).then_some(*known));
     }
-    let Some((first, last)) = head.overflow else {
-        return Ok(None);
-    };
-    // Those of an entity that rested for years are not counted through one by one.
-    for bucket in first.max(first_that_counts(now))..=last {
+    for bucket in buckets(head, now) {
         let row = request_row(position, bucket, id);
         if let Some(value) = state.get(&row)? {
             let known = codec::decode(&value);
@@ -448,8 +473,15 @@ fn remembered(
     Ok(None)
 }
 
+/// The buckets that may have rows which still count. Those of an entity that rested for years are not counted through one by one.
+pub(super) fn buckets(head: &Head, now_ms: u64) -> impl Iterator<Item = u64> {
+    head.overflow
+        .into_iter()
+        .flat_map(move |(first, last)| first.max(first_that_counts(now_ms))..=last)
+}
+
 /// A clock of many parts may be turned back a little by a merge: buckets need not come in order.
-fn widen(head: &mut Head, bucket: u64) {
+pub(super) fn widen(head: &mut Head, bucket: u64) {
     let (first, last) = head.overflow.unwrap_or((bucket, bucket));
     head.overflow = Some((first.min(bucket), last.max(bucket)));
 }
@@ -545,6 +577,11 @@ fn returned_row(position: &Position, known: &Remembered) -> Bytes {
     [&sent_row(position, known)[..], b"d"].concat().into()
 }
 
+/// The outcome of a call. It expires with its bucket.
+pub(super) fn reply_row(position: &Position, bucket: u64, id: RequestId) -> Bytes {
+    [&request_row(position, bucket, id)[..], b"r"].concat().into()
+}
+
 /// Checksum of everything a write asks for, without its id and key.
 fn digest(write: &Write) -> u32 {
     let (sent, wanted, put);
@@ -556,6 +593,14 @@ fn digest(write: &Write) -> u32 {
         Change::Commit(commit) => {
             sent = codec::encode(commit);
             (11, &sent)
+        }
+        Change::Inbox(change) => {
+            // A retry may wait for another time.
+            sent = match &**change {
+                InboxWrite::Call { handler, data, .. } => codec::encode(&(handler, data)),
+                other => codec::encode(&("", other)),
+            };
+            (12, &sent)
         }
         Change::Send { to, body } => {
             sent = codec::encode(&(to, body));

@@ -53,7 +53,7 @@ pub(super) fn check_bounds(draft: &Draft<'_>, state: &dyn State) -> Result<(), S
     }
     let tally: Tally = read_row(&tally_row(from), state)?.unwrap_or_default();
     let (allowed, allowed_bytes) = match draft.depth {
-        0 => (OUTBOX_ENTITY_MAX, OUTBOX_ENTITY_BYTES_MAX),
+        0 if !draft.is_handler => (OUTBOX_ENTITY_MAX, OUTBOX_ENTITY_BYTES_MAX),
         _ => (2 * OUTBOX_ENTITY_MAX, 2 * OUTBOX_ENTITY_BYTES_MAX),
     };
     let Tally {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::draft::{Draft, Lasts, Stop, patched, refuse};
 use super::effects::Rules;
-use super::{machine, outcomes, settlement, tentative};
+use super::{machine, outcomes, schedule, settlement, tentative};
 use isx_protocol::commit::{Commit, Editor, Part};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::schema::{ChangeKind, Document};
@@ -115,10 +115,12 @@ fn add(part: &Part, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop
             amount,
             ttl_ms,
         } => tentative::reserve(holder, resource, amount, ttl_ms, draft)?,
-        Part::Confirm { reservation, amount } => settlement::confirm(reservation, amount, draft)?,
+        Part::Confirm { reservation, amount } => settlement::confirm(reservation, amount, rules, draft)?,
         Part::Cancel { reservation } => settlement::cancel(reservation, draft)?,
         Part::Refund { reservation, amount } => settlement::refund(reservation, amount, draft)?,
         Part::Forget { reservation } => outcomes::forget(reservation, draft)?,
+        Part::SetTimer(ref timer) => schedule::set(&timer.name, Some(timer), rules, draft)?,
+        Part::CancelTimer(ref name) => schedule::set(name, None, rules, draft)?,
         Part::Reset {
             ref resource,
             confirmed,

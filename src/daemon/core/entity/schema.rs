@@ -20,7 +20,7 @@ use super::effects::{Rules, receive_plainly};
 use super::head::SchemaMark;
 use super::index;
 use super::message::{Outgoing, read_row};
-use super::outbox;
+use super::{outbox, schedule};
 use crate::state::{State, StateError};
 use isx_protocol::activity::Body;
 use isx_protocol::codec;
@@ -101,6 +101,9 @@ impl Rules for BySchema<'_> {
             return refuse(Code::TooLarge, text);
         }
         draft.document = Some(Some(own));
+        if self.may_move_timers(before.as_ref(), &document, draft.revision) {
+            schedule::follow(&self.0.own.schema, &document, draft)?;
+        }
         self.send(draft, kind, before.as_ref(), Some(&document))
     }
 
@@ -130,13 +133,18 @@ impl Rules for BySchema<'_> {
             | Body::Cancel { .. }
             | Body::Decided { .. }
             | Body::Settlement(_)
+            | Body::Reply { .. }
             | Body::Cancelled { .. } => receive_plainly(body, draft),
         }
     }
 
     fn parks(&self, to: &Position, body: &Body) -> bool {
+        let (schema, service) = (&self.0.own.schema, to.parts().0);
+        if schema.awaits_answer(service, body.action()) {
+            return true;
+        }
         if let Body::Call { action, .. } = body
-            && self.0.own.schema.compensation(to.parts().0, action).is_some()
+            && schema.compensation(service, action).is_some()
         {
             return true;
         }
@@ -153,6 +161,18 @@ impl Rules for BySchema<'_> {
 }
 
 impl BySchema<'_> {
+    /// Whether the schema's timers can differ from those that the entity has.
+    fn may_move_timers(&self, before: Option<&Document>, after: &Document, revision: u64) -> bool {
+        self.0.own.schema.timers().any(|rule| {
+            let Some(before) = before.filter(|_| revision == self.0.revision) else {
+                return true;
+            };
+            rule.field
+                .as_ref()
+                .is_some_and(|field| before.field(field) != after.field(field))
+        })
+    }
+
     /// Records what follows from a change.
     fn send(
         &self,

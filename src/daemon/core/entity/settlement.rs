@@ -12,6 +12,7 @@ use isx_protocol::commit::{Commit, Part};
 use isx_protocol::error::Code;
 use isx_protocol::key::Position;
 use isx_protocol::reservation::{Reservation, Settlement};
+use isx_protocol::schema::handler::Trigger;
 use isx_protocol::tentative::Stage;
 
 const CONFIRMED: Stage = Stage::Ended(OperationState::Confirmed);
@@ -35,11 +36,25 @@ fn wrong_state(known: &Reservation) -> Result<(), Stop> {
     refuse(Code::OperationIsOver, text)
 }
 
-pub(super) fn confirm(operation: u64, amount: Option<i64>, draft: &mut Draft<'_>) -> Result<(), Stop> {
+pub(super) fn confirm(
+    operation: u64,
+    amount: Option<i64>,
+    rules: &dyn Rules,
+    draft: &mut Draft<'_>,
+) -> Result<(), Stop> {
     let known = known(operation, draft)?;
+    let has_callback = || {
+        rules
+            .schema()
+            .is_some_and(|schema| schema.callback(&Trigger::Reservation).is_some())
+    };
     let mut open = match known.operation.stage {
         Stage::Asked | Stage::Tentative { .. } => known.operation,
         Stage::Confirming | CONFIRMED if amount.is_none_or(|amount| amount == known.confirmed) => return Ok(()),
+        // The callback with this news may be queued behind the handler's message, which would then fail on every attempt.
+        Stage::Ended(OperationState::Expired | OperationState::Declined) if draft.is_handler && has_callback() => {
+            return Ok(());
+        }
         _ => return wrong_state(&known),
     };
     let amount = amount.unwrap_or(open.amount);

@@ -1,5 +1,7 @@
 //! Traced writes and messages, while an entry is applied. Messages that they cause carry the trace on.
 use super::message::Letter;
+use isx_protocol::inbox::InboxMessage;
+use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Write;
 use isx_protocol::trace::{TraceParent, TraceSpan};
@@ -46,6 +48,30 @@ impl Spans {
                 is_error: false,
             }
         });
+    }
+
+    /// A message leaves an inbox, or fails. Its span includes the time in the inbox and at the worker.
+    pub(super) fn begin_handler(&mut self, entity: &Position, message: &InboxMessage) {
+        self.open = message.trace.map(|parent| {
+            let (service, key) = entity.parts();
+            TraceSpan {
+                parent,
+                id: parent.child(&(message.id, message.failures)).span,
+                name: format!("handle {service}.{}", message.handler),
+                began_ms: message.queued_ms,
+                attributes: vec![
+                    ("isx.key", key.unwrap_or_default().to_owned()),
+                    ("isx.message", message.id.to_string()),
+                    ("isx.attempt", (u64::from(message.failures) + 1).to_string()),
+                ],
+                is_error: false,
+            }
+        });
+    }
+
+    /// The step does not happen now.
+    pub(super) fn abandon(&mut self) {
+        self.open = None;
     }
 
     /// What a message carries that is recorded now.

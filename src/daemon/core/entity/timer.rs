@@ -40,6 +40,21 @@ pub(crate) fn of_operation(requester: &Position, operation: u64) -> Bytes {
     what.into()
 }
 
+/// A named timer, of the wall clock or of the shard's.
+pub(crate) fn of_name(name: &str, by_wall_clock: bool) -> Bytes {
+    [&[if by_wall_clock { NAMED_WALL } else { NAMED }], name.as_bytes()]
+        .concat()
+        .into()
+}
+
+/// The arguments of [`of_name`], if it is a named timer.
+pub(crate) fn name(what: &[u8]) -> Option<(&str, bool)> {
+    let (&kind, name) = what
+        .split_first()
+        .filter(|(kind, _)| [NAMED, NAMED_WALL].contains(kind))?;
+    Some((str::from_utf8(name).ok()?, kind == NAMED_WALL))
+}
+
 /// The operation that a timer is for, if it is for one.
 pub(crate) fn operation(what: &Bytes) -> Option<(Position, u64)> {
     if what.first() != Some(&OPERATION) {
@@ -67,6 +82,8 @@ pub(super) fn set(entity: &Position, what: Bytes, due_ms: Option<u64>, state: &m
 const ENTITY: u8 = 0;
 const OPERATION: u8 = 1;
 const BROADCAST: u8 = 2;
+const NAMED: u8 = 3;
+const NAMED_WALL: u8 = 4;
 
 #[doc(hidden)]
 pub use super::due::fire;

@@ -23,7 +23,7 @@ use crate::entity::machine::Delta;
 use crate::node::Shards;
 use crate::replica::{Replica, Waiter, Waiting};
 use crate::state::{State, StateError};
-use crate::time::{Span, Time};
+use crate::time::{Clock, Span, Time};
 use crate::turn::{Counters, Turn};
 use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
@@ -51,6 +51,8 @@ pub(crate) struct Messages {
     alarmed: BTreeSet<ShardId>,
     /// When shards have to look at their timers.
     timer_alarms: BTreeSet<(Time, ShardId)>,
+    /// Shards in whose rows their new leader has met an inbox.
+    with_inboxes: BTreeSet<ShardId>,
     rate: Rate,
 }
 
@@ -279,11 +281,38 @@ impl Messages {
             return Ok(Vec::new());
         };
         sender.read_on(replica, now, state)?;
+        self.with_inboxes
+            .extend(std::mem::take(&mut sender.has_met_inbox).then_some(shard));
         replica.renew_lease(&shards.liveness, now);
         if sender.confirm_tickets(replica, now) {
             shards.touch(shard);
         }
         Ok(sender.take_ready())
+    }
+
+    pub(crate) fn take_shards_with_inboxes(&mut self) -> BTreeSet<ShardId> {
+        std::mem::take(&mut self.with_inboxes)
+    }
+
+    /// Computes the ticks that [`Messages::propose`] will propose.
+    pub(crate) fn plan_ticks(
+        &mut self,
+        shard: ShardId,
+        shards: &Shards,
+        state: &dyn State,
+        clock: Clock,
+    ) -> Result<(), StateError> {
+        match self.senders.get_mut(&shard).zip(shards.replicas.get(&shard)) {
+            Some((sender, replica)) => sender.timers.plan(replica, clock, state),
+            None => Ok(()),
+        }
+    }
+
+    /// A peer may have restarted, and then does not know how old its logs are. Shards with timers give it a new entry.
+    pub(crate) fn book_clocks(&mut self) {
+        for (&shard, sender) in &mut self.senders {
+            self.active.extend(sender.timers.book_soon().then_some(shard));
+        }
     }
 
     /// Sends what these pairs have to say. With each comes the shard that holds the receiver, and the node that leads it, where they
@@ -302,10 +331,11 @@ impl Messages {
     }
 
     /// Proposes what is known of a shard's messages, and timers that are due. True if there is something to settle.
-    pub(crate) fn propose(&mut self, shard: ShardId, shards: &mut Shards, now: Time) -> bool {
+    pub(crate) fn propose(&mut self, shard: ShardId, shards: &mut Shards, clock: Clock) -> bool {
         let Some(sender) = self.senders.get_mut(&shard) else {
             return false;
         };
+        let now = clock.now;
         let mut has_proposed = false;
         if let Some(replica) = shards.replicas.get_mut(&shard)
             && sender.propose_acknowledgements(replica, now)
@@ -316,7 +346,7 @@ impl Messages {
         if let Some(alarm) = sender.timers.take_alarm() {
             self.timer_alarms.remove(&(alarm, shard));
         }
-        has_proposed |= sender.timers.tend(shard, shards, now);
+        has_proposed |= sender.timers.tend(shard, shards, clock);
         if let Some(alarm) = sender.timers.alarm() {
             self.timer_alarms.insert((alarm, shard));
         }

@@ -38,6 +38,8 @@ impl Sender {
                 }
                 if kind == RowKind::Timer as u8 {
                     timers.push((from, rest, value.clone()));
+                } else if kind == RowKind::Inbox as u8 {
+                    self.has_met_inbox = true;
                 } else if kind == RowKind::Tally as u8 {
                     tallies.push((from, value.clone()));
                 } else if kind == RowKind::Partner as u8

@@ -43,6 +43,8 @@ pub(super) struct Sender {
     confirming: Vec<(Pair, u64, u64)>,
     asked: bool,
     pub(super) timers: Timers,
+    /// Reading the rows has met an inbox.
+    pub(super) has_met_inbox: bool,
 }
 
 impl Sender {
@@ -63,6 +65,7 @@ impl Sender {
             confirming: Vec::new(),
             asked: false,
             timers: Timers::default(),
+            has_met_inbox: false,
         }
     }
 

@@ -4,7 +4,9 @@ use crate::command::{Command, Payload};
 use crate::directory::DirectoryCommand;
 use crate::effect::{Answer, Effect, Effects};
 use crate::entity::machine::{self, Delta};
+use crate::entity::queue::results;
 use crate::event::Event;
+use crate::handlers::callers::Caller;
 use crate::integrity::blocked::{self, Before};
 use crate::knobs;
 use crate::marks::{Mark, reached};
@@ -15,13 +17,22 @@ use crate::state::{LogBatch, LogSeq, State, StateError};
 use crate::turn::turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
+use isx_protocol::inbox::{InboxResponse, InboxWrite};
 use isx_protocol::key::Position;
 use isx_protocol::legacy;
 use isx_protocol::level;
 use isx_protocol::message::Principal;
-use isx_protocol::request::{Response, RouteHint, Write};
+use isx_protocol::request::{Change, Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::trace::TraceParent;
+
+/// What an entry's commands owe to those who wait for them.
+#[derive(Default)]
+struct Answers {
+    ready: Vec<(Waiting, Response, Option<Box<RouteHint>>)>,
+    /// These go on waiting, for a handler.
+    callers: Vec<Caller>,
+}
 
 impl Node {
     /// For tests that replay a log: reports the outcomes of the shard's next entry, as if this node had proposed it. Takes one
@@ -75,7 +86,7 @@ impl Node {
         let before = Before::of(replica, effects);
         replica.noted.clear();
         state.begin();
-        let mut answers = Vec::new();
+        let mut answers = Answers::default();
         let applied = match payload {
             Ok(None) => Ok(()),
             Ok(Some(payload)) => {
@@ -107,7 +118,11 @@ impl Node {
             let now = self.clock.now;
             self.peers.copies.write_took(now.since(proposed), &waiters, now);
         }
-        for (waiting, response, hint) in answers {
+        self.settle_callers(answers.callers, effects);
+        if is_shape {
+            self.review_inboxes(replica, false, effects);
+        }
+        for (waiting, response, hint) in answers.ready {
             let hint = self.hint_back(replica, waiting.waiter, hint);
             self.reply(waiting, response, hint, None, effects);
         }
@@ -123,7 +138,7 @@ impl Node {
         entry: &Committed,
         payload: &Payload,
         waiters: &[Waiting],
-        answers: &mut Vec<(Waiting, Response, Option<Box<RouteHint>>)>,
+        answers: &mut Answers,
         seq: LogSeq,
         batch: &mut LogBatch,
         state: &mut dyn State,
@@ -162,7 +177,9 @@ impl Node {
                     (merged, None)
                 }
                 (command, _) if replica.is_written_off() && !command.is_about_shape() => {
-                    answers.extend(waiting.map(|waiting| (waiting, outcome_unknown(waiting.id), None)));
+                    answers
+                        .ready
+                        .extend(waiting.map(|waiting| (waiting, outcome_unknown(waiting.id), None)));
                     continue;
                 }
                 _ => match legacy::scope(is_legacy, || {
@@ -179,7 +196,10 @@ impl Node {
             };
             if let Some(waiting) = waiting {
                 let (response, hint) = applied;
-                answers.push((waiting, response, hint));
+                match self.caller_of(replica, command, waiting, &response) {
+                    Some(caller) => answers.callers.push(caller),
+                    None => answers.ready.push((waiting, response, hint)),
+                }
             }
         }
         Ok(())
@@ -244,15 +264,17 @@ impl Node {
                     .keep_slice(replica, entry.index, slice, state, &mut turn!(self, effects));
                 Response::Asked
             }
-            Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_) if replica.shard.sealed.is_some() => {
+            Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_) | Command::Tick(_)
+                if replica.shard.sealed.is_some() =>
+            {
                 return Ok((Response::Error(seal::refusal(&replica.shard)), None));
             }
-            Command::Deliver(_) | Command::Due(_)
+            Command::Deliver(_) | Command::Due(_) | Command::Tick(_)
                 if let Some(error) = freeze::refusal(&replica.shard, replica.clock.now_ms()) =>
             {
                 return Ok((Response::Error(error), None));
             }
-            Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_) => {
+            Command::Deliver(_) | Command::Acknowledge(_) | Command::Due(_) | Command::Tick(_) => {
                 self.apply_messages(replica, entry, command, wall_ms, state, effects)?
             }
             Command::Schema(schema) => self.schemas.apply(replica, schema)?,
@@ -291,6 +313,14 @@ impl Node {
             return Ok((known, None));
         }
         let context = replica.context(&position, wall_ms);
+        if let Change::Inbox(change) = &write.change
+            && let InboxWrite::Results { version, results } = &**change
+        {
+            let (rules, mut delta) = (self.schemas.judge(replica, &self.config)?, Delta::default());
+            let receipt = results::apply(position, (*version, results), context, &rules, state, &mut delta)?;
+            self.take_delta(replica, entry, delta, effects);
+            return Ok((InboxResponse::Receipt(receipt).into(), None));
+        }
         if !has_chosen_id && replica.clients.has_answer(write.id) {
             reached(Mark::LateCopy);
             // A late copy. The caller has the answer, and the entity may have forgotten the request.

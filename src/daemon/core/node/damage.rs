@@ -128,6 +128,8 @@ impl Node {
     ) -> Result<(), StateError> {
         // These have been told of what was taken back. The replica that leads when the shard resumes reads the rows anew.
         self.messages.forget(replica.shard.id);
+        self.handlers.outcomes.clear();
+        self.review_inboxes(replica, true, effects);
         if replica.shard.id == DIRECTORY_SHARD {
             self.directory = Some(Directory::load(state)?);
         }

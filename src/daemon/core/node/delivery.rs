@@ -33,7 +33,7 @@ impl Node {
                 continue;
             }
             let sent = self.send_messages(shard, state, effects);
-            has_proposed |= self.messages.propose(shard, &mut self.shards, self.clock.now);
+            has_proposed |= self.messages.propose(shard, &mut self.shards, self.clock);
             match sent {
                 Err(StateError::Checksum { key }) => {
                     self.messages.give_up(shard);
@@ -51,6 +51,7 @@ impl Node {
 
     fn send_messages(&mut self, shard: ShardId, state: &dyn State, effects: &mut Effects) -> Result<(), StateError> {
         let ready = self.messages.ready(shard, &mut self.shards, state, self.clock.now)?;
+        self.messages.plan_ticks(shard, &self.shards, state, self.clock)?;
         let router = self.router();
         let placed = ready.into_iter().map(|pair| {
             let place = router.whereabouts(&pair.1);
@@ -142,6 +143,11 @@ impl Node {
                 self.take_delta(replica, entry, delta, effects);
                 self.messages.timers_applied(replica.shard.id);
             }
+            Command::Tick(ticks) => {
+                let delta = timers::tick(ticks, &applying, replica, state)?;
+                self.take_delta(replica, entry, delta, effects);
+                self.messages.timers_applied(replica.shard.id);
+            }
             _ => return Err(StateError::Malformed("applied elsewhere".to_owned())),
         }
         Ok(Response::Receipts(receipts))
@@ -162,6 +168,7 @@ impl Node {
             replica.gaps.get_mut().changed(&change.position, change.deleted);
         }
         self.watchers.note(replica, std::mem::take(&mut delta.changes));
+        self.learn_inboxes(replica, std::mem::take(&mut delta.inboxes));
         // A later leader may apply the entry again after a restart.
         if replica.is_leader() && entry.term == replica.term() {
             effects.extend(

@@ -34,9 +34,15 @@ impl Node {
 
     /// Refuses a feature that the cluster's level lacks. Otherwise the shard has that level before its next command.
     pub(super) fn require_level(&mut self, shard: ShardId, feature: &str, needed: u32) -> Result<(), WireError> {
+        self.require_cluster_level(feature, needed)?;
+        self.shards
+            .propose_level(shard, self.levels.progress().active, self.clock.now);
+        Ok(())
+    }
+
+    pub(super) fn require_cluster_level(&self, feature: &str, needed: u32) -> Result<(), WireError> {
         let progress = self.levels.progress();
         if progress.active >= needed {
-            self.shards.propose_level(shard, progress.active, self.clock.now);
             return Ok(());
         }
         // During finalizing, and at the start of a new cluster, a retry will succeed.

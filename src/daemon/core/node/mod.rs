@@ -41,6 +41,7 @@ mod clockwork;
 mod config;
 mod damage;
 mod delivery;
+mod handlers;
 mod inbound;
 mod levels;
 mod operations;
@@ -91,6 +92,7 @@ pub struct Node {
     schemas: Schemas,
     backups: backup::Backups,
     cleanups: cleanup::Cleanups,
+    handlers: crate::handlers::Handlers,
 }
 
 impl Node {
@@ -133,6 +135,7 @@ impl Node {
             schemas: Schemas::default(),
             backups: Default::default(),
             cleanups: Default::default(),
+            handlers: Default::default(),
             config,
         };
         node.shards.liveness.incarnation = names.u64(..);
@@ -192,6 +195,7 @@ impl Node {
                 if clock.now >= self.clockwork.next_tick() {
                     self.recount(state, effects);
                     self.clean_up(state, effects);
+                    self.tend_handlers(state, effects);
                 }
                 self.ticked(effects);
                 self.conduct(state, effects);
@@ -341,6 +345,7 @@ impl Node {
         if self.life.is_over() {
             return;
         }
+        self.serve_workers(state, effects);
         self.bury_condemned(effects);
         if self.clockwork.is_report_wanted() {
             self.report(effects);
@@ -430,7 +435,8 @@ impl Node {
 
     /// When `Input::Ticked` is due next.
     pub fn next_deadline(&self) -> Time {
-        if self.shards.touched.is_empty() && !self.requests.answered.has_left() && !self.messages.are_active() {
+        let is_active = self.messages.are_active() || self.handlers.has_changed || self.handlers.index.is_counting();
+        if self.shards.touched.is_empty() && !self.requests.answered.has_left() && !is_active {
             self.clockwork.next_tick()
         } else {
             self.clock.now
@@ -541,6 +547,7 @@ impl Node {
                 self.reply(waiting, Response::Error(error), hint, None, effects);
             }
             let committed = replica.take_committed(seq, write, effects);
+            replica.note_log_time(now);
             self.answer_out_of_sight(replica, effects);
             let applied = !committed.is_empty();
             for entry in committed {
@@ -581,6 +588,7 @@ impl Node {
         replica.note_leader(self.clock.now);
         self.messages
             .watch_leadership(replica, self.config.close_sessions_after);
+        self.review_inboxes(replica, false, effects);
         if let Event::Role {
             shard,
             term,
@@ -734,6 +742,7 @@ impl Node {
     pub(super) fn forget(&mut self, mut replica: Box<Replica>, why: &'static str, effects: &mut Effects) {
         let shard = replica.shard.id;
         self.shards.forget(&replica);
+        self.review_inboxes(&replica, true, effects);
         // A checkpoint under way has it alive.
         self.checkpoint.leave_out(shard);
         self.watchers
@@ -844,6 +853,7 @@ impl Node {
     fn tend_with_report(&mut self, effects: &mut Effects) {
         let now = self.clock.now;
         self.peers.copies.tend(self.wanted_copies(), now);
+        self.announce_workers(effects);
         self.report(effects);
         self.tend_directory(effects);
         self.schemas.tend(&self.map, &mut self.shards, now);

@@ -29,6 +29,7 @@ impl Node {
         if up {
             self.clockwork.report_with_tick();
             self.shards.wake_leaders_of(peer, true);
+            self.messages.book_clocks();
             return;
         }
         for replica in self.shards.replicas.values_mut() {
@@ -58,7 +59,11 @@ impl Node {
                 request,
             } => {
                 // Each node that hands it on counts one more, and answers by itself what needs no shard.
-                let is_local = request.call().kind == Kind::Local && request != Request::StatusOf(self.config.node);
+                let is_local = match request {
+                    Request::StatusOf(node) | Request::HandlerStats(node) => node != self.config.node,
+                    Request::Pull(_) => false,
+                    _ => request.call().kind == Kind::Local,
+                };
                 if hops == 0 || is_local {
                     return self.drop_message(from, "a request that no node hands on like that", effects);
                 }
@@ -112,6 +117,14 @@ impl Node {
             Message::Sleep(offer) if self.recovery.is_diverged(offer.shard) => {}
             Message::Sleep(offer) => self.shards.sleep_heard(from, offer, false),
             Message::SleepAccepted(answer) => self.shards.sleep_heard(from, answer, true),
+            Message::WorkWanted(names) => {
+                self.handlers.workers.wanted(from, &names, self.clock.now);
+                self.handlers.has_changed = true;
+            }
+            Message::WorkOffered(work) => {
+                self.handlers.workers.offered(from, &work, self.clock.now);
+                self.handlers.has_changed = true;
+            }
             Message::Ping { at } => turn!(self, effects).send(from, Message::Pong { at }),
             Message::Pong { at } => {
                 let (started, now) = (self.life.started(), self.clock.now);

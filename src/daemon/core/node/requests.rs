@@ -21,6 +21,7 @@ use isx_protocol::calls::Kind;
 use isx_protocol::client_record::looks_numbered;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::inbox::{self, InboxResponse, InboxWrite};
 use isx_protocol::level;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
@@ -47,10 +48,9 @@ impl Node {
             waiting.id = id;
         }
         if let Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) = &mut request
-            && let Change::Activity { by, .. } = &mut write.change
             && hops == 0
         {
-            principal.name.clone_into(by);
+            self.prepare_write(write, &principal);
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
@@ -63,6 +63,7 @@ impl Node {
         // A peer that hands a request on has checked it already.
         if hops == 0
             && let Err(error) = admit::check(&mut request, &self.map, &self.config)
+                .and_then(|()| admit::check_schedules(&request, self.clock.wall_ms))
         {
             self.counters.add("refused", 1);
             return self.reply(waiting, Response::Error(error), None, None, effects);
@@ -78,6 +79,9 @@ impl Node {
                 Response::Asked
             }
             Request::StatusOf(node) if *node == self.config.node => Response::Status(Box::new(self.status())),
+            Request::HandlerStats(node) if *node == self.config.node => {
+                InboxResponse::Stats(self.handler_stats()).into()
+            }
             _ => {
                 let asked = Asked {
                     waiting,
@@ -89,6 +93,24 @@ impl Node {
             }
         };
         self.reply(waiting, own, None, None, effects);
+    }
+
+    /// Names the operator in a write, and turns a worker's invalid result into a failed attempt.
+    fn prepare_write(&mut self, write: &mut Write, principal: &Principal) {
+        let change = match &mut write.change {
+            Change::Activity { by, .. } => return principal.name.clone_into(by),
+            Change::Inbox(change) => &mut **change,
+            _ => return,
+        };
+        match change {
+            InboxWrite::Skip { by, .. } => principal.name.clone_into(by),
+            InboxWrite::Results { results, .. } => inbox::screen(results, &mut |commit| {
+                admit::check_receivers(commit, &self.map, &self.config)?;
+                admit::check_timers(commit, self.clock.wall_ms)?;
+                self.access.check_result(principal, &write.service, commit, &self.map)
+            }),
+            InboxWrite::Call { .. } | InboxWrite::Retry(_) => {}
+        }
     }
 
     /// The access list, as far as this node has received it.
@@ -106,8 +128,11 @@ impl Node {
     fn asked_again(&mut self, asked: Asked, state: &mut dyn State, effects: &mut Effects) {
         let waiting = asked.waiting;
         let route = match asked.request {
-            Request::StatusOf(node) if self.peers.is_connected(node) => Route::There(node),
-            Request::StatusOf(node) => {
+            Request::Pull(_) => return self.pulled(asked, state, effects),
+            Request::StatusOf(node) | Request::HandlerStats(node) if self.peers.is_connected(node) => {
+                Route::There(node)
+            }
+            Request::StatusOf(node) | Request::HandlerStats(node) => {
                 Route::Nowhere(WireError::new(Code::NotServing, format!("{node} is not connected")))
             }
             _ => self.router().route(&asked.request),
@@ -228,6 +253,16 @@ impl Node {
         {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
+        if request.is_for_handlers() && request.call().kind == Kind::Write {
+            if let Err(error) = self.require_level(shard, "a handler", level::HANDLERS) {
+                return self.reply(waiting, Response::Error(error), None, None, effects);
+            }
+            // A schema that has just arrived must precede the first call of its handler.
+            self.schemas.tend(&self.map, &mut self.shards, self.clock.now);
+        }
+        if self.query_inbox(shard, waiting, &request, state, effects) {
+            return;
+        }
         match request {
             Request::Write(write) => self.write_here(shard, waiting, (write, None), false, state, effects),
             Request::TracedWrite(write, parent) => {
@@ -274,14 +309,20 @@ impl Node {
                 let Some(replica) = self.shards.replicas.get(&shard) else {
                     return;
                 };
-                let prepare =
-                    |command| closing::prepare(replica, command, &self.messages, state).map_err(Response::Error);
+                let prepare = |command| {
+                    closing::prepare(replica, command, self.is_drained(shard), state).map_err(Response::Error)
+                };
                 match self.command_for(replica, request).and_then(prepare) {
                     Ok(command) => self.shards.propose(shard, command, waiting),
                     Err(response) => self.reply(waiting, response, None, None, effects),
                 }
             }
         }
+    }
+
+    /// Whether the shard has no outgoing session, timer or inbox. `None` until its leader has read them all.
+    pub(super) fn is_drained(&self, shard: ShardId) -> Option<bool> {
+        Some(self.messages.is_drained(shard)? & self.handlers.index.is_empty(shard)?)
     }
 
     /// What the shard's log has to say for a request. `Err` is the answer where nothing is to be proposed.

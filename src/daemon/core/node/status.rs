@@ -26,6 +26,19 @@ impl Node {
         self.shards.list_seals(&mut reasons);
         self.requests.list_waits(&self.router(), &mut reasons);
         self.watchers.list_waits(&mut reasons);
+        let mut held = self
+            .handlers
+            .workers
+            .waiting()
+            .chain(self.handlers.callers.waiting())
+            .peekable();
+        if held.peek().is_some() {
+            // Released clients cannot decode a new code.
+            reasons
+                .add_own(WaitCode::Watch)
+                .holding(held)
+                .detail("workers wait for tasks, or callers for replies".to_owned());
+        }
         self.integrity.list_waits(&mut reasons);
         self.messages.list_waits(&self.map, &mut reasons);
         if let Some(directory) = &self.directory {

@@ -36,7 +36,11 @@ fn try_close(node: &Node, replica: &Replica, state: &dyn State) -> Result<(), Wi
         left_epoch: epoch,
         id: Default::default(),
     };
-    match closing::refusal(replica, &closing::prepare(replica, seal, &node.messages, state)?, state) {
+    match closing::refusal(
+        replica,
+        &closing::prepare(replica, seal, node.is_drained(replica.shard.id), state)?,
+        state,
+    ) {
         Ok(refusal) => refusal.map_or(Ok(()), Err),
         Err(error) => Err(WireError::new(Code::UnsafeOp, format!("cannot read {shard}: {error}"))),
     }

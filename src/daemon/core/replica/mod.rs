@@ -137,6 +137,8 @@ pub struct Replica {
     urgent: u64,
     /// When the last entry was proposed, for the shard's clock.
     last_proposal: Option<(u64, Time)>,
+    /// No entry of the log was proposed after this time. `None` from a change of the log until the end of that round.
+    log_time: Option<Time>,
     reads: Vec<Read>,
     round: Option<ReadRound>,
     /// Reads whose round is confirmed, and that are not answered yet.
@@ -289,6 +291,7 @@ impl Replica {
             readable: (0, 0),
             urgent: 0,
             last_proposal: None,
+            log_time: None,
             reads: Vec::new(),
             confirmed: VecDeque::new(),
             round: None,

@@ -232,11 +232,17 @@ impl Replica {
         self.raft.raft.has_pending_conf() || self.queue.iter().any(|queued| queued.command.conf_change().is_some())
     }
 
-    /// Time counts from the moment in which this copy became leader: entries of leaders before it are older.
+    /// Notes when the log got its latest command.
+    pub(crate) fn note_log_time(&mut self, now: Time) {
+        self.log_time.get_or_insert(now);
+    }
+
+    /// A new leader counts time from the arrival of its log's latest command, which is not before that was proposed. So the
+    /// shard's clock keeps the time that the last leader had not booked, and still never runs ahead.
     pub fn lead_from(&mut self, now: Time) {
         let term = self.term();
         if self.is_leader() && self.last_proposal.is_none_or(|(in_term, _)| in_term != term) {
-            self.last_proposal = Some((term, now));
+            self.last_proposal = Some((term, self.log_time.unwrap_or(now)));
         }
         if self.is_leader() && self.readable.0 != term {
             self.readable = (term, self.last_index());

@@ -83,6 +83,14 @@ impl Replica {
         let mut now_messages = ready.take_messages();
         let mut late = ready.take_persisted_messages();
 
+        if ready.snapshot().get_metadata().index > 0
+            || ready
+                .entries()
+                .iter()
+                .any(|entry| !entry.data.is_empty() || !entry.context.is_empty())
+        {
+            self.log_time = None;
+        }
         if ready.snapshot().get_metadata().index > 0 {
             self.take_snapshot(&mut ready, number, now_messages, late, out);
             return Vec::new();

@@ -1,17 +1,20 @@
 //! Checks of a request before a shard is asked: who may ask it, whether its service exists, whether what it names and brings
 //! is well formed. What only the shard can know is not looked at here.
 use crate::changes::check_ranges;
+use crate::cron;
 use crate::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::node::NodeConfig;
 use isx_protocol::activity::{self, Body};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
-use isx_protocol::commit::ITEMS_MAX;
+use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::inbox::{self, InboxQuery, InboxWrite, Pull};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, LIST_ITEMS_MAX, Request, STALE_ENTRIES_MAX, Write};
-use isx_protocol::schema::index;
+use isx_protocol::schema::{Schema, index};
 use isx_protocol::shard_map::ShardMap;
+use isx_protocol::timer::TIMERS_MAX;
 use isx_protocol::{tentative, text};
 
 /// Whether a principal may ask this.
@@ -47,6 +50,46 @@ pub(crate) fn allowed(principal: &Principal, request: &Request) -> Result<(), Wi
 pub(crate) fn check(request: &mut Request, map: &ShardMap, config: &NodeConfig) -> Result<(), WireError> {
     check_content(request, Services { map, config })?;
     text::check(request)
+}
+
+/// Checks the cron expressions and time zones of a request. Apply cannot, because nodes may know different zones.
+pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), WireError> {
+    match request {
+        Request::Write(write)
+        | Request::TracedWrite(write, _)
+        | Request::ChosenIdWrite(write, _)
+        | Request::TryWrite(write)
+            if let Change::Commit(commit) = &write.change =>
+        {
+            check_timers(commit, now_ms)
+        }
+        // Only an admin gets here. The directory reports a text that does not parse.
+        Request::SetSchemas { schemas, .. } => {
+            let mut scheduled = schemas
+                .iter()
+                .filter(|new| new.text.contains("cron"))
+                .filter_map(|new| Schema::parse(&new.text).ok());
+            let checked = scheduled.try_for_each(|schema| cron::check_schema(&schema, now_ms));
+            checked.map_err(|why| WireError::new(Code::BadSchema, why))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(crate) fn check_timers(commit: &Commit, now_ms: u64) -> Result<(), WireError> {
+    commit.timers().enumerate().try_for_each(|(at, timer)| {
+        let checked = match at {
+            ..TIMERS_MAX => cron::check(&timer.schedule, now_ms),
+            _ => Err(format!("an entity has at most {TIMERS_MAX} timers")),
+        };
+        checked.map_err(|why| WireError::new(Code::BadRequest, format!("timers[{at}]: {why}")))
+    })
+}
+
+pub(crate) fn check_receivers(commit: &Commit, map: &ShardMap, config: &NodeConfig) -> Result<(), WireError> {
+    commit
+        .receivers()
+        .try_for_each(|to| Services { map, config }.check(to.parts().0))
 }
 
 /// The services that this node has heard of.
@@ -108,6 +151,19 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             *limit = (*limit).clamp(1, ACTIVITY_ITEMS_MAX);
             services.check_entity(service, key)
         }
+        Request::Pull(pull) => check_pull(pull, services),
+        Request::Inbox { service, key, query } => {
+            match query {
+                InboxQuery::Reply { wait_ms, .. } => *wait_ms = (*wait_ms).min(inbox::WAIT_MS_MAX),
+                InboxQuery::Show { limit } => *limit = (*limit).min(inbox::LIST_MAX),
+                InboxQuery::Extend { .. } | InboxQuery::IsQueued { .. } => {}
+            }
+            services.check_entity(service, key)
+        }
+        Request::ListInboxes { from, to, limit, .. } => {
+            *limit = (*limit).clamp(1, inbox::LIST_MAX);
+            services.check_range(from, to)
+        }
         Request::ListActivities { from, to, limit, .. } => {
             *limit = (*limit).clamp(1, ACTIVITY_ITEMS_MAX);
             services.check_range(from, to)
@@ -150,6 +206,19 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
     }
 }
 
+fn check_pull(pull: &mut Pull, services: Services<'_>) -> Result<(), WireError> {
+    if !(1..=inbox::PULL_HANDLERS_MAX).contains(&pull.handlers.len()) {
+        return Err(WireError::new(
+            Code::BadRequest,
+            format!("a pull names 1 to {} handlers", inbox::PULL_HANDLERS_MAX),
+        ));
+    }
+    pull.max_tasks = pull.max_tasks.clamp(1, inbox::TASKS_MAX);
+    pull.max_messages = pull.max_messages.clamp(1, inbox::BATCH_MAX);
+    (pull.lease_ms, pull.wait_ms) = (pull.lease_ms.max(100), pull.wait_ms.min(inbox::WAIT_MS_MAX));
+    pull.handlers.iter().try_for_each(|name| services.check(&name.service))
+}
+
 /// Checks a write, and gives a POST its key.
 fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireError> {
     key::check_service(&write.service).map_err(bad_key)?;
@@ -163,19 +232,25 @@ fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireErro
         write.key = made;
     }
     write.check()?;
+    if let Change::Inbox(change) = &mut write.change
+        && let InboxWrite::Call { wait_ms, .. } = &mut **change
+    {
+        *wait_ms = (*wait_ms).min(inbox::WAIT_MS_MAX);
+    }
     match &write.change {
         Change::Put(_)
         | Change::Post(_)
         | Change::Patch(_)
         | Change::PutUntil { .. }
         | Change::PutFor { .. }
+        | Change::Inbox(_)
         | Change::Delete => Ok(()),
         Change::Tentative(wanted) => {
             let holder = wanted.holder().parts().0;
             key::check_service(holder).map_err(bad_key)?;
             services.check(holder)
         }
-        Change::Commit(commit) => commit.receivers().try_for_each(|to| services.check(to.parts().0)),
+        Change::Commit(commit) => check_receivers(commit, services.map, services.config),
         Change::Send { to, body } => check_send(to, body, write.change.size(), services),
         Change::Reindex { stale, .. } => check_stale(stale),
         Change::Activity { with, because, .. } => check_activity(with, because),

@@ -43,6 +43,7 @@ pub(crate) fn takes_no(
     let (outstanding, kept) = messages.outstanding(shard);
     let sends = match &write.change {
         Change::Commit(commit) => commit.receivers().next().is_some(),
+        Change::Inbox(write) => write.commits().any(|commit| commit.receivers().next().is_some()),
         other => matches!(other, Change::Send { .. }),
     };
     if sends && (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX) {
@@ -75,6 +76,7 @@ pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 
         | Change::Activity { .. }
         | Change::Tentative(_)
         | Change::Commit(_)
+        | Change::Inbox(_)
         | Change::Reindex { .. } => {
             let head = key::row_key(&order.position(&write.service, &write.key), RowKind::Head, &[]);
             // One that can't be read is found out when it is applied.

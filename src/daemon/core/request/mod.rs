@@ -6,6 +6,7 @@ mod audit;
 pub(crate) mod confirmed;
 mod deletes;
 mod forward;
+mod inboxes;
 pub(crate) mod intake;
 mod rebuild;
 pub(crate) mod route;
@@ -104,6 +105,7 @@ impl Requests {
         let what = match asked.request {
             Request::Changes { .. } => Held::Watches,
             Request::VerifyShard { .. } => Held::Comparisons,
+            _ if asked.request.wait_ms() > 0 => Held::Watches,
             _ => return Ok(()),
         };
         self.hold(asked.waiting.waiter, &asked.principal, what)

@@ -127,6 +127,15 @@ impl Reader<'_> {
                 self.rows,
             )?),
             Request::TryWrite(write) => self.try_write(write)?,
+            Request::Inbox { service, key, query } => self.inbox(&at(service, key), query)?.into(),
+            Request::ListInboxes {
+                from,
+                to,
+                only_parked,
+                limit,
+            } => self
+                .list_inboxes(&place(from), &place(to), *only_parked, *limit)?
+                .into(),
             _ => Response::Error(WireError::new(Code::BadRequest, "not a read")),
         })
     }

@@ -6,7 +6,6 @@ use crate::budget::Budgeted;
 use crate::command::Command;
 use crate::entity::machine;
 use crate::marks::{Mark, reached};
-use crate::messages::Messages;
 use crate::replica::Replica;
 use crate::state::{State, StateError};
 use isx_protocol::error::{Code, WireError};
@@ -46,7 +45,7 @@ pub(crate) fn refusal(
 pub(crate) fn prepare(
     replica: &Replica,
     command: Command,
-    messages: &Messages,
+    is_drained: Option<bool>,
     state: &dyn State,
 ) -> Result<Command, WireError> {
     let Command::Seal {
@@ -62,7 +61,7 @@ pub(crate) fn prepare(
     if replica.level() < isx_protocol::level::RECLAIMING || is_small(&replica.shard, state) {
         return Ok(command);
     }
-    let left = match messages.is_drained(id).filter(|_| !replica.needs_recount()) {
+    let left = match is_drained.filter(|_| !replica.needs_recount()) {
         None => return Err(WireError::new(Code::Busy, format!("{id} is still counting its rows"))),
         _ if replica.entities > 0 => "it has entities",
         _ if replica.residue().sources > 0 => "deleted entities still have sessions with their senders",
@@ -123,6 +122,8 @@ fn what_is_left(shard: &ShardDescriptor, state: &dyn State) -> Result<Option<Wir
             }
         } else if is(RowKind::Source) {
             "is deleted, and still remembers messages of others"
+        } else if is(RowKind::Inbox) {
+            "does not exist, but has messages in its inbox"
         } else if is(RowKind::Partner) || is(RowKind::Outbox) || is(RowKind::Broadcast) {
             "is deleted, and its messages are not all known to be applied"
         } else {
