@@ -31,7 +31,7 @@ const READS_AT_ONCE: usize = 12;
 const WRITES_AT_ONCE: usize = 128;
 
 /// A service and a key.
-type Name = (String, String);
+pub(super) type Name = (String, String);
 
 enum Action {
     /// With the fields to keep.
@@ -151,13 +151,16 @@ fn items<'a>(body: &'a Document<'_>, member: &str) -> Result<Vec<&'a str>, Probl
 }
 
 fn name(place: &str, raw: Option<&str>) -> Result<Name, Problem> {
-    let text = raw.and_then(document::text).unwrap_or_default();
-    let (service, key) = text
-        .split_once('/')
-        .ok_or_else(|| invalid(place, "expected \"SERVICE/KEY\""))?;
+    entity_name(raw.unwrap_or_default()).map_err(|why| invalid(place, why))
+}
+
+/// Reads `"SERVICE/KEY"`.
+pub(super) fn entity_name(json: &str) -> Result<Name, String> {
+    let text = document::text(json).unwrap_or_default();
+    let (service, key) = text.split_once('/').ok_or("expected \"SERVICE/KEY\"")?;
     check_service(service)
         .and_then(|()| check_entity_key(key))
-        .map_err(|error| invalid(place, error))?;
+        .map_err(|error| error.to_string())?;
     Ok((service.to_owned(), key.to_owned()))
 }
 

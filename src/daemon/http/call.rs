@@ -16,14 +16,19 @@ use super::retries::Retries;
 use super::{Node, target};
 use isx_protocol::error::{Class, Code, Knowledge, WireError};
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{InboxQuery, InboxWrite};
 use isx_protocol::key::Position;
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::{Change, Request, Response};
 use isx_protocol::trace::{TraceParent, TraceSpan};
 
 /// How long a request may take that does not say.
 const LIMIT: Duration = Duration::from_secs(10);
 /// ... and that says. Unit: s.
 pub(super) const LIMIT_S_MAX: u64 = 60;
+/// An ordinary write that waits for its messages waits at least this long.
+const WAIT_MIN: Duration = Duration::from_secs(1);
+/// How long a request that waits at a node may take beyond its wait.
+const SLACK: Duration = Duration::from_secs(5);
 /// Pause before another attempt, where the node does not say how long.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Longest `Idempotency-Key`. Unit: bytes.
@@ -45,7 +50,9 @@ pub(super) struct Call<'a, N> {
     pub(super) is_given: bool,
     began: Instant,
     limit: Duration,
-    /// How long the caller waits for the messages of its write.
+    /// The caller has set the limit with `isx-timeout-ms`.
+    has_limit: bool,
+    /// How long the caller waits for the messages of its write, or for a reply.
     wait: Option<Duration>,
     held: Vec<Held>,
     /// The caller's span, and the id of this request's own.
@@ -75,6 +82,7 @@ impl<N> Subcall<N> {
             is_given: self.is_given,
             began: self.began,
             limit: self.limit,
+            has_limit: true,
             wait: self.wait,
             held: Vec::new(),
             trace: self.trace,
@@ -105,7 +113,8 @@ impl<'a, N: Node> Call<'a, N> {
             },
             is_given: key.is_some(),
             began: Instant::now(),
-            limit: limit.or(wait).unwrap_or(LIMIT),
+            limit: limit.or(wait.map(|wait| wait.max(WAIT_MIN))).unwrap_or(LIMIT),
+            has_limit: limit.is_some(),
             wait,
             held: Vec::new(),
         })
@@ -144,10 +153,11 @@ impl<'a, N: Node> Call<'a, N> {
             // The one before may have been left without an answer.
             known.lost();
         }
+        let first_attempt = Instant::now();
         loop {
             let left = self.limit.saturating_sub(self.began.elapsed());
             let left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-            let (response, held) = self.node.ask(request.clone(), left_ms).await;
+            let (response, held) = self.node.ask(attempt(&request, first_attempt), left_ms).await;
             retries.answered(&response);
             let Response::Error(error) = response else {
                 self.held.push(held);
@@ -187,7 +197,21 @@ impl<'a, N: Node> Call<'a, N> {
 
     /// Until when the caller waits for the messages of its write, if it does.
     pub(super) fn waits_until(&self) -> Option<Instant> {
-        self.wait.map(|wait| self.began + wait.min(self.limit))
+        self.wait.map(|wait| self.began + wait.max(WAIT_MIN).min(self.limit))
+    }
+
+    /// The value of `Prefer: wait`.
+    pub(super) fn preferred_wait(&self) -> Option<Duration> {
+        self.wait
+    }
+
+    /// Makes time for a wait that starts now, unless the caller has set the limit. Returns when the wait ends.
+    pub(super) fn extend_limit(&mut self, wait: Duration) -> Instant {
+        let end = self.began.elapsed() + wait;
+        if !self.has_limit {
+            self.limit = LIMIT.max(end + SLACK);
+        }
+        self.began + end.min(self.limit)
     }
 
     /// Whether half of its time limit has passed.
@@ -251,6 +275,30 @@ impl<'a, N: Node> Call<'a, N> {
     }
 }
 
+/// A copy of the request that waits only for what is left of its wait.
+fn attempt(request: &Request, since: Instant) -> Request {
+    let mut attempt = request.clone();
+    let wait_ms = match &mut attempt {
+        Request::Pull(pull) => &mut pull.wait_ms,
+        Request::Inbox {
+            query: InboxQuery::Reply { wait_ms, .. },
+            ..
+        } => wait_ms,
+        Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
+            match &mut write.change {
+                Change::Inbox(change) => match &mut **change {
+                    InboxWrite::Call { wait_ms, .. } => wait_ms,
+                    _ => return attempt,
+                },
+                _ => return attempt,
+            }
+        }
+        _ => return attempt,
+    };
+    *wait_ms = wait_ms.saturating_sub(since.elapsed().as_millis() as u32);
+    attempt
+}
+
 /// Whether an `Accept` value names `kind`, as a type or in a parameter, with a weight above zero (RFC 9110, 12.5.1).
 fn lists_media_type(accept: &str, kind: &str) -> bool {
     MediaTypeList::new(accept).any(|range| match range {
@@ -282,7 +330,7 @@ fn wait_of(prefer: &str) -> Option<Duration> {
         .split([',', ';'])
         .find_map(|one| one.trim().strip_prefix("wait="));
     let seconds = wait.and_then(|seconds| seconds.trim_matches('"').parse::<u64>().ok());
-    seconds.map(|seconds| Duration::from_secs(seconds.clamp(1, LIMIT_S_MAX)))
+    seconds.map(|seconds| Duration::from_secs(seconds.min(LIMIT_S_MAX)))
 }
 
 fn limit_of(text: &str) -> Result<Duration, Problem> {

@@ -15,6 +15,8 @@
 //! | `proxy.rs` | headers for caches and reverse proxies |
 //! | `activity.rs` | `.../messages`, `.../reservations` |
 //! | `delivery.rs` | `Prefer: wait=N`: what became of the messages of a write |
+//! | `inbox.rs` | `.../call`, `.../calls`, `.../inbox`, `.../timers` |
+//! | `work.rs` | `/v1/_work` |
 //! | `list.rs` | `GET /v1/{service}` |
 //! | `find.rs` | the same with `where`: by way of an index |
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
@@ -36,6 +38,7 @@ mod details;
 mod entity;
 mod events;
 mod find;
+mod inbox;
 mod list;
 mod openapi;
 mod options;
@@ -43,6 +46,7 @@ mod problem;
 mod proxy;
 mod retries;
 mod target;
+mod work;
 
 use bytes::Bytes;
 use hyper::header::{ALLOW, CONTENT_TYPE, HOST, HeaderMap, HeaderName, HeaderValue};
@@ -50,6 +54,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Response as HttpResponse, StatusCode, Uri, Version};
 
 use crate::metrics::Outcome;
+use isx_protocol::codec::DOCUMENT_BYTES_MAX;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{ClusterId, NodeId, RequestId};
 use isx_protocol::message::Principal;
@@ -139,6 +144,14 @@ pub(crate) async fn answer(node: &impl Node, head: &Parts, body: Result<Bytes, P
     response
 }
 
+/// The largest body that this address takes. Unit: bytes.
+pub(crate) fn body_bytes_max(uri: &Uri) -> usize {
+    match uri.path() {
+        "/v1/_work" => work::BODY_BYTES_MAX,
+        _ => DOCUMENT_BYTES_MAX,
+    }
+}
+
 /// Refuses a request before its caller is known.
 pub(crate) fn refuse(method: &Method, headers: &HeaderMap, problem: Problem) -> HttpResponse<Body> {
     let key = headers.get("idempotency-key");
@@ -189,11 +202,15 @@ async fn other_routes(
         (["v1", "_cluster"], _) => Err(not_allowed("GET, HEAD")),
         (["v1", "_get"], &Method::POST) => batch::get(call, &target, &body).await,
         (["v1", "_batch"], &Method::POST) => batch::write(call, &body).await,
-        (["v1", "_get" | "_batch"], _) => Err(not_allowed("POST")),
+        (["v1", "_work"], &Method::POST) => work::work(call, &target, &body).await,
+        (["v1", "_get" | "_batch" | "_work"], _) => Err(not_allowed("POST")),
         (["v1", service], &Method::GET) if call.accepts(events::EVENTS) => events::follow(call, service, &target).await,
         (["v1", service], &Method::GET | &Method::HEAD) => list::list(call, service, &target).await,
         (["v1", service], &Method::POST) => entity::post(call, service, body).await,
         (["v1", _], _) => Err(not_allowed("GET, HEAD, POST")),
+        (["v1", service, key, "call", handler], &Method::POST) => {
+            inbox::call(call, (service, key), handler, &target, body).await
+        }
         (["v1", service, key, rest @ ..], _) => below(call, method, (service, key), rest, &target, &body).await,
         (["openapi.json"], &Method::GET | &Method::HEAD) => openapi::describe(call).await,
         (["metrics"], &Method::GET | &Method::HEAD) => metrics(call).await,
@@ -224,12 +241,17 @@ async fn below(
             return details::children(call, (service, key), relation, target).await;
         }
         (["requests", id], &Method::GET | &Method::HEAD) => return details::request(call, service, key, id).await,
-        (["details" | "ledger"] | ["children" | "requests", _], _) => return Err(not_allowed("GET, HEAD")),
+        (["calls", id], &Method::GET | &Method::HEAD) => return inbox::outcome(call, (service, key), id).await,
+        (["inbox"], &Method::GET | &Method::HEAD) => return inbox::inbox(call, (service, key), target).await,
+        (["timers"], &Method::GET | &Method::HEAD) => return inbox::timers(call, (service, key)).await,
+        (["details" | "ledger" | "inbox" | "timers"] | ["children" | "requests" | "calls", _], _) => {
+            return Err(not_allowed("GET, HEAD"));
+        }
         (["history"], &Method::GET | &Method::HEAD) => return entity::history(call, service, key).await,
         (["messages"], &Method::GET | &Method::HEAD) => return activity::messages(call, service, key, target).await,
         (["reservations"], &Method::GET | &Method::HEAD) => return activity::reservations(call, service, key).await,
         (["commit"], &Method::POST) => return commit::commit(call, service, key, body).await,
-        (["commit"], _) => return Err(not_allowed("POST")),
+        (["commit"] | ["call", _], _) => return Err(not_allowed("POST")),
         (["messages"], &Method::POST) => activity::send(body),
         (["reservations"], &Method::POST) => activity::reserve(body),
         (["reservations", number, verb @ ("confirm" | "cancel")], &Method::POST) => {

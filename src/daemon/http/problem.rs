@@ -188,7 +188,15 @@ impl Problem {
 
     /// The answer to the request of this id.
     pub(crate) fn answer(self, id: Option<RequestId>) -> Response<Body> {
-        let problem = self.document(id);
+        self.answer_with(id, &[])
+    }
+
+    /// The same, with further members in the document.
+    pub(super) fn answer_with(self, id: Option<RequestId>, members: &[(&str, &str)]) -> Response<Body> {
+        let mut problem = self.document(id);
+        for (name, text) in members {
+            problem[name] = json!(text);
+        }
         let Self {
             status, error, headers, ..
         } = self;

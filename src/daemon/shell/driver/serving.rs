@@ -14,6 +14,7 @@ use isx_core::shares::{Held, SHARE_RETRY_MS, share_of};
 use isx_core::time::{Clock, Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
+use isx_protocol::inbox::InboxQuery;
 use isx_protocol::message::{Message, Role};
 use isx_protocol::request::{Request, RequestFrame, Response};
 use isx_protocol::target::Target;
@@ -271,7 +272,14 @@ fn weight(request: &Request) -> u32 {
     match request {
         // They wait as long as their caller likes, and have bounds of their own.
         Request::Changes { .. } | Request::VerifyShard { .. } => 0,
+        // Calls that wait must not hold back the results of a worker with the same name.
+        _ if request.wait_ms() > 0 => 0,
         Request::List { .. }
+        | Request::ListInboxes { .. }
+        | Request::Inbox {
+            query: InboxQuery::Show { .. },
+            ..
+        }
         | Request::ListActivities { .. }
         | Request::Ledger { .. }
         | Request::Children { .. }

@@ -21,7 +21,7 @@ use crate::shell::clients::session::Session;
 use crate::shell::inbox::Report;
 use crate::shell::telemetry::{chain, limited};
 use isx_core::shares::Held;
-use isx_protocol::codec::{self, CodecError, DOCUMENT_BYTES_MAX};
+use isx_protocol::codec::{self, CodecError};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::message::Principal;
@@ -78,7 +78,7 @@ impl Caller {
     pub(super) async fn answer(self: Arc<Self>, request: HttpRequest<Incoming>) -> HttpResponse<Body> {
         let (head, mut body) = request.into_parts();
         let mut holding = Holding::new(&self.session.account, Held::Frames);
-        let read = read(&mut body, &mut holding).await;
+        let read = read(&mut body, http::body_bytes_max(&head.uri), &mut holding).await;
         let is_whole = read.is_ok();
         if !is_whole {
             discard(&mut body).await;
@@ -259,15 +259,15 @@ fn next_answer(chunk: &mut BytesMut) -> Result<Option<(ResponseFrame, usize)>, C
 }
 
 /// The body of a request. What has arrived counts as the caller's until the request is handed in.
-async fn read(body: &mut Incoming, holding: &mut Holding) -> Result<Bytes, Problem> {
+async fn read(body: &mut Incoming, bytes_max: usize, holding: &mut Holding) -> Result<Bytes, Problem> {
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
     let too_large = || {
-        let text = format!("a body has at most {DOCUMENT_BYTES_MAX} bytes, and this one has more");
+        let text = format!("a body has at most {bytes_max} bytes, and this one has more");
         Problem::refused(WireError::new(Code::TooLarge, text))
     };
-    if body.size_hint().lower() > DOCUMENT_BYTES_MAX as u64 {
+    if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }
     let mut whole = BytesMut::new();
@@ -278,7 +278,7 @@ async fn read(body: &mut Incoming, holding: &mut Holding) -> Result<Bytes, Probl
                 Problem::request(StatusCode::BAD_REQUEST, text)
             })?;
             let Ok(data) = frame.into_data() else { continue };
-            if whole.len() + data.len() > DOCUMENT_BYTES_MAX {
+            if whole.len() + data.len() > bytes_max {
                 return Err(too_large());
             }
             holding.set(whole.len() + data.len()).map_err(Problem::refused)?;

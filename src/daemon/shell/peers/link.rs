@@ -180,6 +180,7 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             Message::Report(report) => (report.leads.len() + 8 * report.news.len()) * 16,
             Message::Heartbeat(heartbeat) => 4 * heartbeat.busy.len(),
             Message::Support(support) => 4 * support.withdrawn.len(),
+            Message::WorkWanted(_) | Message::WorkOffered(_) => codec::length(message),
             Message::Sleep(_)
             | Message::SleepAccepted(_)
             | Message::Pledge(..)
@@ -208,7 +209,7 @@ pub(in crate::shell) fn response_bytes(response: &isx_protocol::request::Respons
     use isx_protocol::request::Response;
     match response {
         Response::Entity(Some(entity)) => entity.document.len(),
-        Response::Backup(_) => isx_protocol::codec::length(response),
+        Response::Backup(_) | Response::Inbox(_) => isx_protocol::codec::length(response),
         Response::Committed(committed) => committed.document.as_ref().map_or(0, bytes::Bytes::len),
         Response::Changed(changed) => changed
             .items

@@ -1,0 +1,239 @@
+//! An entity's handlers: `.../call/{handler}`, `.../calls/{id}`, `.../inbox` and `.../timers`.
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use hyper::StatusCode;
+use hyper::header::LOCATION;
+use serde_json::{Value, json};
+
+use super::Node;
+use super::call::{Call, address_of, json, name_of};
+use super::condition::Precondition;
+use super::entity::{self, Answer, unexpected};
+use super::problem::Problem;
+use super::target::Target;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{
+    CallState, InboxMessage, InboxQuery, InboxResponse, InboxView, InboxWrite, LIST_MAX, Origin, TimerView, WAIT_MS_MAX,
+};
+use isx_protocol::request::{Condition, Request, Response, Write};
+use isx_protocol::timer::Schedule;
+use isx_protocol::units::instant_text;
+
+/// How long a call waits for its reply by default, and a pull for work.
+pub(super) const WAIT: Duration = Duration::from_secs(20);
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
+/// With less time left, a call that is still queued is answered.
+const WAIT_MIN: Duration = Duration::from_millis(150);
+/// The pause before the gateway asks a new leader for a reply.
+const PAUSE: Duration = Duration::from_millis(50);
+/// Messages in a listing by default.
+pub(super) const LIMIT: u32 = 100;
+
+pub(super) async fn call(
+    call: &mut Call<'_, impl Node>,
+    (service, key): (&str, &str),
+    handler: &str,
+    target: &Target,
+    body: Bytes,
+) -> Answer {
+    call.expects("application/json")?;
+    if !target.query.is_empty() || Precondition::of_write(call, None)? != Precondition::NONE {
+        return Err(Problem::bad_request(
+            "a call takes no parameters and no conditions: pass them to the handler in the body",
+        ));
+    }
+    if key.is_empty() {
+        return Err(Problem::bad_request("the address has no key: /v1/SERVICE/KEY"));
+    }
+    let until = call.extend_limit(call.preferred_wait().unwrap_or(WAIT).min(WAIT_MAX));
+    let change = InboxWrite::Call {
+        handler: handler.to_owned(),
+        data: match body.trim_ascii() {
+            b"" => Bytes::from_static(b"{}"),
+            _ => body,
+        },
+        wait_ms: millis_until(until),
+    };
+    let write = Write {
+        service: service.to_owned(),
+        key: key.to_owned(),
+        id: call.id,
+        condition: Condition::Always,
+        change: change.into(),
+    };
+    let state = ask_state(call, Request::write(write, call.span()).with_chosen_id()).await?;
+    answer(call, (service, key), call.id, state, until).await
+}
+
+pub(super) async fn outcome(call: &mut Call<'_, impl Node>, entity: (&str, &str), id: &str) -> Answer {
+    let id = call.id_of(id)?;
+    let until = call.extend_limit(call.preferred_wait().unwrap_or_default().min(WAIT_MAX));
+    // A failed lookup says nothing about the call.
+    let state = ask_state(call, reply_query(entity, id, until)).await;
+    answer(call, entity, id, state.map_err(Problem::may_be_done)?, until).await
+}
+
+async fn answer(
+    call: &mut Call<'_, impl Node>,
+    (service, key): (&str, &str),
+    id: RequestId,
+    mut state: CallState,
+    until: Instant,
+) -> Answer {
+    // A leader that steps down answers its callers early.
+    while state == CallState::Queued && Instant::now() + WAIT_MIN < until {
+        tokio::time::sleep(PAUSE).await;
+        let asked = ask_state(call, reply_query((service, key), id, until));
+        match Box::pin(tokio::time::timeout_at(until.into(), asked)).await {
+            Ok(Ok(later)) => state = later,
+            _ => break,
+        }
+    }
+    match state {
+        CallState::Replied { version, reply } => {
+            let reply = String::from_utf8_lossy(reply.as_deref().unwrap_or(b"null"));
+            let body =
+                format!("{{\"request\":\"{id}\",\"state\":\"replied\",\"version\":{version},\"reply\":{reply}}}\n");
+            Ok(json(StatusCode::OK, body))
+        }
+        CallState::Queued => {
+            let mut response = json(
+                StatusCode::ACCEPTED,
+                format!("{{\"request\":\"{id}\",\"state\":\"queued\"}}\n"),
+            );
+            let address = format!("{}/calls/{id}", address_of(service, key));
+            response.headers_mut().insert(LOCATION, entity::text(&address));
+            Ok(response)
+        }
+        CallState::Refused(reason) => {
+            let problem = Problem::refused(WireError::new(Code::NotAccepted, &reason));
+            Ok(problem.answer_with(Some(id), &[("state", "refused"), ("reason", &reason)]))
+        }
+        CallState::Unknown => {
+            let text = format!("{service}/{key} has no call {id}: it has not arrived, or its outcome has expired");
+            let problem = Problem::refused(WireError::new(Code::NotFound, text));
+            Ok(problem.may_be_done().answer(Some(id)))
+        }
+    }
+}
+
+fn millis_until(until: Instant) -> u32 {
+    until.saturating_duration_since(Instant::now()).as_millis() as u32
+}
+
+pub(super) fn query((service, key): (&str, &str), query: InboxQuery) -> Request {
+    Request::Inbox {
+        service: service.to_owned(),
+        key: key.to_owned(),
+        query,
+    }
+}
+
+fn reply_query(entity: (&str, &str), request: RequestId, until: Instant) -> Request {
+    let wait_ms = millis_until(until);
+    query(entity, InboxQuery::Reply { request, wait_ms })
+}
+
+pub(super) async fn ask(call: &mut Call<'_, impl Node>, request: Request) -> Result<InboxResponse, Problem> {
+    match call.ask(request).await? {
+        Response::Inbox(answer) => Ok(*answer),
+        other => Err(unexpected(&other).may_be_done()),
+    }
+}
+
+async fn ask_state(call: &mut Call<'_, impl Node>, request: Request) -> Result<CallState, Problem> {
+    match ask(call, request).await? {
+        InboxResponse::Call(state) => Ok(state),
+        other => Err(unexpected(&other.into()).may_be_done()),
+    }
+}
+
+async fn view(call: &mut Call<'_, impl Node>, entity: (&str, &str), limit: u32) -> Result<InboxView, Problem> {
+    match ask(call, query(entity, InboxQuery::Show { limit })).await? {
+        InboxResponse::View(view) => Ok(view),
+        other => Err(unexpected(&other.into())),
+    }
+}
+
+pub(super) async fn inbox(call: &mut Call<'_, impl Node>, entity: (&str, &str), target: &Target) -> Answer {
+    let [limit] = target.parameters(["limit"])?;
+    let limit = limit.map_or(Ok(LIMIT), |text| {
+        let limit = text.parse().ok().filter(|limit| (1..=LIST_MAX).contains(limit));
+        limit.ok_or_else(|| Problem::bad_request(format!("limit is 1 to {LIST_MAX}, and not `{text}`")))
+    })?;
+    let InboxView { summary, messages, .. } = view(call, entity, limit).await?;
+    let (all, bytes) = summary
+        .as_ref()
+        .map_or((0, 0), |summary| (summary.messages, summary.bytes));
+    let counts = summary.iter().flat_map(|summary| &summary.handlers);
+    let parked: u64 = counts.map(|count| count.parked).sum();
+    let messages = Vec::from_iter(messages.iter().map(|message| {
+        let (members, error) = (message_members(message), json!(message.error));
+        format!(r#"{{{members},"parked":{},"error":{error}}}"#, message.is_parked)
+    }));
+    let body = format!(
+        "{{\"waiting\":{},\"parked\":{parked},\"bytes\":{bytes},\"messages\":[{}]}}\n",
+        all.saturating_sub(parked),
+        messages.join(",")
+    );
+    Ok(json(StatusCode::OK, body))
+}
+
+/// A message as the members of a JSON object. They are text, so that its data keeps its spelling.
+pub(super) fn message_members(message: &InboxMessage) -> String {
+    let (from, timer) = match &message.origin {
+        Origin::Call(_) => (None, Value::Null),
+        Origin::Message { from, .. } => (Some(name_of(from)), Value::Null),
+        Origin::Timer { name, due_ms } => (None, json!({"name": name, "due": instant_text(*due_ms)})),
+    };
+    let traceparent = message
+        .trace
+        .map(|parent| format!("00-{:032x}-{:016x}-01", parent.trace, parent.span));
+    format!(
+        r#""id":"{}","handler":{},"data":{},"attempt":{},"queuedAt":"{}","from":{},"timer":{timer},"traceparent":{}"#,
+        message.id,
+        json!(message.handler),
+        String::from_utf8_lossy(&message.data),
+        u64::from(message.failures) + 1,
+        instant_text(message.queued_ms),
+        json!(from),
+        json!(traceparent),
+    )
+}
+
+pub(super) async fn timers(call: &mut Call<'_, impl Node>, entity: (&str, &str)) -> Answer {
+    let timers = Vec::from_iter(view(call, entity, 0).await?.timers.iter().map(timer));
+    Ok(json(StatusCode::OK, format!("{{\"timers\":[{}]}}\n", timers.join(","))))
+}
+
+fn timer(view: &TimerView) -> String {
+    let schedule = match &view.timer.schedule {
+        Schedule::After(delay_ms) => format!(r#","afterSeconds":{}"#, seconds(*delay_ms)),
+        Schedule::At(at_ms) => format!(r#","at":"{}""#, instant_text(*at_ms)),
+        Schedule::Cron {
+            expression,
+            zone,
+            missed,
+        } => format!(
+            r#","cron":{},"zone":{},"missed":"{}""#,
+            json!(expression),
+            json!(zone),
+            missed.name()
+        ),
+        _ => String::new(),
+    };
+    format!(
+        r#"{{"name":{},"action":{},"data":{},"next":{},"declared":{}{schedule}}}"#,
+        json!(view.timer.name),
+        json!(view.timer.action),
+        String::from_utf8_lossy(&view.timer.data),
+        json!(view.next_ms.map(instant_text)),
+        view.is_declared,
+    )
+}
+
+pub(super) fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1e3
+}

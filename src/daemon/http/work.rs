@@ -1,0 +1,141 @@
+//! `POST /v1/_work`: a worker commits results, renews leases and pulls tasks. docs/worker-protocol.md describes it.
+mod body;
+
+use std::time::Duration;
+
+use hyper::StatusCode;
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use self::body::{Extension, Results, Work};
+use super::Node;
+use super::call::{Call, Subcall, json};
+use super::entity::{Answer, unexpected};
+use super::inbox::{self, message_members, seconds};
+use super::problem::Problem;
+use super::target::Target;
+use isx_protocol::codec::DOCUMENT_BYTES_MAX;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::inbox::{InboxQuery, InboxResponse, InboxWrite, Pull, Task};
+use isx_protocol::request::{Condition, Request, Write};
+
+/// A result with a document of the largest size must fit. Unit: bytes.
+pub(super) const BODY_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
+/// Concurrent results or renewals. The results for one shard share a log entry.
+const AT_ONCE: usize = 128;
+
+pub(super) async fn work(call: &mut Call<'_, impl Node>, target: &Target, body: &[u8]) -> Answer {
+    call.expects("application/json")?;
+    if let Some((name, _)) = target.query.first() {
+        return Err(Problem::bad_request(format!(
+            "there is no parameter `{name}` here; put the settings in the body"
+        )));
+    }
+    let Work { results, extend, pull } = Work::parse(body).map_err(Problem::bad_request)?;
+    let only_pulls = results.is_empty() && extend.is_empty();
+    let receipts = run_all(call, results, commit).await?.join(",");
+    // The results are committed, so they are answered even beyond the caller's share.
+    let _ = call.hold(receipts.len());
+    let extended = run_all(call, extend, renew).await?;
+    let tasks = match pull {
+        Some(pull) => match ask_tasks(call, pull).await {
+            Err(problem) if only_pulls => return Err(problem),
+            tasks => tasks.unwrap_or_default(),
+        },
+        None => Vec::new(),
+    };
+    let body = format!(
+        "{{\"receipts\":[{receipts}],\"extended\":{},\"tasks\":[{}]}}\n",
+        json!(extended),
+        Vec::from_iter(tasks.iter().map(task)).join(",")
+    );
+    Ok(json(StatusCode::OK, body))
+}
+
+/// Runs the items concurrently, and returns their answers in order.
+async fn run_all<N: Node, I, F>(
+    call: &mut Call<'_, N>,
+    mut items: Vec<I>,
+    run: impl Fn(Subcall<N>, I) -> F,
+) -> Result<Vec<F::Output>, Problem>
+where
+    F: Future<Output: Clone + Default + Send + 'static> + Send + 'static,
+{
+    // A single item needs no task.
+    if items.len() == 1 {
+        return Ok(vec![run(call.subcall(0), items.remove(0)).await]);
+    }
+    let mut answers = vec![F::Output::default(); items.len()];
+    let (mut items, mut running) = (items.into_iter().enumerate(), JoinSet::new());
+    loop {
+        for (index, item) in items.by_ref().take(AT_ONCE - running.len()) {
+            let answer = run(call.subcall(index), item);
+            running.spawn(async move { (index, answer.await) });
+        }
+        let Some(ended) = running.join_next().await else {
+            return Ok(answers);
+        };
+        let (index, answer) =
+            ended.map_err(|error| Problem::refused(WireError::new(Code::Internal, error.to_string())).may_be_done())?;
+        answers[index] = answer;
+    }
+}
+
+/// Returns the receipt.
+async fn commit(subcall: Subcall<impl Node>, results: Results) -> String {
+    let Results {
+        entity: (service, key),
+        version,
+        results,
+    } = results;
+    let write = Write {
+        service,
+        key,
+        id: subcall.id,
+        condition: Condition::Always,
+        change: InboxWrite::Results { version, results }.into(),
+    };
+    let problem = match inbox::ask(&mut subcall.call(), Request::Write(write)).await {
+        Ok(InboxResponse::Receipt(receipt)) => {
+            return format!(
+                r#"{{"committed":{},"error":{}}}"#,
+                receipt.committed,
+                json!(receipt.error)
+            );
+        }
+        Ok(other) => unexpected(&other.into()).may_be_done(),
+        Err(problem) => problem,
+    };
+    json!({"problem": problem.document(Some(subcall.id))}).to_string()
+}
+
+/// Returns whether the lease is known to be held.
+async fn renew(subcall: Subcall<impl Node>, extension: Extension) -> bool {
+    let Extension { entity, id, lease_ms } = extension;
+    let request = inbox::query((&entity.0, &entity.1), InboxQuery::Extend { id, lease_ms });
+    matches!(
+        inbox::ask(&mut subcall.call(), request).await,
+        Ok(InboxResponse::Flag(true))
+    )
+}
+
+async fn ask_tasks(call: &mut Call<'_, impl Node>, pull: Pull) -> Result<Vec<Task>, Problem> {
+    call.extend_limit(Duration::from_millis(pull.wait_ms.into()));
+    match inbox::ask(call, Request::Pull(Box::new(pull))).await? {
+        InboxResponse::Tasks(tasks) => Ok(tasks),
+        other => Err(unexpected(&other.into())),
+    }
+}
+
+fn task(task: &Task) -> String {
+    let messages = task.messages.iter().map(message_members);
+    format!(
+        r#"{{"entity":{},"version":{},"state":{},"leaseSeconds":{},"timeoutSeconds":{},"messages":[{}]}}"#,
+        json!(format!("{}/{}", task.service, task.key)),
+        task.version,
+        String::from_utf8_lossy(task.document.as_deref().unwrap_or(b"null")),
+        seconds(task.lease_ms.into()),
+        seconds(task.timeout_ms.into()),
+        Vec::from_iter(messages.map(|members| format!("{{{members}}}"))).join(","),
+    )
+}
