@@ -1,7 +1,7 @@
-"""Client for isx. Start with `Client` or `AsyncClient`, and `Commit`."""
+"""Client for isx. Start with `Client` or `AsyncClient`, `Commit` and `Worker`."""
 
 from ._async import AsyncClient, AsyncService
-from ._commit import Call, Commit, Condition, Message
+from ._commit import Call, Commit, Condition, Handler, Message
 from ._errors import (
     AccessDenied,
     CertificateError,
@@ -13,12 +13,16 @@ from ._errors import (
     IsxError,
     NotApplied,
     NotFound,
+    Refused,
     Unavailable,
     UnknownOutcome,
 )
+from ._fake import FakeEntity
+from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
 from ._json import Number, Object, dumps
-from ._options import ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
+from ._options import CallOptions, ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
 from ._results import (
+    CallResult,
     Change,
     Child,
     Delivery,
@@ -29,10 +33,12 @@ from ._results import (
     Pool,
     Reservation,
     Reservations,
+    Timer,
     Written,
 )
 from ._sync import Client, Service, Watch
 from ._watch import AsyncWatch
+from ._worker import Worker
 
 __all__ = [
     "AccessDenied",
@@ -40,6 +46,8 @@ __all__ = [
     "AsyncService",
     "AsyncWatch",
     "Call",
+    "CallOptions",
+    "CallResult",
     "CertificateError",
     "Change",
     "Child",
@@ -53,6 +61,10 @@ __all__ = [
     "Delivery",
     "Details",
     "Entity",
+    "FakeEntity",
+    "Handler",
+    "HandlerEntity",
+    "HandlerMessage",
     "InvalidDocument",
     "InvalidRequest",
     "IsxError",
@@ -66,14 +78,19 @@ __all__ = [
     "Pool",
     "PutOptions",
     "Query",
+    "Refuse",
+    "Refused",
     "RequestOptions",
     "Reservation",
     "Reservations",
     "Service",
+    "Timer",
+    "TimerTick",
     "Unavailable",
     "UnknownOutcome",
     "Watch",
     "WatchOptions",
+    "Worker",
     "WriteOptions",
     "Written",
     "dumps",

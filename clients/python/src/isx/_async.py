@@ -6,14 +6,15 @@ import asyncio
 import builtins
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Generic, Self, TypeVar, Unpack
+from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from msgspec import convert
 
 from ._bulk import Batch, get_many
-from ._commit import Commit
+from ._commit import Commit, Handler, Parameters
 from ._errors import (
     NO_ENTITY,
+    NO_SERVICE,
     AccessDenied,
     Conflict,
     IsxError,
@@ -25,18 +26,29 @@ from ._errors import (
 )
 from ._http import Answer
 from ._json import Object
-from ._options import ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions, check_names
+from ._options import (
+    CallOptions,
+    ClientOptions,
+    PutOptions,
+    Query,
+    RequestOptions,
+    WatchOptions,
+    WriteOptions,
+    check_names,
+)
 from ._requests import (
     MAX_ITEMS,
     comma_list,
+    decode_call,
     decode_entity,
     decode_written,
     path_of,
     query_parameters,
+    reply_wait,
     with_query,
     write_request,
 )
-from ._results import Child, D, Details, Entity, LedgerItem, Page, Reservations, Written
+from ._results import CallResult, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
 from ._settings import Settings
 from ._transport import Request, Transport, settles_all_attempts
 from ._update import Update
@@ -143,6 +155,45 @@ class AsyncService(Generic[D, Input, Patch]):
     async def commit(self, key: str, commit: Commit, **options: Unpack[RequestOptions]) -> Written[D]:
         check_names(options, RequestOptions)
         return await self._write("POST", [key, "commit"], commit.body, options)
+
+    @overload
+    async def call(
+        self, key: str, handler: Handler[Any, Parameters, R], data: Parameters, **options: Unpack[CallOptions]
+    ) -> CallResult[R]: ...
+    @overload
+    async def call(
+        self, key: str, handler: str, data: Mapping[str, object] | None = None, **options: Unpack[CallOptions]
+    ) -> CallResult[Any]: ...
+    async def call(self, key: str, handler: Any, data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
+        check_names(options, CallOptions)
+        if isinstance(handler, Handler):
+            if handler.service != self.name:
+                raise ValueError(f"{handler.service}.{handler.action} is not a handler of {self.name}")
+            handler = handler.action
+        wait, path = reply_wait(options.get("wait", 20)), path_of(self.name, key, "call", handler)
+        request = write_request("POST", path, {} if data is None else data, {**options, "wait": wait}, decode_call)
+        request.headers["prefer"] = f"wait={wait}"
+        try:
+            return await self._call([key], request)
+        except UnknownOutcome as unknown:
+            # `resolve` returns the result of a write. The caller repeats a call with its idempotency key instead.
+            unknown._retry = None
+            raise
+
+    async def call_result(self, key: str, request: str, *, wait: int = 0) -> CallResult[Any] | None:
+        read = Request("GET", path_of(self.name, key, "calls", request), decode_call, wait=reply_wait(wait))
+        try:
+            return await self._call([key], read)
+        except NotFound as error:
+            if error.code == NO_SERVICE:
+                raise
+            return None
+
+    async def timers(self, key: str) -> builtins.list[Timer]:
+        return await self._read([key, "timers"], lambda answer: convert(answer.body["timers"], builtins.list[Timer]))
+
+    async def inbox(self, key: str) -> Object:
+        return await self._collect([key, "inbox"], "messages")
 
     async def update(
         self, key: str, change: Callable[[D], D | Awaitable[D | None] | None], *, initial: D | None = None

@@ -2,10 +2,11 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from typing import Generic, Literal, Self, TypeAlias, TypeVar, overload
 
 from ._json import Number, Object, dumps
-from ._results import Reservation
+from ._results import D, R, Reservation
 
 Comparison: TypeAlias = Literal["=", "!=", "<", "<=", ">", ">=", "contains", "lacks"]
 Presence: TypeAlias = Literal["exists", "missing"]
@@ -31,14 +32,92 @@ class Call(Generic[Parameters]):
         return Message(f"{self.service}/{key}", self.action, data)
 
 
-class Commit:
-    """Conditions, changes, messages and reservations of one entity. All of it happens, or none.
+@dataclass(frozen=True)
+class Handler(Call[Parameters], Generic[D, Parameters, R]):
+    """Names a handler, with the types of its document, parameters and reply."""
 
-    Each method adds to this commit and returns it. A path is `a.b`, `lines[0].qty` or `m["a.b"]`.
-    """
+
+class Effects:
+    """The parts of a write that a `Commit` and a handler have in common."""
 
     def __init__(self) -> None:
         self.body: Object = {}
+
+    def ttl(self, seconds: int | None) -> Self:
+        """Delete the entity after this time. None removes the limit."""
+        return self._once("ttlSeconds", seconds)
+
+    def reserve(self, holder: str, resource: str, amount: int, *, ttl_seconds: int | None = None) -> Self:
+        """Request an amount from a pool of the entity `holder` (`SERVICE/KEY`)."""
+        return self._item("reserve", holder=holder, resource=resource, amount=amount, ttlSeconds=ttl_seconds)
+
+    def confirm(self, reservation: Reservation | int, amount: int | None = None) -> Self:
+        """Take the reserved amount, or a part of it and release the rest."""
+        return self._decision("confirm", reservation, amount)
+
+    def cancel(self, reservation: Reservation | int) -> Self:
+        return self._decision("cancel", reservation)
+
+    def refund(self, reservation: Reservation | int, amount: int | None = None) -> Self:
+        """Give back the confirmed amount, or a part of it."""
+        return self._decision("refund", reservation, amount)
+
+    def forget(self, reservation: Reservation | int) -> Self:
+        """Drop the stored outcome of a finished reservation."""
+        return self._decision("forget", reservation)
+
+    def reset(self, resource: str, confirmed: int = 0) -> Self:
+        """Set the confirmed sum of this entity's own pool."""
+        return self._item("reset", resource=resource, confirmed=confirmed)
+
+    def set_timer(
+        self,
+        name: str,
+        *,
+        after: float | timedelta | None = None,
+        at: datetime | str | None = None,
+        cron: str | None = None,
+        zone: str | None = None,
+        missed: Literal["once", "all", "skip"] | None = None,
+        action: str | None = None,
+        data: Mapping[str, object] | None = None,
+    ) -> Self:
+        """Set or replace a timer, with one of `after` (seconds), `at` and `cron`. `action` defaults to its name."""
+        if [after, at, cron].count(None) != 2:
+            raise ValueError("give a timer one of after, at and cron")
+        seconds = after.total_seconds() if isinstance(after, timedelta) else after
+        schedule = {"afterSeconds": seconds, "at": at, "cron": cron, "zone": zone, "missed": missed}
+        return self._item("timers", name=name, action=action, data=data, **schedule)
+
+    def cancel_timer(self, name: str) -> Self:
+        """Cancel a timer, if the entity has it."""
+        # The cluster cancels before it sets, whatever the order of the calls.
+        if kept := [timer for timer in self.body.pop("timers", []) if timer["name"] != name]:
+            self.body["timers"] = kept
+        return self._add("cancelTimers", name)
+
+    def _once(self, name: str, value: object) -> Self:
+        if self.body.setdefault(name, value) != value:
+            raise ValueError(f"the commit already has a different {name!r}")
+        return self
+
+    def _add(self, name: str, item: object) -> Self:
+        self.body.setdefault(name, []).append(item)
+        return self
+
+    def _item(self, name: str, /, **members: object) -> Self:
+        return self._add(name, {member: value for member, value in members.items() if value is not None})
+
+    def _decision(self, name: str, reservation: Reservation | int, amount: int | None = None) -> Self:
+        number = reservation.reservation if isinstance(reservation, Reservation) else reservation
+        return self._item(name, reservation=number, amount=amount)
+
+
+class Commit(Effects):
+    """Conditions, changes, messages, reservations and timers of one entity. All of it happens, or none.
+
+    Each method adds to this commit and returns it. A path is `a.b`, `lines[0].qty` or `m["a.b"]`.
+    """
 
     def __repr__(self) -> str:
         return f"Commit({self.body!r})"
@@ -73,10 +152,6 @@ class Commit:
     def initial(self, document: Mapping[str, object]) -> Self:
         """Start from this document if the entity does not exist."""
         return self._once("initial", document)
-
-    def ttl(self, seconds: int | None) -> Self:
-        """Delete the entity after this time. None removes the limit."""
-        return self._once("ttlSeconds", seconds)
 
     def returning(self) -> Self:
         """Return the new document in `Written.document`."""
@@ -124,47 +199,8 @@ class Commit:
         message = to if isinstance(to, Message) else Message(to, action, data)
         return self._item("send", to=message.to, action=message.action, data=message.data)
 
-    def reserve(self, holder: str, resource: str, amount: int, *, ttl_seconds: int | None = None) -> Self:
-        """Request an amount from a pool of the entity `holder` (`SERVICE/KEY`)."""
-        return self._item("reserve", holder=holder, resource=resource, amount=amount, ttlSeconds=ttl_seconds)
-
-    def confirm(self, reservation: Reservation | int, amount: int | None = None) -> Self:
-        """Take the reserved amount, or a part of it and release the rest."""
-        return self._decision("confirm", reservation, amount)
-
-    def cancel(self, reservation: Reservation | int) -> Self:
-        return self._decision("cancel", reservation)
-
-    def refund(self, reservation: Reservation | int, amount: int | None = None) -> Self:
-        """Give back the confirmed amount, or a part of it."""
-        return self._decision("refund", reservation, amount)
-
-    def forget(self, reservation: Reservation | int) -> Self:
-        """Drop the stored outcome of a finished reservation."""
-        return self._decision("forget", reservation)
-
-    def reset(self, resource: str, confirmed: int = 0) -> Self:
-        """Set the confirmed sum of this entity's own pool."""
-        return self._item("reset", resource=resource, confirmed=confirmed)
-
-    def _once(self, name: str, value: object) -> Self:
-        if self.body.setdefault(name, value) != value:
-            raise ValueError(f"the commit already has a different {name!r}")
-        return self
-
-    def _add(self, name: str, item: object) -> Self:
-        self.body.setdefault(name, []).append(item)
-        return self
-
-    def _item(self, name: str, **members: object) -> Self:
-        return self._add(name, {member: value for member, value in members.items() if value is not None})
-
     def _operation(self, op: str, path: str, value: object) -> Self:
         return self._add("ops", {"op": op, "path": path, "value": value})
-
-    def _decision(self, name: str, reservation: Reservation | int, amount: int | None = None) -> Self:
-        number = reservation.reservation if isinstance(reservation, Reservation) else reservation
-        return self._item(name, reservation=number, amount=amount)
 
 
 def predicate(condition: Sequence[object]) -> str:

@@ -48,6 +48,14 @@ class ConditionFailed(NotApplied):
     """A condition on a field was false."""
 
 
+class Refused(NotApplied):
+    """The handler refused the call."""
+
+    @property
+    def reason(self) -> str:
+        return str(self.problem.get("reason", ""))
+
+
 class NotFound(NotApplied):
     """The entity, service or reservation does not exist."""
 
@@ -87,6 +95,8 @@ _CLASSES: dict[str | int, type[NotApplied]] = {
 
 def from_problem(problem: Object) -> NotApplied:
     kind = _CLASSES.get(problem["code"]) or _CLASSES.get(problem.get("status", 0), NotApplied)
+    if problem.get("state") == "refused":
+        kind = Refused
     return kind(f"{problem['detail']} ({problem['code']})", problem)
 
 

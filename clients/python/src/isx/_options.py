@@ -34,6 +34,13 @@ class RequestOptions(TypedDict, total=False):
     dry_run: bool
 
 
+class CallOptions(TypedDict, total=False):
+    idempotency_key: str | None
+    """Within ten minutes, the same call under the same key is queued once. Default: a random key."""
+    wait: int
+    """Wait up to this many seconds (0 to 50) for the reply. Default: 20."""
+
+
 class WriteOptions(RequestOptions, total=False):
     if_version: int | None
 

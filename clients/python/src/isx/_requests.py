@@ -13,7 +13,7 @@ from ._errors import InvalidRequest
 from ._http import Answer
 from ._json import Object, dumps
 from ._options import Query, check_names
-from ._results import Entity, Written
+from ._results import CallResult, Entity, Written
 from ._transport import Request
 
 T = TypeVar("T")
@@ -83,6 +83,16 @@ def write_request(
         is_write=not is_dry,
         needs_current_node=target != path,
     )
+
+
+def reply_wait(wait: int) -> int:
+    if isinstance(wait, bool) or wait not in range(51):
+        raise ValueError(f"wait must be a whole number of seconds up to 50, not {wait!r}")
+    return int(wait)
+
+
+def decode_call(answer: Answer, _key: str = "") -> CallResult[Any]:
+    return convert(answer.body, CallResult)
 
 
 def decode_written(answer: Answer, key: str) -> Written[Any]:

@@ -1,11 +1,12 @@
 """What calls return. msgspec checks each answer against these types."""
 
 from datetime import datetime
-from typing import Generic, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from msgspec import Struct, field
 
 D = TypeVar("D")
+R = TypeVar("R")
 
 
 class Entity(Struct, Generic[D], frozen=True):
@@ -72,6 +73,30 @@ class Written(Struct, Generic[D], frozen=True, rename="camel"):
     reservations: list[Reservation] = field(default_factory=list)
     dry_run: bool = False
     would_send: list[dict[str, str]] = field(default_factory=list)
+
+
+class CallResult(Struct, Generic[R], frozen=True):
+    """While `state` is queued there is no `version` or `reply`. Pass `request` to `call_result` to fetch them."""
+
+    request: str
+    state: Literal["replied", "queued"]
+    version: int | None = None
+    reply: R | None = None
+
+
+class Timer(Struct, frozen=True, rename="camel"):
+    """It has one of `after_seconds`, `at` and `cron`. `declared` means that the schema has set it."""
+
+    name: str
+    action: str
+    data: dict[str, Any]
+    next: datetime | None
+    declared: bool
+    after_seconds: float | None = None
+    at: datetime | None = None
+    cron: str | None = None
+    zone: str | None = None
+    missed: str | None = None
 
 
 class Pool(Struct, frozen=True):

@@ -7,15 +7,15 @@ import contextlib
 import os
 import time
 import weakref
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from typing import Any, Generic, Self, Unpack
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from typing import Any, Generic, Self, Unpack, overload
 
 from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
-from ._commit import Commit
+from ._commit import Commit, Handler, Parameters
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
 from ._json import Object
-from ._options import ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
-from ._results import Change, Child, D, Details, Entity, LedgerItem, Page, Reservations, Written
+from ._options import CallOptions, ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
+from ._results import CallResult, Change, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
 from ._runner import Runner
 from ._update import Update
 from ._watch import AsyncWatch
@@ -128,6 +128,29 @@ class Service(Generic[D, Input, Patch]):
     def commit(self, key: str, commit: Commit, **options: Unpack[RequestOptions]) -> Written[D]:
         """Check conditions, change the entity and send messages, in one atomic write."""
         return self._run(self._async.commit(key, commit, **options))
+
+    @overload
+    def call(
+        self, key: str, handler: Handler[Any, Parameters, R], data: Parameters, **options: Unpack[CallOptions]
+    ) -> CallResult[R]: ...
+    @overload
+    def call(
+        self, key: str, handler: str, data: Mapping[str, object] | None = None, **options: Unpack[CallOptions]
+    ) -> CallResult[Any]: ...
+    def call(self, key: str, handler: Any, data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
+        """Queue a message for a handler, and wait for its reply. A refusal raises `Refused`."""
+        return self._run(self._async.call(key, handler, data, **options))
+
+    def call_result(self, key: str, request: str, *, wait: int = 0) -> CallResult[Any] | None:
+        """Fetch the result of an earlier call, or raise its refusal. None means unknown or expired."""
+        return self._run(self._async.call_result(key, request, wait=wait))
+
+    def timers(self, key: str) -> builtins.list[Timer]:
+        return self._run(self._async.timers(key))
+
+    def inbox(self, key: str) -> Object:
+        """Read the numbers of `waiting` and `parked` messages, and the first `messages`."""
+        return self._run(self._async.inbox(key))
 
     def update(self, key: str, change: Callable[[D], D | None], *, initial: D | None = None) -> Written[D]:
         """Read, change and write a document. `change` edits it or returns a new one, and reruns after a conflict."""

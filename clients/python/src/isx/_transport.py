@@ -9,7 +9,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
-from ._errors import NO_SERVICE, CertificateError, IsxError, NotApplied, Unavailable, from_problem, unknown_outcome
+from ._errors import (
+    NO_SERVICE,
+    CertificateError,
+    IsxError,
+    NotApplied,
+    Refused,
+    Unavailable,
+    from_problem,
+    unknown_outcome,
+)
 from ._http import BROKEN, Answer, Attempt, Connections, describe
 from ._json import Object
 from ._routing import Gateway, Router
@@ -179,7 +188,8 @@ class Transport:
 
 
 def settles_all_attempts(error: IsxError) -> bool:
-    return error.problem.get("outcome") == "not-applied" and error.request_id is not None
+    is_proven = error.problem.get("outcome") == "not-applied" and error.request_id is not None
+    return is_proven or isinstance(error, Refused)
 
 
 def precedes_the_log(error: IsxError) -> bool:
