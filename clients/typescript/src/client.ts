@@ -16,6 +16,11 @@ export class Client {
     this.#transport = new Transport(new Settings(options));
   }
 
+  /** @internal */
+  static settingsOf(client: Client): Settings {
+    return client.#transport.settings;
+  }
+
   /** Closes all connections. Idle ones do not keep the process alive. */
   close(): void {
     this.#transport.close();

@@ -3,7 +3,7 @@ import { shaped } from "./json.js";
 import type { Written } from "./results.js";
 
 export const NO_ENTITY = "ISX-1203";
-const NO_SERVICE = "ISX-1304";
+export const NO_SERVICE = "ISX-1304";
 
 export interface Problem {
   code?: string;
@@ -12,6 +12,8 @@ export interface Problem {
   outcome?: string;
   requestId?: string;
   version?: number;
+  state?: string;
+  reason?: string;
 }
 
 export class IsxError extends Error {
@@ -55,6 +57,10 @@ export class NotApplied extends IsxError {
 export class Conflict extends NotApplied {}
 /** A condition on a field was false. */
 export class ConditionFailed extends NotApplied {}
+/** The handler refused the call. */
+export class Refused extends NotApplied {
+  readonly reason = this.problem.reason ?? "";
+}
 /** The entity, service or reservation does not exist. */
 export class NotFound extends NotApplied {}
 /** The request is malformed or too large, or reuses the idempotency key of another write. */
@@ -81,7 +87,10 @@ const CLASSES: [typeof NotApplied, unknown[]][] = [
 export function fromProblem(body: unknown): NotApplied {
   const problem = shaped<Problem>(body, { code: "string", detail: "string" });
   const [kind] = CLASSES.find(([, marks]) => marks.includes(problem.code) || marks.includes(problem.status)) ?? [];
-  return new (kind ?? NotApplied)(`${problem.detail} (${problem.code})`, problem);
+  return new (problem.state === "refused" ? Refused : (kind ?? NotApplied))(
+    `${problem.detail} (${problem.code})`,
+    problem,
+  );
 }
 
 export function unknownOutcome(
@@ -95,7 +104,7 @@ export function unknownOutcome(
 }
 
 export function settlesAllAttempts(error: IsxError): boolean {
-  return error.problem.outcome === "not-applied" && error.requestId !== undefined;
+  return error instanceof Refused || (error.problem.outcome === "not-applied" && error.requestId !== undefined);
 }
 
 /** Whether this attempt changed nothing, even if the node cannot speak for earlier ones. */

@@ -1,5 +1,5 @@
 export { Client } from "./client.js";
-export { call, Commit, type Condition, type Message } from "./commit.js";
+export { call, Commit, type Condition, handler, type Handler, type Message, type TimerOptions } from "./commit.js";
 export {
   AccessDenied,
   CertificateError,
@@ -12,11 +12,15 @@ export {
   NotApplied,
   NotFound,
   type Problem,
+  Refused,
   Unavailable,
   UnknownOutcome,
 } from "./errors.js";
+export { FakeEntity, fakeMessage } from "./fake.js";
+export { HandlerEntity, type HandlerFunction, Refuse } from "./handling.js";
 export { Decimal, type Integer, type JsonObject, type Numeric, parse, stringify } from "./json.js";
 export type * from "./options.js";
 export type * from "./results.js";
 export { Service } from "./service.js";
 export type { Watch } from "./watch.js";
+export { Worker } from "./worker.js";

@@ -34,6 +34,24 @@ export interface RequestOptions {
   dryRun?: boolean;
 }
 
+export interface CallOptions {
+  /** Within ten minutes, the same call under the same key is queued once. Default: a random key. */
+  idempotencyKey?: string;
+  /** Wait up to this long (0 to 50) for the reply. Default: 20. */
+  waitSeconds?: number;
+}
+
+export interface WorkerOptions {
+  /** The number of entities that are handled at once. Default: 16. */
+  concurrency?: number;
+  /** The most messages of an entity per write. Default: 32. */
+  batch?: number;
+  /** False leaves SIGINT and SIGTERM to the application, which calls `stop`. */
+  signals?: boolean;
+  /** Gets failed attempts and lost connections. Default: `console.error`. */
+  onError?: (error: Error) => void;
+}
+
 export interface PostOptions extends RequestOptions {
   ttlSeconds?: number;
 }

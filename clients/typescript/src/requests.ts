@@ -6,7 +6,7 @@ import { InvalidRequest } from "./errors.js";
 import type { Answer } from "./http.js";
 import { type JsonObject, shaped, stringify } from "./json.js";
 import type { PutOptions, Query } from "./options.js";
-import type { Entity, Written } from "./results.js";
+import type { CallResult, Entity, Written } from "./results.js";
 import type { Request } from "./transport.js";
 
 export const MAX_ITEMS = 1000;
@@ -93,6 +93,17 @@ export function writeRequest<T>(
     needsCurrentNode: target !== path,
     expires: Date.now() + RETRY_MS,
   };
+}
+
+export function replyWait(seconds: number): { headers: { prefer: string }; waitMs: number } {
+  if (!Number.isInteger(seconds) || seconds < 0 || seconds > 50) {
+    throw new RangeError(`waitSeconds must be a whole number up to 50, not ${seconds}`);
+  }
+  return { headers: { prefer: `wait=${seconds}` }, waitMs: 1000 * seconds };
+}
+
+export function decodeCall<Reply>({ body }: Answer): CallResult<Reply> {
+  return shaped(body, { request: "string", state: "string" });
 }
 
 export function decodeWritten<D>({ body, response }: Answer, idempotencyKey: string): Written<D> {

@@ -33,6 +33,46 @@ export interface Written<D = JsonObject> {
   wouldSend?: { to: string; action: string }[];
 }
 
+/** Pass `request` to `callResult` to fetch the reply of a call that is still queued. */
+export type CallResult<Reply = unknown> =
+  | { request: string; state: "replied"; version: number; reply: Reply }
+  | { request: string; state: "queued"; version?: undefined; reply?: undefined };
+
+export interface HandlerMessage<Data = JsonObject> {
+  /** The same on every run, so it can be the idempotency key of an outside call. */
+  id: string;
+  handler: string;
+  data: Data;
+  attempt: number;
+  queuedAt: string;
+  /** `SERVICE/KEY`, or null for a call or a timer. */
+  from: string | null;
+  timer: { name: string; due: string } | null;
+  traceparent: string | null;
+}
+
+export interface Inbox {
+  waiting: number;
+  parked: number;
+  bytes: number;
+  messages: (HandlerMessage & { parked: boolean; error: string | null })[];
+}
+
+/** It has one of `afterSeconds`, `at` and `cron`. */
+export interface Timer {
+  name: string;
+  action: string;
+  data: JsonObject;
+  next: string | null;
+  /** The schema has set it. */
+  declared: boolean;
+  afterSeconds?: number;
+  at?: string;
+  cron?: string;
+  zone?: string;
+  missed?: "once" | "all" | "skip";
+}
+
 export interface Delivery {
   to: string;
   action: string;

@@ -1,21 +1,24 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { getMany } from "./bulk.js";
-import { Commit } from "./commit.js";
+import { Commit, type Handler } from "./commit.js";
 import {
   AccessDenied,
   Conflict,
   fromProblem,
   NO_ENTITY,
+  NO_SERVICE,
   NotApplied,
   NotFound,
   settlesAllAttempts,
   Unavailable,
+  UnknownOutcome,
   unknownOutcome,
 } from "./errors.js";
 import type { Answer } from "./http.js";
 import { type JsonObject, parse, shaped, stringify } from "./json.js";
 import type {
+  CallOptions,
   DeleteOptions,
   PatchOptions,
   PostOptions,
@@ -28,16 +31,31 @@ import type {
 import {
   checkEntity,
   checkNames,
+  decodeCall,
   decodeEntity,
   decodeWritten,
   MAX_ITEMS,
   pathOf,
   queryParameters,
+  replyWait,
   REQUEST_OPTIONS,
   withQuery,
   writeRequest,
 } from "./requests.js";
-import type { Child, Details, Entity, History, LedgerItem, Messages, Page, Reservations, Written } from "./results.js";
+import type {
+  CallResult,
+  Child,
+  Details,
+  Entity,
+  History,
+  Inbox,
+  LedgerItem,
+  Messages,
+  Page,
+  Reservations,
+  Timer,
+  Written,
+} from "./results.js";
 import type { Request, Transport } from "./transport.js";
 import { Watch } from "./watch.js";
 
@@ -115,6 +133,58 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   /** Checks conditions, changes the entity and sends messages, in one atomic write. */
   commit(key: string, commit: Commit, options: RequestOptions = {}): Promise<Written<D>> {
     return this.#write("POST", [key, "commit"], commit.body, options, []);
+  }
+
+  /** Queues a message for a handler, and waits for its reply. A refusal throws `Refused`. */
+  call<Data, Reply>(
+    key: string,
+    handler: Handler<D, Data, Reply>,
+    data: Data,
+    options?: CallOptions,
+  ): Promise<CallResult<Reply>>;
+  call<Reply = unknown>(key: string, handler: string, data?: object, options?: CallOptions): Promise<CallResult<Reply>>;
+  async call(
+    key: string,
+    handler: string | { service: string; action: string },
+    data: unknown = {},
+    options: CallOptions = {},
+  ): Promise<CallResult> {
+    checkNames(options, ["idempotencyKey", "waitSeconds"]);
+    const { service, action } = typeof handler === "string" ? { service: this.name, action: handler } : handler;
+    if (service !== this.name) throw new TypeError(`${service}.${action} is not a handler of ${this.name}`);
+    const { headers, waitMs } = replyWait(options.waitSeconds ?? 20);
+    const request = writeRequest("POST", pathOf(service, key, "call", action), data, options, decodeCall);
+    try {
+      return await this.#call([key], { ...request, headers: { ...request.headers, ...headers }, waitMs });
+    } catch (error) {
+      // `resolve` returns the result of a write. The caller repeats a call with its idempotency key instead.
+      if (error instanceof UnknownOutcome) error.retry = undefined;
+      throw error;
+    }
+  }
+
+  /** Fetches the result of an earlier call, or throws its refusal. Null means unknown or expired. */
+  async callResult<Reply = unknown>(
+    key: string,
+    request: string,
+    options: { waitSeconds?: number } = {},
+  ): Promise<CallResult<Reply> | null> {
+    checkNames(options, ["waitSeconds"]);
+    const read = { method: "GET", path: pathOf(this.name, key, "calls", request), decode: decodeCall<Reply> };
+    try {
+      return await this.#call([key], { ...read, ...replyWait(options.waitSeconds ?? 0) });
+    } catch (error) {
+      if (error instanceof NotFound && error.code !== NO_SERVICE) return null;
+      throw error;
+    }
+  }
+
+  timers(key: string): Promise<Timer[]> {
+    return this.#read([key, "timers"], ({ body }) => shaped<{ timers: Timer[] }>(body, { timers: "array" }).timers);
+  }
+
+  inbox(key: string): Promise<Inbox> {
+    return this.#collect([key, "inbox"], "messages");
   }
 
   /** Reads, changes and writes a document. `change` edits it or returns a new one, and reruns after a conflict. */

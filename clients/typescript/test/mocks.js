@@ -4,13 +4,13 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { text } from "node:stream/consumers";
 
-import { Client } from "isx-client";
+import { Client, stringify } from "isx-client";
 
 export const FAULTS = JSON.parse(readFileSync(new URL("../../faults.json", import.meta.url), "utf8"));
 export const WRITTEN = { status: 200, key: "k", version: 1, repeated: false };
 
 export function reply(body, status = 200) {
-  return [`HTTP/1.1 ${status} X\r\nisx-request-id: r-1\r\nisx-version: 1\r\n\r\n${JSON.stringify(body)}`, "close"];
+  return [`HTTP/1.1 ${status} X\r\nisx-request-id: r-1\r\nisx-version: 1\r\n\r\n${stringify(body)}`, "close"];
 }
 
 export function problem(status, code, outcome = "not-applied") {
@@ -27,7 +27,7 @@ export async function node(...replies) {
     const { socket, url, headers } = request;
     requests.push({ url, headers, body: await text(request) });
     const step = replies.length > 1 ? replies.shift() : replies[0];
-    const [bytes, then] = typeof step === "function" ? step() : step;
+    const [bytes, then] = typeof step === "function" ? await step(requests.at(-1)) : step;
     if (then === "reset") return socket.resetAndDestroy();
     socket.unref().write(bytes);
     if (then === "close") socket.end();
