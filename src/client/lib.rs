@@ -29,6 +29,7 @@
 //! or may have handed it to one that did. A node that sends nothing at all for that long gets no new requests
 //! meanwhile.
 mod batch;
+mod calls;
 mod commit;
 mod connection;
 pub mod context;
@@ -47,6 +48,7 @@ mod split;
 mod transport;
 pub mod typed;
 mod watch;
+pub mod worker;
 
 // The derive macros name the crate that applications use.
 #[cfg(test)]
@@ -61,6 +63,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+pub use calls::{Call, CallError, Reply, ScheduledTimer};
 use dialler::Dialler;
 pub use error::{ClientError, ConnectError};
 pub use index::{FindPage, FindQuery, IndexLag};
