@@ -8,7 +8,7 @@ use super::read::LEASE_RENEW;
 use crate::limits::{ELECTION_TICKS, LEASE};
 use crate::marks::{Mark, reached};
 use crate::peers::liveness::{ANNOUNCE_EVERY, BUSY_FOR, Liveness};
-use crate::time::Time;
+use crate::time::{Span, Time};
 use isx_protocol::id::DIRECTORY_SHARD;
 
 /// An awake follower withdraws after this long without a message from its leader. Unit: ticks.
@@ -19,8 +19,8 @@ pub(super) struct Pledges {
     given: Option<Pledge>,
     /// Each with the generation of its node's support.
     received: Vec<(Pledge, u64)>,
-    /// When the leader last announced that the shard has requests.
-    announced: Option<Time>,
+    /// Which node last announced that the shard has requests, and when. Only that node has promised heartbeats.
+    announced: Option<(NodeId, Time)>,
 }
 
 /// The other party of a pledge, and its term.
@@ -49,15 +49,23 @@ impl Replica {
 
     /// A leader has a request. Returns whether the shard is to be announced as busy.
     pub(crate) fn is_announcement_due(&mut self, now: Time) -> bool {
-        let is_due = self.uses_pledges() && self.pledges.announced.is_none_or(|at| now.since(at) >= ANNOUNCE_EVERY);
+        let is_due = self.uses_pledges() && !self.is_announced(self.node, ANNOUNCE_EVERY, now);
         if is_due {
-            self.announced(now);
+            self.pledges.announced = Some((self.node, now));
         }
         is_due
     }
 
-    pub(crate) fn announced(&mut self, now: Time) {
-        self.pledges.announced = Some(now);
+    /// A heartbeat names this shard as busy. A former leader's may arrive after its successor's, and is ignored.
+    pub(crate) fn announced(&mut self, by: NodeId, now: Time) {
+        if self.leader().is_none_or(|leader| leader == by) {
+            self.pledges.announced = Some((by, now));
+        }
+    }
+
+    fn is_announced(&self, by: NodeId, within: Span, now: Time) -> bool {
+        let announced = self.pledges.announced;
+        announced.is_some_and(|(node, at)| node == by && now.since(at) < within)
     }
 
     /// This follower has accepted an offer of sleep, and pledges to its sender.
@@ -85,7 +93,7 @@ impl Replica {
 
     /// Wakes the follower of a busy shard whose leader's node has been silent for so many ticks. Returns whether it did.
     pub(crate) fn wake_if_busy(&mut self, leader: NodeId, silent_ticks: usize, now: Time) -> bool {
-        let is_busy = self.pledges.announced.is_some_and(|at| now.since(at) < BUSY_FOR);
+        let is_busy = self.is_announced(leader, BUSY_FOR, now);
         if !is_busy || !self.is_asleep() || self.leader() != Some(leader) {
             return false;
         }

@@ -48,8 +48,8 @@ impl Shards {
             }
         }
         for shard in &heartbeat.busy {
-            if let Some(replica) = self.replicas.get_mut(shard).filter(|replica| !replica.is_leader()) {
-                replica.announced(turn.now());
+            if let Some(replica) = self.replicas.get_mut(shard) {
+                replica.announced(from, turn.now());
             }
         }
         turn.send(from, Message::Support(self.liveness.support(from, heartbeat)));

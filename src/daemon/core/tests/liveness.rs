@@ -85,3 +85,48 @@ fn busy_shards_fail_over_as_fast_as_with_their_own_heartbeats() {
         "{by_node} ticks against {by_shard}"
     );
 }
+
+/// Reads a key, and then transfers its shard to the next node. Returns that node.
+fn transfer_after_a_read(cluster: &mut Cluster, key: &str) -> NodeId {
+    get(cluster, key);
+    let from = leader(cluster, key).unwrap();
+    let to = NodeId(from.0 % 3 + 1);
+    let shard = cluster.map_of(from.0).find(&Position::new("campaign", key)).unwrap().id;
+    assert_eq!(
+        cluster.ask(from.0, Request::TransferLeader { shard, to }),
+        Response::Asked
+    );
+    cluster.run(8);
+    assert_eq!(leader(cluster, key), Some(to));
+    to
+}
+
+/// The heartbeats are for the node's other shards, and end while the former leader's announcement is still recent.
+#[test]
+fn the_end_of_its_nodes_heartbeats_does_not_depose_a_new_leader() {
+    let terms = |cluster: &Cluster| -> Vec<u64> {
+        let replicas = cluster.nodes.values().flat_map(|(node, _)| node.replicas());
+        replicas.map(|replica| replica.term()).collect()
+    };
+    for pause in [40, 60, 80] {
+        let mut cluster = busy_cluster(Hibernation::USUAL, 0);
+        cluster.run(pause);
+        transfer_after_a_read(&mut cluster, "a");
+        let before = terms(&cluster);
+        cluster.run(200);
+        assert_eq!(terms(&cluster), before, "after a pause of {pause} ticks");
+    }
+}
+
+#[test]
+fn a_new_leader_announces_its_first_request() {
+    let mut cluster = busy_cluster(Hibernation::USUAL, 0);
+    cluster.run(200);
+    let to = transfer_after_a_read(&mut cluster, "a");
+    get(&mut cluster, "a");
+    cluster.run(4);
+    cluster.nodes.remove(&to);
+    // The followers of an idle shard would wait for 60 ticks.
+    cluster.run(50);
+    assert!(leader(&cluster, "a").is_some());
+}
