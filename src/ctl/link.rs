@@ -29,7 +29,7 @@ use isx_protocol::level::NodeLevels;
 use isx_protocol::op::Intent;
 use isx_protocol::operator::Policy;
 use isx_protocol::request::{NodeStatus, Request, Response};
-use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ServiceInfo, ShardDescriptor};
+use isx_protocol::shard_map::{MapView, Membership, NodeInfo, ServiceInfo, ShardDescriptor, ShardMap};
 use isx_protocol::waits::{Object, Wait, some_of};
 
 /// What all nodes that answered know together.
@@ -156,9 +156,13 @@ impl Cluster {
         let is_waiting = |node: &&NodeInfo| node.membership == Membership::Pending;
         nodes.extend(map.nodes.iter().filter(is_waiting).cloned());
         nodes.sort_by_key(|node| node.id);
+        // A node reports the replicas of a dropped service until it has destroyed them, which can take seconds.
+        let mut drops = ShardMap::default();
+        drops.dropped.extend(map.dropped.iter().cloned());
         let told = answered
             .values()
-            .flat_map(|status| status.replicas.iter().map(|replica| &replica.shard));
+            .flat_map(|status| status.replicas.iter().map(|replica| &replica.shard))
+            .filter(|shard| !drops.is_dropped(shard));
         for shard in map.shards.iter().chain(told) {
             let known = shards.entry(shard.id).or_insert_with(|| shard.clone());
             if known.epoch < shard.epoch {
