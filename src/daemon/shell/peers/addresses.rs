@@ -94,6 +94,11 @@ impl Peers {
             .filter(|peer| peer.store_id != 0 && peer.key == key)
         {
             peer.is_data_missing = true;
+            // The connection of a killed process would hide the finding until it times out. A running peer connects again.
+            if let Some(link) = &peer.link {
+                link.connection
+                    .close(Close::Replaced.code(), b"this node has started again without its data");
+            }
         }
     }
 
