@@ -1,7 +1,6 @@
-export ISX_TIMEOUT=60s
 # `fill SERVICE PREFIX COUNT DOCUMENT`
-fill() { seq -w "$3" | sed "s/.*/{\"key\":\"$2&\",\"document\":$4}/" | isxctl entity "$1" import - -q > /dev/null; }
-count() { isxctl entity "$1" export -q | grep -c -- "${2:-.}" || true; }
+fill() { seq -w "$3" | sed "s/.*/{\"key\":\"$2&\",\"document\":$4}/" | isxctl entity "$1" import - -q --timeout 60s > /dev/null; }
+count() { isxctl entity "$1" export -q --timeout 60s | grep -c -- "${2:-.}" || true; }
 shard() { isxctl shard list --service "$1" -o plain --columns "$2" | head -1; }
 
 delete_prefix() {
@@ -39,8 +38,8 @@ drop_with_data() {
     fails 5 'rule keep' isxctl service drop big --with-data --confirm big
     isxctl rule rm keep --yes --confirm keep
     fails 13 "$1 entities" isxctl service drop big --with-data --yes
-    says "can be dropped, with $1" isxctl service drop big --with-data --dry-run
-    says "dropped, with $1" isxctl service drop big --with-data --confirm big
+    says "can be dropped, with $1" isxctl service drop big --with-data --dry-run --timeout 60s
+    says "dropped, with $1" isxctl service drop big --with-data --confirm big --timeout 60s
     [ -z "$(isxctl shard list -o plain --columns SERVICE | grep big)" ]
 }
 
@@ -105,10 +104,10 @@ fill_and_empty() {
     isxctl dev up > /dev/null
     printf '{"text":"%0500000d"}' 0 > large.json
     local puts=0
-    while isxctl campaign put "k$puts" -f large.json &> refusal; do puts=$((puts + 1)); done
+    while isxctl campaign put "k$puts" -f large.json --timeout 60s &> refusal; do puts=$((puts + 1)); done
     grep -q ISX-1601 refusal
     echo "refused after $puts puts, with $(du -m dev/n1/data/state.redb)"
-    isxctl campaign delete --all --yes
+    isxctl campaign delete --all --yes --timeout 60s
     SECONDS=0
     await 'isxctl campaign put again -f large.json &> /dev/null'
     echo "resumed after $SECONDS s, with $(du -m dev/n1/data/state.redb)"
