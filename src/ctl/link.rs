@@ -2,6 +2,7 @@
 pub(crate) mod access;
 pub(crate) mod amount;
 pub(crate) mod gateway;
+pub(crate) mod handlers;
 pub(crate) mod inspect;
 pub(crate) mod probe;
 #[cfg(test)]
@@ -53,6 +54,8 @@ pub(crate) struct Cluster {
     pub(crate) took_ms: u64,
     /// Whether a copy speaks for a shard that has no quorum.
     pub(crate) takes_stale: bool,
+    /// Empty unless the command has asked for them.
+    pub(crate) handlers: handlers::Handlers,
 }
 
 /// What each node says of itself. Who waits is told which of them have not answered.
@@ -94,10 +97,22 @@ pub(crate) const NODE_LIMIT: Duration = Duration::from_millis(600);
 
 impl Cluster {
     pub(crate) async fn ask(env: &Environment) -> Result<Self, CtlError> {
+        Self::survey(env, false).await
+    }
+
+    /// Also asks for the figures of the handlers.
+    pub(crate) async fn ask_with_handlers(env: &Environment) -> Result<Self, CtlError> {
+        Self::survey(env, true).await
+    }
+
+    async fn survey(env: &Environment, with_handlers: bool) -> Result<Self, CtlError> {
         let began = Instant::now();
         let client = env.connect().await?;
         let limit = NODE_LIMIT.max(began.elapsed() * 4).min(env.global.timeout);
-        let cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
+        let mut cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
+        if with_handlers && let Ok(cluster) = &mut cluster {
+            cluster.ask_handlers(env, &client).await;
+        }
         client.close().await;
         let mut cluster = cluster?;
         let silent = cluster
@@ -186,6 +201,7 @@ impl Cluster {
             silent,
             shards,
             ports: BTreeMap::new(),
+            handlers: Default::default(),
             services: Services::of(&map),
             policy: *map.policy,
             name,

@@ -6,7 +6,9 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
     ("Getting started", &["dev", "demo", "context"]),
     (
         "Data",
-        &["entity", "campaign", "profile", "batch", "activity", "request"],
+        &[
+            "entity", "campaign", "profile", "batch", "activity", "handler", "request",
+        ],
     ),
     ("Services and schemas", &["service", "schema", "index", "client"]),
     ("Monitoring", &["status", "top", "heat", "metrics", "events", "console"]),

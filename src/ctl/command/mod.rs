@@ -20,6 +20,7 @@ mod doctor;
 mod entity;
 mod events;
 mod explain;
+mod handler;
 pub(crate) mod health;
 mod heat;
 pub(crate) mod help;
@@ -76,6 +77,7 @@ use cluster::ClusterCommand;
 use context::ContextCommand;
 use dev::DevCommand;
 use entity::EntityCommand;
+use handler::HandlerCommand;
 use index::IndexCommand;
 use metrics::MetricsArgs;
 use node::NodeCommand;
@@ -139,7 +141,7 @@ impl Cli {
             Some(directory) => typed.with_dir(&directory),
             None => typed,
         };
-        this.global.danger = match this.command.is_muting() {
+        this.global.danger = match this.command.is_mild_change() {
             true => (Danger::Mild, true),
             false => danger::of(&path(&matches)),
         };
@@ -230,8 +232,10 @@ pub enum Command {
     /// Check each node's clock, network, disk and certificates
     #[command(before_help = "Examples:\n  isxctl doctor\n  isxctl doctor --node n2 --bundle isx.tar")]
     Doctor(doctor::DoctorArgs),
-    /// Show the busiest nodes, shards or entities, or the oldest messages
-    #[command(before_help = "Examples:\n  isxctl top\n  isxctl top entities --by bytes --last 5m")]
+    /// Show the busiest nodes, shards, entities or handlers, or the oldest messages
+    #[command(
+        before_help = "Examples:\n  isxctl top\n  isxctl top entities --by bytes --last 5m\n  isxctl top handlers"
+    )]
     Top(top::TopArgs),
     /// Show a heat map of load by key range over time
     #[command(before_help = "Examples:\n  isxctl heat\n  isxctl heat --service campaign --last 10m --svg heat.svg")]
@@ -282,6 +286,12 @@ pub enum Command {
         before_help = "Examples:\n  isxctl activity list --state pending --older-than 10s\n  isxctl activity show campaign/c-1 profile/p-1\n  isxctl activity reserve profile/p-1 campaign/c-1 --resource budget --amount 50"
     )]
     Activity(ActivityCommand),
+    /// Inspect handlers, and retry or skip their parked messages
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl handler list\n  isxctl handler parked order\n  isxctl handler retry order.pay"
+    )]
+    Handler(HandlerCommand),
     /// Show the audit log of admin actions and refused requests
     #[command(before_help = "Examples:\n  isxctl audit\n  isxctl audit --refused --limit 20")]
     Audit(AuditArgs),
@@ -467,9 +477,15 @@ impl Command {
         }
     }
 
-    /// `health` only reads, but for this.
-    fn is_muting(&self) -> bool {
-        matches!(self, Command::Health(args) if args.is_change())
+    /// Whether a flag makes a change of a command that otherwise only reads.
+    fn is_mild_change(&self) -> bool {
+        match self {
+            Command::Health(args) => args.is_change(),
+            Command::Campaign(command) | Command::Profile(command) | Command::Entity { command, .. } => {
+                matches!(command, EntityCommand::Timers { cancel: Some(_), .. })
+            }
+            _ => false,
+        }
     }
 
     /// Whether a terminal shows it anew every few seconds without being asked.
@@ -494,7 +510,7 @@ impl Command {
 
     /// Whether it can be looked at again and again.
     pub(crate) fn is_watchable(&self) -> bool {
-        !self.is_muting()
+        !self.is_mild_change()
             && matches!(
                 self,
                 Command::Status { .. }
@@ -507,6 +523,7 @@ impl Command {
                     | Command::Shard(ShardCommand::List { .. } | ShardCommand::Show { .. } | ShardCommand::Hot { .. })
                     | Command::Service(ServiceCommand::List | ServiceCommand::Show { .. })
                     | Command::Index(IndexCommand::List)
+                    | Command::Handler(HandlerCommand::List { .. })
                     | Command::Upgrade(UpgradeCommand::Status)
                     | Command::Activity(
                         ActivityCommand::Tentative(
@@ -519,7 +536,7 @@ impl Command {
 
 /// The error for `watch` on anything that it does not support.
 pub(crate) const WATCHABLE: &str = "--watch goes with status, health, why, top, heat, slow, node list, node show, shard list, shard show, shard hot, \
-                       service list, service show, index list, upgrade status, activity list, activity show, activity ledger and activity operations";
+                       service list, service show, index list, handler list, upgrade status, activity list, activity show, activity ledger and activity operations";
 
 /// The same for `stale`.
 pub(crate) const STALE: &str =
@@ -544,6 +561,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Profile(command) => entity::run(env, "profile", command).await,
         Command::Entity { service, command } => entity::run(env, &service, command).await,
         Command::Activity(command) => activity::run(env, command).await,
+        Command::Handler(command) => handler::run(env, command).await,
         Command::Audit(args) => audit::run(env, args).await,
         Command::Console { node } => console::run(env, node.as_deref()).await,
         Command::Client(command) => client::run(env, command).await,

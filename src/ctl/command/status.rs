@@ -37,7 +37,7 @@ struct Screen<'a> {
 }
 
 pub(crate) async fn run(env: &Environment, exit_code: bool) -> Ended {
-    let (cluster, work) = tokio::join!(Cluster::ask(env), under_way(env));
+    let (cluster, work) = tokio::join!(Cluster::ask_with_handlers(env), under_way(env));
     let cluster = cluster?;
     let screen = Screen::new(&env.global.typed, &cluster, work.as_deref());
     if env.wants_document() {

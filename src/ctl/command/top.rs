@@ -4,6 +4,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 use crate::args::within;
+use crate::command::handler;
 use crate::command::shard::view::service_of;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -45,6 +46,8 @@ enum What {
     Entities,
     /// Sending shards, by their oldest pending message
     Messages,
+    /// Handlers, by their runs during one second; ignores --last
+    Handlers,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -101,6 +104,10 @@ pub(crate) async fn run(env: &Environment, args: TopArgs) -> Ended {
         (What::Entities, Some(By::Lag)) => {
             return Err(CtlError::new(exit::USAGE, "entities have no lag; their shards have"));
         }
+        (What::Handlers, Some(By::Bytes | By::Latency)) => {
+            return Err(CtlError::new(exit::USAGE, "handlers are ranked by qps or lag"));
+        }
+        (What::Handlers, by) => return handler::rates::run(env, by == Some(By::Lag), args.limit).await,
         _ => {}
     }
     let (mut cluster, client) = (Cluster::ask(env).await?, env.connect().await?);
@@ -111,6 +118,7 @@ pub(crate) async fn run(env: &Environment, args: TopArgs) -> Ended {
         What::Shards => print(env, &cluster, shards(&cluster, &load, &args), args.limit),
         What::Entities => print(env, &cluster, entities(&cluster, &load, &args), args.limit),
         What::Messages => print(env, &cluster, messages(&cluster), args.limit),
+        What::Handlers => unreachable!("it needs no samples, and has returned above"),
     };
     load.say_what_is_missing(env, &cluster);
     ended

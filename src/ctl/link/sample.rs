@@ -39,6 +39,7 @@ pub(crate) fn cluster() -> Cluster {
     let answered = nodes.iter().map(|node| (node.id, status(node.id, &shards)));
     Cluster {
         ports: Default::default(),
+        handlers: Default::default(),
         answered: answered.collect(),
         silent: BTreeMap::new(),
         shards: shards.iter().map(|shard| (shard.id, shard.clone())).collect(),

@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 46] = [
+pub(crate) const CODES: [(&str, &str); 48] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -257,6 +257,18 @@ pub(crate) const CODES: [(&str, &str); 46] = [
         "CA_ROTATION_UNFINISHED",
         "The nodes trust two CAs. Renew the clients' certificates, then run `isxctl cert rotate-ca --finish`. This is a note and does \
          not affect health.",
+    ),
+    (
+        "NO_WORKER",
+        "Messages wait for a handler, and no worker has pulled for it in the last five seconds. They stay in their inboxes, in \
+         order. Start a worker. If one is running, check that it registers this handler, reaches the cluster, and has the role \
+         writer for the whole service. `isxctl handler list` shows the backlog.",
+    ),
+    (
+        "HANDLER_PARKED",
+        "A handler has failed all its attempts at some messages. Each blocks the later messages of its own entity, unless the \
+         handler has `parked = \"pass\"`. `isxctl handler parked SERVICE` lists the entities and their errors. Fix the cause \
+         and run `isxctl handler retry SERVICE`, or refuse the messages with `isxctl handler skip SERVICE`.",
     ),
     (
         "SIGNERS_FEW",

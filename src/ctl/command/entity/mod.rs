@@ -1,11 +1,13 @@
 //! Entities: verbs, and what they are given.
-mod children;
+mod call;
+pub(super) mod children;
 mod commit;
 pub(super) mod consent;
 pub(super) mod document;
 mod export;
 mod history;
 mod import;
+mod inbox;
 mod list;
 pub(crate) mod purge;
 mod read;
@@ -27,6 +29,7 @@ use history::history;
 use isx_client::Query;
 use isx_protocol::commit::Commit;
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::LIST_MAX;
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition};
 use isx_protocol::units::ENTITY_TTL;
@@ -119,6 +122,7 @@ pub enum EntityCommand {
   the change     put, patch, delete, initial, ops, ttlSeconds
   messages       send
   reservations   reserve, confirm, cancel, refund, forget, reset
+  timers         timers, cancelTimers
   the answer     return"
     )]
     Commit {
@@ -247,6 +251,49 @@ pub enum EntityCommand {
         before_help = "Examples:\n  isxctl campaign watch c-1 --documents\n  isxctl campaign watch --prefix c- -o jsonl\n  isxctl campaign watch --resume w-0g..."
     )]
     Watch(WatchArgs),
+    /// Call a handler and print its reply
+    #[command(
+        before_help = "Examples:\n  isxctl campaign call c-1 pause\n  isxctl entity order call o-1 pay --data '{\"amount\":5}' -o plain\n  isxctl entity order call o-1 pay -f payment.json --no-wait",
+        after_help = "The command waits up to --timeout. It exits with 5 if the handler refuses, and with 8 if there is no reply yet. \
+                      The call then stays queued, and `reply` fetches its outcome. -o name prints the request id."
+    )]
+    Call(call::CallArgs),
+    /// Wait for the reply to an earlier call
+    #[command(
+        before_help = "Examples:\n  isxctl entity order reply o-1 r-77ab...\n  isxctl entity order reply o-1 r-77ab... --timeout 1m",
+        after_help = "The command waits up to --timeout. It exits with 5 if the handler refused, with 8 if the call is still queued, \
+                      and with 3 if the call is unknown or its reply has expired."
+    )]
+    Reply {
+        /// Entity key
+        key: String,
+        /// Request id printed by the call
+        request_id: RequestId,
+        /// Return at once if the call is still queued
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// List the messages in an entity's inbox, with their failures and errors
+    #[command(before_help = "Examples:\n  isxctl entity order inbox o-1\n  isxctl entity order inbox o-1 -o wide")]
+    Inbox {
+        /// Entity key
+        key: String,
+        /// Maximum number of messages to read
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=i64::from(LIST_MAX)))]
+        limit: u32,
+    },
+    /// List an entity's timers, or cancel one
+    #[command(
+        before_help = "Examples:\n  isxctl campaign timers c-1\n  isxctl campaign timers c-1 --cancel remind",
+        after_help = "To set or replace a timer, use `commit` with the member `timers`."
+    )]
+    Timers {
+        /// Entity key
+        key: String,
+        /// Cancel this timer; one that the schema sets cannot be cancelled
+        #[arg(long, value_name = "NAME")]
+        cancel: Option<String>,
+    },
 }
 
 pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand) -> Ended {
@@ -394,6 +441,18 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
         }
         EntityCommand::Import(args) => import::import(env, service, *args).await,
         EntityCommand::History { key, since } => history(env, service, &key, since).await,
+        EntityCommand::Call(args) => call::call(env, service, args).await,
+        EntityCommand::Reply {
+            key,
+            request_id,
+            no_wait,
+        } => call::reply(env, service, &key, request_id, no_wait).await,
+        EntityCommand::Inbox { key, limit } => inbox::inbox(env, service, &key, limit).await,
+        EntityCommand::Timers { key, cancel: None } => inbox::timers(env, service, &key).await,
+        EntityCommand::Timers {
+            key,
+            cancel: Some(name),
+        } => inbox::cancel_timer(env, service, key, &name).await,
         EntityCommand::Watch(args) => watch::run(env, service, args).await,
         EntityCommand::Export { prefix, out, format } => {
             export::export(env, service, prefix, out.as_deref(), format).await

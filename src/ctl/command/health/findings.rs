@@ -1,7 +1,7 @@
 //! What is wrong with the cluster.
 use std::collections::BTreeSet;
 
-use super::{hosts, rules};
+use super::{handlers, hosts, rules};
 use super::{shards, waits};
 use crate::exit;
 use crate::link::{Amount, Cluster};
@@ -99,6 +99,7 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
     clocks(cluster, &mut found);
     signers(cluster, &mut found);
     messages(cluster, &mut found);
+    handlers::look(cluster, &mut found);
     versions(cluster, &mut found);
     unfinalized(cluster, &mut found);
     operations(cluster, work, &mut found);

@@ -1,5 +1,6 @@
 //! `isxctl health`: findings, each with a code that stays, and what to do about it.
 pub(crate) mod findings;
+pub(crate) mod handlers;
 pub(crate) mod hosts;
 pub(crate) mod rules;
 mod shards;
@@ -98,7 +99,7 @@ pub(crate) async fn run(env: &Environment, args: HealthArgs) -> Ended {
         return mute(env, &code, args.span).await;
     }
     let wanted = args.code.as_deref().map(find_code).transpose()?;
-    let (cluster, work) = tokio::join!(Cluster::ask(env), under_way(env));
+    let (cluster, work) = tokio::join!(Cluster::ask_with_handlers(env), under_way(env));
     let cluster = cluster?;
     let findings = findings::findings(&env.global.typed, &cluster, work.as_deref());
     let worst = findings.iter().map(|finding| finding.severity).max();

@@ -5,6 +5,7 @@ use tokio::time::timeout;
 
 use super::chain::{Cause, Chain};
 use super::finder::Finder;
+use super::handlers;
 use crate::command::activity::ledger::pages;
 use crate::command::activity::list::{ranges, walk_all};
 use crate::command::activity::names::Named;
@@ -62,14 +63,16 @@ pub(super) async fn explain(
     causes.retain(|cause| cause.code != "ASLEEP");
     causes.dedup_by(|a, b| a.what == b.what);
     let is_with = |other: &Position| partner.is_none_or(|partner| partner == other);
-    let (pairs, held, asked) = tokio::join!(
+    let (inboxes, pairs, held, asked) = tokio::join!(
+        inboxes(cluster, client, [Some(entity), partner], patience),
         pairs(cluster, client, entity, partner, patience),
         timeout(patience, held_by(cluster, client, entity)),
         timeout(patience, asked_by(cluster, client, entity)),
     );
     let (pairs, mut is_whole) = pairs;
     let (held, asked) = (held.ok().flatten(), asked.ok().flatten());
-    is_whole &= held.is_some() && asked.is_some();
+    is_whole &= held.is_some() && asked.is_some() && inboxes.is_some();
+    causes.extend(inboxes.into_iter().flatten());
     // A shard's parked messages matter only if they are this entity's, and then its pairs name the remedy.
     causes.retain(|cause| !is_whole || cause.code != "MESSAGES_PARKED");
     for item in pairs.iter().take(SHOWN_MAX) {
@@ -100,6 +103,25 @@ pub(super) async fn explain(
         causes.push(cause.next(command!("isxctl activity list --with {}", named(entity))));
     }
     finder.chain(named(entity), places.join("; "), causes)
+}
+
+/// `None` if a shard did not answer.
+async fn inboxes(
+    cluster: &Cluster,
+    client: &Client,
+    entities: [Option<&Position>; 2],
+    patience: Duration,
+) -> Option<Vec<Cause>> {
+    let mut causes = Vec::new();
+    for entity in entities
+        .into_iter()
+        .flatten()
+        .filter(|entity| is_served(cluster, entity))
+    {
+        let (service, key) = entity.parts();
+        causes.extend(handlers::of_entity(cluster, client, (service, key?), patience).await?);
+    }
+    Some(causes)
 }
 
 /// Pairs with the entity at one end and something outstanding or parked, and whether all shards were asked.

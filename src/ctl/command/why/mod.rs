@@ -5,6 +5,7 @@
 mod chain;
 mod entity;
 mod finder;
+pub(crate) mod handlers;
 #[cfg(test)]
 mod tests;
 
@@ -14,6 +15,7 @@ use clap::Args;
 use serde_json::json;
 
 use crate::command::health::findings::findings;
+use crate::command::health::handlers::PARKED;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -27,13 +29,14 @@ use finder::Finder;
 use isx_client::Client;
 use isx_protocol::events::{ClusterEvent, EVENTS_TOLD_MAX, EventFilter, EventKind};
 use isx_protocol::id::{NodeId, OpId, RequestId, ShardId};
+use isx_protocol::inbox::HandlerName;
 use isx_protocol::key::Position;
 use isx_protocol::waits::WaitCode;
 
 /// What is asked about.
 #[derive(Debug, Clone, Args)]
 pub struct WhyArgs {
-    /// Node, shard, operation, SERVICE/KEY, service, index, caller/NAME, request id or finding code; defaults to all findings
+    /// Node, shard, operation, SERVICE/KEY, service, index, SERVICE.HANDLER, caller/NAME, request id or finding code; defaults to all findings
     object: Option<String>,
     /// After an entity, the other entity of the pair; after a request id, the entity it wrote
     #[arg(value_name = "SERVICE/KEY")]
@@ -49,10 +52,24 @@ enum Subject {
     Shard(ShardId),
     Op(OpId),
     Service(String),
+    Handler(HandlerName),
     Caller(String),
     Code(&'static str),
     Entity(Position, Option<Position>),
     Request(RequestId, Option<Position>),
+}
+
+impl Subject {
+    /// Whether the state of this handler is among its causes.
+    fn includes(&self, handler: &HandlerName) -> bool {
+        match self {
+            Subject::Cluster => true,
+            Subject::Code(code) => *code == PARKED,
+            Subject::Service(name) => *name == handler.service,
+            Subject::Handler(name) => name == handler,
+            _ => false,
+        }
+    }
 }
 
 /// Traffic of this time decides what is hot.
@@ -61,7 +78,7 @@ const HOT_OVER: Duration = Duration::from_secs(30);
 const LATELY: usize = 3;
 
 pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
-    let (cluster, ops, client) = tokio::join!(Cluster::ask(env), under_way(env), env.connect());
+    let (cluster, ops, client) = tokio::join!(Cluster::ask_with_handlers(env), under_way(env), env.connect());
     let (mut cluster, client) = (cluster?, client?);
     let subject = subject(&cluster, &args)?;
     let (patience, has_directory) = (cluster.patience(env), cluster.leads_directory().is_some());
@@ -72,9 +89,11 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     let (load, events) = (load.unwrap_or_default(), events.unwrap_or_default());
     let found = findings(&env.global.typed, &cluster, ops.as_deref());
     let mut finder = Finder::new(&cluster, ops.as_deref().unwrap_or_default(), &load, &events, args.depth);
-    let chain = match &subject {
+    let failures = handlers::of_failures(&cluster, &client, |name| subject.includes(name), patience).await;
+    let mut chain = match &subject {
         Subject::Cluster => finder.of_findings(&cluster.name, found.iter()),
         Subject::Code(code) => finder.of_code(code, &found),
+        Subject::Handler(name) => finder.chain(name, format!("{name} is a handler"), Vec::new()),
         Subject::Node(node) => finder.of_node(*node),
         Subject::Shard(shard) => finder.of_shard(*shard),
         Subject::Service(name) => finder.of_service(name),
@@ -87,6 +106,16 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
         Subject::Request(id, of) => entity::request(env, &mut finder, &client, *id, of.clone()).await?,
     };
     client.close().await;
+    match subject {
+        Subject::Cluster | Subject::Code(_) => {
+            handlers::add_to_findings(&mut chain.causes, failures, matches!(subject, Subject::Cluster))
+        }
+        _ => chain.causes.extend(
+            failures
+                .into_iter()
+                .flat_map(|failure| handlers::of_handler(&cluster, failure)),
+        ),
+    }
     let name = match subject {
         Subject::Node(node) => node.to_string(),
         _ => chain.object.clone(),
@@ -146,6 +175,14 @@ fn subject(cluster: &Cluster, args: &WhyArgs) -> Result<Subject, CtlError> {
         (_, Ok(shard), _) if is("shard", "s-") => Subject::Shard(find_shard(cluster, shard)?.id),
         (_, _, Ok(op)) if is("op", "op-") => Subject::Op(op),
         _ if is_service(name) => Subject::Service(name.to_owned()),
+        _ if let Some(stats) = cluster
+            .handlers
+            .merged()
+            .into_iter()
+            .find(|stats| stats.name.to_string() == name) =>
+        {
+            Subject::Handler(stats.name)
+        }
         _ => Subject::Code(words.find(|code| code.eq_ignore_ascii_case(name)).ok_or_else(|| {
             let text =
                 format!("`{text}` is no node, shard, operation, service, index, request or finding of this cluster");

@@ -1,0 +1,246 @@
+//! `call` and `reply`: calls a handler, and waits for its outcome.
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use clap::Args;
+use serde_json::json;
+
+use super::document::{Document, read_document};
+use crate::command::why::handlers::why_queued;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::link::handlers::{inbox_response, query};
+use crate::link::unexpected;
+use crate::render::shell::command;
+use crate::render::table::Format;
+use crate::render::{json, visible};
+use crate::screen::{tell, waiting};
+use crate::{exit, journal};
+use isx_client::Client;
+use isx_protocol::error::Code;
+use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite};
+use isx_protocol::request::{Condition, Request, Response, Write};
+
+/// One request waits at most this long, so that a dead leader does not use up a long wait.
+const POLL_WAIT: Duration = Duration::from_secs(5);
+
+/// A call of a handler.
+#[derive(Debug, Clone, Args)]
+pub struct CallArgs {
+    /// Entity key
+    key: String,
+    /// Name of the handler
+    name: String,
+    /// Read the data from this file, or - for standard input
+    #[arg(short, long, value_name = "FILE", conflicts_with = "data")]
+    file: Option<PathBuf>,
+    /// Pass the data as an inline JSON object; defaults to {}
+    #[arg(long, value_name = "JSON")]
+    data: Option<String>,
+    /// Return as soon as the call is queued
+    #[arg(long)]
+    no_wait: bool,
+    /// Retry an earlier call under its id, without queuing it twice
+    #[arg(long, value_name = "ID")]
+    request_id: Option<RequestId>,
+}
+
+struct Call<'a> {
+    env: &'a Environment,
+    client: Client,
+    service: &'a str,
+    key: &'a str,
+    id: RequestId,
+}
+
+pub(super) async fn call(env: &Environment, service: &str, args: CallArgs) -> Ended {
+    let data = match (args.file, args.data) {
+        (None, None) => Bytes::from_static(b"{}"),
+        (file, data) => read_document(&Document { file, data })?,
+    };
+    let id = args.request_id.unwrap_or_else(RequestId::random);
+    let call = Call {
+        env,
+        client: env.connect().await?,
+        service,
+        key: &args.key,
+        id,
+    };
+    let ended = match call.queue(args.name, data).await {
+        Ok(state) if args.no_wait || env.global.dry_run => call.print(&state, None, exit::OK),
+        Ok(state) => call.finish(state, env.global.timeout).await,
+        Err(error) => Err(error),
+    };
+    call.client.close().await;
+    ended
+}
+
+pub(super) async fn reply(env: &Environment, service: &str, key: &str, id: RequestId, no_wait: bool) -> Ended {
+    let call = Call {
+        env,
+        client: env.connect().await?,
+        service,
+        key,
+        id,
+    };
+    let limit = if no_wait { Duration::ZERO } else { env.global.timeout };
+    let ended = async { call.finish(call.poll(Duration::ZERO).await?, limit).await }.await;
+    call.client.close().await;
+    ended
+}
+
+fn call_state(response: Response) -> Result<CallState, CtlError> {
+    match inbox_response(response)? {
+        InboxResponse::Call(state) => Ok(state),
+        _ => Err(unexpected()),
+    }
+}
+
+impl Call<'_> {
+    /// The write does not wait for the handler, so a time limit or Ctrl-C during the wait leaves no doubt that the call is queued.
+    async fn queue(&self, handler: String, data: Bytes) -> Result<CallState, CtlError> {
+        let &Self {
+            env, service, key, id, ..
+        } = self;
+        match env.global.named {
+            _ if env.global.dry_run => {}
+            Some(_) => _ = journal::note_again(service, key, id),
+            None => journal::note(service, key, id),
+        }
+        let change = InboxWrite::Call {
+            handler,
+            data,
+            wait_ms: 0,
+        }
+        .into();
+        let write = Write {
+            service: service.to_owned(),
+            key: key.to_owned(),
+            id,
+            condition: Condition::Always,
+            change,
+        };
+        let response = self.client.request(Request::Write(write)).await.map_err(|error| {
+            let mut error = CtlError::from(error);
+            if error.code == Some(Code::NotAccepted) {
+                error.exit = exit::REFUSED;
+                error.next = vec![command!("isxctl schema show {}", service)];
+            }
+            error
+        });
+        call_state(response?)
+    }
+
+    async fn poll(&self, wait: Duration) -> Result<CallState, CtlError> {
+        let reply = InboxQuery::Reply {
+            request: self.id,
+            wait_ms: wait.as_millis() as u32,
+        };
+        let request = query(self.service, self.key, reply);
+        call_state(
+            self.client
+                .request_within(request, wait + self.env.global.timeout)
+                .await?,
+        )
+    }
+
+    async fn wait(&self, mut state: CallState, limit: Duration) -> Result<CallState, CtlError> {
+        let began = Instant::now();
+        while state == CallState::Queued
+            && let Some(left) = limit.checked_sub(began.elapsed()).filter(|left| left.as_millis() > 0)
+        {
+            waiting::wait_for("waiting for the reply");
+            state = self.poll(left.min(POLL_WAIT)).await?;
+        }
+        Ok(state)
+    }
+
+    async fn finish(&self, state: CallState, limit: Duration) -> Ended {
+        let state = tokio::select! {
+            state = self.wait(state, limit) => state.map_err(|error| error.next(self.fetch_command()))?,
+            _ = tokio::signal::ctrl_c() => return self.print(&CallState::Queued, None, exit::INTERRUPTED),
+        };
+        let cause = match state {
+            CallState::Queued => why_queued(self.env, &self.client, self.service, self.key).await,
+            _ => None,
+        };
+        self.print(&state, cause, exit::TIME_LIMIT)
+    }
+
+    fn fetch_command(&self) -> String {
+        command!("isxctl entity {} reply {} {}", self.service, self.key, self.id)
+    }
+
+    /// `if_queued` is the exit code for a call that has no outcome yet. The handler's texts bypass `say`, which rewrites commands in them.
+    fn print(&self, state: &CallState, cause: Option<String>, if_queued: u8) -> Ended {
+        let &Self {
+            env, service, key, id, ..
+        } = self;
+        let (name, dry_run) = (format!("{service}/{}", visible::cell(key)), env.global.dry_run);
+        let mut document = json!({
+            "schema": "isx.call/1", "service": service, "key": key, "requestId": id.to_string(), "state": null,
+            "version": null, "reason": null, "cause": cause, "next": [], "dryRun": dry_run,
+        });
+        let mut reply_text = None;
+        let (word, code, remark) = match state {
+            CallState::Unknown => {
+                let text = format!("{name} has no call {id}: it was never queued, or its reply has expired");
+                return Err(CtlError::new(exit::NOT_FOUND, text));
+            }
+            CallState::Replied { version, reply } => {
+                document["version"] = json!(version);
+                reply_text =
+                    Some(String::from_utf8_lossy(&json::compact(reply.as_deref().unwrap_or(b"null"))).into_owned());
+                (
+                    "replied",
+                    exit::OK,
+                    format!("{name}   replied   v{version}   request {id}\n"),
+                )
+            }
+            CallState::Refused(reason) => {
+                document["reason"] = json!(reason);
+                (
+                    "refused",
+                    exit::REFUSED,
+                    format!("refused: {name}: {}   {}\n", visible::cell(reason), Code::NotAccepted),
+                )
+            }
+            CallState::Queued if dry_run => ("queued", exit::OK, format!("{name}   would be queued\n")),
+            CallState::Queued => {
+                let next = env.here(&self.fetch_command());
+                document["next"] = json!([next]);
+                let cause = cause
+                    .map(|cause| format!("  cause  {}\n", visible::cell(&cause)))
+                    .unwrap_or_default();
+                let head = match if_queued {
+                    exit::OK => format!("{name}   queued   request {id}"),
+                    exit::INTERRUPTED => format!("interrupted: the call of {name} stays queued"),
+                    _ => format!("time limit: the call of {name} has no reply yet, and stays queued"),
+                };
+                ("queued", if_queued, format!("{head}\n{cause}next   {next}\n"))
+            }
+        };
+        document["state"] = json!(word);
+        if !env.format().is_json() && (code != exit::OK || !env.global.quiet) {
+            tell(&remark);
+        }
+        // The reply is spliced in as text, so that its numbers stay exact.
+        let head = document.to_string();
+        let whole = format!(
+            r#"{},"reply":{}}}"#,
+            &head[..head.len() - 1],
+            reply_text.as_deref().unwrap_or("null")
+        );
+        match (env.format(), reply_text) {
+            (Format::Json | Format::Yaml, _) => env.print_document(&json::indent(&whole))?,
+            (Format::Jsonl, _) => env.print_document(&(whole + "\n"))?,
+            (Format::Name, _) => env.print_name(&id.to_string())?,
+            (Format::Plain, Some(reply)) => env.print_document(&(reply + "\n"))?,
+            (_, Some(reply)) => env.print_document(&json::indent(&reply))?,
+            (_, None) => exit::OK,
+        };
+        Ok(code)
+    }
+}

@@ -1,0 +1,139 @@
+//! `handler list`.
+use serde_json::json;
+use tokio::time::timeout;
+
+use crate::command::schema::records;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::link::Cluster;
+use crate::render::table::{Cell, Listing};
+use crate::render::text::{span, timestamp};
+use isx_client::Client;
+use isx_protocol::inbox::{HandlerName, HandlerStats};
+
+pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str>) -> Ended {
+    let cluster = ask(env).await?;
+    service.map(|name| cluster.services.find(name)).transpose()?;
+    let declared = declared(env, client, &cluster).await?;
+    let mut all = HandlerStats::merge(
+        cluster
+            .handlers
+            .merged()
+            .into_iter()
+            .chain(declared.iter().flatten().map(idle)),
+    );
+    let is_declared = |stats: &HandlerStats| declared.as_ref().map(|names| names.contains(&stats.name));
+    all.retain(|stats| {
+        let is_gone = is_declared(stats) == Some(false) && stats.waiting + stats.parked == 0;
+        !is_gone && service.is_none_or(|service| service == stats.name.service)
+    });
+    let count = |stats: &HandlerStats, count: u64| lower_bound(count, cluster.is_complete(stats));
+    let error = |stats: &HandlerStats| stats.last_error.clone();
+    let mut listing = Listing::new("isx.handler.list/1")
+        .column("HANDLER", "handler", |stats: &HandlerStats| stats.name.to_string())
+        .column("WAITING", "waiting", |stats| count(stats, stats.waiting))
+        .column("RUNNING", "running", |stats| count(stats, stats.running))
+        .column("PARKED", "parked", |stats| count(stats, stats.parked))
+        .column("OLDEST", "oldestMs", |stats| oldest(&cluster, stats))
+        .column("WORKER", "hasWorker", |stats| {
+            (if stats.has_worker { "yes" } else { "no" }.to_owned(), stats.has_worker)
+        })
+        .column("LAST ERROR", "lastError", |stats| {
+            error(stats).map(|(_, error)| super::excerpt(&error.text))
+        })
+        .wide("ERROR KEY", "lastErrorKey", |stats| {
+            error(stats).map(|(key, _)| Cell::or_dash(&key))
+        })
+        .wide("ERROR TIME", "lastErrorAt", |stats| {
+            error(stats).map(|(_, error)| timestamp(error.wall_ms))
+        })
+        .wide("HANDLED", "handled", |stats| stats.handled)
+        .wide("REFUSED", "refused", |stats| stats.refused)
+        .wide("FAILED", "failed", |stats| stats.failed)
+        .json("declared", is_declared)
+        .json("complete", |stats| cluster.is_complete(stats))
+        .with(&all);
+    listing.about = cluster.envelope();
+    listing.about.push((
+        "complete",
+        json!(declared.is_some() && all.iter().all(|stats| cluster.is_complete(stats))),
+    ));
+    let ended = env.print_listing(&listing)?;
+    say_what_is_missing(env, &cluster, &all);
+    if declared.is_none() {
+        env.say_even_if_quiet("handlers without messages or workers are not listed: the directory does not answer");
+    }
+    for stats in all.iter().filter(|stats| is_declared(stats) == Some(false)) {
+        env.say(&format!(
+            "{} has messages, but its schema no longer declares it",
+            stats.name
+        ));
+    }
+    Ok(ended)
+}
+
+/// The cluster with the figures of its handlers, which a user with a scope may not read.
+pub(super) async fn ask(env: &Environment) -> Result<Cluster, CtlError> {
+    let mut cluster = Cluster::ask_with_handlers(env).await?;
+    cluster.handlers.forbidden.take().map_or(Ok(cluster), Err)
+}
+
+/// `None` if the directory does not answer.
+async fn declared(env: &Environment, client: &Client, cluster: &Cluster) -> Result<Option<Vec<HandlerName>>, CtlError> {
+    let Ok(Ok(records)) = timeout(cluster.patience(env), records(client, None)).await else {
+        return Ok(None);
+    };
+    let mut names = Vec::new();
+    for record in records {
+        let schema = record
+            .schema
+            .parse()
+            .map_err(|error| CtlError::new(exit::SKEW, error.to_string()))?;
+        names.extend(
+            schema
+                .handlers()
+                .map(|handler| HandlerName::new(&schema.service, &handler.name)),
+        );
+    }
+    Ok(Some(names))
+}
+
+fn idle(name: &HandlerName) -> HandlerStats {
+    HandlerStats {
+        name: name.clone(),
+        waiting: 0,
+        parked: 0,
+        running: 0,
+        oldest_ms: None,
+        handled: 0,
+        refused: 0,
+        failed: 0,
+        last_error: None,
+        has_worker: false,
+        is_partial: false,
+    }
+}
+
+pub(super) fn lower_bound(count: u64, is_complete: bool) -> Cell {
+    (format!("{}{count}", if is_complete { "" } else { "at least " }), count).into()
+}
+
+pub(super) fn oldest(cluster: &Cluster, stats: &HandlerStats) -> Cell {
+    let age_ms = stats
+        .oldest_ms
+        .map(|queued_ms| cluster.as_of_ms.saturating_sub(queued_ms));
+    age_ms.map(|ms| (span(ms), ms)).into()
+}
+
+pub(super) fn say_what_is_missing(env: &Environment, cluster: &Cluster, all: &[HandlerStats]) {
+    cluster.say_who_is_missing(env);
+    for (&node, why) in &cluster.handlers.unanswered {
+        env.say(&format!("{} does not answer: {why}", cluster.node_name(node)));
+    }
+    if !all.iter().all(|stats| cluster.is_complete(stats)) {
+        env.say_even_if_quiet(
+            "some figures are partial: a shard's leader is missing, did not answer, or is still counting",
+        );
+    }
+}

@@ -1,0 +1,58 @@
+//! Findings for handlers whose messages cannot proceed.
+use super::findings::{Found, Severity};
+use crate::link::Cluster;
+use crate::render::shell::command;
+use crate::render::text::counted;
+use isx_protocol::inbox::HandlerStats;
+
+pub(crate) const NO_WORKER: &str = "NO_WORKER";
+pub(crate) const PARKED: &str = "HANDLER_PARKED";
+pub(crate) const START_A_WORKER: &str = "start a worker for this handler";
+
+pub(crate) fn lacks_worker(stats: &HandlerStats) -> bool {
+    stats.waiting > 0 && !stats.has_worker
+}
+
+fn amount(cluster: &Cluster, stats: &HandlerStats, count: u64, word: &str) -> String {
+    let bound = if cluster.is_complete(stats) { "" } else { "at least " };
+    format!("{bound}{}", counted(count as usize, word))
+}
+
+pub(crate) fn no_worker(cluster: &Cluster, stats: &HandlerStats) -> String {
+    format!(
+        "no worker for {}, which has {}",
+        stats.name,
+        amount(cluster, stats, stats.waiting, "waiting message")
+    )
+}
+
+pub(super) fn look(cluster: &Cluster, found: &mut Found) {
+    for stats in cluster.handlers.merged() {
+        if lacks_worker(&stats) {
+            let since_ms = stats
+                .oldest_ms
+                .map(|queued_ms| cluster.as_of_ms.saturating_sub(queued_ms));
+            found.add(
+                NO_WORKER,
+                Severity::Warn,
+                since_ms,
+                no_worker(cluster, &stats),
+                START_A_WORKER,
+            );
+        }
+        if stats.parked > 0 {
+            let what = format!(
+                "{} has {}",
+                stats.name,
+                amount(cluster, &stats, stats.parked, "parked message")
+            );
+            found.add(
+                PARKED,
+                Severity::Warn,
+                None,
+                what,
+                command!("isxctl handler parked {}", stats.name),
+            );
+        }
+    }
+}

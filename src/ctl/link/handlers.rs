@@ -1,0 +1,149 @@
+//! Reads the figures of handlers from the nodes, and inboxes from their shards.
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::{Cluster, unexpected, why};
+use crate::environment::Environment;
+use crate::error::CtlError;
+use isx_client::{Client, ClientError};
+use isx_protocol::change::prefix_range;
+use isx_protocol::error::Code;
+use isx_protocol::id::NodeId;
+use isx_protocol::inbox::{HandlerStats, InboxQuery, InboxResponse, InboxSummary, InboxView, LIST_MAX};
+use isx_protocol::key::KeyOrder;
+use isx_protocol::level::{self, NodeLevels};
+use isx_protocol::request::{Request, Response};
+
+/// The answers of the nodes. Each counts the shards that it leads.
+#[derive(Debug, Default)]
+pub(crate) struct Handlers {
+    pub(crate) by_node: BTreeMap<NodeId, Vec<HandlerStats>>,
+    /// Nodes that gave their status but not these figures, with the reason.
+    pub(crate) unanswered: BTreeMap<NodeId, String>,
+    /// The refusal of a user with a scope.
+    pub(crate) forbidden: Option<CtlError>,
+}
+
+impl Handlers {
+    pub(crate) fn merged(&self) -> Vec<HandlerStats> {
+        HandlerStats::merge(self.by_node.values().flatten().cloned())
+    }
+}
+
+impl Cluster {
+    /// Asks the nodes that answered before, if their level has handlers.
+    pub(crate) async fn ask_handlers(&mut self, env: &Environment, client: &Client) {
+        let (mut handlers, patience) = (Handlers::default(), self.patience(env));
+        let nodes = self
+            .answered
+            .iter()
+            .filter(|(_, status)| NodeLevels::of(status).active >= level::HANDLERS);
+        let asked = nodes.map(|(&node, _)| async move {
+            (
+                node,
+                timeout(patience, client.ask(node, Request::HandlerStats(node))).await,
+            )
+        });
+        for (node, answer) in join_all(asked).await {
+            let failure = match answer {
+                Ok(Ok(response)) => match inbox_response(response) {
+                    Ok(InboxResponse::Stats(stats)) => {
+                        handlers.by_node.insert(node, stats);
+                        continue;
+                    }
+                    _ => unexpected().message,
+                },
+                Ok(Err(error)) if has_code(&error, Code::ProtocolVersion) => continue,
+                Ok(Err(error)) if has_code(&error, Code::Forbidden) => {
+                    handlers.forbidden = Some(error.into());
+                    continue;
+                }
+                Ok(Err(error)) => why(error),
+                Err(_) => "no answer in time".to_owned(),
+            };
+            handlers.unanswered.insert(node, failure);
+        }
+        self.handlers = handlers;
+    }
+
+    /// Whether every shard of the handler's service is counted. Otherwise the figures are lower bounds.
+    pub(crate) fn is_complete(&self, stats: &HandlerStats) -> bool {
+        let mut shards = self
+            .shards
+            .values()
+            .filter(|shard| shard.range.service() == stats.name.service);
+        let is_counted = |(node, _): (NodeId, _)| self.handlers.by_node.contains_key(&node);
+        !stats.is_partial && shards.all(|shard| self.health_of(shard).leader.is_some_and(is_counted))
+    }
+}
+
+fn has_code(error: &ClientError, code: Code) -> bool {
+    error.wire().is_some_and(|error| error.code == code)
+}
+
+pub(crate) fn inbox_response(response: Response) -> Result<InboxResponse, CtlError> {
+    match response {
+        Response::Inbox(response) => Ok(*response),
+        _ => Err(unexpected()),
+    }
+}
+
+pub(crate) fn query(service: &str, key: &str, query: InboxQuery) -> Request {
+    Request::Inbox {
+        service: service.to_owned(),
+        key: key.to_owned(),
+        query,
+    }
+}
+
+/// An entity's timers and inbox, with at most `limit` messages. Empty at feature level 1.
+pub(crate) async fn inbox(client: &Client, service: &str, key: &str, limit: u32) -> Result<InboxView, CtlError> {
+    match client.request(query(service, key, InboxQuery::Show { limit })).await {
+        Err(error) if has_code(&error, Code::ProtocolVersion) => Ok(InboxView::default()),
+        answer => match inbox_response(answer?)? {
+            InboxResponse::View(view) => Ok(view),
+            _ => Err(unexpected()),
+        },
+    }
+}
+
+/// Visits the inboxes whose keys start with `prefix`, until `visit` returns false. There are none at feature level 1.
+pub(crate) async fn each_inbox(
+    client: &Client,
+    (service, prefix): (&str, &str),
+    only_parked: bool,
+    mut visit: impl FnMut(InboxSummary) -> bool,
+) -> Result<(), CtlError> {
+    let shards = client.cached_map().shards;
+    let is_ordered = shards
+        .iter()
+        .any(|shard| shard.range.service() == service && shard.range.order() == KeyOrder::Ordered);
+    let range = prefix_range(service, if is_ordered { prefix } else { "" });
+    let mut start = Some(range.start);
+    while let Some(from) = start {
+        let request = Request::ListInboxes {
+            from,
+            to: range.end.clone(),
+            only_parked,
+            limit: LIST_MAX,
+        };
+        let response = match client.request(request).await {
+            Err(error) if has_code(&error, Code::ProtocolVersion) => break,
+            answer => inbox_response(answer?)?,
+        };
+        let InboxResponse::Listed { items, next } = response else {
+            return Err(unexpected());
+        };
+        if !items
+            .into_iter()
+            .filter(|item| item.key.starts_with(prefix))
+            .all(&mut visit)
+        {
+            break;
+        }
+        start = next;
+    }
+    Ok(())
+}
