@@ -4,10 +4,13 @@ use clap::Subcommand;
 use crate::command::entity::write::print_written;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
+use crate::link::handlers::query;
 use crate::render::shell::command;
 use crate::render::text::timestamp;
 use crate::{exit, journal};
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse};
+use isx_protocol::request::Response;
 
 /// Verbs on requests.
 #[derive(Debug, Clone, Subcommand)]
@@ -43,6 +46,22 @@ pub(crate) async fn show(env: &Environment, id: RequestId, of: Option<&str>) -> 
     };
     let client = env.connect().await?;
     let shown = env.recall(&client, (&service, &key), id).await;
+    let outcome = client.request(query(
+        &service,
+        &key,
+        InboxQuery::Reply {
+            request: id,
+            wait_ms: 0,
+        },
+    ));
+    // The write of a call only queues it.
+    if matches!(shown, Ok(Some(_)))
+        && let Ok(Response::Inbox(answer)) = outcome.await
+        && *answer != InboxResponse::Call(CallState::Unknown)
+    {
+        let reply = command!("isxctl entity {} reply {} {}", service, key, id);
+        env.say_even_if_quiet(&format!("this write queued a call; for its outcome: {reply}"));
+    }
     client.close().await;
     match shown? {
         Some(written) => print_written(env, &service, id, &written, "committed", &Default::default()),

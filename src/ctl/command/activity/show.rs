@@ -7,11 +7,13 @@ use crate::command::activity::pairs::{Verdict, outstanding};
 use crate::command::activity::standing::state;
 use crate::environment::{Ended, Environment};
 use crate::exit;
+use crate::link::handlers::inbox;
 use crate::render::table::{Format, Listing};
 use crate::render::text;
 use crate::render::text::{named, now_ms, timestamp};
 use isx_client::{Client, ClientError};
 use isx_protocol::activity::{ActivityView, Body, MessageView, ParkedView, PartnerView, Rejection, SendView};
+use isx_protocol::inbox::{InboxMessage, InboxView, LIST_MAX, Origin};
 use isx_protocol::key::Position;
 use isx_protocol::outcome::BROADCAST_SESSION;
 use isx_protocol::request::LIST_ITEMS_MAX;
@@ -109,6 +111,49 @@ pub(crate) struct Direction {
     far: Result<Option<(u64, u64, u64)>, ClientError>,
     /// `None`: one end can't be asked.
     verdict: Option<Verdict>,
+    /// `None` if the receiver's inbox holds nothing from the sender, so that every delivered message was applied or refused.
+    queued: Option<Queued>,
+}
+
+/// The sender's messages in the receiver's inbox.
+struct Queued {
+    messages: Vec<InboxMessage>,
+    /// Whether all of the inbox was read.
+    is_whole: bool,
+}
+
+impl Queued {
+    async fn ask(client: &Client, from: &Position, to: &Position) -> Option<Self> {
+        let (service, key) = to.parts();
+        let Ok(InboxView {
+            summary, mut messages, ..
+        }) = inbox(client, service, key?, LIST_MAX).await
+        else {
+            return Some(Self {
+                messages: Vec::new(),
+                is_whole: false,
+            });
+        };
+        let is_whole = summary.is_none_or(|summary| summary.messages <= messages.len() as u64);
+        messages.retain(
+            |message| matches!(&message.origin, Origin::Message { from: sender, .. } if sender.parts() == from.parts()),
+        );
+        (!is_whole || !messages.is_empty()).then_some(Self { messages, is_whole })
+    }
+
+    /// The name, the action and the state of each.
+    fn rows(&self) -> impl Iterator<Item = (String, &str, &'static str)> {
+        self.messages.iter().filter_map(|message| {
+            let Origin::Message { session, number, .. } = message.origin else {
+                return None;
+            };
+            Some((
+                format!("{session}.{number}"),
+                &*message.handler,
+                if message.is_parked { "parked" } else { "waiting" },
+            ))
+        })
+    }
 }
 
 impl Direction {
@@ -119,7 +164,14 @@ impl Direction {
             pairs::view(client, from, Some(to), None, MESSAGES_SHOWN),
             pairs::view(client, to, Some(from), None, 1)
         );
+        // After the receiver's mark: a message up to that mark which is not in the inbox has left it.
+        let queued = if far.is_ok() {
+            Queued::ask(client, from, to).await
+        } else {
+            None
+        };
         Self {
+            queued,
             from: from.clone(),
             to: to.clone(),
             near,
@@ -151,7 +203,10 @@ impl Direction {
         match (&self.far, self.sends()) {
             (Err(_), _) => "not known",
             (Ok(Some((session, last, _))), Some(sends)) if *session == sends.session && number <= *last => {
-                "applied, not acknowledged yet"
+                match self.queued {
+                    Some(_) => "delivered, not acknowledged yet",
+                    None => "applied, not acknowledged yet",
+                }
             }
             (_, Some(sends)) if sends.held.is_some() => "parked",
             _ => "pending",
@@ -160,6 +215,7 @@ impl Direction {
 
     fn text(&self, now: u64) -> String {
         let mut text = format!("{} -> {}", named(&self.from), named(&self.to));
+        let applied = if self.queued.is_some() { "delivered" } else { "applied" };
         let sends = match &self.near {
             Err(error) => {
                 text += &format!("   the sender can't be asked: {error}\n");
@@ -184,7 +240,7 @@ impl Direction {
                 text += &format!("   {} tentative", sends.open);
             }
             text += &format!(
-                "\n  sender    sent {}   known to be applied {}   outstanding {}\n",
+                "\n  sender    sent {}   known to be {applied} {}   outstanding {}\n",
                 sends.next - 1,
                 sends.acked,
                 outstanding(sends)
@@ -199,9 +255,17 @@ impl Direction {
             Err(error) => format!("  receiver  can't be asked: {error}\n"),
             Ok(None) => "  receiver  knows of no session\n".to_owned(),
             Ok(Some((session, last, version))) => {
-                format!("  receiver  session {session}   applied {last}   its version then v{version}\n")
+                format!("  receiver  session {session}   {applied} {last}   its version then v{version}\n")
             }
         };
+        if let Some(queued) = &self.queued {
+            for (name, action, state) in queued.rows() {
+                text += &format!("  msg {name}   {action}   {state} in the receiver's inbox\n");
+            }
+            if !queued.is_whole {
+                text += "  other messages may wait in the receiver's inbox: not all of it was read\n";
+            }
+        }
         let session = sends.map_or(0, |sends| sends.session);
         for message in self.messages() {
             text += &format!(
@@ -271,15 +335,22 @@ impl Direction {
                        "brings": brings(&parked.body)})
             })
             .collect();
-        json!({
+        let mut direction = json!({
             "from": named(&self.from), "to": named(&self.to), "sender": self.sends().map(sends_json),
-            "receiver": had.map(|(session, last, version)| json!({"session": session, "applied": last, "version": version})),
+            "receiver": had.map(|(session, last, version)| json!({"session": session, "applied": self.queued.is_none().then_some(last), "version": version})),
             "senderError": self.near.as_ref().err().map(ToString::to_string),
             "receiverError": self.far.as_ref().err().map(ToString::to_string),
             "messages": outstanding, "parked": parked, "rejections": self.rejections().into_iter().map(rejection_json).collect::<Vec<_>>(),
             "verdict": self.verdict.as_ref().map_or("not known", Verdict::word),
             "disagreements": match &self.verdict { Some(Verdict::Disagree(what)) => what.clone(), _ => Vec::new() },
-        })
+        });
+        if let Some(queued) = &self.queued {
+            let rows = queued
+                .rows()
+                .map(|(name, action, state)| json!({"message": name, "action": action, "state": state}));
+            direction["inbox"] = json!({"delivered": had.map(|(_, last, _)| last), "complete": queued.is_whole, "messages": Vec::from_iter(rows)});
+        }
+        direction
     }
 }
 
@@ -306,6 +377,7 @@ pub(crate) fn brings(body: &Body) -> String {
             ..
         } => format!("msg {session}.{number}: {reason}"),
         Body::Cancelled { by } => format!("taken back by {by}"),
+        Body::Reply { reply, .. } => String::from_utf8_lossy(reply).into_owned(),
         Body::Delete | Body::Settlement(_) => String::new(),
     };
     let mut short: String = text.chars().take(BRINGS_CHARS_MAX).collect();

@@ -59,7 +59,7 @@ pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: 
         let row = [
             version.version.to_string(),
             time.clone(),
-            version.how.to_string(),
+            how_text(&version.how),
             if is_deleted {
                 "-".to_owned()
             } else {
@@ -85,6 +85,14 @@ pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: 
     }
     listing.about.push(("of", json!(format!("{service}/{key}"))));
     env.print_listing(&listing)
+}
+
+/// A message with the number 0 comes from `handler:NAME` or `timer:NAME`.
+fn how_text(how: &How) -> String {
+    match how {
+        How::Message { from, number: 0 } if let Some((kind, _)) = from.split_once(':') => kind.to_owned(),
+        _ => how.to_string(),
+    }
 }
 
 /// A version or a message: what programs are told of the two is not alike.
