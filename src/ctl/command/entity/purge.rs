@@ -6,8 +6,12 @@ use super::children::schema_of;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
+use crate::link::handlers::each_inbox;
+use crate::render::shell::command;
+use crate::render::text::counted;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
+use isx_protocol::inbox::InboxSummary;
 use isx_protocol::schema::OnDelete;
 
 const DELETES_IN_FLIGHT: usize = 256;
@@ -32,6 +36,7 @@ pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended
         prefix,
     };
     let deleted = async {
+        selection.check_handlers().await?;
         let count = selection.count(env).await?;
         if count == 0 && prefix.ends_with('*') {
             env.say("--prefix takes plain text: leave out the `*`");
@@ -56,6 +61,36 @@ pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended
 }
 
 impl Selection<'_> {
+    /// Refuses what would make the deletes fail, or discard work that handlers still have to do.
+    pub(crate) async fn check_handlers(&self) -> Result<(), CtlError> {
+        let service = self.service;
+        let Some(schema) = schema_of(self.client, service)
+            .await?
+            .filter(|schema| schema.handlers().next().is_some())
+        else {
+            return Ok(());
+        };
+        if !schema.allows_direct_writes() {
+            let text = format!("cannot delete entities of {service}: its schema has `direct_writes = false`");
+            let error = CtlError::new(exit::REFUSED, text).next(command!("isxctl schema show {}", service));
+            return Err(error.next("apply the schema without that line, or call a handler that deletes"));
+        }
+        let mut first = None;
+        let keep_first = |inbox: InboxSummary| {
+            first = Some(inbox);
+            false
+        };
+        each_inbox(self.client, (service, self.prefix), false, keep_first).await?;
+        let Some(InboxSummary { key, messages, .. }) = first else {
+            return Ok(());
+        };
+        let count = counted(messages as usize, "message");
+        let text = format!("cannot delete entities of {service}: {service}/{key} has {count} in its inbox");
+        Err(CtlError::new(exit::REFUSED, text)
+            .next(command!("isxctl handler list {}", service))
+            .next("let workers handle the waiting messages, and retry or skip the parked ones"))
+    }
+
     /// Counts the entities. Before consent it also tries one delete, which shows a missing right.
     pub(crate) async fn count(&self, env: &Environment) -> Result<u64, CtlError> {
         let (bar, mut count) = (env.progress(None, "counting {spinner} {pos} entities"), 0);

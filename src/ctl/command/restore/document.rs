@@ -12,6 +12,7 @@ use isx_protocol::tentative::Stage;
 
 use crate::backup::Link;
 use crate::error::CtlError;
+use crate::link::handlers::inbox;
 use crate::link::unexpected;
 use crate::render::text::now_ms;
 
@@ -32,6 +33,7 @@ pub(super) enum Verdict {
     Kept,
     Same,
     Expired,
+    /// It has open reservations, or messages in its inbox.
     Reserved,
     Refused,
 }
@@ -48,6 +50,7 @@ pub(super) struct Restorer<'a> {
     pub(super) link: &'a Link,
     pub(super) service: &'a str,
     pub(super) exists: bool,
+    pub(super) has_handlers: bool,
     pub(super) only_missing: bool,
     pub(super) is_plan: bool,
 }
@@ -98,6 +101,9 @@ impl Restorer<'_> {
                 differing_fields(&live.document, &saved.document),
             ),
         };
+        if self.has_handlers && inbox(&self.link.client, &service, &key, 0).await?.summary.is_some() {
+            return plain(Verdict::Reserved, "it has messages in its inbox");
+        }
         let write = Write {
             service,
             key,

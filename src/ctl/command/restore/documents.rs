@@ -135,6 +135,13 @@ impl Selection {
             }
             (None, None) => {}
         }
+        for name in left.iter().map(|name| self.target.as_deref().unwrap_or(name)) {
+            if schema_of(target, name).is_some_and(|schema| !schema.allows_direct_writes()) {
+                let text = format!("cannot restore documents into {name}: its schema has `direct_writes = false`");
+                let error = CtlError::new(exit::REFUSED, text);
+                return Err(error.next("apply the schema without that line, choose other services with --service, or restore a copy with --as"));
+            }
+        }
         let mut ordered = Vec::new();
         while !left.is_empty() {
             let waits = |name: &&str| {
@@ -199,13 +206,14 @@ impl Job<'_> {
         let (mut report, mut absent) = (Report::default(), self.selection.key.clone());
         for shard in shards {
             let service = self.selection.target.as_deref().unwrap_or(shard.range.service());
-            let pools = schema_of(self.target, service)
-                .map(|schema| schema.pools)
-                .unwrap_or_default();
+            let schema = schema_of(self.target, service);
+            let has_handlers = schema.iter().any(|schema| schema.handlers().next().is_some());
+            let pools = schema.map(|schema| schema.pools).unwrap_or_default();
             let restorer = Restorer {
                 link: self.link,
                 service,
                 exists: !is_plan || has(self.target, service),
+                has_handlers,
                 only_missing: self.selection.only_missing,
                 is_plan,
             };

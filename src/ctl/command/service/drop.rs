@@ -74,6 +74,7 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
         service: name,
         prefix: "",
     };
+    selection.check_handlers().await?;
     let mut count = selection.count(env).await?;
     if !dry_run {
         env.type_name(
