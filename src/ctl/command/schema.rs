@@ -14,7 +14,7 @@ use crate::exit;
 use crate::files::read_toml;
 use crate::render::shell::command;
 use crate::render::table::Listing;
-use crate::render::text::timestamp;
+use crate::render::text::{now_ms, timestamp};
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
@@ -131,11 +131,13 @@ fn read(files: &Files) -> Result<Vec<Read>, CtlError> {
     let mut all: Vec<Read> = Vec::new();
     for file in &files.file {
         let text = read_toml(file, isx_protocol::schema::SCHEMA_BYTES_MAX)?;
-        let schema = Schema::parse(&text).map_err(|error| {
+        let invalid = |problems| {
             let mut failed = CtlError::new(exit::INVALID, format!("`{}` is not a schema", file.display()));
-            failed.causes = error.problems;
+            failed.causes = problems;
             failed
-        })?;
+        };
+        let schema = Schema::parse(&text).map_err(|error| invalid(error.problems))?;
+        isx_core::cron::check_schema(&schema, now_ms()).map_err(|why| invalid(vec![why]))?;
         if all.iter().any(|known| known.schema.service == schema.service) {
             let text = format!("`{}` is a second schema of {}", file.display(), schema.service);
             return Err(CtlError::new(exit::USAGE, text));

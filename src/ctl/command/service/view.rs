@@ -9,7 +9,7 @@ use crate::exit;
 use crate::link::{Amount, Cluster, ShardHealth, marked};
 use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
-use crate::render::text::size;
+use crate::render::text::{counted, size};
 use isx_protocol::key::KeyOrder;
 use isx_protocol::request::ReplicaStatus;
 use isx_protocol::schema::bundle::SchemaRecord;
@@ -202,6 +202,15 @@ pub(crate) async fn list(env: &Environment) -> Ended {
     env.print_listing(&listing)
 }
 
+/// The counts that are not zero.
+fn handlers_and_timers(schema: &Schema) -> impl Iterator<Item = (&'static str, usize)> {
+    let counts = [
+        ("handler", schema.handlers().count()),
+        ("timer", schema.timers().count()),
+    ];
+    counts.into_iter().filter(|&(_, count)| count > 0)
+}
+
 pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     let cluster = Cluster::ask(env).await?;
     let info = cluster.services.find(name)?;
@@ -220,6 +229,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
         object["item"] = listing().item(&known);
         let one = |health: &ShardHealth<'_>| json!({"shard": health.shard.id.to_string(), "state": health.state()});
         object["item"]["shardList"] = known.shards.iter().map(one).collect::<Vec<_>>().into();
+        for (word, count) in known.schema.iter().flat_map(|(_, schema)| handlers_and_timers(schema)) {
+            object["item"][format!("{word}s")] = count.into();
+        }
         if let Some(ReclaimAfter(after_ms)) = reclaim_after {
             object["item"]["reclaimAfterMs"] = after_ms.into();
         }
@@ -232,10 +244,11 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     let mut text = format!("service   {name}\n");
     text += &match (&known.schema, &records) {
         (Some((version, schema)), _) => format!(
-            "schema    v{version}: {} fields, {} actions, {} accepted\n",
+            "schema    v{version}: {} fields, {} actions, {} accepted{}\n",
             schema.document_fields().count(),
             schema.actions.len(),
-            schema.accepts.len()
+            schema.declarative_accepts().count(),
+            String::from_iter(handlers_and_timers(schema).map(|(word, count)| format!(", {}", counted(count, word))))
         ),
         (None, Some(_)) => "schema    none: any JSON object is taken\n".to_owned(),
         (None, None) => "schema    not known: the directory does not answer\n".to_owned(),
