@@ -1,6 +1,7 @@
 //! `/openapi.json`: the cluster's services as they are now, each with the documents that its schema allows.
 mod bodies;
 mod commit;
+mod handlers;
 mod paths;
 
 use std::collections::BTreeMap;
@@ -66,6 +67,14 @@ fn document<'a>(services: impl Iterator<Item = (&'a str, Option<&'a Schema>)>) -
             ("committed", bodies::written(&own("stored"))),
         ] {
             schemas[format!("{name}.{kind}")] = value;
+        }
+        for handler in schema
+            .into_iter()
+            .flat_map(Schema::handlers)
+            .filter(|handler| handler.clients)
+        {
+            schemas[format!("{name}.{}.params", handler.name)] = handlers::params(handler);
+            schemas[format!("{name}.{}.replied", handler.name)] = handlers::replied(handler.reply.as_ref());
         }
         all.extend(paths::of(name, schema));
     }

@@ -1,7 +1,7 @@
 //! Schemas of the bodies that are the same for every service.
 use serde_json::{Value, json};
 
-use super::{commit, reference};
+use super::{commit, handlers, reference};
 use crate::http::batch::ITEMS_MAX;
 use isx_protocol::commit::RESERVATION_TTL_S;
 use isx_protocol::units::ENTITY_TTL;
@@ -48,7 +48,7 @@ fn list(properties: &Value) -> Value {
 }
 
 /// A text, a text or null, an integer, a boolean and a time.
-fn scalars() -> [Value; 5] {
+pub(super) fn scalars() -> [Value; 5] {
     [
         json!({"type": "string"}),
         json!({"type": ["string", "null"]}),
@@ -113,6 +113,7 @@ pub(super) fn all() -> Value {
         of_entities(),
         of_state(),
         of_cluster(),
+        handlers::all(),
         Value::from_iter(commit::parts()),
     ];
     groups
@@ -184,7 +185,8 @@ fn of_entities() -> Value {
             "code": {"type": "string", "pattern": "^ISX-[0-9]{4}$"}, "requestId": text,
             "version": {"type": "integer", "description": "The entity's current one"},
             "outcome": {"enum": ["not-applied", "unknown"], "description": "`unknown`: repeat it with the same Idempotency-Key"},
-        }), &["requestId", "version"]),
+            "state": {"const": "refused"}, "reason": {"type": "string", "description": "Why a handler refused the call"},
+        }), &["requestId", "version", "state", "reason"]),
         "Written": written(&any_object()),
         "History": object(&json!({
             "service": text, "key": text, "more": boolean,

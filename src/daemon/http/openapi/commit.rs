@@ -19,13 +19,14 @@ pub(super) fn schema(document: &Value, patch: &Value) -> Value {
             "send": list("CommitMessage"), "reserve": list("CommitReservation"),
             "confirm": list("ReservationAmount"), "refund": list("ReservationAmount"),
             "cancel": list("ReservationNumber"), "forget": list("ReservationNumber"), "reset": list("PoolReset"),
+            "timers": list("CommitTimer"), "cancelTimers": {"type": "array", "items": timer_name(), "maxItems": ITEMS_MAX},
             "return": {"type": "boolean", "description": "Whether the answer has the new document"},
         },
     })
 }
 
 /// The schemas that [`schema`] refers to.
-pub(super) fn parts() -> [(&'static str, Value); 7] {
+pub(super) fn parts() -> [(&'static str, Value); 8] {
     let (name, entity) = (json!({"type": "string", "minLength": 1}), entity_name());
     let path = json!({"type": "string", "minLength": 1, "examples": ["budget", "lines[0].qty"]});
     let unary = |ops: &[&str]| object(&json!({"path": path, "op": {"enum": ops}}), &[]);
@@ -50,5 +51,28 @@ pub(super) fn parts() -> [(&'static str, Value); 7] {
         ("ReservationAmount", object(&amount, &["amount"])),
         ("ReservationNumber", object(&json!({"reservation": number}), &[])),
         ("PoolReset", object(&reset, &["confirmed"])),
+        ("CommitTimer", timer()),
     ]
+}
+
+fn timer_name() -> Value {
+    json!({"type": "string", "minLength": 1, "maxLength": 64})
+}
+
+pub(super) fn missed() -> Value {
+    json!({"enum": ["once", "all", "skip"]})
+}
+
+fn timer() -> Value {
+    let text = json!({"type": "string"});
+    let schedules = [
+        json!({"afterSeconds": {"type": "number", "minimum": 0}}),
+        json!({"at": {"type": "string", "format": "date-time"}}),
+        json!({"cron": text, "zone": text, "missed": missed()}),
+    ];
+    let timers = schedules.map(|mut members| {
+        (members["name"], members["action"], members["data"]) = (timer_name(), text.clone(), any_object());
+        object(&members, &["action", "data", "zone", "missed"])
+    });
+    json!({"anyOf": timers})
 }

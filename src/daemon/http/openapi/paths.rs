@@ -4,17 +4,22 @@ use serde_json::{Map, Value, json};
 use super::{bodies, reference};
 use crate::http::call::{KEY_BYTES_MAX, LIMIT_S_MAX};
 use crate::http::events::EVENTS;
+use crate::http::inbox;
+use isx_protocol::inbox::LIST_MAX;
 use isx_protocol::key::ENTITY_KEY_BYTES_MAX;
 use isx_protocol::request::LIST_ITEMS_MAX;
 use isx_protocol::schema::Schema;
+use isx_protocol::schema::handler::Handler;
 
 const JSON: &str = "application/json";
+/// The name of a call's operation is this and its handler's name.
+const CALL: &str = "call.";
 
 /// Method, path, name, summary, and the schemas of the body and the answer. A schema that begins with a dot is the service's own.
-type Route = [&'static str; 6];
+type Route<'a> = [&'a str; 6];
 
 #[rustfmt::skip]
-const OF_SERVICE: [Route; 18] = [
+const OF_SERVICE: [Route<'static>; 18] = [
     ["get", "", "list", "Lists or queries entities; with `Accept: text/event-stream` it follows their changes", "", ".page"],
     ["post", "", "post", "Creates an entity; the answer has its key", ".document", "Written"],
     ["get", "/{key}", "get", "Reads an entity; its ETag is its version", "", ".stored"],
@@ -36,7 +41,15 @@ const OF_SERVICE: [Route; 18] = [
 ];
 
 #[rustfmt::skip]
-const OF_CLUSTER: [Route; 3] = [
+const OF_HANDLERS: [Route<'static>; 3] = [
+    ["get", "/{key}/calls/{id}", "reply", "Shows the outcome of a call", "", "Replied"],
+    ["get", "/{key}/inbox", "inbox", "Lists the messages that wait for its handlers", "", "Inbox"],
+    ["get", "/{key}/timers", "timers", "Lists its timers", "", "Timers"],
+];
+
+#[rustfmt::skip]
+const OF_CLUSTER: [Route<'static>; 4] = [
+    ["post", "/v1/_work", "work", "Commits a worker's results, renews its leases, and pulls tasks", "Work", "WorkAnswer"],
     ["post", "/v1/_get", "getMany", "Reads many entities, each with its own outcome", "Keys", "Entities"],
     ["post", "/v1/_batch", "batch", "Runs many commits, each with its own outcome; it is not atomic", "Batch", "Outcomes"],
     ["get", "/v1/_cluster", "cluster", "Lists the gateways, and the leader of each key range", "", "Cluster"],
@@ -47,7 +60,8 @@ const LIST: &str = "One page; `continue` is null on the last. With `Accept: text
                     `resumed` ends a stall, and `error` ends the stream.";
 
 pub(super) fn of_cluster() -> Map<String, Value> {
-    let describe = |route @ [method, path, ..]: Route| (path.to_owned(), json!({method: operation("_cluster", route)}));
+    let describe =
+        |route @ [method, path, ..]: Route<'static>| (path.to_owned(), json!({method: operation("_cluster", route)}));
     OF_CLUSTER.into_iter().map(describe).collect()
 }
 
@@ -86,10 +100,30 @@ pub(super) fn of(service: &str, schema: Option<&Schema>) -> Map<String, Value> {
         }
         paths.entry(format!("/v1/{service}{path}")).or_insert(json!({}))[method] = operation;
     }
+    let mut add = |route @ [method, path, ..]: Route<'_>| {
+        paths.insert(
+            format!("/v1/{service}{path}"),
+            json!({method: operation(service, route)}),
+        );
+    };
+    // Only a schema can accept calls and timers.
+    if let Some(schema) = schema {
+        OF_HANDLERS.into_iter().for_each(&mut add);
+        for Handler { name, .. } in schema.handlers().filter(|handler| handler.clients) {
+            add([
+                "post",
+                &format!("/{{key}}/call/{name}"),
+                &format!("{CALL}{name}"),
+                "Calls a handler, and waits for its reply",
+                &format!(".{name}.params"),
+                &format!(".{name}.replied"),
+            ]);
+        }
+    }
     paths
 }
 
-fn operation(service: &str, [method, path, name, summary, body, answer]: Route) -> Value {
+fn operation(service: &str, [method, path, name, summary, body, answer]: Route<'_>) -> Value {
     let content = |schema: &str| {
         let owner = if schema.starts_with('.') { service } else { "" };
         json!({"schema": reference(&format!("{owner}{schema}"))})
@@ -133,6 +167,10 @@ fn responses(name: &str, content: &Value) -> Value {
             let version = json!({"required": true, "schema": {"type": "integer"}});
             all["200"]["headers"] = json!({"isx-version": version, "isx-updated": time, "isx-expires": time});
         }
+        _ if name == "reply" || name.starts_with(CALL) => {
+            let content = json!({JSON: {"schema": reference("Queued")}});
+            all["202"] = json!({"description": "The call is still queued", "content": content});
+        }
         _ => {}
     }
     for class in ["4XX", "5XX"] {
@@ -143,9 +181,10 @@ fn responses(name: &str, content: &Value) -> Value {
 }
 
 fn parameters(method: &str, path: &str, name: &str) -> Value {
+    let is_call = name.starts_with(CALL);
     let (is_list, is_write, has_key) = (
         name == "list",
-        method != "get" && name != "getMany",
+        method != "get" && !is_call && !["getMany", "work"].contains(&name),
         path.contains("{key}"),
     );
     let has_pages = ["list", "messages", "children", "ledger"].contains(&name);
@@ -155,6 +194,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     );
     let key = &json!({"type": "string", "minLength": 1, "maxLength": ENTITY_KEY_BYTES_MAX, "examples": ["c-1"]});
     let limit = &json!({"type": "integer", "minimum": 1, "maximum": LIST_ITEMS_MAX, "default": 100});
+    let messages = &json!({"type": "integer", "minimum": 1, "maximum": LIST_MAX, "default": inbox::LIMIT});
     let own_key = &json!({"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX});
     let etag = &json!({"type": "string", "pattern": r#"^((W/)?"[^,]*"(\s*,\s*(W/)?"[^,]*")*|\*)$"#});
     let conditions = &json!({"anyOf": [{"type": "array", "items": text}, text]});
@@ -163,7 +203,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     let all = [
         (has_key, "path", "key", key, "Percent-encoded as one segment, whatever it holds"),
         (path.contains("{number}"), "path", "number", &json!({"type": "integer", "minimum": 1}), "Of the reservation"),
-        (name == "request", "path", "id", own_key, "The request id or Idempotency-Key of the write"),
+        (["request", "reply"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
         (is_list, "query", "prefix", text, "Only keys that begin with this"),
         (is_list, "query", "from", text, "Only keys from this one on"),
         (is_list, "query", "to", text, "Only keys before this one"),
@@ -171,6 +211,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (is_list, "query", "sort", text, "Fields separated by commas; a leading `-` sorts in descending order"),
         (is_list || name == "get", "query", "fields", text, "Only these fields of each document, separated by commas"),
         (is_list, "query", "limit", limit, "Entities in one answer at most"),
+        (name == "inbox", "query", "limit", messages, "Messages in the answer at most"),
         (has_pages, "query", "continue", text, "Where the answer before ended"),
         (is_list, "query", "key", text, "Streams only: follow this entity"),
         (is_list, "query", "begin", &one_of(&["now", "start"]), "Streams only: `start` begins with the latest change of every entity"),
@@ -180,8 +221,9 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (is_write, "query", "dryRun", &json!({"type": "boolean"}), "Answer as the write would, and change nothing"),
         (is_write && has_key, "query", "ifVersion", &json!({"type": "integer", "minimum": 0}), "The version that the entity must have"),
         (["put", "post", "patch"].contains(&name), "query", "ttlSeconds", &bodies::ttl_seconds(), "The time to live; a PUT without it removes it"),
-        (is_write, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
+        (is_write || is_call, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
         (is_write, "header", "Prefer", text, "`wait=N`: wait up to N seconds for the messages of the write"),
+        (is_call || name == "reply", "header", "Prefer", text, "`wait=N`: wait up to N seconds for the reply"),
         (is_write && has_key || name == "get", "header", "If-Match", etag, "The ETag that the entity must have"),
         (["put", "commit"].contains(&name), "header", "If-None-Match", &one_of(&["*"]), "The entity must not exist"),
         (name == "get", "header", "If-None-Match", text, "An ETag that the caller has"),
