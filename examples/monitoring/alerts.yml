@@ -75,6 +75,34 @@ groups:
         annotations:
           summary: "{{ $value }} pairs of entities wait for an operator"
           description: "Look at: isxctl activity list --parked"
+      - alert: IsxHandlerHasNoWorker
+        expr: sum by (service, handler) (isx_handler_waiting) > 0 and max by (service, handler) (isx_handler_has_worker) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} messages wait for {{ $labels.service }}.{{ $labels.handler }}, which has no worker"
+          description: "Start a worker. Look at: isxctl handler list"
+      - alert: IsxHandlerBehind
+        expr: max by (service, handler) (isx_handler_oldest_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "a message for {{ $labels.service }}.{{ $labels.handler }} has waited for {{ $value | humanizeDuration }}"
+          description: "The handler fails, or has too few workers. Look at: isxctl handler list"
+      - alert: IsxHandlerFails
+        expr: sum by (service, handler) (rate(isx_handler_runs_total{outcome="failed"}[5m])) / sum by (service, handler) (rate(isx_handler_runs_total[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the runs of {{ $labels.service }}.{{ $labels.handler }} fail"
+          description: "Look at: isxctl handler list"
+      - alert: IsxHandlerParked
+        expr: sum by (service, handler) (isx_handler_parked) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} messages for {{ $labels.service }}.{{ $labels.handler }} have used up their attempts"
+          description: "Fix the cause, then retry or skip them. Look at: isxctl handler list"
       - alert: IsxCertificateEnds
         expr: isx_certificate_not_after_timestamp_seconds - time() < 7 * 86400
         labels: {severity: warning}

@@ -2,9 +2,10 @@
 use std::collections::BTreeMap;
 
 use super::text::{Format, Text, seconds};
-use super::{Histogram, OUTCOMES, Requests, process};
+use super::{Histogram, OUTCOMES, Requests, handlers, process};
 use isx_protocol::backup::LAST_BACKUP_COUNTER;
 use isx_protocol::hello::PROTOCOL_NEWEST;
+use isx_protocol::inbox::HandlerStats;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
 
@@ -15,6 +16,7 @@ const ELECTIONS: &str = "shell.elections";
 pub(crate) struct Sources<'a> {
     pub(crate) status: &'a NodeStatus,
     pub(crate) requests: &'a Requests,
+    pub(crate) handlers: &'a [HandlerStats],
     /// Waits of requests for their turn.
     pub(crate) queue: &'a Histogram,
     pub(crate) log_sync: &'a Histogram,
@@ -83,6 +85,7 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
     }
     messages(&mut text, status);
+    handlers::write(&mut text, sources.handlers, status.wall_ms);
     peers(&mut text, status);
     text.family(
         "isx_certificate_not_after_timestamp_seconds",

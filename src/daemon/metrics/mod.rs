@@ -3,6 +3,7 @@
 //! Counting takes a few additions, no lock and, once a service is known, no memory. Everything else is read from the node's status
 //! at each request. No name of a shard or key becomes a label: their number has no bound.
 mod exposition;
+mod handlers;
 mod process;
 mod protobuf;
 mod text;

@@ -26,6 +26,8 @@ pub(crate) struct Timeline {
     slot: u64,
     /// Reads, then writes.
     served: [Histogram; 2],
+    /// Calls that waited for their replies. They count as writes, without a latency.
+    calls: u64,
     errors: u64,
     closed: VecDeque<(u64, Figures)>,
 }
@@ -37,6 +39,7 @@ impl Timeline {
             started_ms: wall_ms,
             slot: wall_ms / SLOT_MS,
             served: Default::default(),
+            calls: 0,
             errors: 0,
             closed: VecDeque::new(),
         }
@@ -48,6 +51,11 @@ impl Timeline {
             Outcome::Ok | Outcome::Refused => self.served[usize::from(is_write)].observe(took),
             Outcome::Retry | Outcome::Unknown | Outcome::Failed => self.errors += 1,
         }
+    }
+
+    pub(crate) fn add_call(&mut self, now: Time) {
+        self.advance(now);
+        self.calls += 1;
     }
 
     /// Closes the slot if it is over, and returns the time on the timeline's clock.
@@ -65,7 +73,7 @@ impl Timeline {
         let quantile = |of: &Histogram, share| of.quantile_us(share).map_or(0, |us| us.max(1));
         let figures = [
             reads.count(),
-            writes.count(),
+            writes.count() + std::mem::take(&mut self.calls),
             std::mem::take(&mut self.errors),
             quantile(reads, 0.5),
             quantile(reads, 0.99),

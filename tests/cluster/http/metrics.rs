@@ -1,8 +1,10 @@
 //! `/metrics`, read as strictly as its format is written, and what the examples for monitoring make of it.
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde_json::json;
+
 use super::web::Web;
-use crate::support::repository;
+use crate::support::{repository, until};
 
 /// The families of a text in Prometheus' format 0.0.4, and the names of their labels.
 struct Exposition {
@@ -140,7 +142,15 @@ fn names_in(text: &str) -> BTreeSet<String> {
 }
 
 pub async fn check(web: &Web) {
-    let answer = web.get("/metrics").await;
+    // A handler has series while a worker pulls for it.
+    let mut answer = web.get("/metrics").await;
+    until("a handler's series", async || {
+        let pull = json!({"handlers": ["campaign.idle"], "waitSeconds": 0});
+        web.send("POST /v1/_work", &[], pull).await;
+        answer = web.get("/metrics").await;
+        String::from_utf8_lossy(&answer.body).contains("handler=\"idle\"")
+    })
+    .await;
     assert_eq!(
         answer.header("content-type"),
         "text/plain; version=0.0.4; charset=utf-8",

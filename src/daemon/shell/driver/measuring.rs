@@ -16,6 +16,7 @@ use crate::shell::telemetry::slow::Slow;
 use isx_core::input::SessionId;
 use isx_core::shares::Held;
 use isx_core::time::{Span, Time};
+use isx_protocol::inbox::InboxQuery;
 use isx_protocol::inspection::{SLOW_MS, SlowRequest};
 use isx_protocol::key::Position;
 use isx_protocol::request::{NodeStatus, Request, RequestFrame, Response};
@@ -74,6 +75,8 @@ pub(super) struct Timed {
     is_range: bool,
     is_write: bool,
     is_traffic: bool,
+    /// It may wait for a worker, so its time says nothing about the node.
+    waits: bool,
     wants_metrics: Option<Format>,
     wants_timeline: bool,
 }
@@ -127,7 +130,7 @@ impl Driver {
             .queue
             .observe(self.measured.waited.set(micros(arrived, served)));
         let request = &frame.request;
-        let (service, verb) = (service_of(request), request.counter());
+        let (service, verb) = (service_of(request), verb_of(request));
         let series = match &self.measured.last {
             Some((of, last, series)) if std::ptr::eq(*last, verb) && of == service => *series,
             _ => self.series(service, verb),
@@ -147,6 +150,7 @@ impl Driver {
             ),
             is_write: request.is_remembered(),
             is_traffic: request.is_traffic(),
+            waits: request.wait_ms() > 0,
             wants_metrics,
             wants_timeline: matches!(request, Request::StatusOf(_)),
         };
@@ -222,7 +226,9 @@ impl Driver {
         let took = self.measured.took.set(micros(timed.arrived, self.measured.now));
         let outcome = Outcome::of(response);
         self.measured.requests.add(timed.series, took, outcome);
-        if timed.is_traffic {
+        if timed.is_traffic && timed.waits && matches!(outcome, Outcome::Ok | Outcome::Refused) {
+            self.measured.timeline.add_call(self.measured.now);
+        } else if timed.is_traffic {
             self.measured
                 .timeline
                 .add(self.measured.now, timed.is_write, took, outcome);
@@ -243,7 +249,7 @@ impl Driver {
         if !self.shared.config.request_metrics {
             return;
         }
-        let series = self.series(service_of(request), request.counter());
+        let series = self.series(service_of(request), verb_of(request));
         let took = Observation::new(took.as_micros() as u64);
         self.measured.requests.add(series, &took, outcome);
         if request.is_traffic() {
@@ -269,6 +275,7 @@ impl Driver {
         let sources = Sources {
             status,
             requests: &self.measured.requests,
+            handlers: &self.node.handler_stats(),
             queue: &self.measured.queue,
             log_sync: &counters.log_sync,
             checkpoint: &counters.checkpoint,
@@ -283,7 +290,7 @@ impl Driver {
 
     fn sample(&mut self, timed: &Timed, position: Position, session: &Session, response: &Response) {
         let took = self.measured.now.since(timed.arrived);
-        if took >= Span::millis(SLOW_MS) {
+        if took >= Span::millis(SLOW_MS) && !timed.waits {
             self.note_slow(timed, position.clone(), session);
         }
         if let Some(samples) = &mut self.measured.samples
@@ -332,10 +339,25 @@ fn micros(from: Time, to: Time) -> u64 {
     to.since(from).0 / 1_000
 }
 
+/// The label `verb`. Requests that wait have their own, so that they do not distort the latencies of others.
+fn verb_of(request: &Request) -> &'static str {
+    match request {
+        Request::Inbox { query, .. } => match query {
+            InboxQuery::Reply { .. } => "reply",
+            InboxQuery::Extend { .. } => "extend",
+            InboxQuery::Show { .. } | InboxQuery::IsQueued { .. } => request.counter(),
+        },
+        _ => request.counter(),
+    }
+}
+
 /// The service whose traffic a request is part of; empty: none's.
 fn service_of(request: &Request) -> &str {
     match request {
-        Request::Get { service, .. } | Request::Children { service, .. } | Request::History { service, .. } => service,
+        Request::Get { service, .. }
+        | Request::Children { service, .. }
+        | Request::History { service, .. }
+        | Request::Inbox { service, .. } => service,
         Request::Write(write)
         | Request::TracedWrite(write, _)
         | Request::ChosenIdWrite(write, _)
