@@ -19,7 +19,8 @@ use isx_core::entity::message::{partner_row, source_row};
 use isx_core::entity::schema::child_rest;
 use isx_core::limits::LOOK_ROWS_MAX;
 use isx_core::state::{LogBatch, LogSeq};
-use isx_protocol::key::{KeyOrder, Position, RowKind, row_key};
+use isx_protocol::inbox::InboxQuery;
+use isx_protocol::key::{KeyOrder, Position, RowKind, row_key, work_key};
 use isx_protocol::message::Message;
 use isx_protocol::request::{Change, Request};
 use isx_store::{FileReader, Reads};
@@ -41,10 +42,15 @@ const FEW_CORES: usize = 3;
 /// Rows are loaded ahead for so long after the last such reads. Unit: looks.
 const COLD_FOR: u32 = 4;
 
+/// Messages at the front of an inbox that are loaded. Unit: rows.
+const INBOX_ROWS: usize = 16;
+
 /// What the core is about to read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Load {
     Entity(Position),
+    /// An entity with the header and the first messages of its inbox.
+    Inbox(Position),
     Row(Bytes),
     Range {
         from: Bytes,
@@ -62,6 +68,15 @@ impl Load {
             // Only the core knows the key order of a service.
             Self::Entity(entity) => {
                 _ = reader.load(&head_row(entity)) || reader.load(&head_row(&KeyOrder::Hashed.place(entity.clone())))
+            }
+            Self::Inbox(entity) => {
+                for entity in [entity, &KeyOrder::Hashed.place(entity.clone())] {
+                    reader.load(&head_row(entity));
+                    if reader.load(&work_key(entity, RowKind::Inbox, &[])) {
+                        let [from, to] = [b"m", b"n"].map(|table| row_key(entity, RowKind::Queued, table));
+                        reader.load_range(&from, &to, INBOX_ROWS);
+                    }
+                }
             }
             Self::Row(row) => _ = reader.load(row),
             Self::Range {
@@ -264,6 +279,11 @@ fn row_of_request(request: &Request) -> Option<Load> {
         Request::Get { service, key }
         | Request::History { service, key }
         | Request::ShowRequest { service, key, .. } => Some(Load::Entity(Position::new(service, key))),
+        Request::Inbox {
+            service,
+            key,
+            query: InboxQuery::Show { .. } | InboxQuery::Reply { .. },
+        } => Some(Load::Inbox(Position::new(service, key))),
         // A leader reads the document to estimate what a patch will write.
         Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _)
             if matches!(write.change, Change::Patch(_) | Change::Commit(_)) =>
@@ -284,7 +304,11 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Load> {
     for command in payloads.flat_map(|payload| payload.commands) {
         match command {
             Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => {
-                rows.push(Load::Entity(Position::new(&write.service, &write.key)))
+                let entity = Position::new(&write.service, &write.key);
+                rows.push(match write.change {
+                    Change::Inbox(_) => Load::Inbox(entity),
+                    _ => Load::Entity(entity),
+                })
             }
             Command::Deliver(parcels) => rows.extend(parcels.iter().flat_map(|parcel| {
                 [
