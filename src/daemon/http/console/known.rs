@@ -9,6 +9,7 @@ use crate::http::call::name_of;
 use crate::metrics::timeline::Merged;
 use isx_protocol::activity::ActivityItem;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::inbox::{HandlerStats, InboxResponse};
 use isx_protocol::key::KeyRange;
 use isx_protocol::level;
 use isx_protocol::op::OpView;
@@ -24,6 +25,8 @@ pub(super) struct Known {
     asked_ms: u64,
     statuses: BTreeMap<NodeId, (u64, Arc<NodeStatus>)>,
     ops: Option<(u64, Vec<OpView>)>,
+    /// Of the latest round only, because another node may since have taken over a silent node's shards.
+    handlers: Vec<Vec<HandlerStats>>,
 }
 
 fn counter(status: &NodeStatus, name: &str) -> u64 {
@@ -32,6 +35,15 @@ fn counter(status: &NodeStatus, name: &str) -> u64 {
         .iter()
         .find(|(known, _)| known == name)
         .map_or(0, |&(_, count)| count)
+}
+
+fn handler(stats: &HandlerStats) -> Value {
+    let error = stats.last_error.as_ref();
+    json!({
+        "service": stats.name.service, "handler": stats.name.handler, "hasWorker": stats.has_worker,
+        "waiting": stats.waiting, "running": stats.running, "parked": stats.parked, "oldestAt": stats.oldest_ms,
+        "lastError": error.map(|(key, error)| json!({"key": key, "at": error.wall_ms, "text": error.text})),
+    })
 }
 
 impl Known {
@@ -43,10 +55,16 @@ impl Known {
                 .iter()
                 .any(|node| node.id == *id && node.membership.is_member())
         });
+        self.handlers.clear();
         for answer in answers {
             match answer {
                 Response::Status(status) => drop(self.statuses.insert(status.node, (now_ms, status.into()))),
                 Response::Ops(ops) => self.ops = Some((now_ms, ops)),
+                Response::Inbox(answer) => {
+                    if let InboxResponse::Stats(stats) = *answer {
+                        self.handlers.push(stats);
+                    }
+                }
                 _ => {}
             }
         }
@@ -78,8 +96,13 @@ impl Known {
         for (at_ms, status) in self.statuses.values() {
             charted += usize::from(timeline.add(&status.counters, *at_ms) && self.answers(status.node));
         }
+        let handlers = HandlerStats::merge(self.handlers.iter().flatten().cloned());
+        let members = map.nodes.iter().filter(|node| node.membership.is_member());
+        let is_complete = self.handlers.len() == members.count() && !handlers.iter().any(|stats| stats.is_partial);
         json!({
             "at": self.asked_ms,
+            "handlers": handlers.iter().map(handler).collect::<Value>(),
+            "handlersComplete": is_complete,
             "services": map.services.iter().map(|service| &*service.name).collect::<Value>(),
             "nodes": nodes.map(|node| self.node(node)).collect::<Value>(),
             "timeline": timeline.points(),

@@ -22,6 +22,7 @@ use super::problem::Problem;
 use isx_protocol::activity::{ActivityFilter, ActivityItem};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::KeyRange;
+use isx_protocol::level;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::MapView;
 
@@ -36,6 +37,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ("entity.js", include_str!("page/entity.js")),
     ("findings.js", include_str!("page/findings.js")),
     ("format.js", include_str!("page/format.js")),
+    ("handlers.js", include_str!("page/handlers.js")),
     ("json.js", include_str!("page/json.js")),
     ("main.js", include_str!("page/main.js")),
     ("overview.js", include_str!("page/overview.js")),
@@ -95,11 +97,15 @@ pub(super) async fn schema(call: &mut Call<'_, impl Node>, service: &str) -> Ans
         Response::Schemas(records) => records,
         other => return Err(unexpected(&other)),
     };
-    let found = records.iter().find(|record| record.schema.service == service).map(|record| {
-let children = record.schema.parse().map(|schema| schema.children).unwrap_or_default();
-let relations: Vec<_> = children.iter().map(|relation| &relation.field).collect();
-json!({"version": record.schema.version, "by": record.by, "text": record.schema.text, "relations": relations})
-});
+    let found = records.iter().find(|record| record.schema.service == service);
+    let found = found.map(|record| {
+        let children = record.schema.parse().map(|schema| schema.children).unwrap_or_default();
+        let relations: Vec<_> = children.iter().map(|relation| &relation.field).collect();
+        json!({
+            "version": record.schema.version, "by": record.by, "text": record.schema.text, "relations": relations,
+            "inboxes": call.node().required_level() >= level::HANDLERS,
+        })
+    });
     Ok(answer("application/json", json!(found).to_string().into()))
 }
 
@@ -127,8 +133,11 @@ pub(super) async fn overview(node: &impl Node) -> Answer {
         let map = map(node).await?;
         let fresh_for = FRESH_FOR + Duration::from_millis(map.shards.len() as u64);
         let members = map.nodes.iter().filter(|member| member.membership.is_member());
+        let has_handlers = node.required_level() >= level::HANDLERS;
+        let handlers = members.clone().filter(|_| has_handlers);
         let questions: Vec<_> = members
             .map(|member| Request::StatusOf(member.id))
+            .chain(handlers.map(|member| Request::HandlerStats(member.id)))
             .chain([Request::ListOps { all: false }])
             .collect();
         let answers = ask_all(node, &questions).await;

@@ -128,6 +128,19 @@ def check_entity(page, local):
     look(page, "console-entity")
 
 
+def check_handlers(page, local):
+    (local.home / "account.toml").write_text('service = "account"\nhandler.deposit.create = true\n')
+    data = json.dumps({"<img>": HUGE})
+    local.sh(f"""isxctl service create account --schema account.toml
+                 isxctl entity account call '{HOSTILE}' deposit --data '{data}' --no-wait""")
+    page.click("nav >> text=account")
+    shows(page, "#handlers", "no worker")
+    look(page, "console-handlers")
+    enter(page, "#query", f"account/{HOSTILE}")
+    shows(page, "#related", '{"<img>":')
+    assert page.locator("img").count() == 0
+
+
 def check_trouble(page, local):
     page.click("nav >> text=Overview")
     shows(page, "#messages", "the profile is locked")
@@ -162,6 +175,6 @@ with cluster.running() as local, sync_playwright() as playwright:
     for address in (f"{page.url}/", page.url.removesuffix("console")):
         page.goto(address)
         shows(page, "#verdict", "All shards serve")
-    for check in (check_charts, check_service, check_text_stays_text, check_entity, check_trouble):
+    for check in (check_charts, check_service, check_text_stays_text, check_entity, check_handlers, check_trouble):
         check(page, local)
     assert all("Failed to load" in error for error in errors), errors

@@ -3,10 +3,12 @@ import { NotFound, get, repeat, schemaOf, url, v1 } from "./api.js";
 import { card, element, link, note, show, table, tiles, warning } from "./dom.js";
 import { instant, number } from "./format.js";
 import { formatted, members } from "./json.js";
+import { cell } from "./service.js";
 
 const REFRESH_MS = 1000;
 // History, children and partners are read when the entity changes, and at least this often.
 const RELATED_REFRESH_MS = 5000;
+const MESSAGES_SHOWN = 20;
 
 /** @typedef {Record<string, string>} Row */
 
@@ -57,14 +59,14 @@ async function listCard(title, path, member, columns) {
     const text = await get(path);
     const page = JSON.parse(text);
     const rows = [...members(members(text).get(member)).values()].map((item) => {
-      // Numbers stay text, so that they stay exact.
+      // Numbers and objects stay text, so that numbers stay exact.
       const row = Object.fromEntries(
-        [...members(item)].map(([name, json]) => [name, /^[-\d]/.test(json) ? json : JSON.parse(json)]),
+        [...members(item)].map(([name, json]) => [name, /^[-\d{]/.test(json) ? json : JSON.parse(json)]),
       );
       return Object.values(columns).map((column) => column(row, page));
     });
     const gaps = [
-      page.continue && `the first ${rows.length}`,
+      (page.continue || page.waiting + page.parked > rows.length) && `the first ${rows.length}`,
       page.forgotten && `${page.forgotten} forgotten`,
       page.rebuilding && "being rebuilt",
     ].filter(Boolean);
@@ -84,6 +86,26 @@ const historyCard = (path) =>
     Updated: (row) => instant(row.updated),
     How: (row) => row.how,
     Cause: (row) => row.cause && element("code.dim", row.cause),
+  });
+
+/** @param {string} path */
+const inboxCard = (path) =>
+  listCard("Inbox", `${path}/inbox?limit=${MESSAGES_SHOWN}`, "messages", {
+    Handler: (row) => [row.handler, row.parked && [" ", element("span.pill.bad", "parked")]],
+    From: (row) => (row.from ? link(row.from) : row.timer ? `timer ${JSON.parse(row.timer).name}` : "a call"),
+    Data: (row) => cell(row.data),
+    Queued: (row) => instant(row.queuedAt),
+    Attempt: (row) => row.attempt,
+    "Last error": (row) => row.error && element("span.warn", row.error),
+  });
+
+/** @param {string} path */
+const timersCard = (path) =>
+  listCard("Timers", `${path}/timers`, "timers", {
+    Name: (row) => row.name,
+    Action: (row) => row.action,
+    Schedule: (row) => (row.cron ? `${row.cron} (${row.zone})` : "once"),
+    Next: (row) => row.next && instant(row.next),
   });
 
 /** @param {string} path @param {Schema} schema */
@@ -107,7 +129,8 @@ function relatedCards(path, schema) {
     Parked: (row) => row.parked,
     Received: (row) => row.received,
   });
-  return Promise.all([...children, reservations, partners]);
+  const work = schema?.inboxes ? [inboxCard(path), timersCard(path)] : [];
+  return Promise.all([...work, ...children, reservations, partners]);
 }
 
 /** @param {string} service @param {string} key @param {AbortSignal} signal @returns {View} */

@@ -2,6 +2,7 @@
 import { get, repeat, schemaOf, url, v1 } from "./api.js";
 import { address, card, element, link, note, show, table, tiles, warning } from "./dom.js";
 import { clock, instant } from "./format.js";
+import { handlersCard } from "./handlers.js";
 import { members } from "./json.js";
 import { shardCard, totals } from "./shards.js";
 
@@ -13,8 +14,8 @@ const CHANGES_SHOWN = 10;
 // Nobody can read more, and each change costs the node work.
 const CHANGES_PER_SECOND_MAX = 200;
 
-/** @param {string} [json] */
-function cell(json) {
+/** A JSON value, shortened. @param {string} [json] */
+export function cell(json) {
   if (json === undefined) return undefined;
   const isString = json.startsWith('"');
   const text = isString ? JSON.parse(json) : json;
@@ -153,17 +154,20 @@ function schemaText(schema) {
 /** @param {string} service @param {Record<string, string>} parameters @param {AbortSignal} signal @returns {View} */
 export function serviceView(service, parameters, signal) {
   const [figures, schema, shards] = [element("div.tiles"), element("div#schema"), shardCard(service)];
+  const handlers = element("div#handlers");
   repeat(5 * REFRESH_MS, signal, async () => show(schema, await schemaOf(service).then(schemaText, warning)));
   return {
     content: [
       element("h1", service),
       figures,
+      handlers,
       entitiesCard(service, parameters, signal),
       element("div.columns.uneven", card("Schema", schema), changesCard(service, parameters.prefix ?? "", signal)),
       shards.content,
     ],
     update(overview) {
       show(figures, tiles(totals(overview, service)));
+      show(handlers, handlersCard(overview, service));
       shards.update(overview);
     },
   };

@@ -11,6 +11,19 @@ interface Overview {
   parked: { from: string; to: string; cause: string; since: number }[];
   timeline: Point[];
   timelineNodes: number;
+  handlers: HandlerStats[];
+  handlersComplete: boolean;
+}
+
+interface HandlerStats {
+  service: string;
+  handler: string;
+  hasWorker: boolean;
+  waiting: number;
+  running: number;
+  parked: number;
+  oldestAt: number | null;
+  lastError: { key: string; at: number; text: string } | null;
 }
 
 type Gauge =
@@ -61,7 +74,7 @@ interface Operation {
 
 type Figure = "reads" | "writes" | "errors" | "readP50" | "readP99" | "writeP50" | "writeP99";
 type Point = { at: number } & Record<Figure, number | null>;
-type Schema = { version: number; by: string; text: string; relations: string[] } | null;
+type Schema = { version: number; by: string; text: string; relations: string[]; inboxes: boolean } | null;
 
 // The page's own types.
 
