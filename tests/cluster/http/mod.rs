@@ -19,6 +19,7 @@ mod discovery;
 mod doors;
 mod events;
 mod families;
+mod handlers;
 mod host;
 mod metrics;
 mod semantics;

@@ -11,13 +11,15 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+use super::handlers;
 use super::site::Site;
 use crate::support::{test, until};
 
 const TRACE: &str = "0123456789abcdef0123456789abcdef";
-/// Spans of two callers.
+/// Spans of three callers.
 const BY_HTTP: &str = "00000000000000a1";
 const BY_QUIC: &str = "00000000000000a2";
+const BY_CALL: &str = "00000000000000a3";
 
 async fn collect(listener: TcpListener, spans: Arc<Mutex<Vec<Value>>>) {
     let spans = &spans;
@@ -71,6 +73,17 @@ fn a_trace_waits_in_the_outbox() {
         client.put("campaign", "c-1", campaign(1)).await.expect("written");
         until("the library's trace", async || {
             shown(BY_QUIC).contains("\n  deliver put to profile p-1")
+        })
+        .await;
+
+        handlers::create_service(&site);
+        handlers::deposit(&site.web, "a", &[("traceparent", &format!("00-{TRACE}-{BY_CALL}-01"))]).await;
+        let task = handlers::pull(&site.web, "account.deposit").await;
+        let parent = task["messages"][0]["traceparent"].as_str().expect("a trace");
+        assert!(parent.starts_with(&format!("00-{TRACE}-")), "{parent}");
+        handlers::finish(&site.web, &task, json!({})).await;
+        until("the handler's span", async || {
+            shown(BY_CALL).contains("\n    handle account.deposit a,")
         })
         .await;
 
