@@ -98,6 +98,8 @@ kinds! {
     Paging: 6, 12;
     /// Leases rest on the heartbeats between nodes, whose clocks drift and whose links fail in one direction.
     Leases: 6, 12;
+    /// Workers that are slow, doubled and crashing run handlers, which send messages and set timers.
+    Handlers: 8, 8;
 }
 
 impl Kind {
@@ -192,6 +194,7 @@ impl Kind {
             },
             Kind::Faults => usual,
             Kind::Reclaiming => reclaiming(usual),
+            Kind::Handlers => handling(usual),
             Kind::Paging => Options {
                 families: true,
                 parks: seed % 3 == 1,
@@ -313,6 +316,40 @@ fn reclaiming(usual: Options) -> Options {
         indexes: has_families,
         hashed: seed.is_multiple_of(7),
         follows: seed.is_multiple_of(3),
+        plan: Some(plan),
+        ..usual
+    }
+}
+
+fn handling(usual: Options) -> Options {
+    let seed = usual.seed;
+    let mut plan = if seed % 7 == 3 {
+        Plan::swarm(seed)
+    } else {
+        Plan::drawn(seed)
+    };
+    let [full_inboxes, short_lists] = ["INBOX_MESSAGES_MAX", "READY_INBOXES_MAX"];
+    plan.knobs |= isx_core::knobs::tiny(
+        [
+            &[][..],
+            &[full_inboxes],
+            &[short_lists],
+            &[full_inboxes, short_lists],
+            &[],
+        ][seed as usize % 5],
+    );
+    // The run is short, so faults come often and end soon.
+    plan.gap_max = plan.gap_max.min(Span::secs(2));
+    plan.length_max = plan.length_max.min(Span::millis(2_500));
+    plan.close_sessions_after = Span::millis(200);
+    Options {
+        handlers: true,
+        reclaims: true,
+        nodes: [3, 4, 3, 5][seed as usize % 4],
+        hurries: !seed.is_multiple_of(3),
+        hashed: seed.is_multiple_of(11),
+        follows: seed.is_multiple_of(13),
+        backs_up: seed % 9 == 2,
         plan: Some(plan),
         ..usual
     }

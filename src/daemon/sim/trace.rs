@@ -248,6 +248,8 @@ impl fmt::Display for BriefMessage<'_> {
             Message::Level(progress) => write!(f, "level {progress:?}"),
             Message::Pong { at } => write!(f, "pong {at}"),
             Message::Heartbeat(heartbeat) => write!(f, "{heartbeat:?}"),
+            Message::WorkWanted(names) => write!(f, "workers pull for {} handlers", names.len()),
+            Message::WorkOffered(work) => write!(f, "offers work for {} handlers", work.len()),
             Message::Support(support) => write!(f, "{support:?}"),
             Message::SleepAccepted(offer) | Message::Pledge(offer, _) => {
                 write!(f, "{} t{} asleep at {}", offer.shard, offer.term, offer.index)
@@ -321,6 +323,7 @@ impl fmt::Display for BriefRequest<'_> {
                     Change::Send { .. } => "send from",
                     Change::Activity { .. } => "tend messages of",
                     Change::Reindex { .. } => "reindex",
+                    Change::Inbox(change) => return write!(f, "{}/{} {change:?}", write.service, write.key),
                 };
                 write!(f, "{what} {}/{} {:?}", write.service, write.key, write.condition)
             }
@@ -333,6 +336,12 @@ impl fmt::Display for BriefRequest<'_> {
                 Ok(())
             }
             Request::ShowRequest { service, key, .. } => write!(f, "show request to {service}/{key}"),
+            Request::Pull(pull) => write!(
+                f,
+                "pull for {} handlers, waits {} ms",
+                pull.handlers.len(),
+                pull.wait_ms
+            ),
             Request::Map => f.write_str("map"),
             Request::MapFrom { from } => write!(f, "map from {from}"),
             Request::Status => f.write_str("status"),

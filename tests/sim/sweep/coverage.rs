@@ -23,6 +23,33 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("failed cuts", sum(|run| run.backups[2]), 0),
             ("moves", sum(|run| run.operations[0] as u64), 0),
         ],
+        Kind::Handlers => {
+            let mut counts = vec![
+                ("committed runs", sum(|run| run.handled[0]), 20 * runs),
+                ("callbacks", sum(|run| run.handled[1]), 5 * runs),
+                ("timers", sum(|run| run.handled[2]), runs),
+                ("skipped messages", sum(|run| run.handled[3]), 0),
+                ("long chains", sum(|run| run.handled[4]), 0),
+                ("backups", sum(|run| run.backups[0]), 0),
+                ("moves", sum(|run| run.operations[0] as u64), 0),
+                ("merges", merges, 0),
+            ];
+            for (what, mark) in [
+                ("runs with queued declarative messages", Mark::DeclarativeQueued),
+                ("runs with full inboxes", Mark::InboxFull),
+                ("runs with writes that yield", Mark::WriteYieldsToHandler),
+                ("runs with late results", Mark::ResultIsLate),
+                ("runs with conflicts", Mark::ResultConflicts),
+                ("runs with expired leases", Mark::LeaseExpires),
+                ("runs with forwarded pulls", Mark::PullForwarded),
+                ("runs with full ready lists", Mark::ReadyListOverflows),
+                ("runs with reclaimed entities", Mark::EntityReclaimed),
+            ] {
+                let reached = reports.iter().filter(|run| run.marks.contains_key(&mark));
+                counts.push((what, reached.count() as u64, 0));
+            }
+            counts
+        }
         Kind::Hashed => vec![("merges", merges, 0)],
         Kind::Stragglers => {
             let complete = sum(|run| {
@@ -101,6 +128,15 @@ fn finalizing_overlaps_splits_merges_snapshots_and_crashes() {
 fn backups_under_faults_restore_exactly() {
     let reports = assert_all_pass(seeds(2_000).map(|seed| (Kind::Backups, Kind::Backups.of(seed))));
     let counts = counts(Kind::Backups, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn handlers_under_faults_commit_once() {
+    let reports = assert_all_pass(seeds(2_000).map(|seed| (Kind::Handlers, Kind::Handlers.of(seed))));
+    let counts = counts(Kind::Handlers, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

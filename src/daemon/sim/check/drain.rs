@@ -18,6 +18,8 @@ pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option
         RowKind::Timer,
         RowKind::Parked,
         RowKind::Broadcast,
+        RowKind::Inbox,
+        RowKind::Queued,
     ];
     let kinds = kinds.map(|kind| kind as u8);
     for machine in living {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Commands, Cover, Family, Lead, Ledger, Log, Mail, Once, Operators, Parking, Promises, Property, Same, Still, Turns,
-    Violation, Voters, Why, replicas,
+    Violation, Voters, Why, Work, replicas,
 };
 use isx_core::node::Node;
 use isx_core::state::ReplicaMeta;
@@ -27,6 +27,8 @@ pub struct Judges {
     pub once: Once,
     /// S3 ONCE and S4 WHOLE of messages.
     pub mail: Mail,
+    /// S3 ONCE and S4 WHOLE of handlers and timers.
+    pub work: Work,
     /// S3 LEDGER.
     pub ledger: Ledger,
     /// S4 WHOLE of combined objects.

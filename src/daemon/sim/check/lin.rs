@@ -492,7 +492,7 @@ fn apply(state: &State, operation: &Operation) -> Option<State> {
         (Change::Delete, Some(_)) => None,
         // No client draws these; and they change nothing that a reader sees.
         (Change::Commit(_), _) => unreachable!("the bank's checker judges commits"),
-        (Change::Activity { .. } | Change::Reindex { .. }, document) => document.clone(),
+        (Change::Activity { .. } | Change::Inbox(_) | Change::Reindex { .. }, document) => document.clone(),
         (Change::Send { .. } | Change::Tentative(_), Some(document)) => Some(document.clone()),
         (Change::Post(_), Some(_))
         | (Change::Patch(_) | Change::Delete | Change::Send { .. } | Change::Tentative(_), None) => return None,
@@ -548,6 +548,7 @@ impl fmt::Display for Operation {
                     Change::Delete => write!(f, "delete ({})", self.tag)?,
                     Change::Commit(commit) => write!(f, "{commit:?} ({})", self.tag)?,
                     Change::Reindex { field, .. } => write!(f, "reindex {field} ({})", self.tag)?,
+                    Change::Inbox(_) => write!(f, "inbox ({})", self.tag)?,
                     Change::Send { to, body } => write!(f, "send {} to {to:?} ({})", body.action(), self.tag)?,
                     Change::Activity { with, action, .. } => write!(f, "{action:?} with {with} ({})", self.tag)?,
                 }

@@ -5,9 +5,9 @@
 //! |---|---|
 //! | S1 LIN | `lin.rs`, `hedged.rs` |
 //! | S2 NOFAIL | `no_fail.rs`, `hedged.rs` |
-//! | S3 ONCE | `once.rs` (requests), `mail.rs` (messages) |
+//! | S3 ONCE | `once.rs` (requests), `mail.rs` (messages), `work.rs` (handlers and timers) |
 //! | S3 LEDGER | `ledger.rs`, `bank.rs` |
-//! | S4 WHOLE | `mail.rs`, `parking.rs`, `family.rs`, `indexes.rs` |
+//! | S4 WHOLE | `mail.rs`, `parking.rs`, `family.rs`, `indexes.rs`, `work.rs` |
 //! | S5 COVER | `cover.rs` |
 //! | S6 LEAD | `lead.rs` |
 //! | S7 LOG | `log.rs` |
@@ -24,7 +24,7 @@
 //! | S19 TOLD | `told.rs` |
 //! | S20 STILL | `still.rs` |
 //! | S21 FRESH | `operators.rs` |
-//! | S22 SHOWN | `world/views.rs`, `world/cluster_views.rs` |
+//! | S22 SHOWN | `world/views.rs`, `world/cluster_views.rs`, `world/inboxes.rs` |
 //! | L1 BACK | `world/ending.rs` |
 //! | L2 DRAIN | `drain.rs` |
 //! | L3 DONE | `done.rs`, `dropped.rs` |
@@ -71,6 +71,7 @@ mod versions;
 mod voters;
 mod watch;
 mod why;
+mod work;
 
 pub(crate) use bank::judge_bank;
 pub use commands::Commands;
@@ -101,6 +102,7 @@ pub use turn::Turns;
 pub use voters::Voters;
 pub use watch::Watcher;
 pub use why::Why;
+pub use work::{Job, Verdict, Via, Work};
 
 /// What isx promises, by the short names of its fault list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

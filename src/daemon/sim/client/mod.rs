@@ -8,6 +8,7 @@
 //! | `messages.rs` | send messages between entities |
 //! | `budget.rs` | reserve, confirm and cancel, and put entities for a time |
 //! | `bank.rs` | transfer money with commits; confirm in part and refund |
+//! | `calls.rs`, `worker.rs` | call handlers, and run them |
 //! | `family.rs` | put combined objects, and change parents and children |
 //! | `churn.rs` | create and delete entities, which are then reclaimed |
 //! | `visits.rs` | use a service that is created and dropped over and over |
@@ -24,7 +25,7 @@ use self::family::FamilyClient;
 use self::hedge::Hedger;
 use self::task::{Attempt, FamilyKind, Kind, Step, Task, position_of};
 use self::visits::Visits;
-use crate::check::{Moment, Once, Property, Record, Violation, Watcher};
+use crate::check::{Moment, Once, Property, Record, Violation, Watcher, Work};
 use isx_core::time::{Span, Time};
 use isx_protocol::activity::Sent;
 use isx_protocol::client_record::RequestIds;
@@ -37,6 +38,7 @@ use isx_protocol::shard_map::ShardMap;
 
 pub mod bank;
 mod budget;
+pub mod calls;
 mod churn;
 mod entities;
 mod family;
@@ -48,6 +50,7 @@ mod orders;
 pub mod schemas;
 mod task;
 mod visits;
+mod worker;
 
 pub use budget::{BUDGET_MAX, HOLDERS};
 pub use entities::HOT_KEYS;
@@ -55,6 +58,7 @@ pub use family::{CHILDREN, Combined, LOOSE, PARENTS, RARE, RARE_CHILDREN, about}
 pub use hedge::Hedged;
 pub use task::Served;
 pub use visits::{VISITED, VISITORS};
+pub use worker::log_of;
 
 #[derive(Debug, Clone)]
 pub struct Stage {
@@ -66,7 +70,9 @@ pub struct Stage {
     pub schemas: Vec<(String, String)>,
     /// Every shard judges by them.
     pub is_in_effect: bool,
-    /// The schema is the bank's, not that of families.
+    /// The schemas are those of families.
+    pub has_families: bool,
+    /// The schema is the bank's.
     pub is_bank: bool,
     /// Schemas have messages parked that are refused.
     pub parks: bool,
@@ -111,6 +117,8 @@ pub struct Turn<'a> {
     pub stage: &'a Stage,
     /// Judges answers to one request id.
     pub once: &'a mut Once,
+    /// Judges handlers and timers.
+    pub work: &'a mut Work,
     /// What it wants done.
     pub acts: &'a mut Vec<Act>,
 }
@@ -128,6 +136,12 @@ pub enum Mode {
     Churn,
     /// Draws transfers between accounts.
     Bank,
+    /// Draws calls of handlers, and direct writes of their entities.
+    Calls,
+    /// Runs handlers, with every mistake that a worker can make.
+    Work,
+    /// Runs handlers correctly, and retries all parked messages.
+    WorkOut,
     /// Draws combined objects, and changes of parents and children.
     Family,
     /// Puts into a service that comes and goes, reads, and deletes what it has put.
@@ -194,6 +208,7 @@ pub struct Client {
     family: FamilyClient,
     visits: Visits,
     hedger: Hedger,
+    agenda: worker::Agenda,
     library: Option<Box<library::Library>>,
     /// Combined objects that it has asked for.
     pub combined: Vec<Combined>,
@@ -220,6 +235,8 @@ impl Client {
             Mode::Operator => Span::millis([600, 2_000, 6_000][rng.usize(..3)]),
             Mode::Watch => Span::millis(20),
             Mode::Churn => Span::millis(100),
+            Mode::Calls => Span::millis(150),
+            Mode::Work => Span::millis(4),
             _ => Span::millis([20, 60, 150, 300][rng.usize(..4)]),
         };
         Self {
@@ -252,6 +269,7 @@ impl Client {
             budget: Budget::default(),
             visits: Visits::default(),
             hedger: Hedger::default(),
+            agenda: Default::default(),
             library: None,
             family: FamilyClient::new(seed),
             combined: Vec::new(),
@@ -313,6 +331,7 @@ impl Client {
     pub fn hurry_operators(&mut self) {
         self.think_max = match self.mode {
             Mode::Operator => Span::millis(200),
+            Mode::Work => self.think_max,
             _ => self.think_max.max(Span::millis(150)),
         };
     }
@@ -504,6 +523,8 @@ impl Client {
             (Kind::Order, _) => Ok(()),
             (Kind::Churn, response) => self.take_churn(request, response),
             (Kind::Bank, response) => self.take_bank(request, response),
+            (&Kind::Call(job), response) => return self.take_call(job, request, response, turn),
+            (Kind::Work(runs), response) => self.take_work(runs, request, response, turn),
             (Kind::Mail, response) => self.take_mail(request, response),
             (Kind::Budget(kind), response) => self.take_budget(kind, request, response, turn.now),
             (&Kind::Visit(kind), response) => self.take_visit(kind, request, response, turn.now),
@@ -560,6 +581,8 @@ impl Client {
             Mode::Family => self.start_family(turn),
             Mode::Churn => self.start_churn(turn),
             Mode::Bank => self.start_bank(turn),
+            Mode::Calls => self.start_call(turn),
+            Mode::Work | Mode::WorkOut => self.start_work(turn),
             Mode::Hedges => self.start_hedge(turn),
             Mode::Visits | Mode::VisitOut => self.start_visit(turn),
             Mode::Drops | Mode::DropOut | Mode::ComeAgain => self.start_drop(turn),

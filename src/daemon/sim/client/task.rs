@@ -58,6 +58,10 @@ pub(super) enum Kind {
     Mail,
     Budget(BudgetKind),
     Bank,
+    /// The number of its job.
+    Call(u64),
+    /// The runs whose results it contains.
+    Work(Vec<u64>),
     Family(FamilyKind),
     Visit(VisitKind),
     List {

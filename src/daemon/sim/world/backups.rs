@@ -112,7 +112,7 @@ impl World {
         tool.violation.take().map_or(Ok(result), Err)
     }
 
-    fn ask_as_admin(&mut self, machine: usize, request: Request) -> u64 {
+    pub(super) fn ask_as_admin(&mut self, machine: usize, request: Request) -> u64 {
         self.backups.sent += 1;
         let (tag, principal) = (
             FIRST_TAG + self.backups.sent,
@@ -281,13 +281,15 @@ impl World {
         let mut target = World::new(&Options {
             nodes,
             plan: Some(plan),
-            bank: true,
+            bank: self.workers.is_empty(),
+            handlers: !self.workers.is_empty(),
             follows: false,
             ..Options::new(!self.seed)
         });
         (0..target.clients.len()).for_each(|client| target.tell(client, Mode::Quiet));
         // New shards appear one by one, so their ranges have gaps meanwhile.
         target.services.clear();
+        target.judges.work = self.judges.work.for_restore();
         (target.backups.is_target, target.judges.cover.drops_frozen) = (true, true);
         let restored = target.restore(&manifest, &rows, self.stage.is_bank);
         restored.map_err(|violation| {
@@ -313,6 +315,11 @@ impl World {
             }
         }
         self.heal();
+        if !self.workers.is_empty() {
+            self.drain_inboxes()?;
+            self.run_until(Property::CatchUp, Span::secs(60), World::laggard)?;
+            return self.judge_work();
+        }
         if !is_bank {
             return self.run_until(Property::CatchUp, Span::secs(60), World::laggard);
         }
@@ -380,6 +387,8 @@ fn comparable((row, value): &(Bytes, Bytes)) -> (&Bytes, Bytes) {
             bodies: 0,
             ..codec::decode(value).expect("a tally")
         }),
+        // Its record omits the place in history.
+        Some(RowKind::Inbox) => json::line(&Record::from_row(row, value).expect("a header")).into(),
         _ => value.clone(),
     };
     (row, value)

@@ -137,6 +137,7 @@ impl World {
             moment: self.moment,
             stage: &self.stage,
             once: &mut self.judges.once,
+            work: &mut self.judges.work,
             acts: &mut acts,
         };
         let taken = take(&mut self.clients[client], &mut turn);

@@ -117,7 +117,7 @@ impl World {
 
     /// S4 WHOLE of combined objects, when all is over.
     pub(super) fn check_families(&self) -> Result<(), Violation> {
-        if self.stage.schemas.is_empty() || self.stage.is_bank {
+        if !self.stage.has_families {
             return Ok(());
         }
         let wanted = self.clients.iter().flat_map(|client| &client.combined);

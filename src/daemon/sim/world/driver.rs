@@ -276,7 +276,7 @@ impl World {
                     if !self.backups.is_target {
                         self.judges.mail.see(&event)?;
                     }
-                    if !self.stage.schemas.is_empty() && !self.stage.is_bank {
+                    if self.stage.has_families {
                         self.judges.family.see(&event)?;
                         self.judges.parking.see(&event)?;
                     }

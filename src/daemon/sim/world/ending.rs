@@ -152,6 +152,10 @@ impl World {
             self.stage.schemas = settled(self).unwrap_or_default();
         }
         self.mend_parked(prober)?;
+        if !self.workers.is_empty() {
+            self.judge_handler_stats()?;
+            self.drain_inboxes()?;
+        }
         self.drain_mail()?;
         if self.plan.kinds.contains(&Fault::Rot) {
             self.run_until(Property::True, Span::secs(60), |world| ailing(world.living()))?;
@@ -199,6 +203,7 @@ impl World {
         }
         self.compare_rows()?;
         self.check_ledger()?;
+        self.judge_work()?;
         self.judge_residue()?;
         judge_hedged(self.all_hedged(), |entity| self.document_of(entity))?;
         self.check_families()?;
@@ -267,6 +272,7 @@ impl World {
             marks: isx_core::marks::take(),
             frames: self.frames,
             backups: self.backups.counts,
+            handled: self.judges.work.counts(),
             while_finalizing: self
                 .upgrade
                 .iter()

@@ -7,8 +7,9 @@ use isx_core::effect::{Effect, Effects};
 use isx_core::event::Event;
 use isx_core::input::{Input, SessionId};
 use isx_protocol::error::Code;
+use isx_protocol::inbox::{InboxQuery, InboxWrite};
 use isx_protocol::message::{Message, Principal, Role};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::{Change, Request, Response};
 use isx_protocol::sample::Sampler;
 use isx_protocol::shard_map::Membership;
 
@@ -26,18 +27,27 @@ fn may_ask(role: Role, request: &Request) -> bool {
             ) || is_among(
                 "Map MapFrom Status Metrics VerifyShard Samples ListOps MayStop ShowSettings ShowSchemas Question",
             ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect Scan ShowIndexes")
-                || is_among("Reservations MessageOutcome")
+                || is_among("Reservations MessageOutcome ListInboxes HandlerStats")
+                || matches!(request, Request::Inbox { query, .. } if !matches!(query, InboxQuery::Extend { .. }))
                 || matches!(request, Request::BackupDirectory(step) if **step == isx_protocol::backup::DirectoryStep::Catalog)
                 || matches!(request, Request::SignCertificate { user: None, .. })
                 // A renewal reads the certificates of the CAs.
                 || *request == Request::Trust(isx_protocol::trust::TrustStep::Show)
         }
-        Role::Writer => is_among("Write TryWrite TracedWrite ChosenIdWrite") || may_ask(Role::Viewer, request),
+        Role::Writer
+            if let Request::Write(write) = request
+                && let Change::Inbox(change) = &write.change =>
+        {
+            !matches!(**change, InboxWrite::Skip { .. })
+        }
+        Role::Writer => {
+            is_among("Write TryWrite TracedWrite ChosenIdWrite Pull Inbox") || may_ask(Role::Viewer, request)
+        }
         Role::Admin => !is_step,
         Role::Node => {
             is_step
                 || is_among("List Samples TransferLeader")
-                || matches!(request, Request::Write(write) if matches!(write.change, isx_protocol::request::Change::Reindex { .. }))
+                || matches!(request, Request::Write(write) if matches!(write.change, Change::Reindex { .. }))
         }
     }
 }

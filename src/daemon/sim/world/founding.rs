@@ -5,7 +5,7 @@ use super::options::{Counts, Options};
 use super::sick::Sick;
 use super::{Event, FREE_BYTES, HOUSEKEEPING, World, stream};
 use crate::check::Judges;
-use crate::client::{Client, HOT_KEYS, Mode, Stage, VISITORS, schemas};
+use crate::client::{Client, HOT_KEYS, Mode, Stage, VISITORS, calls, schemas};
 use crate::clock::{DRIFT_PPM_MAX, MachineClock};
 use crate::disk::{Engine, Media};
 use crate::fault::{Fault, Plan, Sickness};
@@ -24,6 +24,8 @@ use isx_protocol::shard_map::{Membership, NodeInfo};
 
 /// Clients that send each write several times.
 const HEDGERS: usize = 3;
+/// Clients that run handlers.
+const WORKERS: usize = 3;
 
 impl World {
     /// A cluster whose nodes have just been started for the first time.
@@ -51,7 +53,10 @@ impl World {
         plan.kinds.retain(|&kind| kind != Fault::Rot || nodes >= 3);
         // It is the conductor that closes the shards of what is dropped.
         plan.conducts |= options.visits || options.indexes;
-        let usual_clients = rng.usize(5..if options.reclaims { 7 } else { 10 });
+        let usual_clients = rng.usize(match options.handlers {
+            true => 7..9,
+            false => 5..if options.reclaims { 7 } else { 10 },
+        });
         let client_count = usual_clients + if options.orders { 2 } else { 0 };
         let operators = 1 + rng.usize(..2);
         let senders = 1 + rng.usize(..2);
@@ -68,6 +73,7 @@ impl World {
         let mut world = Self::bare(options, nodes, plan, hedgers.end, trace);
         world.janitor = quiet.start;
         world.visitors = visitors.clone();
+        world.workers = operators..operators + if options.handlers { WORKERS } else { 0 };
         let cuts: &[&str] = [&[][..], &["h"], &["g", "p"]][rng.usize(..3)];
         let even: Vec<String> = (1..options.shards).map(|at| key_at(at, options.shards)).collect();
         let even: Vec<&str> = even.iter().map(String::as_str).collect();
@@ -96,6 +102,10 @@ impl World {
                 Mode::Operator
             } else if number >= usual_clients {
                 Mode::Orders
+            } else if world.workers.contains(&number) {
+                Mode::Work
+            } else if options.handlers {
+                Mode::Calls
             } else if options.bank {
                 Mode::Bank
             } else if options.families {
@@ -184,15 +194,18 @@ impl World {
             clients: Vec::new(),
             janitor: 0,
             visitors: 0..0,
+            workers: 0..0,
             stage: Stage {
                 nodes: (1..=nodes as u64).map(NodeId).collect(),
                 keys,
                 schemas: match options.families {
                     true => schemas::drawn(options.seed, options.indexes, options.parks),
+                    false if options.handlers => vec![(calls::SERVICE.to_owned(), calls::SCHEMA.to_owned())],
                     false if options.bank => vec![("campaign".to_owned(), crate::client::bank::SCHEMA.to_owned())],
                     false => Vec::new(),
                 },
                 is_in_effect: false,
+                has_families: options.families,
                 is_bank: options.bank,
                 parks: options.parks,
                 reclaims: options.reclaims,

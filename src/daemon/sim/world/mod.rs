@@ -7,7 +7,7 @@
 //! | `life.rs`, `driver.rs`, `storage.rs`, `copying.rs` | a process: its start and end, its rounds and effects, its disk, its snapshots |
 //! | `callers.rs` | requests of clients, and their answers |
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
-//! | `inspect.rs`, `draining.rs`, `visits.rs` | shows nodes to the judges |
+//! | `inspect.rs`, `draining.rs`, `inboxes.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
 //! | `upgrade.rs`, `backups.rs` | a rolling upgrade; backups and a restore |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
@@ -43,6 +43,7 @@ mod driver;
 mod ending;
 mod forgery;
 mod founding;
+mod inboxes;
 mod inspect;
 mod late;
 mod leap;
@@ -80,6 +81,8 @@ pub struct World {
     janitor: usize,
     /// Clients of the service that comes and goes; the last one is its operator.
     visitors: Range<usize>,
+    /// Clients that run handlers.
+    workers: Range<usize>,
     stage: Stage,
     services: Vec<String>,
     trace: Trace,

@@ -39,6 +39,8 @@ pub struct Options {
     pub indexes: bool,
     /// Clients transfer money between accounts.
     pub bank: bool,
+    /// Clients call handlers, and workers run them.
+    pub handlers: bool,
     /// A service comes and goes.
     pub visits: bool,
     /// Some clients send each write several times, through any nodes, and lose answers; nodes take few requests at a time, and
@@ -77,6 +79,7 @@ impl Options {
             parks: false,
             indexes: false,
             bank: false,
+            handlers: false,
             visits: false,
             hedges: false,
             orders: false,
@@ -160,6 +163,8 @@ pub struct Report {
     pub frames: u64,
     /// Complete backups, the pending messages in them, and cuts that failed.
     pub backups: [u64; 3],
+    /// Committed runs of handlers, callbacks, timers, skipped messages, and chains of more than 16 messages.
+    pub handled: [u64; 5],
     /// What happened while an upgrade was being finalized.
     pub while_finalizing: BTreeSet<&'static str>,
     /// How often a process died in each crash window.

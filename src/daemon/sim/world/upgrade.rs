@@ -19,10 +19,11 @@ use isx_core::node::Node;
 use isx_core::time::Span;
 use isx_protocol::extension::ShardExtension;
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{HandlerName, InboxWrite, Pull};
 use isx_protocol::level::{BASE, NEWEST};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::operator::Order;
-use isx_protocol::request::Request;
+use isx_protocol::request::{Change, Condition, Request, Write};
 
 /// The state of an upgrade.
 #[derive(Default)]
@@ -54,6 +55,11 @@ fn is_level_two(command: &Command) -> bool {
             | Command::ChosenIdWrite(..)
             | Command::Reclaim { .. }
             | Command::Close { .. }
+            | Command::Tick(_)
+            | Command::Write(Write {
+                change: Change::Inbox(_),
+                ..
+            })
             | Command::Directory(DirectoryCommand::Level { .. } | DirectoryCommand::Rebuilt { .. })
     )
 }
@@ -114,6 +120,7 @@ impl World {
                 old
             }
         };
+        self.try_handlers((machine + 1) % self.machines.len());
         self.crash(machine, false);
         let down = Span::millis(self.fault_rng.u64(10..400));
         self.troubled_until
@@ -121,6 +128,30 @@ impl World {
             .and_modify(|until| *until = (*until).max(self.schedule.now() + BACK))
             .or_insert(self.schedule.now() + BACK);
         self.schedule.after(down, Event::Start { machine });
+    }
+
+    /// Sends a pull and a call, which need the new level.
+    fn try_handlers(&mut self, machine: usize) {
+        let pull = Request::Pull(Box::new(Pull {
+            handlers: vec![HandlerName::new("campaign", "start")],
+            max_tasks: 1,
+            max_messages: 1,
+            lease_ms: 100,
+            wait_ms: 100,
+        }));
+        let call = Request::Write(Write {
+            service: "campaign".to_owned(),
+            key: "m~early".to_owned(),
+            id: RequestId(1),
+            condition: Condition::Always,
+            change: Change::from(InboxWrite::Call {
+                handler: "start".to_owned(),
+                data: "{}".into(),
+                wait_ms: 0,
+            }),
+        });
+        self.ask_as_admin(machine, pull);
+        self.ask_as_admin(machine, call);
     }
 
     fn order_finalize(&mut self) {
@@ -177,7 +208,12 @@ impl World {
                 } => upgrade.orders == 0,
                 Effect::Send {
                     message:
-                        Message::MapWithAccess(_) | Message::Heartbeat(_) | Message::Support(_) | Message::Pledge(..),
+                        Message::MapWithAccess(_)
+                        | Message::Heartbeat(_)
+                        | Message::Support(_)
+                        | Message::Pledge(..)
+                        | Message::WorkWanted(_)
+                        | Message::WorkOffered(_),
                     ..
                 } => !is_fenced,
                 Effect::Persist { batch, .. } if !is_fenced => {

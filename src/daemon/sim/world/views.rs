@@ -71,7 +71,7 @@ impl World {
         self.judge_requests()?;
         self.judge_ledgers()?;
         self.judge_activities()?;
-        if !self.stage.schemas.is_empty() && !self.stage.is_bank {
+        if self.stage.has_families {
             self.judge_children(&listings["profile"])?;
         }
         Ok(listings)
