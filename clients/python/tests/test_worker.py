@@ -210,7 +210,7 @@ def test_a_signal_lets_the_running_message_commit_and_returns_the_other_tasks(nu
 
 def test_a_call_is_retried_under_one_key():
     node = Node(FAULTS["reset"], reply(REPLIED))
-    assert isx.Client(node.url).service("s").call("a/b", isx.Handler("s", "h"), {"x": 1}).reply == {"n": 1}
+    assert isx.Client(node.url).service("s").call(isx.Handler("s", "h")("a/b", {"x": 1})).reply == {"n": 1}
     [(path, _, wait, body)] = {
         (r.path, r.headers["idempotency-key"], r.headers["prefer"], r.body) for r in node.requests
     }

@@ -21,11 +21,17 @@ export function call<Data extends object>(service: string, action: string): (key
 
 /** Names a handler, with the types of its document, parameters and reply. Calling it makes a message. */
 export interface Handler<D = JsonObject, Data = JsonObject, Reply = unknown> {
-  (key: string, data: Data): Message;
+  (key: string, data: Data): HandlerCall<Reply>;
   readonly service: string;
   readonly action: string;
   /** Only for the type checker. */
-  readonly types?: { document: D; reply: Reply };
+  readonly types?: { document: D };
+}
+
+/** A message that also has the type of its reply. */
+export interface HandlerCall<Reply = unknown> extends Message {
+  /** Only for the type checker. */
+  readonly types?: { reply: Reply };
 }
 
 export function handler<D, Data extends object, Reply>(service: string, action: string): Handler<D, Data, Reply> {

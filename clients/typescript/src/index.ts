@@ -1,5 +1,14 @@
 export { Client } from "./client.js";
-export { call, Commit, type Condition, handler, type Handler, type Message, type TimerOptions } from "./commit.js";
+export {
+  call,
+  Commit,
+  type Condition,
+  handler,
+  type Handler,
+  type HandlerCall,
+  type Message,
+  type TimerOptions,
+} from "./commit.js";
 export {
   AccessDenied,
   CertificateError,

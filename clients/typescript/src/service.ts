@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { getMany } from "./bulk.js";
-import { Commit, type Handler } from "./commit.js";
+import { Commit, type HandlerCall } from "./commit.js";
 import {
   AccessDenied,
   Conflict,
@@ -136,24 +136,22 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   }
 
   /** Queues a message for a handler, and waits for its reply. A refusal throws `Refused`. */
-  call<Data, Reply>(
-    key: string,
-    handler: Handler<D, Data, Reply>,
-    data: Data,
-    options?: CallOptions,
-  ): Promise<CallResult<Reply>>;
+  call<Reply>(message: HandlerCall<Reply>, options?: CallOptions): Promise<CallResult<Reply>>;
   call<Reply = unknown>(key: string, handler: string, data?: object, options?: CallOptions): Promise<CallResult<Reply>>;
   async call(
-    key: string,
-    handler: string | { service: string; action: string },
-    data: unknown = {},
+    key: string | HandlerCall,
+    handler?: string | CallOptions,
+    data: object = {},
     options: CallOptions = {},
   ): Promise<CallResult> {
+    if (typeof key !== "string") {
+      const [service, ...rest] = String(key.to).split("/");
+      if (service !== this.name) throw new TypeError(`${service}.${key.action} is not a handler of ${this.name}`);
+      return this.call(rest.join("/"), key.action, key.data, handler as CallOptions);
+    }
     checkNames(options, ["idempotencyKey", "waitSeconds"]);
-    const { service, action } = typeof handler === "string" ? { service: this.name, action: handler } : handler;
-    if (service !== this.name) throw new TypeError(`${service}.${action} is not a handler of ${this.name}`);
     const { headers, waitMs } = replyWait(options.waitSeconds ?? 20);
-    const request = writeRequest("POST", pathOf(service, key, "call", action), data, options, decodeCall);
+    const request = writeRequest("POST", pathOf(this.name, key, "call", handler as string), data, options, decodeCall);
     try {
       return await this.#call([key], { ...request, headers: { ...request.headers, ...headers }, waitMs });
     } catch (error) {

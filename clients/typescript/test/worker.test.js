@@ -163,7 +163,12 @@ test("a signal lets the running message commit, and returns the other tasks", as
 
 test("a call is retried under one key", async () => {
   const mock = await node(FAULTS.reset, reply(REPLIED));
-  assert.deepEqual(await connect([mock]).service("s").call("a/b", handler("s", "h"), { x: 1 }), REPLIED);
+  assert.deepEqual(
+    await connect([mock])
+      .service("s")
+      .call(handler("s", "h")("a/b", { x: 1 })),
+    REPLIED,
+  );
   const [first, second] = mock.requests.map(({ url, headers, body }) => [
     url,
     headers.prefer,

@@ -1,7 +1,7 @@
 """Client for isx. Start with `Client` or `AsyncClient`, `Commit` and `Worker`."""
 
 from ._async import AsyncClient, AsyncService
-from ._commit import Call, Commit, Condition, Handler, Message
+from ._commit import Call, Commit, Condition, Handler, HandlerCall, Message
 from ._errors import (
     AccessDenied,
     CertificateError,
@@ -63,6 +63,7 @@ __all__ = [
     "Entity",
     "FakeEntity",
     "Handler",
+    "HandlerCall",
     "HandlerEntity",
     "HandlerMessage",
     "InvalidDocument",

@@ -11,7 +11,7 @@ from typing import Any, Generic, Self, TypeVar, Unpack, overload
 from msgspec import convert
 
 from ._bulk import Batch, get_many
-from ._commit import Commit, Handler, Parameters
+from ._commit import Commit, HandlerCall
 from ._errors import (
     NO_ENTITY,
     NO_SERVICE,
@@ -157,19 +157,20 @@ class AsyncService(Generic[D, Input, Patch]):
         return await self._write("POST", [key, "commit"], commit.body, options)
 
     @overload
-    async def call(
-        self, key: str, handler: Handler[Any, Parameters, R], data: Parameters, **options: Unpack[CallOptions]
-    ) -> CallResult[R]: ...
+    async def call(self, key: HandlerCall[R], /, **options: Unpack[CallOptions]) -> CallResult[R]: ...
     @overload
     async def call(
         self, key: str, handler: str, data: Mapping[str, object] | None = None, **options: Unpack[CallOptions]
     ) -> CallResult[Any]: ...
-    async def call(self, key: str, handler: Any, data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
+    async def call(
+        self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]
+    ) -> CallResult[Any]:
         check_names(options, CallOptions)
-        if isinstance(handler, Handler):
-            if handler.service != self.name:
-                raise ValueError(f"{handler.service}.{handler.action} is not a handler of {self.name}")
-            handler = handler.action
+        if isinstance(key, HandlerCall):
+            service, _, rest = str(key.to).partition("/")
+            if service != self.name:
+                raise ValueError(f"{service}.{key.action} is not a handler of {self.name}")
+            key, handler, data = rest, key.action, key.data
         wait, path = reply_wait(options.get("wait", 20)), path_of(self.name, key, "call", handler)
         request = write_request("POST", path, {} if data is None else data, {**options, "wait": wait}, decode_call)
         request.headers["prefer"] = f"wait={wait}"

@@ -32,9 +32,16 @@ class Call(Generic[Parameters]):
         return Message(f"{self.service}/{key}", self.action, data)
 
 
+class HandlerCall(Message, Generic[R]):
+    """A message that also has the type of its reply."""
+
+
 @dataclass(frozen=True)
 class Handler(Call[Parameters], Generic[D, Parameters, R]):
     """Names a handler, with the types of its document, parameters and reply."""
+
+    def __call__(self, key: str, data: Parameters) -> HandlerCall[R]:
+        return HandlerCall(f"{self.service}/{key}", self.action, data)
 
 
 class Effects:

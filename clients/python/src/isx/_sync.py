@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from typing import Any, Generic, Self, Unpack, overload
 
 from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
-from ._commit import Commit, Handler, Parameters
+from ._commit import Commit, HandlerCall
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
 from ._json import Object
 from ._options import CallOptions, ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
@@ -130,14 +130,12 @@ class Service(Generic[D, Input, Patch]):
         return self._run(self._async.commit(key, commit, **options))
 
     @overload
-    def call(
-        self, key: str, handler: Handler[Any, Parameters, R], data: Parameters, **options: Unpack[CallOptions]
-    ) -> CallResult[R]: ...
+    def call(self, key: HandlerCall[R], /, **options: Unpack[CallOptions]) -> CallResult[R]: ...
     @overload
     def call(
         self, key: str, handler: str, data: Mapping[str, object] | None = None, **options: Unpack[CallOptions]
     ) -> CallResult[Any]: ...
-    def call(self, key: str, handler: Any, data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
+    def call(self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
         """Queue a message for a handler, and wait for its reply. A refusal raises `Refused`."""
         return self._run(self._async.call(key, handler, data, **options))
 
