@@ -181,6 +181,7 @@ impl Generator<'_> {
         }
         if self.is_for_package {
             self.calls(schema);
+            self.handlers(schema, &arguments[0]);
         }
         arguments
     }
@@ -220,6 +221,29 @@ impl Generator<'_> {
             self.types += &self.language.pick(
                 format!("\n{name}: \"isx.Call[{parameters}]\" = isx.Call({service}, {call})\n"),
                 format!("\nexport const {name} = isx.call<{parameters}>({service}, {call});\n"),
+            );
+        }
+    }
+
+    /// Declares each handler with the types of its document, parameters and reply.
+    fn handlers(&mut self, schema: &Schema, document: &str) {
+        for handler in schema.handlers() {
+            let place = format!("{} {}", schema.service, handler.name);
+            let mut declare = |suffix: &str, kind: &Option<FieldType>| {
+                let Some(FieldType::Object(fields)) = kind else {
+                    return None;
+                };
+                let members = Vec::from_iter(fields.iter().map(|field| self.member(&place, field, Form::Input)));
+                Some(self.record(&[&place, suffix], &members))
+            };
+            let (parameters, reply) = (declare("parameters", &handler.params), declare("reply", &handler.reply));
+            let parameters = parameters.unwrap_or_else(|| self.language.object());
+            let reply = reply.as_deref().unwrap_or(self.language.pick("Any", "unknown"));
+            let (name, types) = (self.names.of_member(&place), [document, &parameters, reply].join(", "));
+            let (service, action) = (literal(&schema.service), literal(&handler.name));
+            self.types += &self.language.pick(
+                format!("\n{name}: \"isx.Handler[{types}]\" = isx.Handler({service}, {action})\n"),
+                format!("\nexport const {name} = isx.handler<{types}>({service}, {action});\n"),
             );
         }
     }
