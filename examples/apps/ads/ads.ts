@@ -1,13 +1,22 @@
 // Pay-per-click ads. Showing an ad reserves its bid, so any number of servers together never exceed its budget.
 import { randomUUID } from "node:crypto";
 
-import { Commit, ConditionFailed, Conflict } from "isx-client";
+import { Commit, ConditionFailed, Conflict, Refuse, Worker } from "isx-client";
 
-import { ad_click, type AdInput, Client } from "./schema.js";
+import { ad_click, ad_extend, type AdInput, Client } from "./schema.js";
 
 const CLICK_WITHIN_SECONDS = 60;
+const DAY_MS = 86_400_000;
 
 export const client = new Client();
+
+/** Moves the end date, and revives an ad that has ended. The timer `end` follows the field. */
+export const worker = new Worker(client).handler(ad_extend, ({ state }, { data }) => {
+  if (!state.ends_at) throw new Refuse("the ad has no end date");
+  state.ends_at = new Date(Math.max(Date.parse(state.ends_at), Date.now()) + data.days * DAY_MS).toISOString();
+  if (state.status === "ended") state.status = "active";
+  return { ends_at: state.ends_at };
+});
 
 /** Shows the highest bidder that has budget left. A click costs the next lower bid. */
 export async function show(topic: string): Promise<object | null> {
@@ -51,15 +60,20 @@ export async function report(key: string): Promise<object | null> {
   return ad && { ...ad.document, budget: ad.pools.budget };
 }
 
-/** Starts a new budget period. */
+export function extend(key: string): Promise<object> {
+  return client.ad.call(ad_extend(key, { days: 7 }));
+}
+
+/** Starts a new budget period before midnight. */
 export async function reset(key: string): Promise<object | null> {
   await client.ad.commit(key, new Commit().reset("budget"));
   return report(key);
 }
 
 export async function addSamples(): Promise<void> {
+  const ends_at = new Date(Date.now() + 30 * DAY_MS).toISOString();
   const samples: Record<string, AdInput> = {
-    boots: { text: "Boots for any trail", topic: "hiking", bid: 40, budget: 100 },
+    boots: { text: "Boots for any trail", topic: "hiking", bid: 40, budget: 100, ends_at },
     tents: { text: "Tents under one kilogram", topic: "hiking", bid: 25, budget: 500 },
   };
   const outcomes = await client.batch(

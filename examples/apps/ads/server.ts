@@ -5,13 +5,14 @@ import type { AddressInfo } from "node:net";
 
 import { IsxError, stringify } from "isx-client";
 
-import { addSamples, click, client, report, reset, show } from "./ads.js";
+import { addSamples, click, client, extend, report, reset, show, worker } from "./ads.js";
 
 const ROUTES = new Map([
   ["POST show", show],
   ["POST click", click],
   ["GET report", report],
   ["POST reset", reset],
+  ["POST extend", extend],
 ]);
 
 async function answer({ method, url = "" }: IncomingMessage): Promise<[status: number, body: object]> {
@@ -32,13 +33,16 @@ const server = createServer(async (request, response) => {
   response.writeHead(status, { "content-type": "application/json" }).end(`${stringify(body)}\n`);
 });
 await once(server.listen(Number(process.env.PORT ?? 8080), "127.0.0.1"), "listening");
+// SIGINT and SIGTERM stop the worker, which first commits what it is running.
+void worker.run().then(() => process.exit());
 
 const base = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 console.log(`Listening on ${base}
   curl -X POST ${base}/show/hiking
   curl -X POST ${base}/click/ID
   curl ${base}/report/boots
-  curl -X POST ${base}/reset/boots`);
+  curl -X POST ${base}/reset/boots
+  curl -X POST ${base}/extend/boots`);
 
 for await (const { key, document } of changes) {
   if (document) console.log(`${key}: ${document.status}, clicks ${document.clicks}`);
