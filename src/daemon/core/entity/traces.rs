@@ -21,7 +21,7 @@ pub fn traces(entity: &Position, versions: &[Version], state: &dyn State) -> Res
     for (rest, value) in rows(entity, RowKind::Request, &mut has_more, state)? {
         // Bucket and request; what only the former have is no list of messages.
         let id: Option<[u8; 16]> = rest.get(8..24).and_then(|id| id.try_into().ok());
-        let Some(id) = id.filter(|_| rest.len() == 25) else {
+        let Some(id) = id.filter(|_| rest[24..] == [1]) else {
             continue;
         };
         let version = made_by(RequestId(u128::from_be_bytes(id)));
