@@ -27,15 +27,24 @@ pub(super) async fn find(client: &Client, target: &Target, prefix: &str) -> Resu
 
 pub(super) async fn run(env: &Environment, client: &Client, target: &Target, prefix: &str, limit: Limit) -> Ended {
     let found = find(client, target, prefix).await?;
-    let error = |inbox: &InboxSummary| inbox.last_error.clone().filter(|error| target.includes(&error.handler));
+    let handlers = |inbox: &InboxSummary| {
+        let counts = inbox
+            .handlers
+            .iter()
+            .filter(|count| count.parked > 0 && target.includes(&count.handler));
+        Vec::from_iter(counts.map(|count| count.handler.clone()))
+    };
+    // The inbox's last error may come from a handler that has nothing parked.
+    let error = |inbox: &InboxSummary| {
+        inbox
+            .last_error
+            .clone()
+            .filter(|error| handlers(inbox).contains(&error.handler))
+    };
     let mut listing = Listing::new("isx.handler.parked/1")
         .column("KEY", "key", |inbox: &InboxSummary| Cell::or_dash(&inbox.key))
         .column("HANDLERS", "handlers", |inbox| {
-            let counts = inbox
-                .handlers
-                .iter()
-                .filter(|count| count.parked > 0 && target.includes(&count.handler));
-            let names = Vec::from_iter(counts.map(|count| count.handler.clone()));
+            let names = handlers(inbox);
             (names.join(","), names)
         })
         .column("PARKED", "parked", |inbox| target.parked_in(inbox))

@@ -15,7 +15,7 @@ use crate::render::text::{counted, span};
 use isx_client::Client;
 use isx_protocol::inbox::{Front, HandlerName, HandlerStats, InboxSummary};
 
-pub(super) const BACKOFF: &str = "HANDLER_BACKOFF";
+const BACKOFF: &str = "HANDLER_BACKOFF";
 /// The most handlers whose latest failure is looked up.
 const FOLLOWED_MAX: usize = 10;
 
@@ -54,11 +54,14 @@ fn of_inbox(cluster: &Cluster, service: &str, inbox: &InboxSummary, error: &str)
     match &inbox.front {
         Some(front) if front.is_parked => {
             set_aside = set_aside.saturating_sub(1);
+            let behind = match blocked(inbox) {
+                0 => String::new(),
+                count => format!(", with {} behind it", counted(count as usize, "message")),
+            };
             causes.push(parked(format!(
-                "has a message for {service}.{} parked after {}, with {} behind it: {error}",
+                "has a message for {service}.{} parked after {}{behind}: {error}",
                 front.handler,
                 counted(front.failures as usize, "failed attempt"),
-                counted(blocked(inbox) as usize, "message"),
             )));
         }
         Some(front) => causes.extend(of_front(cluster, service, inbox, front, error)),
@@ -81,10 +84,10 @@ fn of_front(cluster: &Cluster, service: &str, inbox: &InboxSummary, front: &Fron
     if front.failures > 0 {
         let length = front
             .backoff
-            .map(|(_, length_ms)| format!(" with a backoff of {}", span(length_ms)))
+            .map(|(_, length_ms)| format!(", with a backoff of {}", span(length_ms)))
             .unwrap_or_default();
         let rest = format!(
-            "retries {name}{length}, after {}: {error}",
+            "retries {name} after {}{length}: {error}",
             counted(front.failures as usize, "failed attempt")
         );
         causes.push(
@@ -141,7 +144,9 @@ pub(super) async fn of_failures(
         let mut causes = of_entity(cluster, client, (&name.service, key), patience)
             .await
             .unwrap_or_default();
-        causes.retain(|cause| cause.code == PARKED || cause.code == BACKOFF);
+        // An inbox can be the last failure of several handlers, but only one of them backs off.
+        let own_backoff = format!("{}/{key} retries {name} ", name.service);
+        causes.retain(|cause| cause.code == PARKED || cause.what.starts_with(&own_backoff));
         (name.clone(), causes)
     });
     let mut found = std::collections::BTreeMap::from_iter(join_all(asked).await);
