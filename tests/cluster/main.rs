@@ -11,6 +11,7 @@ mod exits;
 mod files;
 mod first_release;
 mod growth;
+mod handlers;
 mod hosts;
 mod http;
 mod inspect;
