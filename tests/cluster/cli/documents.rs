@@ -37,8 +37,8 @@ fn single(line: &str) -> Option<(String, Vec<String>)> {
     (words.first().map(String::as_str) == Some("isxctl")).then_some((told, words))
 }
 
-/// With `-o plain` these print documents of entities, a line each.
-const OF_ENTITIES: [&str; 2] = ["entity get", "entity watch"];
+/// With `-o plain` these print users' JSON, a line each.
+const OF_ENTITIES: [&str; 3] = ["entity get", "entity watch", "entity reply"];
 
 /// How a command may end whose dry run went well: the time was up, it is partly done, or consent is missing. A dry run asks for
 /// no consent and waits for nothing.
@@ -225,6 +225,7 @@ fn every_command_prints_documents_of_its_schema() {
         "documents",
         "upgrade",
         "backups",
+        "handlers",
     ];
     let scripts = scripts.map(|name| format!("{name}.txt"));
     let printed: Vec<Printed> = scripts

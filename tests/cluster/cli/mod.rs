@@ -90,6 +90,11 @@ fn commits_and_pools() {
 }
 
 #[test]
+fn handlers_and_timers() {
+    check("handlers.txt");
+}
+
+#[test]
 fn hashed_keys() {
     check("hashed.txt");
 }

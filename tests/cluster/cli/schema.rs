@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 /// Objects whose names are data: names of nodes, labels, fields of documents.
 pub const MAPS: [&str; 5] = ["counters", "fields", "labels", "missingBecause", "aggregates"];
 /// Fields whose content is defined elsewhere and may have any form.
-pub const ANY: [&str; 3] = ["document", "value", "goal"];
+pub const ANY: [&str; 4] = ["document", "value", "goal", "reply"];
 
 /// What is wrong with a value, each with its place.
 pub fn faults(schema: &Value, value: &Value, at: &str, found: &mut Vec<String>) {

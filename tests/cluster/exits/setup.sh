@@ -21,6 +21,14 @@ isxctl activity reserve profile/p-1 campaign/c-1 --resource budget --amount 10 -
 isxctl activity reserve profile/p-2 campaign/c-1 --resource budget --amount 10 --deadline 1h
 isxctl activity park profile/p-1 campaign/c-1 --because 'for the test'
 isxctl profile send p-1 --to campaign/c-1 --action pause --data '{"reason":"rain"}'
+# One call was skipped, and one waits for a worker.
+isxctl service create job --timeout 20s
+printf '%s\n' 'service = "job"' '[fields]' '[handler.run]' > job.toml
+isxctl schema apply -f job.toml --timeout 20s
+isxctl entity job put j-1 --data '{}'
+isxctl entity job call j-1 run --no-wait --request-id r-0000000000000000000000000w
+isxctl handler skip job --key j-1 --id $(isxctl entity job inbox j-1 -o name) --yes
+isxctl entity job call j-1 run --no-wait --request-id r-0000000000000000000000000g
 isxctl rule set eu --service campaign --prefix eu- --yes
 isxctl user create ada --role viewer
 isxctl token create --name n9 --out n9.line
@@ -54,5 +62,6 @@ cat > variables <<END
 LOCAL=$PWD
 DONE=$done
 RUNS=$runs
+MESSAGE=$(isxctl entity job inbox j-1 -o name)
 TOKEN=$(isxctl token list -o plain --columns TOKEN,NAME | grep n9 | cut -f1)
 END
