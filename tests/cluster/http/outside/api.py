@@ -15,8 +15,6 @@ CHECKS = """errors_have_an_outcome status_code_conformance content_type_conforma
             response_schema_conformance negative_data_rejection unsupported_method ignored_auth""".split()
 # Schemathesis' own list, and 412: a condition is judged before the body (RFC 9110, 13.2.1).
 REFUSALS = "400 401 403 404 405 406 409 412 415 422 428 429 5xx".split()
-# A worker's invalid commit is a failed attempt, which is answered with 200.
-WORK = '[[operations]]\ninclude-path = "/v1/_work"\nchecks.negative_data_rejection.enabled = false\n'
 seconds, *options = sys.argv[1:] or ["80"]
 
 with cluster.running() as local:
@@ -28,7 +26,7 @@ with cluster.running() as local:
     command = ["schemathesis", "run", f"{url}/openapi.json", "--tls-verify", local.json("context show")["ca"],
                "--header", f"Authorization: Bearer {token}", "--checks", ",".join(CHECKS), "--request-timeout", "30",
                "--max-time", seconds, *options]
-    (local.home / "schemathesis.toml").write_text(f"[checks.negative_data_rejection]\nexpected-statuses = {REFUSALS}\n{WORK}")
+    (local.home / "schemathesis.toml").write_text(f"[checks.negative_data_rejection]\nexpected-statuses = {REFUSALS}\n")
     hooks = {"SCHEMATHESIS_HOOKS": "api_checks", "PYTHONPATH": str(pathlib.Path(__file__).resolve().parent), "no_proxy": "*"}
     run = subprocess.Popen(command, cwd=local.home, env=os.environ | hooks)
     shards, kills, leaders = itertools.cycle(local.sh("isxctl shard list -o name").split()), 0, 0
