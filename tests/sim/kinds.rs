@@ -99,7 +99,7 @@ kinds! {
     /// Leases rest on the heartbeats between nodes, whose clocks drift and whose links fail in one direction.
     Leases: 6, 12;
     /// Workers that are slow, doubled and crashing run handlers, which send messages and set timers.
-    Handlers: 8, 8;
+    Handlers: 6, 6;
 }
 
 impl Kind {
@@ -345,8 +345,9 @@ fn handling(usual: Options) -> Options {
     Options {
         handlers: true,
         reclaims: true,
-        nodes: [3, 4, 3, 5][seed as usize % 4],
-        hurries: !seed.is_multiple_of(3),
+        nodes: [3, 4, 3, 4, 3, 4, 3, 5][seed as usize % 8],
+        hurries: seed % 3 == 1,
+        compares: seed % 6 == 5,
         hashed: seed.is_multiple_of(11),
         follows: seed.is_multiple_of(13),
         backs_up: seed % 9 == 2,

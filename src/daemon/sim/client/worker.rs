@@ -20,7 +20,7 @@ use super::{Client, Mode, Turn, unexpected};
 use crate::check::{Verdict, Via, Violation};
 
 /// How long handlers use one of the fleeting entities. Unit: ms.
-const PHASE_MS: u64 = 1_000;
+const PHASE_MS: u64 = 700;
 
 /// What a worker has yet to do, by time.
 #[derive(Default)]
