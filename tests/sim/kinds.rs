@@ -347,7 +347,8 @@ fn handling(usual: Options) -> Options {
         reclaims: true,
         nodes: [3, 4, 3, 4, 3, 4, 3, 5][seed as usize % 8],
         hurries: seed % 3 == 1,
-        compares: seed % 6 == 5,
+        // Only scrubbing finds a damaged row that no request reads.
+        compares: plan.kinds.contains(&Fault::Rot),
         hashed: seed.is_multiple_of(11),
         follows: seed.is_multiple_of(13),
         backs_up: seed % 9 == 2,
