@@ -28,11 +28,14 @@ const OPEN_MAX: usize = 8;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// The node that was asked, and what it returned.
+type Answer = (Option<NodeId>, Result<Vec<Task>, ClientError>);
+
 pub(super) struct Pulls {
     client: Client,
     template: Pull,
     concurrency: usize,
-    answers: JoinSet<(Option<NodeId>, Result<Vec<Task>, ClientError>)>,
+    answers: JoinSet<Answer>,
     /// The node of each open pull, and the slots that it may fill. The client routes a pull without a node.
     open: Vec<(Option<NodeId>, usize)>,
     /// Selects the first node to pull from.
