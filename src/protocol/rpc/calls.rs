@@ -291,7 +291,7 @@ fn inbox_role(query: &InboxQuery) -> Role {
 
 fn write_role(write: &Write) -> Role {
     match &write.change {
-        Change::Inbox(write) if matches!(**write, InboxWrite::Skip { .. }) => Admin,
+        Change::Inbox(write) if matches!(**write, InboxWrite::Skip { .. } | InboxWrite::Clear { .. }) => Admin,
         // Ending a message without its effect takes more than writing its sender.
         Change::Activity { action, .. } => match action {
             ActivityAction::Cancel { .. } | ActivityAction::Skip | ActivityAction::Drop { .. } => Admin,
@@ -328,7 +328,7 @@ fn write_counter(write: &Write) -> &'static str {
         Change::Inbox(ref write) => match **write {
             InboxWrite::Call { .. } => "call",
             InboxWrite::Results { .. } => "results",
-            InboxWrite::Retry(_) | InboxWrite::Skip { .. } => "activity",
+            InboxWrite::Retry(_) | InboxWrite::Skip { .. } | InboxWrite::Clear { .. } => "activity",
         },
     }
 }

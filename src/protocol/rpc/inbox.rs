@@ -78,6 +78,8 @@ pub enum InboxWrite {
     Retry(Selection),
     /// Refuses parked messages. With an id, it also refuses the message at the front.
     Skip { selection: Selection, by: String },
+    /// Refuses waiting and parked messages, as many as one write takes.
+    Clear { by: String },
 }
 
 /// The messages that an operator means. `None` matches all.
@@ -388,7 +390,7 @@ impl InboxWrite {
                 check_name(handler)?;
                 check_data_size(data).and_then(|()| check_document(data))
             }
-            Self::Results { .. } | Self::Retry(_) | Self::Skip { .. } => Ok(()),
+            Self::Results { .. } | Self::Retry(_) | Self::Skip { .. } | Self::Clear { .. } => Ok(()),
         }
     }
 }

@@ -88,7 +88,7 @@ impl Selection<'_> {
         let text = format!("cannot delete entities of {service}: {service}/{key} has {count} in its inbox");
         Err(CtlError::new(exit::REFUSED, text)
             .next(command!("isxctl handler list {}", service))
-            .next("let workers handle the waiting messages, and retry or skip the parked ones"))
+            .next("let workers handle the messages, or refuse them with `isxctl handler skip --all`"))
     }
 
     /// Counts the entities. Before consent it also tries one delete, which shows a missing right.

@@ -64,7 +64,14 @@ pub enum HandlerCommand {
         before_help = "Examples:\n  isxctl handler skip order.pay --prefix test- --dry-run\n  isxctl handler skip order.pay --key o-1 --yes",
         after_help = "Each caller or sender gets a refusal. With --id, the first message of an inbox is skipped even if it is not parked."
     )]
-    Skip(Group),
+    Skip {
+        /// Which messages.
+        #[command(flatten)]
+        group: Group,
+        /// Also skip the messages that are not parked, of all handlers
+        #[arg(long, conflicts_with = "id")]
+        all: bool,
+    },
 }
 
 /// The messages to retry or skip.
@@ -152,7 +159,10 @@ pub(crate) async fn run(env: &Environment, command: HandlerCommand) -> Ended {
         HandlerCommand::List { service } => list::run(env, &client, service.as_deref()).await,
         HandlerCommand::Parked { target, prefix, limit } => parked::run(env, &client, &target, &prefix, limit).await,
         HandlerCommand::Retry(group) => resolve::run(env, &client, &group, resolve::Verb::Retry).await,
-        HandlerCommand::Skip(group) => resolve::run(env, &client, &group, resolve::Verb::Skip).await,
+        HandlerCommand::Skip { group, all } => {
+            let verb = if all { resolve::Verb::Clear } else { resolve::Verb::Skip };
+            resolve::run(env, &client, &group, verb).await
+        }
     };
     client.close().await;
     ended

@@ -9,7 +9,7 @@ use crate::command::entity::purge::entities;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
-use crate::link::handlers::inbox;
+use crate::link::handlers::{each_inbox, inbox};
 use crate::render::shell::command;
 use crate::render::text::counted;
 use isx_client::Client;
@@ -26,6 +26,8 @@ const OVERHEAD_BYTES: u64 = 3 << 10;
 pub(super) enum Verb {
     Retry,
     Skip,
+    /// Skips waiting messages too.
+    Clear,
 }
 
 struct Job<'a> {
@@ -44,6 +46,13 @@ pub(super) async fn run(env: &Environment, client: &Client, group: &Group, verb:
         done: Cell::default(),
     };
     let (target, dry_run) = (&group.target, env.global.dry_run);
+    if verb == Verb::Clear && target.handler.is_some() {
+        let error = CtlError::new(
+            exit::USAGE,
+            "--all takes a service, because it skips the messages of all handlers",
+        );
+        return Err(error.next(command!("isxctl handler skip {} --all --dry-run", target.service)));
+    }
     let found = job.find().await?;
     let mut counts = (found.iter().map(|inbox| job.selected(inbox)).sum(), found.len() as u64);
     let amount =
@@ -54,7 +63,7 @@ pub(super) async fn run(env: &Environment, client: &Client, group: &Group, verb:
         if env.only_tries() && !job.write(&first.key).await? && group.key.is_some() {
             return Err(job.not_found(&first.key));
         }
-        if verb == Verb::Skip {
+        if verb != Verb::Retry {
             env.consent(&format!("{target}: skip {}", amount(counts)))?;
         }
     }
@@ -90,6 +99,7 @@ pub(super) async fn run(env: &Environment, client: &Client, group: &Group, verb:
     env.print_either(
         &document,
         &match counts {
+            (0, _) if verb == Verb::Clear => format!("{target}   no messages\n"),
             (0, _) => format!("{target}   no parked messages\n"),
             _ => format!(
                 "{target}   {} {}{past}\n",
@@ -106,7 +116,18 @@ impl Job<'_> {
             target, key, prefix, ..
         } = self.group;
         let Some(key) = key else {
-            return parked::find(self.client, target, prefix.as_deref().unwrap_or_default()).await;
+            let prefix = prefix.as_deref().unwrap_or_default();
+            if self.verb != Verb::Clear {
+                return parked::find(self.client, target, prefix).await;
+            }
+            target.check_declared(self.client).await?;
+            let mut found = Vec::new();
+            let keep = |inbox: InboxSummary| {
+                found.extend((self.selected(&inbox) > 0).then_some(inbox));
+                true
+            };
+            each_inbox(self.client, (&target.service, prefix), false, keep).await?;
+            return Ok(found);
         };
         if let Some(inbox) = self.read(key).await? {
             return Ok(vec![inbox]);
@@ -132,6 +153,9 @@ impl Job<'_> {
         if self.group.id.is_some() {
             return 1;
         }
+        if self.verb == Verb::Clear {
+            return inbox.handlers.iter().map(|count| count.waiting + count.parked).sum();
+        }
         let target = &self.group.target;
         let backs_off = inbox
             .front
@@ -154,6 +178,7 @@ impl Job<'_> {
                 selection,
                 by: String::new(),
             },
+            Verb::Clear => InboxWrite::Clear { by: String::new() },
         };
         match self.client.change(&target.service, key, write.into()).await {
             Err(error) if error.wire().is_some_and(|error| error.code == Code::NoSuchMessage) => Ok(false),
@@ -181,7 +206,8 @@ impl Job<'_> {
                 break;
             }
             let before = self.selected(&inbox);
-            if before > 1 && (before > LIST_MAX.into() || inbox.bytes + before * OVERHEAD_BYTES >= WRITE_BYTES) {
+            let is_large = before > LIST_MAX.into() || inbox.bytes + before * OVERHEAD_BYTES >= WRITE_BYTES;
+            if before > 1 && (is_large || self.verb == Verb::Clear) {
                 next = self.read(key).await?;
             }
             // The write took at least one, whatever has been parked since.

@@ -103,7 +103,7 @@ impl Node {
             _ => return,
         };
         match change {
-            InboxWrite::Skip { by, .. } => principal.name.clone_into(by),
+            InboxWrite::Skip { by, .. } | InboxWrite::Clear { by } => principal.name.clone_into(by),
             InboxWrite::Results { results, .. } => inbox::screen(results, &mut |commit| {
                 admit::check_receivers(commit, &self.map, &self.config)?;
                 admit::check_timers(commit, self.clock.wall_ms)?;

@@ -597,6 +597,22 @@ fn a_poison_message_blocks_only_its_entity_until_an_operator_decides() {
 }
 
 #[test]
+fn clearing_refuses_the_backlog_and_applies_declarative_messages() {
+    let mut app = App::new();
+    let calls = [app.call("a", "add"), app.call("a", "add")];
+    app.commit("b", send("a", &["add", "double", "add"]));
+    let clear = || InboxWrite::Clear { by: String::new() }.into();
+    app.write("a", clear());
+    assert_eq!((app.n("a"), app.queued("a")), (100, vec!["add".into()]));
+    for call in calls {
+        assert_eq!(app.outcome("a", call), CallState::Refused("skipped by test".into()));
+    }
+    app.write("a", clear());
+    assert_eq!(app.rows_of(&[RowKind::Inbox, RowKind::Queued]), 0);
+    assert_eq!(code(app.write("a", clear())), Some(Code::NoSuchMessage));
+}
+
+#[test]
 fn later_messages_can_pass_a_parked_one() {
     let mut app = App::new();
     let written = app.commit("b", send("a", &["loose", "double", "add"]));

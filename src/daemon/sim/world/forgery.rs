@@ -38,7 +38,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
             if let Request::Write(write) = request
                 && let Change::Inbox(change) = &write.change =>
         {
-            !matches!(**change, InboxWrite::Skip { .. })
+            !matches!(**change, InboxWrite::Skip { .. } | InboxWrite::Clear { .. })
         }
         Role::Writer => {
             is_among("Write TryWrite TracedWrite ChosenIdWrite Pull Inbox") || may_ask(Role::Viewer, request)

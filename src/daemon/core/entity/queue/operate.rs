@@ -26,11 +26,16 @@ pub(in crate::entity) fn apply(
         InboxWrite::Results { .. } => return refuse(Code::BadRequest, "results have no dry run"),
         InboxWrite::Retry(selection) => (selection, None),
         InboxWrite::Skip { selection, by } => (selection, Some(by)),
+        InboxWrite::Clear { by } => (&Selection::default(), Some(by)),
     };
+    let is_clear = matches!(write, InboxWrite::Clear { .. });
     let mut inbox = Inbox::load(&subject.position, state)?;
     let is_selected = |queued: &Queued| matches(selection, &queued.message);
     let is_stuck = |front: &Queued| {
-        front.message.is_parked || selection.id.is_some() || skipped_by.is_none() && front.message.failures > 0
+        is_clear && front.handler().is_some()
+            || front.message.is_parked
+            || selection.id.is_some()
+            || skipped_by.is_none() && front.message.failures > 0
     };
     let front = inbox
         .get(0, state)?
@@ -54,8 +59,17 @@ pub(in crate::entity) fn apply(
     if let Some(mut front) = front {
         match &reason {
             Some(reason) => {
-                inbox.pop(&front, handling.state)?;
-                handling.refuse(&front, Code::NotAccepted, reason)?;
+                let mut bytes = 0;
+                for _ in 0..if is_clear { LIST_MAX } else { 1 } {
+                    let next = inbox.pop(&front, handling.state)?;
+                    handling.refuse(&front, Code::NotAccepted, reason)?;
+                    bytes += front.size();
+                    // A declarative message is applied in its turn.
+                    match next.filter(|next| next.handler().is_some() && bytes < view::SET_ASIDE_BYTES) {
+                        Some(next) => front = next,
+                        None => break,
+                    }
+                }
             }
             None => inbox.edit(&mut front, handling.state, reset),
         }

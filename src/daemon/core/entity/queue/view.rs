@@ -19,7 +19,7 @@ use crate::state::{State, StateError};
 /// A task's messages, and the documents that their results will bring back, stay about below this. Unit: bytes.
 const TASK_BYTES: usize = 512 << 10;
 /// One write retries or skips parked messages of about this size. Unit: bytes.
-const SET_ASIDE_BYTES: usize = 4 << 20;
+pub(super) const SET_ASIDE_BYTES: usize = 4 << 20;
 /// A search for one message reads at most so many others.
 const SEARCH_MAX: u64 = 1_000;
 
@@ -199,7 +199,7 @@ pub(crate) type Page = (Vec<(Position, Header)>, Option<Bytes>);
 
 /// The headers among at most `rows_max` work rows from `start` on.
 pub(crate) fn headers(mut start: Bytes, end: &[u8], rows_max: usize, state: &dyn State) -> Result<Page, StateError> {
-    let (mut found, mut rows) = (Vec::new(), 0);
+    let (mut found, mut rows, mut bytes) = (Vec::new(), 0, 0);
     loop {
         let mut next = None;
         state.scan_with_removed(&start, end, &mut |row, value| {
@@ -209,9 +209,10 @@ pub(crate) fn headers(mut start: Bytes, end: &[u8], rows_max: usize, state: &dyn
             };
             if let Some(value) = value.filter(|_| kind == RowKind::Inbox as u8) {
                 found.push((entity.clone(), row.clone(), value.clone()));
+                bytes += row.len() + value.len();
             }
             // The header is an entity's first work row, and thousands of outgoing messages may follow it.
-            if rows >= rows_max || kind >= RowKind::Outbox as u8 {
+            if rows >= rows_max || bytes >= LIST_BYTES_MAX || kind >= RowKind::Outbox as u8 {
                 rows += 8;
                 next = Some(work_start(&entity.successor()));
                 return ControlFlow::Break(());
@@ -219,7 +220,7 @@ pub(crate) fn headers(mut start: Bytes, end: &[u8], rows_max: usize, state: &dyn
             ControlFlow::Continue(())
         })?;
         match next.filter(|next| &next[..] < end) {
-            Some(next) if rows < rows_max => start = next,
+            Some(next) if rows < rows_max && bytes < LIST_BYTES_MAX => start = next,
             next => {
                 let found = found
                     .into_iter()
