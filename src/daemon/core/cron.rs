@@ -98,6 +98,23 @@ mod tests {
     }
 
     #[test]
+    fn any_field_gives_an_error_or_a_later_tick() {
+        const NOW_MS: u64 = 1_800_000_000_000;
+        let pieces = [
+            "", "*", "0", "7", "255", "99999", "/", "-", ",", "L", "W", "#", "?", "+", "é", "MON",
+        ];
+        for place in 0..5 {
+            for (first, second, third) in (0..4096).map(|n| (pieces[n % 16], pieces[n / 16 % 16], pieces[n / 256])) {
+                let mut fields = ["*"; 5].map(str::to_owned);
+                fields[place] = [first, second, third].concat();
+                let expression = fields.join(" ");
+                let next = next_tick(&expression, "UTC", NOW_MS);
+                assert!(next.ok().is_none_or(|tick| tick > NOW_MS), "{expression}");
+            }
+        }
+    }
+
+    #[test]
     fn a_bad_schedule_is_named() {
         for (expression, zone, problem) in [
             ("* * *", "UTC", "not a cron expression"),

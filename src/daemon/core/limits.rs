@@ -137,6 +137,8 @@ pub const WATCHERS_MAX: usize = 16_384;
 pub const LOOK_ROWS_MAX: usize = 4_096;
 /// ... and what they may hold. An answer ends behind the row that goes beyond it. Unit: bytes.
 pub const LOOK_BYTES_MAX: usize = 4 << 20;
+/// The figures of handlers that a node reports, which is enough for tens of thousands. Unit: bytes.
+pub const HANDLER_STATS_BYTES_MAX: usize = 4 << 20;
 /// What one turn of the core answers those with who have waited for a majority, for a change or for the end of a seal: thousands
 /// may wait for the same large document. The others are answered in the next turns. Unit: bytes.
 pub const TURN_ANSWERS_BYTES_MAX: usize = 4 << 20;

@@ -13,6 +13,7 @@ use super::inbox::deliver;
 use super::machine::{self, Context, Delta};
 use super::message::*;
 use super::outbox::acknowledge;
+use super::queue;
 use super::schema::{BySchema, ChildRow, child_rest};
 use super::testing::Rows;
 use super::tests::check_kept;
@@ -23,6 +24,7 @@ use isx_protocol::codec;
 use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
+use isx_protocol::inbox::{BATCH_MAX, DATA_BYTES_MAX, HandlerResult, InboxWrite, Outcome};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, Position, RowKind, row_key};
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::{Change, Condition, DOCUMENT_BYTES_MAX, STALE_ENTRIES_MAX, Write};
@@ -89,6 +91,7 @@ pub(crate) fn schemas() -> [(&'static str, String); 2] {
         fields.budget = {{ type = \"integer\" }}
         fields.indexed = {{ type = \"string\", index = true }}
         pool.budget = {{}}
+        handler.work = {{}}
         child_relation.parts = {{ service = \"part\", on_delete = \"cascade\" }}
         parent_relation.up = {{ service = \"upper\" }}
         limits.children_per_update = 10000\n{actions}"
@@ -143,6 +146,15 @@ fn run(rows: &mut Rows, rules: &dyn Rules, id: u64, change: Change) -> Option<Re
     rows.begin();
     let outcome = machine::apply(&write, context(id), rules, rows, &mut Delta::default()).ok()?;
     Some(outcome.map(|_| rows.made()).map_err(|error| error.code))
+}
+
+fn call(data: String) -> Change {
+    let call = InboxWrite::Call {
+        handler: "work".to_owned(),
+        data: data.into(),
+        wait_ms: 0,
+    };
+    call.into()
 }
 
 /// The worst of each kind of change: what it is called, how many children the entity has, and the change.
@@ -246,6 +258,11 @@ pub(crate) fn worst() -> Vec<(&'static str, usize, Change)> {
             })),
         ),
         (
+            "a large call",
+            0,
+            call(format!(r#"{{"a":"{}"}}"#, &text[..DATA_BYTES_MAX - 8])),
+        ),
+        (
             "an index anew",
             0,
             Change::Reindex {
@@ -331,6 +348,35 @@ fn no_change_makes_more_than_its_bound() {
         made_most["a large message for many"] > DOCUMENT_BYTES_MAX,
         "{made_most:?}"
     );
+}
+
+/// Each small result rewrites a large document and tells all children. The batch ends at the bound.
+#[test]
+fn a_batch_of_results_makes_no_more_than_its_bound() {
+    let ruleset = rules();
+    let rules = BySchema(&ruleset);
+    let mut rows = setting(&rules, 100);
+    for id in 0..BATCH_MAX {
+        let queued = run(&mut rows, &rules, u64::from(id) + 2, call("{}".to_owned()));
+        queued.expect("rows").expect("room");
+    }
+    let inbox = queue::Inbox::load(&whole(), &rows).expect("rows");
+    let messages = queue::view::messages(&inbox, BATCH_MAX as usize, &rows).expect("rows");
+    let results = Vec::from_iter(messages.iter().enumerate().map(|(nth, message)| HandlerResult {
+        id: message.id,
+        failures: 0,
+        outcome: Outcome::Done {
+            commit: Commit::new().patch(format!(r#"{{"indexed":"{nth}"}}"#)),
+            reply: None,
+        },
+    }));
+    rows.begin();
+    let mut delta = Delta::default();
+    let receipt = queue::results::apply(whole(), (1, &results), context(999), &rules, &mut rows, &mut delta);
+    let receipt = receipt.expect("rows");
+    assert!((1..BATCH_MAX).contains(&receipt.committed), "{receipt:?}");
+    assert_eq!(receipt.error, None);
+    assert!(rows.made() <= 2 * MADE_BYTES_MAX + SLACK, "{} bytes", rows.made());
 }
 
 /// The case of the issue: one body for 9,900 receivers is one row, and goes with the last message that brings it.
@@ -451,6 +497,11 @@ fn a_parcel_makes_no_more_than_its_bound() {
             returned: Some(Box::new(Returned::Put { document: object() })),
         },
         Body::Cancelled { by: name.clone() },
+        Body::Reply {
+            action: name.clone(),
+            params: object(),
+            reply: object(),
+        },
     ];
     let seen: BTreeSet<u8> = bodies.iter().map(kind).collect();
     assert_eq!(seen, kinds::<Body>(), "each kind of message has a case");

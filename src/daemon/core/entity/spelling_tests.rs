@@ -46,6 +46,10 @@ fn told() -> Vec<Told> {
     };
     vec![
         of(campaign, patch("{}")),
+        of(
+            campaign,
+            isx_protocol::inbox::InboxWrite::Retry(Default::default()).into(),
+        ),
         Told {
             campaign: &[("\"budget\": 100", "\"budget\": 107")],
             ..of(

@@ -16,6 +16,7 @@ use crate::effect::Effects;
 use crate::entity::queue::{Inbox, News, view};
 use crate::handlers::callers::Caller;
 use crate::handlers::workers::Puller;
+use crate::limits::HANDLER_STATS_BYTES_MAX;
 use crate::marks::{Mark, reached};
 use crate::replica::{Replica, Waiter, Waiting};
 use crate::request::Asked;
@@ -45,6 +46,11 @@ impl Node {
     pub fn handler_stats(&self) -> Vec<HandlerStats> {
         let mut all = self.handlers.index.stats(self.handlers.workers.pulled());
         all.retain(|stats| self.map.services.contains_key(&stats.name.service));
+        let mut bytes = 0;
+        all.retain(|stats| {
+            bytes += codec::length(stats);
+            bytes <= HANDLER_STATS_BYTES_MAX
+        });
         all
     }
 

@@ -4,6 +4,7 @@ use crate::budget::Budgeted;
 use crate::changes::Changes;
 use crate::entity::head::Head;
 use crate::entity::message::*;
+use crate::entity::queue;
 use crate::entity::schema::{ChildRow, child_rest};
 use crate::entity::tentative::{Reservation, Sums, reservation_rest, sums_rest};
 use crate::limits::{LOOK_BYTES_MAX, LOOK_ROWS_MAX};
@@ -14,6 +15,7 @@ use isx_protocol::activity::{ActivityFilter, Body, Sent};
 use isx_protocol::calls::Kind;
 use isx_protocol::change::Since;
 use isx_protocol::codec;
+use isx_protocol::inbox::{self, InboxQuery, InboxResponse, Origin};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, work_key};
 use isx_protocol::sample::names_of;
 use isx_protocol::schema::rebuild::{Cursor, Pass, RebuildStep, links_name};
@@ -69,7 +71,47 @@ fn crowded(rows: &mut BTreeMap<Bytes, Bytes>) {
             rows.insert(row, codec::encode(&reservation));
         }
     }
+    for n in 0..MANY {
+        let header = queue::Header {
+            set_aside: 1,
+            last_error: Some(inbox::LastError {
+                handler: "work".into(),
+                wall_ms: 1,
+                text: "e".repeat(1_000),
+            }),
+            ..Default::default()
+        };
+        rows.insert(queue::header_row(&at(&format!("a-{n:06}"))), codec::encode(&header));
+    }
     let busy = at("m");
+    let header = queue::Header {
+        next: MANY as u64,
+        set_aside: MANY as u64,
+        ..Default::default()
+    };
+    rows.insert(queue::header_row(&busy), codec::encode(&header));
+    for n in 0..MANY {
+        let message = inbox::InboxMessage {
+            id: RequestId(n as u128),
+            handler: "work".into(),
+            data: vec![b' '; if n < LARGE { inbox::DATA_BYTES_MAX } else { 2 }].into(),
+            origin: Origin::Call(RequestId(n as u128)),
+            queued_ms: 1,
+            failures: 0,
+            error: None,
+            is_parked: false,
+            trace: None,
+        };
+        let queued = codec::encode(&queue::Queued {
+            message,
+            kind: queue::Kind::Callback,
+        });
+        rows.insert(
+            queue::row(&busy, queue::MESSAGE, &(n as u64).to_be_bytes()),
+            queued.clone(),
+        );
+        rows.insert(queue::row(&busy, queue::PARKED, &(n as u128).to_be_bytes()), queued);
+    }
     rows.insert(row_key(&busy, RowKind::Head, &[]), head(true, 10));
     let body = |bytes: usize| Body::Put {
         document: vec![b' '; bytes].into(),
@@ -241,6 +283,27 @@ fn questions(name: &str) -> Vec<Request> {
             }))
         })),
         "History" => vec![Request::History { service, key }],
+        "Inbox" => {
+            let queries = [
+                InboxQuery::Show { limit: inbox::LIST_MAX },
+                InboxQuery::IsQueued {
+                    from: other(1),
+                    session: 1,
+                    number: 1,
+                },
+            ];
+            Vec::from(queries.map(|query| Request::Inbox {
+                service: service.clone(),
+                key: key.clone(),
+                query,
+            }))
+        }
+        "ListInboxes" => vec![Request::ListInboxes {
+            from: start.clone(),
+            to: to.clone(),
+            only_parked: false,
+            limit: inbox::LIST_MAX,
+        }],
         "TryWrite" => vec![Request::TryWrite(Write {
             service,
             key,
@@ -280,6 +343,13 @@ fn next_of(request: &Request, response: &Response) -> Option<Request> {
             *from = more.clone()?.0;
             *after = next;
         }
+        (Request::ListInboxes { from, .. }, Response::Inbox(answer)) => {
+            let InboxResponse::Listed { next, .. } = &**answer else {
+                panic!("{answer:?}")
+            };
+            assert!(*from < next.clone()?);
+            *from = next.clone()?;
+        }
         (Request::Changes { ranges, .. }, Response::Changed(changed)) => {
             if changed.range.end == ranges[0].range.end {
                 return None;
@@ -297,6 +367,7 @@ fn entities_in(response: &Response) -> usize {
         Response::Listed { items, .. } => items.len(),
         Response::Changed(changed) => changed.items.iter().filter(|change| !change.deleted).count(),
         Response::Ledger(page) => page.items.len(),
+        Response::Inbox(answer) if let InboxResponse::Listed { items, .. } = &**answer => items.len(),
         _ => 0,
     }
 }
@@ -361,6 +432,7 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
         }
         match name {
             "List" | "Scan" | "Changes" => assert_eq!(found, LARGE + 1, "{name}"),
+            "ListInboxes" => assert_eq!(found, MANY + 1),
             "Ledger" => assert!([100, 100 * LARGE].contains(&found), "{found}"),
             _ => {}
         }

@@ -5,6 +5,7 @@ use isx_protocol::access_list::{AccessChange, UserScope};
 use isx_protocol::calls::Kind;
 use isx_protocol::change::{Since, prefix_range};
 use isx_protocol::commit::Commit;
+use isx_protocol::inbox::{HandlerName, InboxWrite};
 use isx_protocol::operator::{Order, Question};
 use isx_protocol::sample::Sampler;
 use isx_protocol::schema::bundle::NewSchema;
@@ -78,12 +79,14 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
         | Request::Activities { service, key, .. }
         | Request::ShowRequest { service, key, .. }
         | Request::Reservations { service, key, .. }
+        | Request::Inbox { service, key, .. }
         | Request::MessageOutcome { service, key, .. } => {
             (*service, *key) = (at_service.into(), at_key.into());
         }
         Request::List { from, to, .. }
         | Request::Scan { from, to, .. }
         | Request::Ledger { from, to, .. }
+        | Request::ListInboxes { from, to, .. }
         | Request::ListActivities { from, to, .. } => {
             (*from, *to) = (range.start, range.end);
         }
@@ -100,8 +103,18 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
                 // The sampled holder is in no service.
                 Change::Tentative(_) => return Needs::Cluster,
                 Change::Commit(commit) => *commit = Commit::new(),
+                Change::Inbox(change) => {
+                    if let InboxWrite::Results { results, .. } = &mut **change {
+                        results.clear();
+                        return Needs::WholeService;
+                    }
+                }
                 _ => {}
             }
+        }
+        Request::Pull(pull) => {
+            pull.handlers = vec![HandlerName::new(at_service, "work")];
+            return Needs::WholeService;
         }
         Request::ShowSchemas { service: Some(service) } | Request::ShowIndexes { service } => {
             *service = at_service.into();
@@ -143,6 +156,8 @@ fn all_requests() -> Vec<Request> {
             .into_iter()
             .map(|sample| write("", "", sample.value)),
     );
+    let writes = sampler.variants::<InboxWrite>().into_iter();
+    all.extend(writes.map(|sample| write("", "", sample.value.into())));
     all.extend(
         sampler
             .variants::<Question>()

@@ -413,6 +413,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
             TRAFFIC_SHARDS_MAX * (FEW + slots * 12)
                 + (TRAFFIC_ENTITIES_MAX + SLOW_KEPT) * (POSITION_BYTES_MAX + 3 * FEW)
         }
+        // The largest kind. Tasks and listings end with the item that fills 1 MiB.
+        "Inbox" => crate::limits::HANDLER_STATS_BYTES_MAX + FEW,
         "Signed" => 2 * PEM_BYTES_MAX + FEW,
         "Certificates" => CERTIFICATES_TOLD_MAX * (2 * WORD_BYTES_MAX + 100),
         // 256 kinds of requests with five outcomes, and a line for each of their buckets.

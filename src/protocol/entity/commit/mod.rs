@@ -29,6 +29,7 @@ pub const RESERVATION_TTL_S: u64 = 600;
 
 /// One atomic write. Conditions see the entity as it was. Then come the put, patch or delete, and the other parts in their order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
 pub struct Commit {
     parts: Vec<Part>,
 }
