@@ -116,7 +116,8 @@ fn http(minutes: Option<u64>) -> Result {
         "test --no-run --profile sweep --workspace --test cluster --target-dir target",
     ))?;
     let script = |line: &str| execute(command("python3", &format!("{HTTP_SCRIPTS}/{line}")).envs(variables));
-    let sums = execute(command("pytest", "-s tests/cluster/http/packages/sweep.py").envs(variables));
+    let files = "-s tests/cluster/http/packages/sweep.py tests/cluster/http/packages/sweep_orders.py";
+    let sums = execute(command("pytest", files).envs(variables));
     script(&format!("api.py {}", 60 * minutes.unwrap_or(1)))
         .and(script("console.py"))
         .and(script("proxy.py"))

@@ -29,12 +29,12 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def running(**variables):
+def running(nodes=3, **variables):
     with tempfile.TemporaryDirectory() as home:
         cluster = Cluster(home)
         cluster.env.update(variables)
         try:
-            cluster.sh("isxctl dev up --presplit 3")
+            cluster.sh(f"isxctl dev up --nodes {nodes} --presplit 3")
             yield cluster
         finally:
             cluster.sh("isxctl dev down")
