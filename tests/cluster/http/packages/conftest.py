@@ -29,6 +29,7 @@ def local():
         local.env |= {"REPO": str(cluster.REPO), "HERE": os.path.dirname(__file__), "DIST": str(DIST)}
         local.apply_schemas()
         local.sh('isxctl service create free; isxctl service create batch --schema "$HERE/batch.toml"')
+        local.sh('isxctl service create tally --schema "$HERE/tally.toml"')
         generated = shutil.ignore_patterns(".venv", "node_modules", "dist", "schema.*")
         shutil.copytree(cluster.REPO / "examples/apps", local.home, ignore=generated, dirs_exist_ok=True)
         yield local

@@ -6,8 +6,11 @@ import re
 import shlex
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 
 import cluster
+import isx
+import pytest
 from waiting import until
 
 
@@ -18,6 +21,16 @@ def test_the_bank_and_python_types(local):
         bank transfer a b 30 --id 1; bank transfer a b 30 --id 1; bank balances""")
     assert output.split()[:7] == ["refunded", "paid", "paid", "a", "20", "b", "30"]
     local.sh('cd bank; cp "$HERE/typed.py" .; mypy --strict *.py; .venv/bin/python typed.py')
+
+
+def test_the_order_workflow_and_handler_types(local):
+    lines = local.sh('ISX_PACKAGE=$(ls "$DIST"/isx*.whl) orders/run').splitlines()
+    outcomes = ["confirmed"] * 7 + [
+        f"compensated {why}" for why in ("card declined", "reservation declined", "timed out")
+    ]
+    assert [" ".join(line.split()[1:]) for line in lines[:13]] == outcomes + ["14 sold, 0 reserved"] * 3
+    assert lines[13:] == ["charges: 7 captured, 3 voided"]
+    local.sh('cd orders; cp "$HERE/typed_handlers.py" .; mypy --strict *.py')
 
 
 def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
@@ -41,8 +54,22 @@ def test_the_ad_service_and_typescript_types(local, client, wrong_credentials):
             assert (report["clicks"], report["budget"]["confirmed"]) == (1, 25)
             assert call("/reset/boots")["budget"]["confirmed"] == 0
             assert "boots: active, clicks 1\n" in server.stdout
+            ads = client.service("ad")
+            ads.patch("boots", {"ends_at": "2020-01-01T00:00:00Z"})
+            assert "boots: ended, clicks 1\n" in server.stdout
+            ends_at = datetime.fromisoformat(call("/extend/boots")["reply"]["ends_at"])
+            assert ads.get("boots").document["status"] == "active"
+            timers = {timer.name: timer for timer in ads.timers("boots")}
+            assert (timers["end"].next, timers["new_day"].cron) == (ends_at, "0 0 * * *")
+            with pytest.raises(isx.Refused, match="no end date"):
+                ads.call("tents", "extend", {"days": 1})
+            # The daily timer sends this message.
+            assert call(shown[2]["click"])["state"] == "confirmed"
+            ads.commit("tents", isx.Commit().set_timer("early", after=0, action="new_day"))
+            until(lambda: ads.details("tents").pools["budget"].confirmed == 0)
         finally:
             server.terminate()
+    assert server.returncode == 0
     local.sh(f"node ads/dist/typed.js {shlex.quote(json.dumps(wrong_credentials))}")
 
 
@@ -67,4 +94,3 @@ def test_the_tutorial_prints_what_it_shows(local, client, monkeypatch, capsys):
                 assert (errors, re.sub(r"(?m)^Written\(.*\n", "", output)) == ("", text)
             case _:
                 assert fence == 'sh no-run="installs packages"'
-    local.sh("isxctl dev start n1")

@@ -1,9 +1,9 @@
 // Calls every route through generated types. The argument lists credentials that must be rejected.
 import assert from "node:assert/strict";
 
-import { Commit, Decimal } from "isx-client";
+import { Commit, Decimal, Refuse, Worker } from "isx-client";
 
-import { batch_add, Client } from "./schema.js";
+import { batch_add, Client, tally_add } from "./schema.js";
 import * as standalone from "./standalone.js";
 
 async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
@@ -35,6 +35,34 @@ const found = await typed.get(key);
 assert.deepEqual(found?.document, { count: 2n ** 60n + 201n, price, small: 6 });
 assert(found.expires);
 for await (const change of changes) if (change.version === found.version) break;
+
+await client.tally.put("ts", { note: price }, { ttlSeconds: 600 });
+const calls = await Promise.all(
+  [1, 2, 0, 3].map((by) => client.tally.call(tally_add("ts", { by }), { waitSeconds: 0 })),
+);
+assert.equal((await client.tally.inbox("ts")).waiting, 4);
+const worker = new Worker(client).handler(tally_add, ({ state }, { data }) => {
+  if (data.by === 0) throw new Refuse("zero");
+  state.n = Number(state.n) + data.by;
+  state.note = { was: null, price };
+  return { n: state.n };
+});
+const running = worker.run();
+await assert.rejects(client.tally.callResult("ts", calls[2].request, wait), { name: "Refused", reason: "zero" });
+assert.deepEqual((await client.tally.call(tally_add("ts", { by: 4 }))).reply, { n: 10 });
+worker.stop();
+await running;
+await client.tally.commit("ts", new Commit().setTimer("add", { at: new Date(4e12), data: { by: 1 } }));
+assert.deepEqual(
+  (await client.tally.timers("ts")).map(({ next }) => Date.parse(next ?? "")),
+  [4e12],
+);
+const tally = await client.tally.get("ts");
+assert.deepEqual([tally?.document, Boolean(tally?.expires)], [{ n: 10, note: { was: null, price } }, true]);
+// @ts-expect-error: the reply is a number.
+new Worker(client).handler(tally_add, () => ({ n: "1" }));
+// @ts-expect-error: the parameter is required.
+await assert.rejects(client.tally.call(tally_add("ts", {})), { name: "InvalidDocument" });
 
 // @ts-expect-error: the city is required.
 await assert.rejects(typed.patch(key, { address: { city: null } }), { name: "InvalidDocument" });
