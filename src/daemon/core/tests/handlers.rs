@@ -734,6 +734,23 @@ fn callbacks_take_replies_refusals_and_decisions() {
 }
 
 #[test]
+fn confirming_a_declined_reservation_does_not_block_its_callback() {
+    let mut app = App::new();
+    app.call("a", "add");
+    app.commit(
+        "a",
+        json!({"reserve": [{"holder": "campaign/b", "resource": "budget", "amount": 11}]}),
+    );
+    app.handle(done(json!({"confirm": [{"reservation": 1}]})));
+    let callback = app.task().messages.remove(0);
+    let data: Value = serde_json::from_slice(&callback.data).unwrap();
+    assert_eq!(
+        (callback.handler.as_str(), &data["state"]),
+        ("decided", &json!("declined"))
+    );
+}
+
+#[test]
 fn a_workflow_is_longer_than_a_chain_of_messages() {
     let mut app = App::new();
     app.call("a", "add");
