@@ -493,6 +493,17 @@ fn a_declarative_message_queues_behind_its_pair_and_is_not_shown_as_applied() {
 }
 
 #[test]
+fn a_pair_keeps_its_order_after_the_last_handler_is_removed() {
+    let mut app = App::new();
+    app.commit("b", send("a", &["add"]));
+    app.set_schema(SCHEMA.split("handler.").next().unwrap(), 1);
+    app.commit("b", send("a", &["double"]));
+    assert_eq!(app.n("a"), 0, "a message overtook its pair");
+    app.write("a", InboxWrite::Clear { by: String::new() }.into());
+    assert_eq!(app.n("a"), 100);
+}
+
+#[test]
 fn ids_never_repeat() {
     let (mut app, mut restored, mut ids) = (App::new(), App::new(), std::collections::BTreeSet::new());
     restored.cluster.run(1);
@@ -684,8 +695,16 @@ fn a_queued_call_outlives_the_memory_of_requests() {
     for _ in 0..6 {
         app.commit("a", json!({"patch": {}}));
     }
-    app.cluster.ask(1, call);
+    app.cluster.ask(1, call.clone());
     assert_eq!(app.queued("a").len(), 1, "a call was queued twice");
+    knobs::set(knobs::tiny(&["INBOX_MESSAGES_MAX"]));
+    app.cluster.passes("a", Span::secs(3_600));
+    for _ in 0..6 {
+        app.commit("a", json!({"patch": {}}));
+    }
+    app.commit("b", send("a", &["add"; 2]));
+    let answer = inner(app.cluster.ask(1, call));
+    assert_eq!(answer, InboxResponse::Call(CallState::Queued), "the inbox is full");
 }
 
 #[test]

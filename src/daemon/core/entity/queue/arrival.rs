@@ -37,7 +37,7 @@ pub(in crate::entity) enum Arrival {
     Later,
 }
 
-/// The schema, if it has handlers. Other services read no row of an inbox.
+/// The schema, if it has handlers. Writes to other services read no row of an inbox.
 fn with_handlers(rules: &dyn Rules) -> Option<&Schema> {
     rules.schema().filter(|schema| schema.handlers().next().is_some())
 }
@@ -51,7 +51,8 @@ pub(in crate::entity) fn arrive(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Arrival, StateError> {
-    let Some(schema) = with_handlers(rules) else {
+    // Messages stay queued after the schema's last handler is removed.
+    let Some(schema) = rules.schema() else {
         return Ok(Arrival::Apply);
     };
     let sender = if let Origin::Message { from, .. } = &origin {
@@ -231,7 +232,11 @@ pub(in crate::entity) fn delay(
     let text = match &write.change {
         // The log is being applied again over newer rows.
         _ if header.place > context.change_at => format!("the inbox of {entity} is newer than this write"),
-        Change::Inbox(call) if matches!(**call, InboxWrite::Call { .. }) && header.is_full(1) => {
+        Change::Inbox(call)
+            if matches!(**call, InboxWrite::Call { .. })
+                && header.is_full(1)
+                && view::call(entity, write.id, context.shard_time_ms, state)? == CallState::Unknown =>
+        {
             reached(Mark::InboxFull);
             format!(
                 "the inbox of {entity} is full, with {} messages of {} bytes",
