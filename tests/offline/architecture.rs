@@ -237,6 +237,8 @@ const NEVER: &[(&str, &str)] = &[
         "protocol/entity/commit/check.rs",
         "judges the content of a commit alone",
     ),
+    ("protocol/entity/timer.rs", "judges the content of a timer alone"),
+    ("protocol/rpc/inbox.rs", "judges the content of a call or a reply alone"),
     ("protocol/syntax.rs", "rewords a refusal of a document's content"),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),

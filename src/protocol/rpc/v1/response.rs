@@ -171,7 +171,7 @@ fn replace_codes(response: &mut request::Response) {
 fn replace_in_body(body: &mut Body) {
     *body = body.clone().for_clients();
     if let BodyOf::Refused { code, returned, .. } = body {
-        returned.take_if(|returned| matches!(**returned, BodyOf::Settlement(_)));
+        returned.take_if(|returned| matches!(**returned, BodyOf::Settlement(_) | BodyOf::Reply { .. }));
         replace_code(code);
         if let Some(BodyOf::Refused { code, .. }) = returned.as_deref_mut() {
             replace_code(code);
