@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::handler::Trigger;
 use super::parse::SchemaError;
 use super::{Action, ChangeKind, Does, OnDelete, PROBLEMS_MAX, Schema, validate};
 
@@ -119,6 +120,22 @@ fn relations(schema: &Schema, schemas: &Schemas, problems: &mut Vec<String>) {
             .filter(|from| !schemas.contains_key(*from))
         {
             say(format!("handler.{}.from", handler.name), unknown(from));
+        }
+        let (setting, service, action) = match &handler.trigger {
+            Some(Trigger::Reply(service, action)) => ("on_reply", service, action),
+            Some(Trigger::Refusal(_, action)) if ["put", "merge", "delete"].contains(&action.as_str()) => continue,
+            Some(Trigger::Refusal(service, action)) => ("on_refusal", service, action),
+            _ => continue,
+        };
+        let place = format!("handler.{}.{setting}", handler.name);
+        match schemas.get(service) {
+            None => say(place, unknown(service)),
+            Some(receiver) if receiver.handler(action).is_some_and(|handler| handler.takes_from(me)) => {}
+            Some(receiver) if setting == "on_refusal" && accepted(receiver, me, action).is_some() => {}
+            Some(_) => say(
+                place,
+                format!("{service} has no handler `{action}` that takes messages from {me}"),
+            ),
         }
     }
     for accept in &schema.accepts {

@@ -173,8 +173,10 @@ impl Schema {
     /// Checks that the entity would take the timer's message.
     pub fn check_timer(&self, timer: &Timer) -> Result<(), String> {
         let (service, action) = (&self.service, &timer.action);
-        if let Some(handler) = self.handler(action).filter(|handler| handler.trigger.is_none()) {
-            return handler.check_data(&timer.data);
+        match self.handler(action) {
+            Some(handler) if handler.trigger.is_none() => return handler.check_data(&timer.data),
+            Some(_) => return Err(format!("`{action}` is a callback, which takes no timers")),
+            None => {}
         }
         let kind = super::accept::kind_of(&timer.body());
         let mut own = self
@@ -260,6 +262,10 @@ mod tests {
             ("direct_writes = false", "needs a handler"),
             ("timer.t = { cron = '@daily' }", "neither a handler"),
             ("handler.t = {}\ntimer.t = { at = 'n' }", "timer.t.at"),
+            (
+                "handler.t.on_reservation = true\ntimer.t = { cron = '@daily' }",
+                "is a callback",
+            ),
             ("handler.t = {}\ntimer.t = {}", "either `at` or `cron`"),
             (
                 "handler.t.params = {}\ntimer.t = { cron = '@daily', params.x = 1 }",
@@ -270,6 +276,27 @@ mod tests {
             let text = format!("service = 'a'\nfields.n.type = 'integer'\n{table}");
             let error = Schema::parse(&text).unwrap_err().to_string();
             assert!(error.contains(problem), "{table}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_callback_names_a_message_that_can_be_answered() {
+        let receiver = "service = 'b'\nhandler.pay = {}\nhandler.own.from = []\naccept = [{ call = 'note' }]";
+        for (setting, is_valid) in [
+            ("on_reply = 'b.pay'", true),
+            ("on_refusal = 'b.note'", true),
+            ("on_refusal = 'plain.put'", true),
+            ("on_reply = 'b.pai'", false),
+            ("on_reply = 'c.pay'", false),
+            ("on_reply = 'b.own'", false),
+            ("on_reply = 'b.note'", false),
+            ("on_refusal = 'b.pai'", false),
+        ] {
+            let texts = [receiver, &format!("service = 'a'\nhandler.h.{setting}")];
+            let schemas = texts.map(|text| Schema::parse(text).unwrap());
+            let schemas = schemas.map(|schema| (schema.service.clone(), schema.into()));
+            let checked = crate::schema::check::check_all(&schemas.into());
+            assert_eq!(checked.is_ok(), is_valid, "{setting}: {checked:?}");
         }
     }
 }
