@@ -11,7 +11,7 @@ use crate::render::shell::command;
 use crate::render::text::counted;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
-use isx_protocol::inbox::InboxSummary;
+use isx_protocol::inbox::{InboxSummary, InboxWrite, LIST_MAX};
 use isx_protocol::schema::OnDelete;
 
 const DELETES_IN_FLIGHT: usize = 256;
@@ -36,7 +36,8 @@ pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended
         prefix,
     };
     let deleted = async {
-        selection.check_handlers().await?;
+        selection.check_direct_writes().await?;
+        selection.check_inboxes().await?;
         let count = selection.count(env).await?;
         if count == 0 && prefix.ends_with('*') {
             env.say("--prefix takes plain text: leave out the `*`");
@@ -61,19 +62,24 @@ pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended
 }
 
 impl Selection<'_> {
-    /// Refuses what would make the deletes fail, or discard work that handlers still have to do.
-    pub(crate) async fn check_handlers(&self) -> Result<(), CtlError> {
+    /// Refuses a schema that would make every delete fail.
+    pub(crate) async fn check_direct_writes(&self) -> Result<(), CtlError> {
         let service = self.service;
-        let Some(schema) = schema_of(self.client, service)
-            .await?
-            .filter(|schema| schema.handlers().next().is_some())
-        else {
-            return Ok(());
-        };
-        if !schema.allows_direct_writes() {
+        let schema = schema_of(self.client, service).await?;
+        if schema.is_some_and(|schema| !schema.allows_direct_writes()) {
             let text = format!("cannot delete entities of {service}: its schema has `direct_writes = false`");
             let error = CtlError::new(exit::REFUSED, text).next(command!("isxctl schema show {}", service));
             return Err(error.next("apply the schema without that line, or call a handler that deletes"));
+        }
+        Ok(())
+    }
+
+    /// Refuses to discard work that handlers still have to do.
+    async fn check_inboxes(&self) -> Result<(), CtlError> {
+        let service = self.service;
+        let schema = schema_of(self.client, service).await?;
+        if schema.is_none_or(|schema| schema.handlers().next().is_none()) {
+            return Ok(());
         }
         let mut first = None;
         let keep_first = |inbox: InboxSummary| {
@@ -88,7 +94,33 @@ impl Selection<'_> {
         let text = format!("cannot delete entities of {service}: {service}/{key} has {count} in its inbox");
         Err(CtlError::new(exit::REFUSED, text)
             .next(command!("isxctl handler list {}", service))
-            .next("let workers handle the messages, or refuse them with `isxctl handler skip --all`"))
+            .next(command!("isxctl handler skip {} --all --dry-run", service)))
+    }
+
+    /// Refuses the messages in the first inboxes. Returns whether it took any.
+    pub(crate) async fn clear_inboxes(&self) -> Result<bool, CtlError> {
+        let mut keys = Vec::new();
+        let keep = |inbox: InboxSummary| {
+            keys.push(inbox.key);
+            keys.len() < LIST_MAX as usize
+        };
+        each_inbox(self.client, (self.service, self.prefix), false, keep).await?;
+        let clear = |key| {
+            self.client
+                .change(self.service, key, InboxWrite::Clear { by: String::new() }.into())
+        };
+        let mut outcomes = stream::iter(keys.iter().map(String::as_str))
+            .map(clear)
+            .buffer_unordered(DELETES_IN_FLIGHT);
+        let mut took_any = false;
+        while let Some(outcome) = outcomes.next().await {
+            match outcome {
+                Ok(_) => took_any = true,
+                Err(error) if error.wire().is_some_and(|error| error.code == Code::NoSuchMessage) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(took_any)
     }
 
     /// Counts the entities. Before consent it also tries one delete, which shows a missing right.

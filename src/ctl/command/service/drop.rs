@@ -74,7 +74,7 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
         service: name,
         prefix: "",
     };
-    selection.check_handlers().await?;
+    selection.check_direct_writes().await?;
     let mut count = selection.count(env).await?;
     if !dry_run {
         env.type_name(
@@ -82,8 +82,13 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
             name,
         )?;
         count = selection.delete(env, count).await?;
+        let dropping = async {
+            // After the deletes, so that no timer fills an inbox again.
+            while selection.clear_inboxes().await? {}
+            drop_emptied(env, client, &map, service).await
+        };
         let dropped = tokio::select! {
-            dropped = drop_emptied(env, client, &map, service) => dropped,
+            dropped = dropping => dropped,
             _ = tokio::signal::ctrl_c() => Err(CtlError::new(exit::INTERRUPTED, "interrupted after deleting the entities")),
         };
         dropped.map_err(|error| error.with_committed(Committed::Yes).next(env.again(&[], &[])))?;
