@@ -144,13 +144,16 @@ fn a_shard_that_stands_still_is_told_and_thawed() {
         };
         cluster.kill(dying.0 as usize - 1);
         let to = (living.id, living.address.as_str());
-        let began = Instant::now();
-        let mut speaker = loop {
-            if let Some(speaker) = Speaker::connect(&identity, to, Some(its.clone())).await {
-                break speaker;
+        let connect = async || {
+            let began = Instant::now();
+            loop {
+                if let Some(speaker) = Speaker::connect(&identity, to, Some(its.clone())).await {
+                    break speaker;
+                }
+                assert!(began.elapsed() < PATIENCE, "it is not let in");
             }
-            assert!(began.elapsed() < PATIENCE, "it is not let in");
         };
+        let mut speaker = connect().await;
         let freeze = |right: &ShardDescriptor, into: &ShardDescriptor| Request::FreezeShard {
             shard: right.id,
             epoch: right.epoch,
@@ -184,6 +187,9 @@ fn a_shard_that_stands_still_is_told_and_thawed() {
             .put("advertiser", "k", r#"{"n":1}"#)
             .await
             .expect("it serves again");
+
+        // The commands above block this thread, possibly for longer than the connection's idle timeout.
+        speaker = connect().await;
 
         // One whose left shard has no replica that could answer: it might have the merge in its log.
         let began = Instant::now();
