@@ -28,6 +28,7 @@ use crate::entity::refusals::Archive;
 use crate::entity::schedule::{self, NamedTimer};
 use crate::entity::schema::{self, ChildRow};
 use crate::entity::{tentative, timer};
+use crate::knobs;
 use crate::limits::{HEAD_REQUESTS_MAX, HEAD_VERSIONS_MAX};
 use crate::state::StateError;
 
@@ -262,7 +263,10 @@ impl Record {
         }
         let is_valid = match &record.data {
             Data::Entity(entity) => {
-                entity.history.len().max(entity.requests.len()) <= HEAD_VERSIONS_MAX + HEAD_REQUESTS_MAX
+                // The simulator varies these bounds.
+                let most = HEAD_VERSIONS_MAX.max(knobs::head_versions_max())
+                    + HEAD_REQUESTS_MAX.max(knobs::head_requests_max());
+                entity.history.len().max(entity.requests.len()) <= most
             }
             Data::Sending { state, .. } => state.acked < state.next,
             Data::Inbox(header) => header.first <= header.next && header.next.max(header.set_aside) < 1 << 62,
