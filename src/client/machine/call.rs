@@ -131,7 +131,12 @@ impl Call {
             return Effect::Wait { until: self.deadline };
         }
         self.known.lost();
-        self.last = Some(format!("{} did not answer in time", attempt.node));
+        let silence = format!("{} did not answer in time", attempt.node);
+        // A retry may leave just before the deadline, and its silence must not hide why it was needed.
+        self.last = Some(match self.last.take() {
+            Some(earlier) => format!("{silence}; before that, {earlier}"),
+            None => silence,
+        });
         self.give_up()
     }
 

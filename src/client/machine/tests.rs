@@ -211,6 +211,22 @@ fn a_write_ends_as_unknown_only_if_an_attempt_is_open() {
 }
 
 #[test]
+fn a_retry_that_meets_the_deadline_keeps_the_earlier_reason() {
+    let unknown = |last: &str| Effect::Done(Outcome::Unknown { last: last.to_owned() });
+    assert_eq!(Rig::started().wake_at(DEADLINE), unknown("n1 did not answer in time"));
+
+    let mut rig = Rig::started();
+    rig.step(error(0, Code::Busy));
+    let retry = rig.wake_at(DEADLINE - Duration::from_millis(1));
+    assert_eq!(retry, send(1, N1, Cause::Retry));
+    let reason = WireError::new(Code::Busy, "no");
+    assert_eq!(
+        rig.wake_at(DEADLINE),
+        unknown(&format!("n1 did not answer in time; before that, n1 says: {reason}"))
+    );
+}
+
+#[test]
 fn a_request_ages_while_the_host_is_suspended() {
     let never = Code::ALL.iter().find(|code| code.proof() == Proof::Never).unwrap();
     for suspended in [Duration::ZERO, REQUEST_MEMORY] {
