@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::handler::Trigger;
 use super::parse::SchemaError;
 use super::{Action, ChangeKind, Does, OnDelete, PROBLEMS_MAX, Schema, validate};
 
@@ -121,11 +120,8 @@ fn relations(schema: &Schema, schemas: &Schemas, problems: &mut Vec<String>) {
         {
             say(format!("handler.{}.from", handler.name), unknown(from));
         }
-        let (setting, service, action) = match &handler.trigger {
-            Some(Trigger::Reply(service, action)) => ("on_reply", service, action),
-            Some(Trigger::Refusal(_, action)) if ["put", "merge", "delete"].contains(&action.as_str()) => continue,
-            Some(Trigger::Refusal(service, action)) => ("on_refusal", service, action),
-            _ => continue,
+        let Some((setting, service, action)) = handler.callback_target() else {
+            continue;
         };
         let place = format!("handler.{}.{setting}", handler.name);
         match schemas.get(service) {

@@ -90,6 +90,22 @@ impl Handler {
                 .is_none_or(|from| from.iter().any(|name| name == service))
     }
 
+    /// Whether it is valid only while `service` has a schema.
+    fn depends_on(&self, service: &str) -> bool {
+        self.from.iter().flatten().any(|name| name == service)
+            || self.callback_target().is_some_and(|(_, name, _)| name == service)
+    }
+
+    /// A callback's setting, and the service and action that it names, if a schema must declare that action.
+    pub(super) fn callback_target(&self) -> Option<(&'static str, &str, &str)> {
+        match self.trigger.as_ref()? {
+            Trigger::Reply(service, action) => Some(("on_reply", service, action)),
+            Trigger::Refusal(_, action) if ["put", "merge", "delete"].contains(&action.as_str()) => None,
+            Trigger::Refusal(service, action) => Some(("on_refusal", service, action)),
+            Trigger::Reservation => None,
+        }
+    }
+
     /// Checks a message's data against `params`.
     pub fn check_data(&self, data: &[u8]) -> Result<(), String> {
         check("data", self.params.as_ref(), data)
@@ -168,6 +184,16 @@ impl Schema {
     /// Whether clients may change entities without a handler.
     pub fn allows_direct_writes(&self) -> bool {
         self.handlers().all(|handler| handler.direct_writes)
+    }
+
+    /// The first handler or compensation that is valid only while `service` has a schema.
+    pub fn table_that_needs(&self, service: &str) -> Option<String> {
+        let handler = self.handlers().find(|handler| handler.depends_on(service));
+        let mut compensations = self.accepts.iter().filter(|accept| accept.compensated().is_some());
+        let is_compensated = compensations.any(|accept| accept.from.as_deref() == Some(service));
+        handler
+            .map(|handler| format!("handler.{}", handler.name))
+            .or(is_compensated.then(|| "compensation".to_owned()))
     }
 
     /// Checks that the entity would take the timer's message.

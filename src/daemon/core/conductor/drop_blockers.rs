@@ -88,6 +88,11 @@ fn schemas(directory: &Directory, name: &str) -> Vec<OpBlocker> {
             );
             blockers.push(blocker("NAMED_BY_SCHEMA", other, text, next));
         }
+        if let Some(place) = schema.table_that_needs(name).filter(|_| other != name) {
+            let text = format!("the schema of {other} names it in `{place}`");
+            let next = format!("isxctl schema apply -f {other}.toml --allow-breaking      without {name}");
+            blockers.push(blocker("NAMED_BY_SCHEMA", other, text, next));
+        }
         let is_wanted = |(of, field): (&str, &str)| of == other && schema.indexes().any(|known| known.name == field);
         if index::parts(name).is_some_and(is_wanted) {
             let text = format!("the schema of {other} wants this index");

@@ -215,6 +215,34 @@ fn an_empty_service_goes_for_good_and_its_name_may_be_used_again() {
 }
 
 #[test]
+fn a_service_that_a_handler_or_a_compensation_names_stays() {
+    let click = "service = 'click'\nhandler.pay = {}\naccept = [{ call = 'note' }]";
+    let compensation =
+        "compensation = [{ to = 'click', call = 'note', ops = [{ op = 'inc', path = 'n', value = 1 }] }]";
+    for (table, is_blocked) in [
+        ("handler.h.from = ['click']", true),
+        ("handler.h.on_reply = 'click.pay'", true),
+        ("handler.h.on_refusal = 'click.note'", true),
+        (compensation, true),
+        ("handler.h.on_refusal = 'click.put'", false),
+        ("handler.h.from = ['campaign']", false),
+    ] {
+        let mut cluster = settled();
+        cluster.create(1, &[]);
+        let campaign = format!("service = 'campaign'\nfields.n.type = 'integer'\n{table}");
+        let set = cluster.schemas(2, &[("campaign", &campaign, 0), ("click", click, 0)]);
+        assert!(matches!(set, Response::Schemas(_)), "{table}: {set:?}");
+        cluster.run(100);
+        let service = cluster.service("click");
+        if is_blocked {
+            assert_eq!(cluster.blockers(&service), ["NAMED_BY_SCHEMA"], "{table}");
+        } else {
+            assert_eq!(cluster.drop_service(&service, false), Ok(()), "{table}");
+        }
+    }
+}
+
+#[test]
 fn a_service_that_something_needs_stays() {
     let mut cluster = settled();
     // Nothing else is to move meanwhile: this cluster has no snapshots.
