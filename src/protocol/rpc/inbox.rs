@@ -288,6 +288,23 @@ pub struct HandlerStats {
 }
 
 impl HandlerStats {
+    /// A handler without messages or a worker.
+    pub fn idle(name: HandlerName) -> Self {
+        Self {
+            name,
+            waiting: 0,
+            parked: 0,
+            running: 0,
+            oldest_ms: None,
+            handled: 0,
+            refused: 0,
+            failed: 0,
+            last_error: None,
+            has_worker: false,
+            is_partial: false,
+        }
+    }
+
     /// Combines the figures of several nodes, in the order of the names.
     pub fn merge(all: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut all = Vec::from_iter(all);

@@ -21,7 +21,7 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
             .handlers
             .merged()
             .into_iter()
-            .chain(declared.iter().flatten().map(idle)),
+            .chain(declared.iter().flatten().cloned().map(HandlerStats::idle)),
     );
     let is_declared = |stats: &HandlerStats| declared.as_ref().map(|names| names.contains(&stats.name));
     all.retain(|stats| {
@@ -97,22 +97,6 @@ async fn declared(env: &Environment, client: &Client, cluster: &Cluster) -> Resu
         );
     }
     Ok(Some(names))
-}
-
-fn idle(name: &HandlerName) -> HandlerStats {
-    HandlerStats {
-        name: name.clone(),
-        waiting: 0,
-        parked: 0,
-        running: 0,
-        oldest_ms: None,
-        handled: 0,
-        refused: 0,
-        failed: 0,
-        last_error: None,
-        has_worker: false,
-        is_partial: false,
-    }
 }
 
 pub(super) fn lower_bound(count: u64, is_complete: bool) -> Cell {

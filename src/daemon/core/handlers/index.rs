@@ -350,22 +350,9 @@ impl Index {
 
     /// The figures of each handler that has had messages here, and of those in `pulled`, which have a worker.
     pub(crate) fn stats<'a>(&self, pulled: impl Iterator<Item = &'a HandlerName>) -> Vec<HandlerStats> {
-        let blank = |name: HandlerName| HandlerStats {
-            name,
-            waiting: 0,
-            parked: 0,
-            running: 0,
-            oldest_ms: None,
-            handled: 0,
-            refused: 0,
-            failed: 0,
-            last_error: None,
-            has_worker: false,
-            is_partial: false,
-        };
         let mut all = Vec::from_iter(pulled.map(|name| HandlerStats {
             has_worker: true,
-            ..blank(name.clone())
+            ..HandlerStats::idle(name.clone())
         }));
         for (name, queue) in &self.queues {
             let [handled, refused, failed] = queue.runs;
@@ -376,7 +363,7 @@ impl Index {
                 failed,
                 oldest_ms,
                 last_error: queue.last_error.clone(),
-                ..blank(name.clone())
+                ..HandlerStats::idle(name.clone())
             });
         }
         for (shard, led) in &self.shards {
@@ -386,7 +373,7 @@ impl Index {
                     waiting,
                     parked,
                     is_partial: self.counting.contains(shard),
-                    ..blank(name)
+                    ..HandlerStats::idle(name)
                 });
             }
         }
@@ -404,7 +391,7 @@ impl Index {
                     running,
                     oldest_ms: Some(oldest_ms),
                     has_worker: running > 0,
-                    ..blank(HandlerName::new(service, handler))
+                    ..HandlerStats::idle(HandlerName::new(service, handler))
                 }),
         );
         all.retain(|stats| !stats.name.handler.is_empty());
