@@ -164,7 +164,7 @@ pub enum EntityCommand {
     /// Delete an entity, or all entities with a prefix
     #[command(group(clap::ArgGroup::new("many").args(["prefix", "all"]).conflicts_with_all(["key", "if_version", "cascade", "request_id", "Waiting"])))]
     Delete {
-        /// Entity key
+        /// Entity key; omit it with --prefix or --all
         #[arg(required = true)]
         key: Option<String>,
         /// Delete every entity whose key starts with this text
