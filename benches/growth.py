@@ -30,8 +30,9 @@ class Cluster:
         self.home = home
 
     def run(self, line: str, text: str = "") -> str:
-        env = {"HOME": str(self.home), "ISX_DEV_DIR": f"{self.home}/dev", "ISX_TIMEOUT": "60s"}
-        done = subprocess.run([ISXCTL, *line.split()], env=env, input=text, capture_output=True, text=True, check=False)
+        env = {"HOME": str(self.home), "ISX_DEV_DIR": f"{self.home}/dev"}
+        command = [str(ISXCTL), "--timeout", "60s", *line.split()]
+        done = subprocess.run(command, env=env, input=text, capture_output=True, text=True, check=False)
         if done.returncode:
             sys.exit(f"isxctl {line}: {done.stderr}")
         return done.stdout

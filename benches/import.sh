@@ -8,7 +8,7 @@ mode=${1:?rate or memory} count=${2:?a count}
 PATH=$(realpath "${ISX_BIN:-target/release}"):$PATH
 scratch=$(mktemp -d)
 cd "$scratch"
-export ISX_DEV_DIR=$scratch/dev ISX_CONFIG=$scratch/contexts.toml XDG_STATE_HOME=$scratch ISX_TIMEOUT=60s
+export ISX_DEV_DIR=$scratch/dev ISX_CONFIG=$scratch/contexts.toml XDG_STATE_HOME=$scratch
 trap 'isxctl dev down > /dev/null 2>&1; rm -rf "$scratch"' EXIT
 isxctl dev up > /dev/null
 
@@ -19,7 +19,7 @@ measure() {
   python3 -c 'import resource, subprocess, sys
 summary = subprocess.check_output(sys.argv[1:], text=True).strip()
 print(f"{sys.argv[5]}: {summary}, {resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss >> 10} MiB")' \
-    isxctl entity "$1" import "$2" --rejects rejects -q
+    isxctl entity "$1" import "$2" --rejects rejects --timeout 60s -q
 }
 
 { echo 'ID;Name;Count;Price;Starts'; seq -w "$count" | sed 's/.*/k&;"Spring; week &";1.200;1.299,90;31.01.2026 12:30/'; } > rows.csv

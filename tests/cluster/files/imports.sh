@@ -1,6 +1,5 @@
 set -E
 trap 'echo "failed: $BASH_COMMAND" >&2' ERR
-export ISX_TIMEOUT=60s
 
 lines() { printf '%s\n' "$@"; }
 create() { isxctl service create "$@" --replicas 1; }
