@@ -20,7 +20,7 @@ macro_rules! kinds {
         impl Kind {
             pub const ALL: &[Kind] = &[$(Kind::$name,)+];
 
-            /// How many seeds the slow tier runs.
+            /// The kind's weight. The slow tier runs a third as many seeds, and the sweep three times as many.
             pub fn seeds(self) -> u64 {
                 match self { $(Kind::$name => $seeds,)+ }
             }
@@ -34,7 +34,7 @@ macro_rules! kinds {
     };
 }
 
-// Name: seeds in the slow tier, virtual seconds of faults.
+// Name: weight in seeds, virtual seconds of faults.
 kinds! {
     /// All faults, as they are drawn.
     Faults: 16, 60;

@@ -17,7 +17,9 @@ fn short_runs_of_each_kind_pass() {
 #[test]
 #[ignore = "slow"]
 fn full_runs_of_each_kind_pass() {
-    let runs = |&kind: &Kind| seeds(kind.seeds()).map(move |seed| (kind, kind.of(seed)));
+    // Each seed of `OneFault` is another fault.
+    let count = |kind: Kind| kind.seeds().div_ceil(if kind == Kind::OneFault { 1 } else { 3 });
+    let runs = |&kind: &Kind| seeds(count(kind)).map(move |seed| (kind, kind.of(seed)));
     assert_all_pass(Kind::ALL.iter().flat_map(runs));
 }
 
