@@ -50,6 +50,20 @@ fn every_command_has_a_row() {
 }
 
 /// A user who misspells the name of what is to be changed or removed is told so: only what makes or reads what is named does without.
+/// Only the sweep compares the whole page.
+#[test]
+fn the_page_lists_every_command() {
+    let page = std::fs::read_to_string(repository("docs/reference/exits.md")).expect("the page");
+    for row in table::rows() {
+        let is_listed = page.contains(&format!("| `{}` | ", row.command));
+        assert!(
+            is_listed,
+            "the page lacks `{}`; its first line says how to update it",
+            row.command
+        );
+    }
+}
+
 #[test]
 fn what_is_changed_by_name_must_exist() {
     const MAKES: [&str; 4] = ["create", "up", "issue-node", "issue-admin"];
