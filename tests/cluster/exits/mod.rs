@@ -49,7 +49,6 @@ fn every_command_has_a_row() {
     assert_eq!(rows, commands, "the rows are those of the command tree, in its order");
 }
 
-/// A user who misspells the name of what is to be changed or removed is told so: only what makes or reads what is named does without.
 /// Only the sweep compares the whole page.
 #[test]
 fn the_page_lists_every_command() {
@@ -64,6 +63,7 @@ fn the_page_lists_every_command() {
     }
 }
 
+/// A user who misspells the name of what is to be changed or removed is told so: only what makes or reads what is named does without.
 #[test]
 fn what_is_changed_by_name_must_exist() {
     const MAKES: [&str; 4] = ["create", "up", "issue-node", "issue-admin"];
