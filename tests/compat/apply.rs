@@ -53,6 +53,7 @@ fn outcome(response: &Response) -> String {
     match response {
         Response::Error(error) => format!("{:?}: {}", error.code, error.text),
         Response::Receipts(_) => label(response, 2),
+        Response::Inbox(_) => describe(response).text,
         _ => label(response, 1),
     }
 }

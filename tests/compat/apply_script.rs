@@ -1,14 +1,17 @@
 //! Turns the output of `inputs/log.sh` into log entries. Only the recorder uses it. The script's head describes the notation.
 use isx::daemon::core::command::Payload;
 use isx::daemon::core::entity::message::Letter;
+use isx::daemon::core::entity::timer::Timer;
 use isx::daemon::core::state::{ReplicaMeta, ShardWrite};
 use isx::protocol::codec;
 use isx::protocol::key::{self, KeyOrder, Position, RowKind};
+use isx::protocol::schema::rebuild::Cursor;
 use raft::eraftpb::{Entry, EntryType};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::release::{output, read, repository, unhex};
+use super::inbox_rows;
+use super::release::{hex, output, read, repository, unhex};
 use super::replay::{Replay, Step};
 
 pub fn steps() -> Vec<Step> {
@@ -20,11 +23,14 @@ pub fn steps() -> Vec<Step> {
         let step = match value["elapsed"].as_u64() {
             Some(elapsed_ms) => {
                 wall_ms += elapsed_ms;
-                let payload = Payload {
+                let mut payload = Payload {
                     elapsed_ms,
                     wall_ms,
                     commands: typed(&value["commands"]),
                 };
+                for command in &mut payload.commands {
+                    inbox_rows::resolve_message_ids(command, &replay.rows);
+                }
                 entry(meta(&replay, &value["shard"].to_string()), &payload)
             }
             None if value["begin"].is_string() => Step::Begin(
@@ -32,6 +38,7 @@ pub fn steps() -> Vec<Step> {
                 typed(&value["nodes"]),
                 typed(&value["services"]),
             ),
+            None if value["restoring"].is_u64() => Step::Restoring(typed(&value["restoring"])),
             None => Step::Rows(typed(&value["key"]), typed(&value["value"]), typed(&value["count"])),
         };
         replay.step(&step);
@@ -97,6 +104,15 @@ fn expand(value: Value, replay: &Replay) -> Value {
     }
 }
 
+fn timers(replay: &Replay) -> Vec<Timer> {
+    let timers = replay.rows.all.iter().filter_map(|(row, due)| {
+        let (entity, _, what) = key::split_row_key(row).filter(|(_, kind, _)| *kind == RowKind::Timer as u8)?;
+        let due_ms = codec::decode(due).ok()?;
+        Some(Timer { entity, what, due_ms })
+    });
+    timers.collect()
+}
+
 fn placeholder(name: &str, replay: &Replay) -> Value {
     match name.split_once(' ').unwrap_or((name, "")) {
         ("null", _) => Value::Null,
@@ -106,12 +122,26 @@ fn placeholder(name: &str, replay: &Replay) -> Value {
         ("epoch", shard) => json!(meta(replay, shard).shard.epoch),
         ("shard", shard) => json!(meta(replay, shard).shard),
         ("half", service) => json!(KeyOrder::Hashed.cut(service, &key::even_hashes(2)[0])),
-        ("timers", _) => {
-            let timers = replay.rows.all.iter().filter_map(|(row, due)| {
-                let (entity, _, what) = key::split_row_key(row).filter(|(_, kind, _)| *kind == RowKind::Timer as u8)?;
-                Some(json!({"entity": entity, "what": what, "due_ms": codec::decode::<u64>(due).ok()?}))
-            });
-            timers.collect()
+        ("timers", _) => json!(timers(replay)),
+        ("ticks", plan) => {
+            let (fires, next_ms) = plan.split_once(' ').expect("two words");
+            let tick = |due: Timer| {
+                let checksum = inbox_rows::timer_checksum(&due, &replay.rows)?;
+                Some(
+                    json!({"due": due, "checksum": checksum, "fires": fires == "true", "next_ms": next_ms.parse::<u64>().ok()}),
+                )
+            };
+            timers(replay).into_iter().filter_map(tick).collect()
+        }
+        ("keys", service) => {
+            let rows = Position::new(service, "").0..Position::end_of(service).0;
+            replay.rows.all.range(rows).map(|(row, _)| json!(row)).collect()
+        }
+        ("rebuild", name) => {
+            let position = Position(format!("\0w{}", hex(name.as_bytes())).into());
+            let row = &replay.rows.all[&key::row_key(&position, RowKind::Directory, &[])];
+            let (_, number, ..): (String, u64, Cursor, bool) = codec::decode(row).expect("a rebuild");
+            json!(number)
         }
         _ => json!(
             name.split_once('/')

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::node::Node;
 use super::release::{Release, input, output};
-use super::{http, replay};
+use super::{http, replay, worker};
 
 fn current_programs() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_isxd")).parent().expect("a folder")
@@ -55,8 +55,8 @@ fn rows(release: &Release) -> Vec<String> {
     facts
 }
 
-/// The facts of `answers.txt` and `http.txt`.
-fn answers(release: &Release, programs: &Path) -> [Vec<String>; 2] {
+/// The facts of `answers.txt`, `http.txt` and `worker.txt`.
+fn answers(release: &Release, programs: &Path) -> [Vec<String>; 3] {
     let (mut node, mut facts) = (Node::unpack(release, programs), Vec::new());
     for (line, number) in release.lines("reads.txt").iter().zip(1..) {
         if line == "start" {
@@ -76,10 +76,12 @@ fn answers(release: &Release, programs: &Path) -> [Vec<String>; 2] {
             leaves(&value.expect(line), &format!("{number} {index}"), &mut facts);
         }
     }
-    [facts, http::facts(&node, &release.lines("requests.txt"))]
+    let http = http::facts(&node, &release.lines("requests.txt"));
+    let exchanges = release.has_workers().then(|| release.lines("exchanges.txt"));
+    [facts, http, worker::facts(&node, &exchanges.unwrap_or_default())]
 }
 
-fn leaves(value: &Value, path: &str, facts: &mut Vec<String>) {
+pub fn leaves(value: &Value, path: &str, facts: &mut Vec<String>) {
     match value {
         Value::Object(members) if !path.ends_with("/document") => {
             for (name, member) in members {
@@ -106,9 +108,12 @@ fn released_stores_open_with_every_row() {
 #[test]
 fn a_node_serves_released_data_as_the_release_did() {
     for release in Release::all() {
-        let [commands, http] = answers(&release, current_programs());
+        let [commands, http, worker] = answers(&release, current_programs());
         release.check("answers.txt", &commands);
         release.check("http.txt", &http);
+        if release.has_workers() {
+            release.check("worker.txt", &worker);
+        }
     }
 }
 
@@ -122,13 +127,14 @@ fn record() {
         "node.tar.gz",
         &output(&mut node.shell("bash \"$REPO/tests/compat/inputs/node.sh\"")),
     );
-    for file in ["reads.txt", "requests.txt"] {
+    for file in ["reads.txt", "requests.txt", "exchanges.txt"] {
         release.record(file, &input(file));
     }
     release.record("rows.txt", &rows(&release));
-    let [mut commands, http] = answers(&release, &programs);
+    let [mut commands, http, worker] = answers(&release, &programs);
     let unstable = input("unstable-members.txt");
     commands.retain(|fact| !unstable.iter().any(|member| fact.contains(&format!("/{member} "))));
     release.record("answers.txt", &commands);
     release.record("http.txt", &http);
+    release.record("worker.txt", &worker);
 }

@@ -42,11 +42,11 @@ fn keys() -> Vec<String> {
     let rest = key::message_rest(&Position::new("profile", "p"), 258);
     let mut facts = Vec::new();
     for kind in [
-        Head, Request, Directory, Source, Relation, Tentative, Rejected, Parked, Skipped,
+        Head, Request, Directory, Source, Relation, Tentative, Rejected, Parked, Skipped, Queued,
     ] {
         facts.push(format!("row key {kind:?} {}", hex(&key::row_key(&entity, kind, &rest))));
     }
-    for kind in [Tally, Partner, Timer, Outbox, Body, BodyUses] {
+    for kind in [Tally, Partner, Timer, Outbox, Body, BodyUses, Inbox, Broadcast] {
         facts.push(format!(
             "row key {kind:?} {}",
             hex(&key::work_key(&entity, kind, &rest))
@@ -94,6 +94,8 @@ fn tokens() -> Vec<String> {
         format!("token {} {}", hash.id(), hex(&hash.0)),
     ];
     let cursor = Cursor::new(prefix_range("campaign", "c-"), Some(300));
+    let bounded = cursor.bounded_token(cluster, |_| None);
+    facts.push(format!("bounded watch token {bounded}"));
     for cursor in [cursor.hashed().expect("a prefix"), cursor] {
         let token = cursor.token(cluster);
         assert_eq!(Cursor::from_token(&token, cluster), Ok(cursor));

@@ -10,23 +10,20 @@ use serde_json::Value;
 use super::node::Node;
 use super::release::output;
 
-pub fn facts(node: &Node, requests: &[String]) -> Vec<String> {
+pub fn admin_token(node: &Node) -> String {
     let created = output(&mut node.shell("isxctl token create --http --role admin --ttl 1h"));
     let created: Value = serde_json::from_slice(&created).expect("JSON");
-    let token = created["line"].as_str().expect("a token");
+    created["line"].as_str().expect("a token").to_owned()
+}
+
+pub fn facts(node: &Node, requests: &[String]) -> Vec<String> {
+    let token = &admin_token(node);
     let mut facts = BTreeSet::new();
     for (request, number) in requests.iter().zip(1..) {
         let parts: Vec<&str> = request.split(" | ").collect();
         let (head, body) = send(node, token, &parts);
         let name = format!("{number:02} {}", parts[0]);
-        facts.insert(format!("{name} status {}", head.split(' ').nth(1).expect("a status")));
-        for (header, value) in head.lines().filter_map(|line| line.split_once(": ")) {
-            match header {
-                "date" | "connection" | "content-length" => false,
-                "content-type" | "etag" => facts.insert(format!("{name} header {header}: {value}")),
-                _ => facts.insert(format!("{name} header {header}")),
-            };
-        }
+        facts.extend(status_and_headers(&name, &head));
         match body.parse::<Value>() {
             Ok(document) if parts[0].ends_with("/openapi.json") => operations(&document, &mut facts),
             Ok(value) if !parts[0].contains("/console") => members(&value, &format!("{name} body"), &mut facts),
@@ -36,8 +33,20 @@ pub fn facts(node: &Node, requests: &[String]) -> Vec<String> {
     facts.into_iter().collect()
 }
 
+pub fn status_and_headers(name: &str, head: &str) -> Vec<String> {
+    let mut facts = vec![format!("{name} status {}", head.split(' ').nth(1).expect("a status"))];
+    for (header, value) in head.lines().filter_map(|line| line.split_once(": ")) {
+        match header {
+            "date" | "connection" | "content-length" => {}
+            "content-type" | "etag" => facts.push(format!("{name} header {header}: {value}")),
+            _ => facts.push(format!("{name} header {header}")),
+        }
+    }
+    facts
+}
+
 /// Returns the answer's head and body. With HTTP/1.0 the body is not chunked and ends with the connection.
-fn send(node: &Node, token: &str, parts: &[&str]) -> (String, String) {
+pub fn send(node: &Node, token: &str, parts: &[&str]) -> (String, String) {
     let body = parts.iter().find(|part| part.starts_with('{')).unwrap_or(&"");
     let mut request = format!(
         "{} HTTP/1.0\r\nhost: isx.internal\r\nauthorization: Bearer {token}\r\n",
@@ -88,10 +97,15 @@ fn members(value: &Value, path: &str, facts: &mut BTreeSet<String>) {
     facts.insert(format!("{path} {kind}"));
 }
 
-/// All services have the same operations, so one stands for all.
+/// Services differ only in their handlers, so one with handlers and one without stand for all.
 fn operations(document: &Value, facts: &mut BTreeSet<String>) {
     let paths = document["paths"].as_object().expect("paths");
-    for (path, methods) in paths.iter().filter(|(path, _)| path.starts_with("/v1/campaign")) {
+    let is_pinned = |path: &str| {
+        ["/v1/campaign", "/v1/order", "/v1/_"]
+            .iter()
+            .any(|start| path.starts_with(start))
+    };
+    for (path, methods) in paths.iter().filter(|(path, _)| is_pinned(path)) {
         for (method, operation) in methods.as_object().expect("methods") {
             let Some(responses) = operation["responses"].as_object() else {
                 continue;

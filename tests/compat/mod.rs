@@ -10,6 +10,7 @@ mod describe;
 mod encodings;
 mod examples;
 mod http;
+mod inbox_rows;
 mod interfaces;
 mod node;
 pub mod protocol_1;
@@ -18,6 +19,7 @@ mod replay;
 mod rust_api;
 mod source;
 mod types;
+mod worker;
 
 #[rustfmt::skip]
 #[path = "releases/bbddf4b/paths.rs"]

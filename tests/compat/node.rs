@@ -55,6 +55,18 @@ impl Node {
             // The archive has these as empty files with the right permissions.
             fs::write(node.path(file), pem).expect(file);
         }
+        // Each key in `clients` gets a writer's certificate in the name of its file.
+        for entry in fs::read_dir(node.path("clients"))
+            .into_iter()
+            .flatten()
+            .collect::<Vec<_>>()
+        {
+            let key = entry.expect("a file").path();
+            let name = key.file_stem().expect("a name").to_string_lossy();
+            let request = certificate_request_for(&name, &read(&key)).expect("a request");
+            let pem = ca.sign_client_request(&request.csr_pem, &name, Role::Writer, None);
+            fs::write(key.with_extension("pem"), pem.expect("a certificate")).expect("written");
+        }
         node
     }
 

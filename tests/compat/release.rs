@@ -33,6 +33,11 @@ impl Release {
         self.0.file_name().expect("a name").display().to_string()
     }
 
+    /// Workers came after bbddf4b.
+    pub fn has_workers(&self) -> bool {
+        self.name() != "bbddf4b"
+    }
+
     pub fn path(&self, file: &str) -> PathBuf {
         self.0.join(file)
     }

@@ -15,12 +15,11 @@ use isx::daemon::core::node::{Hibernation, Node, NodeConfig, ServiceConfig};
 use isx::daemon::core::replica::{Replica, Waiter, Waiting};
 use isx::daemon::core::state::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite, State, StateError, Undo};
 use isx::daemon::core::time::{Clock, Span, Time};
-use isx::protocol::codec;
-use isx::protocol::id::{ClusterId, NodeId, RequestId};
+use isx::protocol::id::{ClusterId, NodeId, RequestId, ShardId};
 use isx::protocol::key::Position;
 use isx::protocol::message::SliceSum;
 use isx::protocol::request::Response;
-use isx::protocol::shard_map::NodeInfo;
+use isx::protocol::shard_map::{Frozen, NodeInfo};
 use serde::{Deserialize, Serialize};
 
 /// One step of a recorded log. Releases store these, so variants can only be appended.
@@ -32,6 +31,8 @@ pub enum Step {
     Entry(ShardWrite),
     /// Stores a key and value directly, to reach a large bound quickly. A count above 1 appends a number to the key.
     Rows(Bytes, Bytes, u32),
+    /// Marks a shard as being restored. A restore creates its shards that way, outside their logs.
+    Restoring(ShardId),
 }
 
 #[derive(Default)]
@@ -73,6 +74,10 @@ impl Replay {
                     self.rows
                         .put([&key[..], &number.to_be_bytes()].concat().into(), Some(value.clone()));
                 }
+            }
+            Step::Restoring(shard) => {
+                let meta = self.metas.iter_mut().find(|meta| meta.shard.id == *shard);
+                meta.expect("the shard exists").shard.frozen = Some(Frozen::RESTORING);
             }
             Step::Entry(write) => return self.apply(write),
         }
@@ -154,10 +159,8 @@ pub fn meta_hash(seed: u64, meta: &ReplicaMeta) -> u64 {
     ];
     let members = members.map(std::collections::BTreeSet::from_iter);
     let counts = (meta.applied, meta.entities, meta.bytes, meta.history, meta.written_off);
-    mix(
-        seed,
-        &codec::encode(&(&meta.shard, &meta.clock, &meta.clients, &meta.schema, members, counts)),
-    )
+    let parts = (&meta.shard, &meta.clock, &meta.clients, &meta.schema, members, counts);
+    mix(seed, &meta.clients.extension.encode_after(&parts))
 }
 
 pub fn config() -> NodeConfig {

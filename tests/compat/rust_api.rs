@@ -30,16 +30,35 @@ fn exports(item: &Item) -> Vec<String> {
     }
 }
 
+/// The names in `pub use self::group::{old as new}`, which makes a grouped module public under another name.
+fn renamed_modules(item: &Item) -> Vec<(String, String)> {
+    if !item.lines[0].starts_with("pub use self::") {
+        return Vec::new();
+    }
+    let text = item.lines.concat();
+    let words: Vec<&str> = text.split(|letter| !is_word(letter)).collect();
+    let renamings = words.windows(3).filter(|words| words[1] == "as");
+    renamings
+        .map(|words| (words[0].to_owned(), words[2].to_owned()))
+        .collect()
+}
+
 fn paths() -> Vec<String> {
     let mut modules: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut renamed = Vec::new();
     for item in all_items() {
         let is_its_crate =
             |(name, path): &&(&str, &str)| item.module.split("::").next() == Some(name) && !path.is_empty();
         if let Some((name, path)) = CRATES.iter().find(is_its_crate) {
-            modules
-                .entry(item.module.replacen(name, path, 1))
-                .or_default()
-                .extend(exports(item));
+            let module = item.module.replacen(name, path, 1);
+            renamed.extend(renamed_modules(item).into_iter().map(|names| (module.clone(), names)));
+            modules.entry(module).or_default().extend(exports(item));
+        }
+    }
+    for (parent, (old, new)) in renamed {
+        if let Some(names) = modules.remove(&format!("{parent}::{old}")) {
+            modules.insert(format!("{parent}::{new}"), names);
+            modules.entry(parent).or_default().remove(&old);
         }
     }
     modules.insert("typed".to_owned(), modules["client::typed"].clone());

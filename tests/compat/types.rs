@@ -77,6 +77,13 @@ fn roots() -> Vec<Root> {
         Root::of::<state::StagedCopy>("StagedCopy"),
         Root::of::<operator::ConfigChange>("ConfigChange"),
         Root::of::<head::Remembered>("Remembered"),
+        Root::of::<head::SchemaMark>("SchemaMark"),
+        Root::of::<head::Expiry>("Expiry"),
+        Root::of::<isx::protocol::access_list::AccessList>("AccessList"),
+        Root::of::<isx::protocol::reclaim::Retention>("Retention"),
+        Root::of::<isx::protocol::reclaim::Residue>("Residue"),
+        Root::of::<isx::protocol::reservation::Reservation>("ReservationOutcome"),
+        Root::of::<isx::protocol::inbox::CallState>("CallState"),
         Root::of::<rows::Letter>("Letter"),
         Root::of::<rows::Partner>("Partner"),
         Root::of::<rows::Source>("Source"),
@@ -166,8 +173,15 @@ fn record() {
     let (mut private, mut missed) = (Vec::new(), Vec::new());
     for item in source::all_items().iter().filter(|item| item.is_serialized) {
         let path = format!("{}::{}", item.module, item.name);
-        match item.is_public {
-            _ if names.contains(&*path) || exempt.iter().any(|prefix| path.starts_with(prefix)) => {}
+        // A module's public path can skip the group that holds it.
+        let ending = format!(
+            "::{}::{}",
+            item.module.rsplit("::").next().unwrap_or_default(),
+            item.name
+        );
+        let is_sampled = names.iter().any(|name| *name == path || name.ends_with(&ending));
+        match item.is_public && item.is_reachable {
+            _ if is_sampled || exempt.iter().any(|prefix| path.starts_with(prefix)) => {}
             true => missed.push(path),
             false => private.extend(item.layout()),
         }

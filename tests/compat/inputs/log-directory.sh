@@ -10,6 +10,7 @@ found() {
     begin "$1" 0
     directory Found "{nodes=[$(node 1),$(node 2),$(node 3),$(node 4)],shards=['@shard 0',$(list 4 "'@shard %'")],services=[$(
         service plain),$(service advertiser),$(service empty "${2:-}")]}"
+    ((level == 1)) || directory Level "{level=$level,fenced=[1,2,3,4]}"
 }
 
 begin unfounded 0

@@ -77,7 +77,7 @@ begin schemas 4
 schema() {
     local service file texts=''
     for service; do
-        [[ $service == box || $service == item ]] && file=tests/compat/inputs || file=examples/schemas
+        [[ -e $(dirname "$0")/$service.toml ]] && file=tests/compat/inputs || file=examples/schemas
         texts+="{service='$service',version=1,revision=1,text='@file $file/$service.toml'},"
     done
     apply "{Schema={revision=1,texts=[$texts]}}"

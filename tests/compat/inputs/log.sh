@@ -4,12 +4,17 @@
 #   '@shard 2', '@epoch 2'   the current descriptor and epoch of s-2
 #   '@half hashed'           the middle of a hashed service
 #   '@timers'                all timers that are set
+#   '@ticks true 1000'       all timers of the wall clock, with whether they fire, and their next time or `none`
+#   '@keys plain'            the keys of a service's rows
+#   '@rebuild plain.by-a'    the number of that rebuild
 #   '@row 00ff'              the value of the row with this key
 #   '@hex 00ff', '@file PATH', '@null'
 #   {letter=...}             the bytes of a message
 #   {like=VALUE,...}         a value with other fields
+#
+# The id of a handler's result is the place of its message in the inbox, from 0.
 set -eu +B
-id=0 is_open=''
+id=0 is_open='' level=2
 
 # Applies a command to $shard, $after ms after the last entry. Commands between `open` and `close` share an entry.
 apply() { if [[ $is_open ]]; then printf '%s,' "$1"; else open; apply "$1"; close; fi; }
@@ -28,10 +33,13 @@ node() {
     echo "{like={id=$1,name='n$1',address='127.0.0.1:$1',zone='z',membership='active',store_id=0,version='1',signs=false," \
         "overlay={intent='stay',maintenance_until_ms=0,labels={}},key=$(digest "$1")},${2:-}}"
 }
-# Founds a cluster. Shards: plain 1 to 3, advertiser 4, campaign 5, profile 6, hashed 7 and 8, box 9, item 10.
+# Founds a cluster. Shards: plain 1 to 3, advertiser 4, campaign 5, profile 6, hashed 7 and 8, box 9, item 10,
+# order 11, wallet 12, team 13, member 14, till 15. Unless the directory is the subject, they start at $level.
 begin() {
     echo "{begin='$1',nodes=[$(node 1),$(node 2),$(node 3)],services=[['plain',['@plain/g','@plain/p']],['advertiser',[]]," \
-        "['campaign',[]],['profile',[]],['hashed',['@half hashed']],['box',[]],['item',[]]]}"
+        "['campaign',[]],['profile',[]],['hashed',['@half hashed']],['box',[]],['item',[]]," \
+        "['order',[]],['wallet',[]],['team',[]],['member',[]],['till',[]]]}"
+    if (($2 > 0 && level > 1)); then for shard in $(seq 15); do apply "{Level=$level}"; done; fi
     shard=$2
 }
 
@@ -47,6 +55,6 @@ letter() { echo "{letter={depth=${depth:-1},wall_ms=5,returns=${returns:-false},
 deliver() { parcel "$1" "$2" $((id += 256)) "{Letters={ticket=0,first=1,letters=[$(letter "$3")]}}"; }
 acknowledge() { apply "{Acknowledge=[{from='@$1',to='@$2',session=$3,what=$4}]}"; }
 
-for part in entities shards directory; do
+for part in entities shards directory commits handlers lifecycle; do
     source "$(dirname "$0")/log-$part.sh"
 done

@@ -4,12 +4,14 @@ exec 3>&1 >&2
 # The test waits for the node to register a new address, so this one must differ.
 ISX_ENDPOINT=${ISX_ENDPOINT/127.0.0.1/127.0.0.2}
 start() {
-    isxd run --config c/n1/isxd.toml 2>> log 3>&- &
+    ISX_HTTP_PLAIN=$PWD/http.sock isxd run --config c/n1/isxd.toml 2>> log 3>&- &
     node=$!
     await 'isxctl campaign list'
 }
 await() { timeout 60 bash -c "until $1; do sleep 0.1; done"; }
 trap 'kill -9 $node 2> /dev/null || true' EXIT
+
+source "$REPO/tests/compat/inputs/level-2.sh"
 
 # Writes one of everything, under keys that end in $1.
 fill() {
@@ -31,19 +33,24 @@ fill() {
     isxctl entity plain put deleted-$1 --data '{}'
     isxctl entity plain delete deleted-$1 --yes
     for n in 1 2 3; do isxctl entity hashed put h-$1$n --data '{}'; done
+    fill_level_2 $1
     isxctl user create user-$1 --role viewer
     isxctl rule set rule-$1 --service campaign --prefix eu-$1 --even-if-unmet --yes
     isxctl shard split s-1 --at c-$((4 - $1)) --yes
 }
 
+work() { curl -fsS --unix-socket http.sock -H "authorization: Bearer $token" --json "$1" http://isx.internal/v1/_work; }
+
 isxctl cluster init --name compat --nodes "n1=$ISX_ENDPOINT" --presplit 1 --out c
 start
+token=$(isxctl token create --http --role admin | sed -nE 's/.*"line": "(.*)".*/\1/p')
 for service in advertiser dropped 'plain --cuts m' 'hashed --key-order hashed --presplit 2'; do
     isxctl service create $service --replicas 1
 done
 isxctl schema apply --yes -f "$REPO"/examples/schemas/advertiser.toml -f "$REPO"/examples/schemas/campaign.toml \
     -f "$REPO"/examples/schemas/profile.toml
 isxctl service drop dropped --confirm dropped
+create_level_2
 fill 1
 # Enough bytes for several blocks.
 for n in $(seq 10 49); do printf '{"key":"bulk-%s","document":{"text":"%03000d"}}\n' $n $n; done > bulk.jsonl
@@ -61,6 +68,7 @@ wait $node || true
 # The test issues new certificates.
 truncate -s 0 c/*.pem c/*.key c/n1/*.pem c/n1/ca.key
 sed -i "s|$PWD/||; s|$ISX_ENDPOINT|ADDRESS|" contexts.toml c/n1/isxd.toml
-mkdir examples
+mkdir examples clients
+cp revoked-1/scoped-1.key clients
 cp "$REPO"/examples/configs/{single-node,three-nodes-n1,five-nodes-n1}.toml examples
-tar -c --sparse --owner=0 --group=0 --numeric-owner c contexts.toml examples split.plan | gzip -9n >&3
+tar -c --sparse --owner=0 --group=0 --numeric-owner c clients contexts.toml examples split.plan | gzip -9n >&3
