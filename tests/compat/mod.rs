@@ -27,3 +27,6 @@ mod bbddf4b;
 #[rustfmt::skip]
 #[path = "releases/be0e491/paths.rs"]
 mod be0e491;
+#[rustfmt::skip]
+#[path = "releases/6edffc8/paths.rs"]
+mod v0_2_0;
