@@ -1,10 +1,12 @@
-//! Unchanged copies of each release's examples. They only need to compile; the sweep runs the released programs.
+//! Unchanged copies of the released examples. They only need to compile; the sweep runs the released programs.
+//!
+//! One copy stands for all releases whose example differs from it only in comments and texts.
 #![allow(dead_code, deprecated)]
 
 #[rustfmt::skip]
-mod be0e491 {
-    mod quickstart;
-    mod typed;
+#[path = "6edffc8"]
+mod v0_2_0 {
+    mod worker;
 }
 
 #[rustfmt::skip]

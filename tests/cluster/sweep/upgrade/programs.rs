@@ -126,8 +126,11 @@ fn every_command_of_bbddf4b_works() {
 fn the_compiled_examples_work() {
     for release in ["be0e491", "bbddf4b"] {
         let cluster = Finalized::for_programs_of(release);
-        // The quick tests compile these copies against this build.
-        cluster.sh(r#"for file in quickstart.rs typed.rs; do cmp {"$OLD"/source/examples,"$REPO"/tests/compat/examples/$RELEASE}/$file; done"#);
+        // The quick tests compile a copy of each example against this build. Comments and texts may differ.
+        cluster.sh(r#"code() { sed 's|//.*||; s|"[^"]*"||g' "$1" | cksum; }
+            for name in $(ls "$OLD"/examples); do
+                for copy in "$REPO"/tests/compat/examples/*/$name.rs; do code "$copy"; done | has "$(code "$OLD"/source/examples/$name.rs)"
+            done"#);
         cluster.sh(r#""$OLD"/examples/quickstart | has 'campaign/c-1001 is at version 1'"#);
         cluster.sh(
             r#"for service in campaign profile; do "$OLD"/examples/typed schema $service > $service.toml; done
