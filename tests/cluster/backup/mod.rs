@@ -31,6 +31,15 @@ fn the_pinned_backup_of_format_1_restores_whole() {
 }
 
 #[test]
+fn the_pinned_backup_with_inboxes_and_timers_restores_whole() {
+    on(
+        &Sandbox::empty(),
+        "a",
+        r#"new_cluster a 1; . "$REPO/tests/compat/backups/format-1-handlers.sh"; check"#,
+    );
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_bank_under_load_is_restored_on_another_number_of_nodes() {
     bank::back_up_and_restore(1, &[1]);

@@ -1,4 +1,4 @@
-# format-1.tar.gz is an encrypted backup with every kind of record, and what its cluster answered. The key protects nothing.
+# format-1.tar.gz is an encrypted backup with the records of entities and messages, and what its cluster answered. The key protects nothing.
 # `record` made it in an empty cluster of three nodes. Never record it again: add a file for a new format.
 SCHEMAS=$REPO/examples/schemas
 . "$REPO/tests/compat/data/workload.sh"
