@@ -52,8 +52,13 @@ const LAYERS: &[Layer] = &[
         never: &["redb", "raft"],
     },
     Layer {
-        folder: "src/daemon/core",
+        folder: "src/daemon/placement",
         uses: &["isx-protocol"],
+        never: OUTSIDE,
+    },
+    Layer {
+        folder: "src/daemon/core",
+        uses: &["isx-protocol", "isx-placement"],
         never: OUTSIDE,
     },
     Layer {
@@ -85,6 +90,7 @@ const LAYERS: &[Layer] = &[
             "isx-protocol",
             "isx-security",
             "isx-client",
+            "isx-placement",
             "isx-core",
             "isx-dial",
             "isx-text",

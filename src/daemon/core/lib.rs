@@ -36,7 +36,6 @@ pub mod memory;
 mod messages;
 pub mod node;
 mod peers;
-pub mod placement;
 #[doc(hidden)]
 pub mod planted;
 pub mod recovery;
@@ -56,7 +55,8 @@ pub mod time;
 mod turn;
 pub mod waits;
 
-pub use conductor::check_settings;
+pub use isx_placement as placement;
+pub use isx_placement::settings::check_settings;
 
 #[doc(hidden)]
 #[allow(deprecated)]

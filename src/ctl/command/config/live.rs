@@ -111,7 +111,7 @@ impl Live {
             };
             set.map_err(|why| CtlError::new(exit::INVALID, format!("`{key}` can't be `{value}`: {why}")))?;
         }
-        let checked = isx_core::check_settings(&this.cluster).and_then(|()| this.router.check());
+        let checked = isx_placement::settings::check_settings(&this.cluster).and_then(|()| this.router.check());
         checked.map_err(|why| CtlError::new(exit::INVALID, why))?;
         Ok(this)
     }

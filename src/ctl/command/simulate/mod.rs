@@ -19,13 +19,13 @@ use crate::exit;
 use crate::render::json::{both_spellings, named};
 use crate::render::text;
 use crate::render::text::size;
-use isx_core::placement::apply::Applier;
-use isx_core::placement::check::{self, Tolerance};
-use isx_core::placement::plan::{Blocker, Goals, Plan, Range, Spread, plan};
-use isx_core::placement::rules;
-use isx_core::placement::rules::RuleReport;
-use isx_core::placement::synthetic::Synthetic;
-use isx_core::placement::view::{ClusterView, Health, Intent, NodeView, Pace};
+use isx_placement::apply::Applier;
+use isx_placement::check::{self, Tolerance};
+use isx_placement::plan::{Blocker, Goals, Plan, Range, Spread, plan};
+use isx_placement::rules;
+use isx_placement::rules::RuleReport;
+use isx_placement::synthetic::Synthetic;
+use isx_placement::view::{ClusterView, Health, Intent, NodeView, Pace};
 use isx_protocol::id::NodeId;
 
 /// What happens, and to which cluster.

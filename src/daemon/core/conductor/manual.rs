@@ -1,8 +1,8 @@
 //! Manual changes that the planner will reverse: the warning for the operator, and the time that an added replica is kept.
 use super::Seen;
-use crate::placement::apply::Applier;
-use crate::placement::plan::{self, Goals, Step, StepKind, Why};
-use crate::placement::view::{ClusterView, Intent, ReplicaView, Rule};
+use isx_placement::apply::Applier;
+use isx_placement::plan::{self, Goals, Step, StepKind, Why};
+use isx_placement::view::{ClusterView, Intent, ReplicaView, Rule};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::op::{Goal, OpState};
 use isx_protocol::shard_map::ReplicaRole;

@@ -13,18 +13,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::directory::DirectoryCommand;
-use crate::placement::plan::Blocker;
-use crate::placement::view::RecentMove;
 use crate::replica::Waiting;
 use crate::time::{Span, Time};
+use isx_placement::plan::Blocker;
+use isx_placement::view::RecentMove;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::{Load, Report, ShardLoad};
-use isx_protocol::op::{Op, OpBlocker, Settings, TaskStep};
+use isx_protocol::op::{Op, OpBlocker, TaskStep};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
-use isx_protocol::units::{COOLDOWN, HEAL_AFTER, PROTECT_P99, SpanRange};
 
 mod asking;
 mod asks;
@@ -404,28 +403,6 @@ fn refused(what: &str, blockers: &[Blocker]) -> WireError {
     let mut error = WireError::new(Code::UnsafeOp, text);
     error.blockers = blockers.iter().map(told).collect();
     error
-}
-
-/// Why the cluster cannot have these settings.
-pub fn check_settings(settings: &Settings) -> Result<(), String> {
-    let within = |name: &str, value: u64, low: u64, high: u64| {
-        if (low..=high).contains(&value) {
-            Ok(())
-        } else {
-            Err(format!(
-                "{name} is {value}, and must be from {low} to {high}; nothing was changed"
-            ))
-        }
-    };
-    let span = |name: &str, range: SpanRange, ms: u64| {
-        let checked = range.check(ms);
-        checked.map_err(|why| format!("{name}: {why}; nothing was changed"))
-    };
-    span("heal-after", HEAL_AFTER, settings.heal_after_ms)?;
-    within("disk-limit (percent)", settings.disk_limit_percent.into(), 10, 99)?;
-    within("hysteresis (percent)", settings.hysteresis_percent.into(), 1, 100)?;
-    span("protect-p99", PROTECT_P99, settings.protect_p99_us.div_ceil(1_000))?;
-    span("cooldown", COOLDOWN, settings.cooldown_ms)
 }
 
 /// A round is short, and nothing waits for it but operations.

@@ -8,9 +8,9 @@ use super::{
     SETTLE_FIRST, Seen, align,
 };
 use crate::directory::ledger::LedgerCommand;
-use crate::placement::plan::{self, Goals, Limits, Step, StepKind, Why};
-use crate::placement::view::{ClusterView, Moved, RecentMove};
 use crate::time::Time;
+use isx_placement::plan::{self, Goals, Limits, Step, StepKind, Why};
+use isx_placement::view::{ClusterView, Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};

@@ -1,13 +1,14 @@
 //! What operators ask: begin, list, control operations; change nodes and settings.
 use super::dropping::WantedDrop;
 use super::plans::check_copies;
-use super::{Conductor, SPLIT_BYTES_MIN, Seen, check_settings, refused};
+use super::{Conductor, SPLIT_BYTES_MIN, Seen, refused};
 use crate::directory::DirectoryCommand;
 use crate::directory::birth::NewService;
 use crate::directory::ledger::LedgerCommand;
 use crate::limits::HEARS_WITHIN;
-use crate::placement::check;
 use crate::replica::Waiting;
+use isx_placement::check;
+use isx_placement::settings::check_settings;
 use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{OpId, RequestId};

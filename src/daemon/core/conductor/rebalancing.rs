@@ -1,9 +1,9 @@
 //! Open rebalancings and scatters: whether an operator requested them, how far they are, and their result.
 use super::view::scattered;
 use super::{ASK_TIMEOUT, Conductor, RECENT_MAX, Rebalancing, Seen, is_own};
-use crate::placement::plan::{self, Goals};
-use crate::placement::view::{ClusterView, Health, Moved, NodeView, RecentMove, ReplicaView, ShardView};
 use crate::time::{Span, Time};
+use isx_placement::plan::{self, Goals};
+use isx_placement::view::{ClusterView, Health, Moved, NodeView, RecentMove, ReplicaView, ShardView};
 use isx_protocol::id::RequestId;
 use isx_protocol::op::{Goal, Op};
 use isx_protocol::shard_map::Membership;

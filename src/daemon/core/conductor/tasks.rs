@@ -5,8 +5,8 @@ use super::{
 use crate::directory::ledger::LedgerCommand;
 use crate::event::Event;
 use crate::marks::{Mark, reached};
-use crate::placement::view::{Moved, RecentMove};
 use crate::time::Time;
+use isx_placement::view::{Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, ShardId};
 use isx_protocol::op::{OpState, Task, TaskStep};
 use isx_protocol::request::{ReplicaChange, Request};

@@ -2,10 +2,10 @@
 use std::collections::BTreeSet;
 
 use super::{Conductor, DOWN_AFTER, Seen};
-use crate::placement::plan::Goals;
-use crate::placement::rulebook::Rulebook;
-use crate::placement::view::{ClusterView, Health, NodeView, ReplicaView, ShardView};
 use crate::time::{Span, Time};
+use isx_placement::plan::Goals;
+use isx_placement::rulebook::Rulebook;
+use isx_placement::view::{ClusterView, Health, NodeView, ReplicaView, ShardView};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::{Goal, Intent, Settings};
 use isx_protocol::operator::Policy;

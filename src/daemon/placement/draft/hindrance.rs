@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 
 use super::{Draft, NONE};
-use crate::placement::view::Moved;
+use crate::view::Moved;
 use isx_protocol::id::DIRECTORY_SHARD;
 
 /// After so many moves for one request a shard's cooldown applies again, so that the operation ends even if moves keep failing.

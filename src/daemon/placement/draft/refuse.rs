@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use super::copies::COPIES_MAX;
 use super::nodes::NodeDraft;
 use super::{Draft, NONE, permille};
-use crate::placement::quorum::majority;
-use crate::placement::steps::{BlockCode, Blocker};
-use crate::placement::view::{Health, Intent, NodeView};
-use crate::placement::words::{list, plural};
+use crate::quorum::majority;
+use crate::steps::{BlockCode, Blocker};
+use crate::view::{Health, Intent, NodeView};
+use crate::words::{list, plural};
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::shard_map::Membership;
 

@@ -17,12 +17,14 @@ pub fn plan_with(view: &ClusterView, goals: &Goals, intents: &[(NodeId, Intent)]
 }
 
 /// Plans for an operator who requests evenness now: no cooldown keeps the counts uneven.
-pub(crate) fn plan_requested(view: &ClusterView, goals: &Goals) -> Plan {
+#[doc(hidden)]
+pub fn plan_requested(view: &ClusterView, goals: &Goals) -> Plan {
     reported(draft(view, goals, &[], Some(view.now_ms)), goals)
 }
 
 /// Describes the spread as it is. `requested_ms`: when an operator requested evenness, if one did.
-pub(crate) fn describe(view: &ClusterView, goals: &Goals, requested_ms: Option<u64>) -> Vec<Note> {
+#[doc(hidden)]
+pub fn describe(view: &ClusterView, goals: &Goals, requested_ms: Option<u64>) -> Vec<Note> {
     draft(view, goals, &[], requested_ms).report(goals)
 }
 
@@ -109,7 +111,8 @@ pub fn next_steps(view: &ClusterView, goals: &Goals, running: &[Step], limits: &
 }
 
 /// [`next_steps`], where an operator may have requested evenness at `requested_ms`.
-pub(crate) fn next_steps_for(
+#[doc(hidden)]
+pub fn next_steps_for(
     view: &ClusterView,
     goals: &Goals,
     running: &[Step],

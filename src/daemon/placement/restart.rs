@@ -29,7 +29,7 @@ pub fn order(view: &ClusterView, max_parallel: u32) -> Result<Vec<Vec<NodeId>>, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::synthetic::Synthetic;
+    use crate::synthetic::Synthetic;
 
     #[test]
     fn every_group_is_safe_and_everybody_is_in_one() {

@@ -1,6 +1,6 @@
 //! What a pass does to the cluster as it will be. Each change is a step of the plan.
 use super::{Draft, NONE};
-use crate::placement::steps::{Step, StepKind, Why};
+use crate::steps::{Step, StepKind, Why};
 
 impl Draft<'_> {
     fn step(&mut self, shard: usize, kind: StepKind, why: Why, bytes: u64) {

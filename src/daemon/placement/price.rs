@@ -49,7 +49,7 @@ impl Draft<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::placement::synthetic::Synthetic;
+    use crate::synthetic::Synthetic;
 
     #[test]
     fn a_move_costs_its_bytes_on_the_disk_where_it_arrives() {

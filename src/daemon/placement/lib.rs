@@ -31,6 +31,7 @@ mod report;
 pub mod restart;
 pub mod rulebook;
 pub mod rules;
+pub mod settings;
 mod shape;
 mod spread;
 pub mod steps;

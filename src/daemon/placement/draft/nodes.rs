@@ -1,6 +1,6 @@
 //! Nodes as they will be, and how they compare: the fuller one takes less.
 use super::Draft;
-use crate::placement::view::{ClusterView, Health, Intent, NodeView};
+use crate::view::{ClusterView, Health, Intent, NodeView};
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::Membership;
 
