@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use common::{cpu, meta, new_store};
-use isx_core::state::{LogBatch, LogSeq, ShardWrite};
 use isx_protocol::id::ShardId;
+use isx_state::stored::{LogBatch, LogSeq, ShardWrite};
 use raft::eraftpb::{Entry, HardState};
 
 const SHARDS: u64 = 7;

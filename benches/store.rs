@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::{cpu, meta, new_store};
 use fastrand::Rng;
-use isx_core::state::State;
+use isx_state::rows::State;
 use isx_store::{Merged, Opened};
 
 /// As many as make a checkpoint due.

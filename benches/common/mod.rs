@@ -1,12 +1,11 @@
 //! What the benchmarks of the store share.
 use std::time::Duration;
 
-use isx_core::replica;
-use isx_core::state::ReplicaMeta;
 use isx_protocol::id::{ClusterId, Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
 use isx_security::first_start::write_mark;
+use isx_state::stored::ReplicaMeta;
 use isx_store::{Opened, StoreIdentityCheck};
 use raft::eraftpb::HardState;
 use tempfile::TempDir;
@@ -53,7 +52,7 @@ pub fn meta(shard: u64, applied: u64) -> ReplicaMeta {
             commit: applied,
             ..Default::default()
         },
-        ..replica::first_meta(descriptor, Default::default())
+        ..isx_state::stored::first_meta(descriptor, Default::default())
     }
 }
 

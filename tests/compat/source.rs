@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 use super::release::{read, repository};
 
 /// Each crate's name, and its path below `isx`. An internal crate has none, so its names are not recorded as public.
-pub const CRATES: [(&str, &str); 9] = [
+pub const CRATES: [(&str, &str); 10] = [
     ("isx_protocol", "protocol"),
     ("isx_security", "security"),
     ("isx_client", "client"),
     ("isx_client_machine", ""),
+    ("isx_state", ""),
     ("isx_placement", ""),
     ("isx_core", "daemon::core"),
     ("isx_store", "daemon::store"),

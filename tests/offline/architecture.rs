@@ -52,18 +52,32 @@ const LAYERS: &[Layer] = &[
         never: &["redb", "raft"],
     },
     Layer {
+        folder: "src/daemon/state",
+        uses: &["isx-protocol"],
+        never: &[
+            "raft",
+            "tokio",
+            "quinn",
+            "rustls",
+            "redb",
+            "rustix",
+            "getrandom",
+            "tracing",
+        ],
+    },
+    Layer {
         folder: "src/daemon/placement",
         uses: &["isx-protocol"],
         never: OUTSIDE,
     },
     Layer {
         folder: "src/daemon/core",
-        uses: &["isx-protocol", "isx-placement"],
+        uses: &["isx-protocol", "isx-state", "isx-placement"],
         never: OUTSIDE,
     },
     Layer {
         folder: "src/daemon/store",
-        uses: &["isx-protocol", "isx-security", "isx-core"],
+        uses: &["isx-protocol", "isx-security", "isx-state"],
         never: &["tokio", "quinn"],
     },
     Layer {
@@ -90,8 +104,8 @@ const LAYERS: &[Layer] = &[
             "isx-protocol",
             "isx-security",
             "isx-client",
+            "isx-state",
             "isx-placement",
-            "isx-core",
             "isx-dial",
             "isx-text",
             "isx-formats",
@@ -248,14 +262,14 @@ const NEVER: &[(&str, &str)] = &[
     ("protocol/syntax.rs", "rewords a refusal of a document's content"),
     ("core/request/admit.rs", "judges the content of a write alone"),
     ("core/conductor/orders.rs", OPERATORS),
-    ("core/directory/access.rs", OPERATORS),
-    ("core/directory/birth.rs", OPERATORS),
-    ("core/directory/catalog.rs", OPERATORS),
-    ("core/directory/mod.rs", OPERATORS),
-    ("core/directory/dropping.rs", OPERATORS),
-    ("core/directory/nodes.rs", OPERATORS),
-    ("core/directory/tokens.rs", OPERATORS),
-    ("core/directory/users.rs", OPERATORS),
+    ("state/directory/access.rs", OPERATORS),
+    ("state/directory/birth.rs", OPERATORS),
+    ("state/directory/catalog.rs", OPERATORS),
+    ("state/directory/mod.rs", OPERATORS),
+    ("state/directory/dropping.rs", OPERATORS),
+    ("state/directory/nodes.rs", OPERATORS),
+    ("state/directory/tokens.rs", OPERATORS),
+    ("state/directory/users.rs", OPERATORS),
     ("daemon/http/entity.rs", "answers a read, which changes nothing"),
     (
         "protocol/entity/outcome.rs",
@@ -285,7 +299,14 @@ const OPERATORS: &str =
 #[test]
 fn who_speaks_for_all_attempts_can_know_of_them() {
     let mut found = Vec::new();
-    for part in ["protocol", "daemon/core", "daemon/http", "daemon/shell", "security"] {
+    for part in [
+        "protocol",
+        "daemon/state",
+        "daemon/core",
+        "daemon/http",
+        "daemon/shell",
+        "security",
+    ] {
         let part = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src").join(part);
         sources(&part, &mut found);
     }
@@ -294,7 +315,11 @@ fn who_speaks_for_all_attempts_can_know_of_them() {
     let mut made = std::collections::BTreeSet::new();
     for path in found {
         let name = path.display().to_string();
-        if name.contains("/core/entity/") || name.contains("/tests") || name.ends_with("_tests.rs") {
+        if name.contains("/state/entity/")
+            || name.contains("/state/testing/")
+            || name.contains("/tests")
+            || name.ends_with("_tests.rs")
+        {
             continue;
         }
         let text = std::fs::read_to_string(&path).expect("a readable source");
@@ -319,7 +344,7 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     let src = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     // isxctl shares its backup procedures with the simulator.
-    for of in ["ctl", "client", "typed", "daemon/core/backup"] {
+    for of in ["ctl", "client", "typed", "daemon/state/backup"] {
         sources(&src.join(of), &mut files);
     }
     let texts: Vec<String> = files

@@ -1,6 +1,6 @@
 //! Divides a shard's records into chunks. The records choose the boundaries, so an insert changes only the chunks near it.
-use isx_core::backup::json;
-use isx_core::backup::manifest::Chunk;
+use isx_state::backup::json;
+use isx_state::backup::manifest::Chunk;
 
 use super::Upload;
 use crate::error::CtlError;

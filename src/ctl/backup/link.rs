@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 
 use isx_client::{Client, ClientError};
-use isx_core::backup::{Cluster, Survey, survey};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::request::{Request, Response};
+use isx_state::backup::{Cluster, Survey, survey};
 
 use crate::environment::Environment;
 use crate::error::CtlError;

@@ -8,10 +8,10 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 
-use isx_core::backup::json;
-use isx_core::backup::manifest::{Chunk, Manifest, Shard};
-use isx_core::backup::record::Record;
 use isx_protocol::level::BACKUP_FORMAT;
+use isx_state::backup::json;
+use isx_state::backup::manifest::{Chunk, Manifest, Shard};
+use isx_state::backup::record::Record;
 
 use super::destination::{self, Access, failure};
 use super::seal::Seal;

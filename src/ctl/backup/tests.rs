@@ -1,4 +1,4 @@
-use isx_core::backup::manifest::{Chunk, Manifest};
+use isx_state::backup::manifest::{Chunk, Manifest};
 use tempfile::TempDir;
 
 use super::*;

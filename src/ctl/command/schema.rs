@@ -137,7 +137,7 @@ fn read(files: &Files) -> Result<Vec<Read>, CtlError> {
             failed
         };
         let schema = Schema::parse(&text).map_err(|error| invalid(error.problems))?;
-        isx_core::cron::check_schema(&schema, now_ms()).map_err(|why| invalid(vec![why]))?;
+        isx_state::cron::check_schema(&schema, now_ms()).map_err(|why| invalid(vec![why]))?;
         if all.iter().any(|known| known.schema.service == schema.service) {
             let text = format!("`{}` is a second schema of {}", file.display(), schema.service);
             return Err(CtlError::new(exit::USAGE, text));

@@ -4,17 +4,17 @@
 //! writes from before it are then of no use to them.
 use std::collections::BTreeSet;
 
-use crate::broken::broken;
 use crate::disk::Disks;
 use crate::effect::Effect;
-use crate::knobs;
-use crate::limits::CHECKPOINT_STAGGER;
-use crate::memory::Memory;
 use crate::shards::Shards;
-use crate::state::{LogBatch, LogSeq, ReplicaMeta, ShardWrite};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
+use isx_state::broken;
+use isx_state::knobs;
+use isx_state::limits::CHECKPOINT_STAGGER;
+use isx_state::memory::Memory;
+use isx_state::stored::{LogBatch, LogSeq, ReplicaMeta, ShardWrite};
+use isx_state::time::{Span, Time};
 
 /// The numbers of log writes, and when the next checkpoint is due.
 #[derive(Debug)]

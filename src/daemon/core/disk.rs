@@ -13,17 +13,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::event::Event;
-use crate::limits::{DISK_RESERVE_BYTES, DISK_ROOMY_BYTES, DISK_SHORT_BYTES, REPORT_EVERY, TICK};
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::state::LogSeq;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::DiskHealth;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::waits::WaitCode;
+use isx_state::limits::{DISK_RESERVE_BYTES, DISK_ROOMY_BYTES, DISK_SHORT_BYTES, REPORT_EVERY, TICK};
+use isx_state::stored::LogSeq;
+use isx_state::time::{Span, Time};
 
 /// What a node knows of its own disk and of the others'.
 #[derive(Debug)]

@@ -4,13 +4,13 @@
 //! that it may leave. A driver therefore never decides about order.
 use super::event::Event;
 use super::input::SessionId;
-use super::state::{Install, LogBatch, LogSeq, ReplicaMeta, StagedCopy};
-use super::time::Time;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::message::{Message, SnapshotHeader};
 use isx_protocol::request::{Response, RouteHint};
+use isx_state::stored::{Install, LogBatch, LogSeq, ReplicaMeta, StagedCopy};
+use isx_state::time::Time;
 
 /// One thing to do.
 #[derive(Debug, Clone, PartialEq)]

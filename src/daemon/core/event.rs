@@ -3,13 +3,13 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::entity::message::{Fate, ParkNews};
-use crate::time::Span;
 use isx_protocol::audit::AuditEntry;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::trace::TraceSpan;
+use isx_state::entity::messages::message::{Fate, ParkNews};
+use isx_state::time::Span;
 
 /// What changed.
 #[derive(Debug, Clone, PartialEq, Eq)]

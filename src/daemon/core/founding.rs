@@ -1,11 +1,11 @@
 //! The first shards of a new cluster: the same on every founder, so that no node has to be told.
-use super::directory;
 use super::node::NodeConfig;
 use super::replica;
-use super::state::ReplicaMeta;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange, Position};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ServiceInfo, ShardDescriptor, ShardSizes};
+use isx_state::directory;
+use isx_state::stored::ReplicaMeta;
 
 impl NodeConfig {
     /// Whether the cluster begins with this node.

@@ -1,10 +1,10 @@
 //! What happens to a node.
-use super::state::{LogSeq, StagedCopy};
 use isx_protocol::error::Code;
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{Message, Principal, RaftMessage, SliceSum};
 use isx_protocol::request::Request;
+use isx_state::stored::{LogSeq, StagedCopy};
 
 /// A caller's connection, as the driver counts them; with `tag` it names one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

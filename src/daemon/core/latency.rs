@@ -1,6 +1,6 @@
 //! How long something took over the last few seconds, in counts by size: no floats, a kilobyte, the same on every run.
-use super::time::{Span, Time};
 use isx_protocol::message::WriteLatency;
+use isx_state::time::{Span, Time};
 
 /// Buckets per power of two: a value is known to an eighth.
 const FINE: usize = 8;

@@ -7,30 +7,24 @@
 //!    replicas hear of the cluster's level at different log indexes.
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
-use crate::command::Command;
-use crate::directory::{Directory, DirectoryCommand};
 use crate::peers::Peers;
-use crate::recovery::local_row;
 use crate::replica::{Waiter, Waiting};
 use crate::shards::Shards;
-use crate::state::{State, StateError};
-use crate::time::{Span, Time};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::level::{self, Progress};
+use isx_state::command::Command;
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
+
+pub use isx_state::local::fence_row;
 
 /// The level is proposed again if its entry has not been applied by then.
 const PROPOSE_AGAIN_AFTER: Span = Span::secs(1);
 /// A proposal wakes its shard, and a node can have thousands that sleep.
 const PROPOSALS_PER_TICK: usize = 32;
-
-/// The key and value of the node-local row that fences a store. The store raises its format in the checkpoint that writes this row.
-pub fn fence_row(level: u32) -> (Bytes, Bytes) {
-    (local_row(b"\x03\0fence"), codec::encode(&level))
-}
 
 /// What a node knows about feature levels.
 #[derive(Debug)]

@@ -7,33 +7,21 @@
 pub mod access;
 #[doc(hidden)]
 mod aliases;
-#[doc(hidden)]
-pub mod backup;
-mod broken;
-mod budget;
 pub mod changes;
 mod checkpoint;
-pub mod command;
 mod conductor;
-#[doc(hidden)]
-pub mod cron;
-pub mod directory;
 mod disk;
 pub mod effect;
-pub mod entity;
 pub mod event;
 mod founding;
 mod handlers;
 pub mod input;
 pub mod integrity;
-pub mod knobs;
 pub mod latency;
 pub mod levels;
 mod life;
-pub mod limits;
-pub mod marks;
-pub mod memory;
 mod messages;
+mod moved;
 pub mod node;
 mod peers;
 #[doc(hidden)]
@@ -45,18 +33,19 @@ mod request;
 mod schemas;
 mod shards;
 pub mod shares;
-mod sketch;
 #[doc(hidden)]
 pub mod slips;
-pub mod state;
 #[cfg(test)]
 mod tests;
-pub mod time;
 mod turn;
 pub mod waits;
 
+pub use self::moved::{backup, directory, entity, marks, state};
 pub use isx_placement as placement;
 pub use isx_placement::settings::check_settings;
+#[doc(hidden)]
+pub use isx_state::cron;
+pub use isx_state::{command, knobs, limits, memory, time};
 
 #[doc(hidden)]
 #[allow(deprecated)]

@@ -1,10 +1,10 @@
 //! How this node's process began, and how it ends.
 use crate::effect::Effect;
-use crate::limits::{ELECTION_TICKS, LEASE, TICK};
 use crate::peers::Peers;
 use crate::shards::Shards;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
+use isx_state::limits::{ELECTION_TICKS, LEASE, TICK};
+use isx_state::time::{Span, Time};
 
 /// After a start no vote is given for so many ticks: a lease that this node has helped to may last as long.
 const SILENT_TICKS: u64 = ELECTION_TICKS as u64 + 1;

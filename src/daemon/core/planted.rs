@@ -2,9 +2,9 @@
 use crate::changes::Changes;
 use crate::effect::Effects;
 use crate::replica::{Committed, Read, Replica};
-use crate::state::{LogSeq, ShardWrite};
-use crate::time::Time;
 use isx_protocol::id::ReplicaId;
+use isx_state::stored::{LogSeq, ShardWrite};
+use isx_state::time::Time;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PlantedBug {

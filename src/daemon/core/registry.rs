@@ -1,20 +1,20 @@
 //! The directory as this node takes part in it: what it was told, whom it believes, and what it has to tell.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::Command;
-use crate::directory::{Directory, DirectoryCommand};
 use crate::life::Life;
 use crate::peers::Peers;
 use crate::replica::{Replica, Waiter, Waiting};
 use crate::shards::Shards;
-use crate::state::LogSeq;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, RequestId, ShardId};
 use isx_protocol::message::{Message, Report};
 use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::{MapView, Membership, ShardDescriptor, ShardMap};
+use isx_state::command::Command;
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::stored::LogSeq;
+use isx_state::time::{Span, Time};
 
 /// What this node knows of what the directory knows.
 #[derive(Debug, Default)]

@@ -5,14 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::command::Command;
-use crate::entity::draft::{Draft, Stop};
-use crate::entity::effects::{NoRules, RelayRules, Rules};
-use crate::entity::schema::BySchema;
 use crate::node::{NodeConfig, Shards};
 use crate::replica::{Replica, Waiter, Waiting};
-use crate::state::StateError;
-use crate::time::{Span, Time};
 use isx_protocol::activity::Body;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
@@ -21,6 +15,12 @@ use isx_protocol::reclaim::Floors;
 use isx_protocol::request::Response;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
 use isx_protocol::shard_map::ShardMap;
+use isx_state::command::Command;
+use isx_state::entity::schemas::schema::BySchema;
+use isx_state::entity::write::draft::{Draft, Stop};
+use isx_state::entity::write::effects::{NoRules, RelayRules, Rules};
+use isx_state::rows::StateError;
+use isx_state::time::{Span, Time};
 
 /// What this node has made of schemas.
 #[derive(Debug, Default)]

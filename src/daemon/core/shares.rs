@@ -9,10 +9,10 @@
 //! A principal that is over its share is told [`Code::Busy`] with a time to wait, and nothing is kept of what it asked.
 use std::collections::BTreeMap;
 
-use super::broken::broken;
-use super::limits::{PENDING_REQUESTS_MAX, WATCHERS_MAX};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::message::{Principal, Role};
+use isx_state::broken;
+use isx_state::limits::{PENDING_REQUESTS_MAX, WATCHERS_MAX};
 
 macro_rules! held {
     ($($(#[$doc:meta])* $name:ident = $max:expr, $what:literal;)*) => {

@@ -7,10 +7,7 @@ use bytes::Bytes;
 
 use super::effect::{Effect, Effects};
 use super::input::{Input, SessionId};
-use super::limits::{CLOSE_SESSIONS_AFTER, TICK, UNSEAL_AFTER};
 use super::node::{Hibernation, Node, NodeConfig, Planted, ServiceConfig};
-use super::state::{LogBatch, LogSeq, Recovered, State, StateError, Undo};
-use super::time::{Clock, Span, Time};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::id::{ClusterId, NodeId, RequestId, ShardId};
@@ -18,6 +15,10 @@ use isx_protocol::key::{KeyRange, Position, split_row_key};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::request::*;
 use isx_protocol::shard_map::{Membership, NodeInfo};
+use isx_state::limits::{CLOSE_SESSIONS_AFTER, TICK, UNSEAL_AFTER};
+use isx_state::rows::{State, StateError, Undo};
+use isx_state::stored::{LogBatch, LogSeq, Recovered};
+use isx_state::time::{Clock, Span, Time};
 
 /// All rows, a part of the keys of those that went bad, what can be taken back, the most bytes that one entry made, and whether
 /// writing a row that contains `poison` panics.
@@ -58,7 +59,7 @@ impl State for Rows {
         before.rev().nth(3).map(|(key, _)| key.clone())
     }
 
-    fn keep(&mut self, _: super::integrity::slice::Slice) {}
+    fn keep(&mut self, _: isx_state::slice::Slice) {}
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
         let length = value.as_ref().map_or(0, Bytes::len);
         let is_poison = self.4
@@ -130,6 +131,7 @@ mod dry_runs;
 mod forgetting;
 mod handing;
 mod handlers;
+mod histories;
 mod indexes;
 mod joining;
 mod levels;
@@ -185,10 +187,10 @@ fn config(founder: &NodeInfo, founders: &[NodeInfo], conducts: bool) -> NodeConf
             cuts: Vec::new(),
         }],
         conducts,
-        requests_max: super::limits::PENDING_REQUESTS_MAX,
-        memory: crate::memory::Memory::of(16 << 30),
-        turn_bytes: crate::limits::TURN_BYTES_MAX,
-        log_tail_entries: super::limits::LOG_TAIL_ENTRIES_MAX,
+        requests_max: isx_state::limits::PENDING_REQUESTS_MAX,
+        memory: isx_state::memory::Memory::of(16 << 30),
+        turn_bytes: isx_state::limits::TURN_BYTES_MAX,
+        log_tail_entries: isx_state::limits::LOG_TAIL_ENTRIES_MAX,
         checkpoint_every: Span::secs(5),
         hibernation: Hibernation::NEVER,
         close_sessions_after: CLOSE_SESSIONS_AFTER,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
 use crate::node::NodeConfig;
-use crate::time::{Clock, Time};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
+use isx_state::time::{Clock, Time};
 
 /// How often things happened since the node started, by name: what `isxctl node show` and the metrics tell.
 #[derive(Debug, Default)]

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::replica::{Waiter, Waiting};
-use crate::time::{Span, Time};
 use isx_protocol::id::NodeId;
 use isx_protocol::waits::{Object, WAIT_DETAIL_BYTES_MAX, WAIT_ON_MAX, WAITS_TOLD_MAX, Wait, WaitCode};
+use isx_state::time::{Span, Time};
 
 /// One reason, as a part of the node lists it.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use fastrand::Rng;
 
 use super::tests::{CHECK, meta, row_of};
 use super::*;
-use isx_core::memory::Memory;
-use isx_core::state::State;
+use isx_state::memory::Memory;
+use isx_state::rows::State;
 
 const SHARD: ShardId = ShardId(1);
 
@@ -212,7 +212,7 @@ fn deleted_rows_leave_the_disk_without_another_write_or_a_restart() {
                 .store
                 .put(row_of(SHARD, n), (n % step == 0).then(|| value.clone()));
         }
-        let job = opened.store.checkpoint(vec![isx_core::state::ReplicaMeta {
+        let job = opened.store.checkpoint(vec![isx_state::stored::ReplicaMeta {
             bytes: 30_000_000 / step,
             ..meta(SHARD, 1)
         }]);

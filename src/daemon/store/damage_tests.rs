@@ -8,7 +8,8 @@ use fastrand::Rng;
 
 use super::tests::{CHECK, meta, range_of, row_of, staged};
 use super::*;
-use isx_core::state::{Install, State};
+use isx_state::rows::State;
+use isx_state::stored::Install;
 
 const SHARDS: [ShardId; 3] = [ShardId(1), ShardId(2), ShardId(3)];
 

@@ -3,8 +3,8 @@ use crate::layout::{Cause, FORMAT_KEY, StoredReplica, Table};
 use crate::memory::memtable::Memtable;
 use crate::pages::tables::File;
 use crate::runs::filter::hash;
-use isx_core::levels::fence_row;
 use isx_protocol::{codec, level};
+use isx_state::local::fence_row;
 
 /// The feature level that these replicas and rows need.
 pub(crate) fn level_of(replicas: &[StoredReplica], rows: Option<&Memtable>) -> u32 {
@@ -34,8 +34,8 @@ mod tests {
     use super::*;
     use crate::tests::{CHECK, meta};
     use crate::{FileKind, open};
-    use isx_core::state::State;
     use isx_protocol::id::ShardId;
+    use isx_state::rows::State;
 
     #[test]
     fn the_format_rises_with_a_fence_or_a_replica_and_never_falls() {

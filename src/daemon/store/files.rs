@@ -15,9 +15,9 @@ use super::snapshot::area::Area;
 use super::wal::log_file::LogFile;
 use super::wal::segments::Segments;
 use super::{FileKind, OpenError, legacy};
-use isx_core::memory::Memory;
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
+use isx_state::memory::Memory;
 
 /// Opens the store in `dir`; makes it where there is none, `expected` says so and the mark of a first start is there, which
 /// this uses up.

@@ -7,9 +7,9 @@ use redb::TableDefinition;
 use serde::{Deserialize, Serialize};
 
 use super::{Durable, FileKind, OpenError};
-use isx_core::state::{LogSeq, ReplicaMeta};
 use isx_protocol::extension::ShardExtension;
 use isx_protocol::level;
+use isx_state::stored::{LogSeq, ReplicaMeta};
 
 /// Where the files are, and what keeps others away from them.
 #[derive(Clone)]

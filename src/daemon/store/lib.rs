@@ -28,8 +28,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use isx_core::state::{LogSeq, StateError, StoreIdentity};
 use isx_protocol::id::{ClusterId, NodeId, ShardId};
+use isx_state::rows::StateError;
+use isx_state::stored::{LogSeq, StoreIdentity};
 
 #[cfg(test)]
 mod cost_tests;
@@ -62,7 +63,7 @@ mod wal;
 
 pub use self::wal::log;
 pub use files::{check_directory, inspect, open, open_telling};
-pub use isx_core::state::Recovered;
+pub use isx_state::stored::Recovered;
 pub use legacy::CONVERSION;
 pub use open::{Opened, StoreIdentityCheck};
 pub use pages::tables::is_guarded;

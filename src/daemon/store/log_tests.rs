@@ -1,8 +1,8 @@
 //! What a start makes of the log after crashes and damage.
 use super::tests::{CHECK, batch, disks, entries, meta, write};
 use super::*;
-use isx_core::recovery::Suspicion;
-use isx_core::state::ShardWrite;
+use isx_state::local::Suspicion;
+use isx_state::stored::ShardWrite;
 
 fn append(opened: &mut Opened, writes: impl IntoIterator<Item = ShardWrite>) -> Result<LogSeq, WriteError> {
     let last = opened.log.append(&[])?;

@@ -20,10 +20,10 @@ use super::wal::log::{LogWriter, ReadLog, read_log};
 use super::wal::segments;
 use super::wal::segments::{Fault, Medium, Segments};
 use super::{FileKind, OpenError};
-use isx_core::recovery::Suspicion;
-use isx_core::state::{Recovered, StoreIdentity};
 use isx_protocol::codec;
 use isx_protocol::id::{ClusterId, NodeId};
+use isx_state::local::Suspicion;
+use isx_state::stored::{Recovered, StoreIdentity};
 
 /// Whose store is expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

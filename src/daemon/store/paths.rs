@@ -12,7 +12,7 @@ use super::layout::Cause;
 use super::pages::tables::{File, guarded};
 use super::wal::log_file::LogFile;
 use super::wal::segments::Segments;
-use isx_core::memory::Memory;
+use isx_state::memory::Memory;
 
 /// Makes a log under a temporary name.
 pub(super) fn create_log(

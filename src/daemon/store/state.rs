@@ -35,10 +35,11 @@ use super::runs::{Reading, Sizes};
 use super::snapshot::slice::KeptSlice;
 use super::snapshot::staging::Staging;
 use super::snapshot::{Layers, SnapshotRows};
-use isx_core::integrity::slice::{SLICES_AT_ONCE, Slice};
-use isx_core::state::{Install, LogSeq, ReplicaMeta, RowVisitor, State, StateError, Undo};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
+use isx_state::rows::{RowVisitor, State, StateError, Undo};
+use isx_state::slice::{SLICES_AT_ONCE, Slice};
+use isx_state::stored::{Install, LogSeq, ReplicaMeta};
 
 /// Applied rows. The thread that runs the core owns it.
 pub struct Store {
@@ -112,7 +113,7 @@ impl FileReader {
             .map_while(Result::ok)
         {
             bytes += key.len() + value.map_or(0, |value| value.len());
-            if bytes >= isx_core::limits::LOOK_BYTES_MAX {
+            if bytes >= isx_state::limits::LOOK_BYTES_MAX {
                 break;
             }
         }
@@ -123,7 +124,7 @@ impl FileReader {
     pub fn load_range_backward(&self, start: &[u8], end: &[u8], mut rows: usize) {
         let Some(view) = self.lock().upgrade() else { return };
         let (mut end, mut bytes) = (Bytes::copy_from_slice(end), 0);
-        while rows > 0 && bytes < isx_core::limits::LOOK_BYTES_MAX && *start < *end {
+        while rows > 0 && bytes < isx_state::limits::LOOK_BYTES_MAX && *start < *end {
             let Some(from) = view.last_block_start(&end).filter(|from| *from < end) else {
                 break;
             };

@@ -7,10 +7,11 @@ use fastrand::Rng;
 use raft::eraftpb::{Entry, HardState};
 
 use super::*;
-use isx_core::state::{Install, LogBatch, ReplicaMeta, ShardWrite, StagedCopy, State};
 use isx_protocol::id::{Epoch, ReplicaId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::rows::State;
+use isx_state::stored::{Install, LogBatch, ReplicaMeta, ShardWrite, StagedCopy};
 
 pub(super) const CHECK: StoreIdentityCheck = StoreIdentityCheck {
     cluster: ClusterId(77),
@@ -925,7 +926,7 @@ impl World {
             .map(|meta| (meta.shard.id, meta.clone()))
             .collect::<BTreeMap<_, _>>();
         let mut rows = rows(&self.opened.store).into_iter().collect::<BTreeMap<_, _>>();
-        rows.remove(&isx_core::recovery::Suspicion::key());
+        rows.remove(&isx_state::local::Suspicion::key());
 
         let mut why = Vec::new();
         let mut matched = None;

@@ -8,12 +8,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use isx_client::ClientError;
-use isx_core::backup::manifest::{Manifest, Shard};
-use isx_core::backup::{Cluster, answer, cut, directory_step, interrupted};
 use isx_protocol::backup::{BackupResponse, DirectoryStep, NodeStep, ShardState};
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::request::Request;
 use isx_protocol::units::{millis, parse_span};
+use isx_state::backup::manifest::{Manifest, Shard};
+use isx_state::backup::{Cluster, answer, cut, directory_step, interrupted};
 
 use super::view::{heading, summary};
 use crate::args::size_within;

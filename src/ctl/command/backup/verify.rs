@@ -1,7 +1,7 @@
 //! `isxctl backup verify`: checks every chunk, every record, and both ends of every pair.
 use futures_util::StreamExt;
 
-use isx_core::backup::audit::Audit;
+use isx_state::backup::audit::Audit;
 
 use super::view::{heading, summary};
 use crate::backup::{Repository, invalid};

@@ -1,8 +1,8 @@
 //! `isxctl backup list` and `show`.
 use serde_json::{Value, json};
 
-use isx_core::backup::manifest::Manifest;
 use isx_protocol::shard_map::ServiceInfo;
+use isx_state::backup::manifest::Manifest;
 
 use crate::backup::Repository;
 use crate::environment::{Ended, Environment};

@@ -31,7 +31,7 @@ pub(crate) async fn history(env: &Environment, service: &str, key: &str, since: 
     };
     let first = generation::first_version(oldest.version);
     // A shorter history is complete: its key started above reclaimed versions.
-    if oldest.version > first && versions.len() >= isx_core::limits::HEAD_VERSIONS_MAX {
+    if oldest.version > first && versions.len() >= isx_state::limits::HEAD_VERSIONS_MAX {
         env.say(&format!(
             "{service}/{key}: {} versions are remembered, v{first} to v{} are not",
             versions.len(),

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 
-use isx_core::backup::audit::{Audit, Repairs};
-use isx_core::backup::manifest::Manifest;
-use isx_core::backup::record::Record;
-use isx_core::backup::salvage::{Piece, Plan, Salvage, Source};
-use isx_core::backup::{json, restore};
 use isx_protocol::key::Position;
 use isx_protocol::level::BACKUP_FORMAT;
 use isx_protocol::schema::index;
+use isx_state::backup::audit::{Audit, Repairs};
+use isx_state::backup::manifest::Manifest;
+use isx_state::backup::record::Record;
+use isx_state::backup::salvage::{Piece, Plan, Salvage, Source};
+use isx_state::backup::{json, restore};
 
 use self::report::Report;
 use self::survivors::SalvageFile;

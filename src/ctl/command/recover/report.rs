@@ -1,10 +1,10 @@
 //! What a recovery tells the operator.
 use serde_json::{Value, json};
 
-use isx_core::backup::audit::{Damage, Finding};
-use isx_core::backup::salvage::{Piece, Plan, Salvage, Source};
 use isx_protocol::key::Position;
 use isx_protocol::schema::index;
+use isx_state::backup::audit::{Damage, Finding};
+use isx_state::backup::salvage::{Piece, Plan, Salvage, Source};
 
 use crate::environment::{Ended, Environment};
 use crate::render::table::{Format, Listing, Shape};

@@ -3,8 +3,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
-use isx_core::backup::record::Record;
-use isx_core::backup::salvage::{Salvage, SalvagedReplica};
+use isx_state::backup::record::Record;
+use isx_state::backup::salvage::{Salvage, SalvagedReplica};
 
 use crate::backup::{invalid, parse_versioned};
 use crate::error::CtlError;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
-use isx_core::backup::Survey;
-use isx_core::backup::manifest::{Catalog, Manifest, Shard};
-use isx_core::backup::record::{Data, Entity};
 use isx_protocol::key::{KeyOrder, Position, check_service, even_hashes};
 use isx_protocol::schema::{Schema, index};
 use isx_protocol::shard_map::Membership;
+use isx_state::backup::Survey;
+use isx_state::backup::manifest::{Catalog, Manifest, Shard};
+use isx_state::backup::record::{Data, Entity};
 
 use super::Selection;
 use super::document::{Outcome, Restorer, Saved, Verdict};

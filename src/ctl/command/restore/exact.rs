@@ -2,12 +2,12 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
-use isx_core::backup::Survey;
-use isx_core::backup::manifest::{Manifest, Shard};
-use isx_core::backup::restore::{self, Restore};
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::error::Code;
 use isx_protocol::shard_map::{Membership, restored_copies};
+use isx_state::backup::Survey;
+use isx_state::backup::manifest::{Manifest, Shard};
+use isx_state::backup::restore::{self, Restore};
 
 use crate::backup::{Link, PARALLEL, Repository};
 use crate::command::backup::heading;

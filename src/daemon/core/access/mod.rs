@@ -12,8 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::redact::redact;
-use crate::recovery::local_row;
-use crate::state::{State, StateError};
 use isx_protocol::access_list::AccessList;
 use isx_protocol::codec;
 use isx_protocol::commit::Commit;
@@ -22,6 +20,8 @@ use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::Request;
 use isx_protocol::schema::Schema;
 use isx_protocol::shard_map::ShardMap;
+use isx_state::local::local_row;
+use isx_state::rows::{State, StateError};
 
 /// A node's copy of the access list.
 #[derive(Debug, Default)]

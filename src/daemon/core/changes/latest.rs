@@ -5,37 +5,10 @@
 //! each head row knows the place of its last change.
 use std::collections::VecDeque;
 
-use crate::knobs;
-use isx_protocol::change::{Cause, Since};
+use isx_protocol::change::Since;
 use isx_protocol::key::{KeyRange, Position};
-
-/// One change, as the shard remembers it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Noted {
-    /// Its place in the shard's history.
-    pub at: u64,
-    /// Which entity.
-    pub position: Position,
-    /// The version that it made.
-    pub version: u64,
-    /// Whether it removed the entity.
-    pub deleted: bool,
-    /// Leader's wall clock. Unit: ms since 1970.
-    pub wall_ms: u64,
-    /// What made it.
-    pub cause: Option<Cause>,
-}
-
-impl Noted {
-    /// About how much memory it takes. Unit: bytes.
-    fn size(&self) -> usize {
-        let cause = match &self.cause {
-            Some(Cause::Message { from, .. }) => from.len(),
-            _ => 0,
-        };
-        std::mem::size_of::<Self>() + self.position.0.len() + cause
-    }
-}
+use isx_state::entity::write::context::Noted;
+use isx_state::knobs;
 
 /// The latest changes of a shard. Takes no memory of its own before the first.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -176,9 +149,10 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::CHANGE_FLOORS_MAX;
-    use crate::limits::CHANGES_KEPT_MAX;
+    use isx_protocol::change::Cause;
     use isx_protocol::id::RequestId;
+    use isx_state::limits::CHANGE_FLOORS_MAX;
+    use isx_state::limits::CHANGES_KEPT_MAX;
 
     const ROOM: usize = 1 << 20;
 

@@ -5,6 +5,7 @@ mod latest;
 mod news;
 mod watchers;
 
-pub use latest::{Changes, Noted};
+pub use isx_state::entity::write::context::Noted;
+pub use latest::Changes;
 pub(crate) use news::check_ranges;
 pub(crate) use watchers::Watchers;

@@ -8,19 +8,20 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::Noted;
-use crate::budget::Budgeted;
 use crate::effect::Answer;
-use crate::entity::{machine, past};
 use crate::replica::{self, Replica};
 use crate::shards::seal;
-use crate::state::{State, StateError};
 use isx_protocol::change::{CHANGE_RANGES_MAX, CHANGES_BYTES_MAX, Change, Changed, Since};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::generation;
 use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
+use isx_state::budget::Budgeted;
+use isx_state::entity::document::past;
+use isx_state::entity::write::context::Noted;
+use isx_state::entity::write::machine;
+use isx_state::rows::{State, StateError};
 
 /// What `document` has found, by entity and version: those who wait for the same changes get the same copy.
 pub(super) type Documents = BTreeMap<(Position, u64), Option<Bytes>>;

@@ -4,15 +4,11 @@
 //! goes. That its leader is the leader is only asked (like for a read) so that no watcher waits at one that is not.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Changes;
 use super::news::{Documents, covered, news};
-use super::{Changes, Noted};
-use crate::broken::broken;
-use crate::limits::{CHANGES_KEPT_BYTES_MAX, WATCHERS_MAX};
 use crate::node::Shards;
 use crate::replica::{self, Read, Replica, Waiting};
 use crate::request::Requests;
-use crate::state::{State, StateError};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::change::{Changed, Since};
@@ -22,6 +18,11 @@ use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::broken;
+use isx_state::entity::write::context::Noted;
+use isx_state::limits::{CHANGES_KEPT_BYTES_MAX, WATCHERS_MAX};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
 
 /// Who follows changes on this node, and how many changes are kept for them.
 #[derive(Debug)]
@@ -205,7 +206,7 @@ impl Watchers {
         };
         if until <= now {
             watcher.nothing_new(replica, requests, turn);
-        } else if self.count >= crate::knobs::watchers_max() {
+        } else if self.count >= isx_state::knobs::watchers_max() {
             let text = format!("{WATCHERS_MAX} questions for changes wait on this node; nothing was done");
             let mut error = WireError::new(Code::Busy, text);
             error.retry_after_ms = 500;

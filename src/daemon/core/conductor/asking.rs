@@ -1,12 +1,12 @@
 //! What the conductor asks of shards and of the directory, and what it is answered.
 use super::{ASK_TIMEOUT, Asked, AskedKind, Asks, Conductor, Trouble};
-use crate::directory::Directory;
 use crate::replica::Waiter;
-use crate::time::{Span, Time};
 use isx_protocol::error::WireError;
 use isx_protocol::id::ShardId;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardMap;
+use isx_state::directory::Directory;
+use isx_state::time::{Span, Time};
 
 impl Conductor {
     pub(super) fn ask(&mut self, now: Time, shard: ShardId, kind: AskedKind, request: Request, out: &mut Asks) {

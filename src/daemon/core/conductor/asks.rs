@@ -1,11 +1,11 @@
 //! What the conductor wants done.
-use crate::directory::DirectoryCommand;
-use crate::directory::ledger::LedgerCommand;
 use crate::event::Event;
 use crate::replica::{Waiter, Waiting};
 use isx_protocol::id::OpId;
 use isx_protocol::op::OpState;
 use isx_protocol::request::{Request, Response};
+use isx_state::directory::DirectoryCommand;
+use isx_state::directory::ledger::LedgerCommand;
 
 /// What one round of the conductor wants done, in order. The node does it when the round is over: nothing that the round
 /// looks at depends on it.

@@ -1,9 +1,9 @@
 //! Quarantined copies are given up; the planner then sees a shard with too few, and makes another one.
 use super::{AskedKind, Asks, CURE_EVERY_PER_THOUSAND, Conductor, Seen, step_id};
-use crate::time::Span;
 use isx_protocol::id::OpId;
 use isx_protocol::request::{ReplicaChange, Request};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
+use isx_state::time::Span;
 
 impl Conductor {
     pub(super) fn give_up_quarantined(&mut self, see: &Seen<'_>, out: &mut Asks) {

@@ -5,11 +5,11 @@ use super::{
     Asks, Conductor, HAND_OVER_EVERY, HAND_OVER_EVERY_PER_THOUSAND, HAND_OVERS_AT_ONCE, SPLIT_AGAIN_AFTER, Seen,
 };
 use crate::replica::Waiter;
-use crate::time::Span;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::Intent;
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::ReplicaRole;
+use isx_state::time::Span;
 
 impl Conductor {
     /// Leaders leave drained nodes, and do not come back; and transfers that the planner wants.

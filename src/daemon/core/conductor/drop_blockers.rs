@@ -1,10 +1,10 @@
 //! What stands in the way of dropping a service.
 use super::dropping::{DropCheck, is_of};
 use super::{Conductor, Seen};
-use crate::directory::Directory;
 use isx_protocol::op::{Goal, OpBlocker, Scope, Task, TaskStep};
 use isx_protocol::schema::index;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::directory::Directory;
 
 impl Conductor {
     pub(super) fn blockers_of_drop(&self, see: &Seen<'_>, check: &DropCheck) -> Vec<OpBlocker> {

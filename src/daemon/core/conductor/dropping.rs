@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use super::{AskedKind, Asks, Conductor, RETRY_AFTER, Seen, step_id};
-use crate::directory::dropping::{closed_for, epoch_of, is_closed_for};
-use crate::directory::{Directory, DirectoryCommand};
 use crate::replica::Waiting;
-use crate::time::{Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, OpId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::directory::dropping::{closed_for, epoch_of, is_closed_for};
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::time::{Span, Time};
 
 /// A request to drop a service. It applies only to the service with this number.
 pub(crate) struct WantedDrop {

@@ -1,10 +1,10 @@
 //! When an operation has reached its goal.
 use super::manual::reversal;
 use super::{Asks, Conductor, SETTLED_AFTER, Seen, is_own};
-use crate::directory::DirectoryCommand;
 use isx_protocol::id::{NodeId, OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Scope};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
+use isx_state::directory::DirectoryCommand;
 
 impl Conductor {
     /// What is left to do for a goal, in steps and bytes.

@@ -1,6 +1,6 @@
 //! Marks on nodes and join tokens that hold for a time.
 use super::{Asks, Seen};
-use crate::directory::DirectoryCommand;
+use isx_state::directory::DirectoryCommand;
 
 /// Has the directory forget marks and tokens whose time is over.
 pub(super) fn expire(see: &Seen<'_>, out: &mut Asks) {

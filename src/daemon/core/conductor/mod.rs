@@ -12,9 +12,7 @@
 //! them out.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::directory::DirectoryCommand;
 use crate::replica::Waiting;
-use crate::time::{Span, Time};
 use isx_placement::plan::Blocker;
 use isx_placement::view::RecentMove;
 use isx_protocol::error::{Code, WireError};
@@ -24,6 +22,8 @@ use isx_protocol::message::{Load, Report, ShardLoad};
 use isx_protocol::op::{Op, OpBlocker, TaskStep};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::directory::DirectoryCommand;
+use isx_state::time::{Span, Time};
 
 mod asking;
 mod asks;
@@ -432,7 +432,7 @@ const RETRY_AFTER: Span = Span::millis(100);
 /// Silent for longer than this is down, for shorter suspect.
 const DOWN_AFTER: Span = Span::secs(5);
 // Others lead in a node's place before its copies are replaced.
-const _: () = assert!(DOWN_AFTER.0 > crate::limits::PEER_SILENT_AFTER.0);
+const _: () = assert!(DOWN_AFTER.0 > isx_state::limits::PEER_SILENT_AFTER.0);
 /// For this long, a learner without a task counts as part of an unfinished change.
 const STRAY_FOR: Span = Span::secs(5);
 const SPLIT_AGAIN_AFTER: Span = Span::secs(60);

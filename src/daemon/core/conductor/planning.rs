@@ -7,13 +7,13 @@ use super::{
     Asks, BECAUSE_MAX, Conductor, OWN, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, PlannedFrom,
     SETTLE_FIRST, Seen, align,
 };
-use crate::directory::ledger::LedgerCommand;
-use crate::time::Time;
 use isx_placement::plan::{self, Goals, Limits, Step, StepKind, Why};
 use isx_placement::view::{ClusterView, Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
+use isx_state::directory::ledger::LedgerCommand;
+use isx_state::time::Time;
 
 impl Conductor {
     pub(super) fn plan_round(&mut self, see: &Seen<'_>, out: &mut Asks) {

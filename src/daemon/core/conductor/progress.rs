@@ -2,10 +2,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Conductor, Seen};
-use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpPhase, OpSpeed, OpState, TaskStep};
 use isx_protocol::shard_map::Membership;
+use isx_state::time::{Span, Time};
 
 /// How much was done at which time, over the last ten minutes.
 #[derive(Debug, Default)]

@@ -2,10 +2,6 @@
 use super::dropping::WantedDrop;
 use super::plans::check_copies;
 use super::{Conductor, SPLIT_BYTES_MIN, Seen, refused};
-use crate::directory::DirectoryCommand;
-use crate::directory::birth::NewService;
-use crate::directory::ledger::LedgerCommand;
-use crate::limits::HEARS_WITHIN;
 use crate::replica::Waiting;
 use isx_placement::check;
 use isx_placement::settings::check_settings;
@@ -17,6 +13,10 @@ use isx_protocol::operator::Question;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardSizes;
 use isx_protocol::units::MAINTENANCE;
+use isx_state::directory::DirectoryCommand;
+use isx_state::directory::birth::NewService;
+use isx_state::directory::ledger::LedgerCommand;
+use isx_state::limits::HEARS_WITHIN;
 
 /// What comes of something that an operator asks.
 pub(crate) enum Verdict {

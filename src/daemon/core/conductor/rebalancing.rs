@@ -1,12 +1,12 @@
 //! Open rebalancings and scatters: whether an operator requested them, how far they are, and their result.
 use super::view::scattered;
 use super::{ASK_TIMEOUT, Conductor, RECENT_MAX, Rebalancing, Seen, is_own};
-use crate::time::{Span, Time};
 use isx_placement::plan::{self, Goals};
 use isx_placement::view::{ClusterView, Health, Moved, NodeView, RecentMove, ReplicaView, ShardView};
 use isx_protocol::id::RequestId;
 use isx_protocol::op::{Goal, Op};
 use isx_protocol::shard_map::Membership;
+use isx_state::time::{Span, Time};
 
 /// How long after its last step a requested operation waits for elections, lagging replicas and joining nodes.
 const SETTLE_WITHIN: Span = Span::secs(5);

@@ -5,9 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{ASK_TIMEOUT, Asks, Conductor, RETRY_AFTER, Seen};
-use crate::directory::{Directory, DirectoryCommand};
 use crate::replica::Waiter;
-use crate::time::{Span, Time};
 use isx_protocol::id::RequestId;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use isx_protocol::schema::bundle::Bundle;
@@ -15,6 +13,8 @@ use isx_protocol::schema::index;
 use isx_protocol::schema::rebuild::{
     Cursor, LINKS, Pass, RebuildStep, RebuildTask, TaskKind, linked_services, source_and_target,
 };
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::time::{Span, Time};
 
 /// Rebuilds that run at the same time.
 const RUNNING_MAX: usize = 8;

@@ -4,10 +4,10 @@
 //! a voter too many by the count of yesterday is needed today, because another one is lost. So a task that was refused
 //! for long is taken back, and rests; meanwhile the planner looks at the shard as it is.
 use super::{Conductor, Trouble};
-use crate::time::{Span, Time};
 use isx_protocol::error::Code;
 use isx_protocol::id::{OpId, ShardId};
 use isx_protocol::op::{Task, TaskStep};
+use isx_state::time::{Span, Time};
 
 /// A task that was taken back.
 #[derive(Debug)]

@@ -1,18 +1,18 @@
 //! What the conductor may look at.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::directory::Directory;
 use crate::disk::Disks;
-use crate::limits::PEER_SILENT_AFTER;
 use crate::node::{NodeConfig, Shards};
 use crate::peers::Peers;
 use crate::shards::Replicas;
-use crate::time::{Clock, Span, Time};
 use isx_placement::plan::{Step, StepKind, Why};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::DiskHealth;
 use isx_protocol::op::{Scope, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardMap};
+use isx_state::directory::Directory;
+use isx_state::limits::PEER_SILENT_AFTER;
+use isx_state::time::{Clock, Span, Time};
 
 /// The cluster as the directory's leader sees it during one round, or one question: nothing of it changes meanwhile.
 pub(crate) struct Seen<'a> {

@@ -1,12 +1,12 @@
 //! Shards that are too large or too busy are cut.
 use super::{AskedKind, Asks, Conductor, RETRY_AFTER, SAMPLES_MIN, SPLIT_AGAIN_AFTER, SPLIT_PAGE, Seen, Splitting};
-use crate::time::Time;
 use isx_placement::plan::SplitBy;
 use isx_placement::view::ClusterView;
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardMap;
+use isx_state::time::Time;
 
 impl Conductor {
     pub(super) fn tend_splits(&mut self, see: &Seen<'_>, out: &mut Asks) {

@@ -2,15 +2,15 @@
 use super::{
     AskedKind, Asks, Conductor, Next, RETRY_AFTER, SEALED_FOR, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, Seen, step_id,
 };
-use crate::directory::ledger::LedgerCommand;
 use crate::event::Event;
-use crate::marks::{Mark, reached};
-use crate::time::Time;
 use isx_placement::view::{Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, ShardId};
 use isx_protocol::op::{OpState, Task, TaskStep};
 use isx_protocol::request::{ReplicaChange, Request};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
+use isx_state::directory::ledger::LedgerCommand;
+use isx_state::marks::{Mark, reached};
+use isx_state::time::Time;
 
 impl Conductor {
     pub(super) fn tend_tasks(&mut self, see: &Seen<'_>, out: &mut Asks) {

@@ -4,8 +4,6 @@ use std::cell::OnceCell;
 use super::plans::plan_merge;
 use super::progress::eta_of;
 use super::{Conductor, STEPS_SHOWN, Seen, TELL_TROUBLE_AFTER, Trouble, told};
-use crate::directory::Directory;
-use crate::time::{Span, Time};
 use crate::waits::Reasons;
 use isx_placement::check;
 use isx_placement::plan::{Blocker, Goals, Plan, StepKind, plan};
@@ -16,6 +14,8 @@ use isx_protocol::op::{Goal, Op, OpBlocker, OpState, OpView, Task, TaskStep};
 use isx_protocol::shard_map::Membership;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::directory::Directory;
+use isx_state::time::{Span, Time};
 
 impl Conductor {
     /// Operations that are not over, and what shards are going through for them, with what is in the way: a line each.

@@ -2,7 +2,6 @@
 use std::collections::BTreeSet;
 
 use super::{Conductor, DOWN_AFTER, Seen};
-use crate::time::{Span, Time};
 use isx_placement::plan::Goals;
 use isx_placement::rulebook::Rulebook;
 use isx_placement::view::{ClusterView, Health, NodeView, ReplicaView, ShardView};
@@ -10,6 +9,7 @@ use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::{Goal, Intent, Settings};
 use isx_protocol::operator::Policy;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
+use isx_state::time::{Span, Time};
 
 /// What a view is made with instead of what is so.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use isx_protocol::key::Position;
 use isx_protocol::request::RouteHint;
 
 use crate::replica::Waiting;
-use crate::time::Time;
+use isx_state::time::Time;
 
 #[derive(Debug)]
 pub(crate) struct Caller {

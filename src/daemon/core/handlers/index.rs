@@ -8,12 +8,12 @@ use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::inbox::{Front, HandlerName, HandlerStats, LastError};
 use isx_protocol::key::{KeyRange, Position, work_start};
 
-use crate::entity::queue::{Header, Run, header_row, view};
-use crate::knobs;
-use crate::marks::{Mark, reached};
 use crate::replica::Replica;
-use crate::state::{State, StateError};
-use crate::time::{Clock, Span, Time};
+use isx_state::entity::handlers::{Header, Run, header_row, view};
+use isx_state::knobs;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Clock, Span, Time};
 
 /// Entities that are leased, on one node. As many again may be backing off.
 const HOLDS_MAX: usize = 50_000;

@@ -10,7 +10,7 @@ use isx_protocol::message::Principal;
 
 use super::index::Index;
 use crate::replica::Waiting;
-use crate::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// A handler has a worker for this long after its last pull.
 const WORKER_SEEN_FOR: Span = Span::secs(5);

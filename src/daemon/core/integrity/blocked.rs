@@ -20,8 +20,6 @@ use crate::event::Event;
 use crate::node::{NodeConfig, Shards};
 use crate::peers::Peers;
 use crate::replica::{Blocked, Committed, Replica};
-use crate::state::{State, StateError};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -31,6 +29,8 @@ use isx_protocol::message::BlockedEntry;
 use isx_protocol::operator::SkippedEntry;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
 
 thread_local! {
     static GUARDED: Cell<bool> = const { Cell::new(false) };

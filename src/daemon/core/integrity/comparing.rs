@@ -7,15 +7,12 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::pass::{Outcome, Pass};
-use super::slice::{SLICE_ROWS, SLICE_TIMEOUT, Slice, mix, ranges_from};
 use super::{Integrity, quarantine};
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::node::Shards;
 use crate::replica::{self, Replica, Waiter, Waiting};
 use crate::request::Requests;
-use crate::state::State;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -25,6 +22,9 @@ use isx_protocol::request::Response;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::verify::{CopyState, VerifiedCopy};
 use isx_protocol::waits::some_of;
+use isx_state::rows::State;
+use isx_state::slice::{SLICE_ROWS, SLICE_TIMEOUT, Slice, mix, ranges_from};
+use isx_state::time::{Span, Time};
 
 /// When and how a shard's replicas were last compared by this leader.
 #[derive(Debug, Clone)]

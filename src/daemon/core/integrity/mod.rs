@@ -5,18 +5,18 @@
 //! parts of the node is in `node/hearing.rs`.
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::time::Time;
 use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::time::Time;
 
 pub(crate) mod blocked;
 mod comparing;
 mod pass;
 pub(crate) mod quarantine;
-pub mod slice;
 
 pub use blocked::is_guarded;
+pub use isx_state::slice;
 
 /// What this node found out about its replicas and, as a leader, about those of other nodes.
 #[derive(Debug)]

@@ -1,4 +1,4 @@
-//! One comparison of a shard's replicas, from its first row to its last: see [`super::slice`].
+//! One comparison of a shard's replicas, from its first row to its last: see [`isx_state::slice`].
 //!
 //! A pass goes through all rows of a shard. Where a slice differs, the next slices narrow the place down to a row, each at
 //! an entry of its own. What most voters have is right. Where no majority agrees the correct replica is unknown.
@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::slice::{SLICE_EVERY, SLICE_ROWS, SLICE_TIMEOUT, mix};
-use crate::command::Command;
 use crate::replica::Waiting;
-use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SliceSum;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::verify::{CopyState, Difference, Verified, VerifiedCopy};
+use isx_state::command::Command;
+use isx_state::slice::{SLICE_EVERY, SLICE_ROWS, SLICE_TIMEOUT, mix};
+use isx_state::time::Time;
 
 /// A shard whose replicas are being compared.
 #[derive(Debug)]

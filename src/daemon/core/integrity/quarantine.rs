@@ -12,17 +12,17 @@
 use std::collections::BTreeSet;
 
 use super::{Integrity, blocked};
-use crate::command::Command;
 use crate::event::Event;
 use crate::node::Shards;
 use crate::replica::{self, Replica, Waiter, Waiting};
-use crate::state::StateError;
-use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::message::Message;
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor, ShardMap};
+use isx_state::command::Command;
+use isx_state::rows::StateError;
+use isx_state::time::Time;
 
 impl Integrity {
     /// The shard's replica on this node may have to be replaced: see [`Integrity::tend_ailing`].

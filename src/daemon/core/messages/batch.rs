@@ -2,14 +2,14 @@
 use std::collections::BTreeMap;
 
 use super::pair::Pair;
-use crate::broken::broken;
-use crate::limits::ENTRY_BYTES_MAX;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::Message;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
+use isx_state::broken;
+use isx_state::limits::ENTRY_BYTES_MAX;
+use isx_state::time::{Span, Time};
 
 /// The batches that this node has sent, and those that it is filling.
 #[derive(Debug, Default)]

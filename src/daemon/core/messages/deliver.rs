@@ -1,13 +1,6 @@
 //! What messages do at their receivers, and acknowledgements at their senders.
-use crate::entity::effects::Rules;
-use crate::entity::machine::Delta;
-use crate::entity::message::{Acknowledgement, PairNews, ParkNews};
-use crate::entity::{inbox, outbox};
 use crate::event::Event;
-use crate::knobs;
-use crate::marks::{Mark, reached};
 use crate::replica::Replica;
-use crate::state::{State, StateError};
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
@@ -15,6 +8,13 @@ use isx_protocol::legacy;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::RouteHint;
 use isx_protocol::shard_map::ShardMap;
+use isx_state::entity::messages::message::{Acknowledgement, PairNews, ParkNews};
+use isx_state::entity::messages::{inbox, outbox};
+use isx_state::entity::write::effects::Rules;
+use isx_state::entity::write::machine::Delta;
+use isx_state::knobs;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
 
 /// Parcels that have arrived, as the receiving shard's leader finds them.
 #[derive(Debug, Default)]

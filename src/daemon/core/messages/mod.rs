@@ -18,12 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::batch::Batches;
 use self::sender::Sender;
-use crate::command::Command;
-use crate::entity::machine::Delta;
 use crate::node::Shards;
 use crate::replica::{Replica, Waiter, Waiting};
-use crate::state::{State, StateError};
-use crate::time::{Clock, Span, Time};
 use crate::turn::{Counters, Turn};
 use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
@@ -32,6 +28,10 @@ use isx_protocol::parcel::{Parcel, Receipt};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::command::Command;
+use isx_state::entity::write::machine::Delta;
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Clock, Span, Time};
 
 pub(crate) use self::batch::{BATCH_TIMEOUT, OwnBatch};
 pub(crate) use self::pair::Pair;

@@ -1,9 +1,9 @@
 //! How a sending entity stands with one receiver, as the leader of its shard knows it.
-use crate::entity::message::{Partner, read_filed};
-use crate::state::{State, StateError};
-use crate::time::Time;
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Content;
+use isx_state::entity::messages::message::{Partner, read_filed};
+use isx_state::rows::{State, StateError};
+use isx_state::time::Time;
 
 /// Sender and receiver.
 pub(crate) type Pair = (Position, Position);

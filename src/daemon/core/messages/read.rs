@@ -2,13 +2,13 @@
 use std::ops::ControlFlow;
 
 use super::sender::Sender;
-use crate::entity::message::{PairNews, Tally};
-use crate::entity::timer::TimerNews;
 use crate::replica::Replica;
-use crate::state::{State, StateError};
-use crate::time::Time;
 use isx_protocol::codec;
 use isx_protocol::key::{RowKind, split_partner_rest, split_row_key, work_start};
+use isx_state::entity::messages::message::{PairNews, Tally};
+use isx_state::entity::timers::timer::TimerNews;
+use isx_state::rows::{State, StateError};
+use isx_state::time::Time;
 
 impl Sender {
     /// Reads some of the rows that the list is to be made of, where any are left.

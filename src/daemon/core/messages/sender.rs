@@ -6,19 +6,19 @@ use bytes::Bytes;
 use super::batch::{Batches, Origin};
 use super::pair::{Pair, Stage, Standing, is_for_index};
 use super::timers::Timers;
-use crate::broken::broken;
-use crate::command::Command;
-use crate::entity::message::{Acknowledgement, Known, PairNews};
-use crate::limits::ENTRY_BYTES_MAX;
 use crate::replica::{Read, Replica, Waiter, Waiting};
-use crate::state::{State, StateError};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::parcel::{Parcel, Receipt};
 use isx_protocol::request::Request;
 use isx_protocol::text::POSITION_BYTES_MAX;
+use isx_state::broken;
+use isx_state::command::Command;
+use isx_state::entity::messages::message::{Acknowledgement, Known, PairNews};
+use isx_state::limits::ENTRY_BYTES_MAX;
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
 
 /// One shard that this node leads.
 #[derive(Debug)]
@@ -493,8 +493,8 @@ const ACKNOWLEDGE_AGAIN_AFTER: Span = Span::secs(1);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entity::message::Partner;
     use isx_protocol::key::Position;
+    use isx_state::entity::messages::message::Partner;
 
     /// A pair with one message gets the same receipt twenty times.
     fn pause_after(receipt: Receipt) -> Option<Time> {

@@ -10,23 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::deliver::Applying;
-use crate::broken::broken;
-use crate::command::Command;
-use crate::entity::due;
-use crate::entity::machine::Delta;
-use crate::entity::schedule::{self, Tick};
-use crate::entity::timer::{self, Timer, TimerNews, of_broadcast};
-use crate::knobs;
-use crate::limits::{ENTRY_BYTES_MAX, TICK};
 use crate::node::Shards;
 use crate::replica::Replica;
-use crate::state::{State, StateError};
-use crate::time::{Clock, Span, Time};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::legacy;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::text::POSITION_BYTES_MAX;
+use isx_state::broken;
+use isx_state::command::Command;
+use isx_state::entity::timers::due;
+use isx_state::entity::timers::schedule::{self, Tick};
+use isx_state::entity::timers::timer::{self, Timer, TimerNews, of_broadcast};
+use isx_state::entity::write::machine::Delta;
+use isx_state::knobs;
+use isx_state::limits::{ENTRY_BYTES_MAX, TICK};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Clock, Span, Time};
 
 /// One shard's timers of one clock, the first of them if there are many.
 #[derive(Debug)]

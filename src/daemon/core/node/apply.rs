@@ -1,19 +1,12 @@
 //! Committed entries to rows and answers, in the order of the log: the place where they meet the node's parts.
 use super::{Node, outcome_unknown};
-use crate::command::{Command, Payload};
-use crate::directory::DirectoryCommand;
 use crate::effect::{Answer, Effect, Effects};
-use crate::entity::machine::{self, Delta};
-use crate::entity::queue::results;
 use crate::event::Event;
 use crate::handlers::callers::Caller;
 use crate::integrity::blocked::{self, Before};
-use crate::knobs;
-use crate::marks::{Mark, reached};
 use crate::replica::{self, Committed, Replica, Waiting};
 use crate::request::serve::known_or;
 use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
-use crate::state::{LogBatch, LogSeq, State, StateError};
 use crate::turn::turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
@@ -25,6 +18,14 @@ use isx_protocol::message::Principal;
 use isx_protocol::request::{Change, Response, RouteHint, Write};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::trace::TraceParent;
+use isx_state::command::{Command, Payload};
+use isx_state::directory::DirectoryCommand;
+use isx_state::entity::handlers::results;
+use isx_state::entity::write::machine::{self, Delta};
+use isx_state::knobs;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
+use isx_state::stored::{LogBatch, LogSeq};
 
 /// What an entry's commands owe to those who wait for them.
 #[derive(Default)]

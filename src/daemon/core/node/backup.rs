@@ -12,17 +12,18 @@ use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::{generation, level};
 
 use super::Node;
-use crate::backup::manifest::Catalog;
-use crate::backup::{interrupted, load};
 use crate::changes::Changes;
-use crate::command::Command;
-use crate::directory::Directory;
 use crate::effect::{Effect, Effects};
+use crate::replica::restore as load;
 use crate::replica::{Read, Replica, Waiting, not_leader};
 use crate::request::serve;
-use crate::state::{State, StateError};
-use crate::time::Span;
 use isx_protocol::reclaim::Floors;
+use isx_state::backup::interrupted;
+use isx_state::backup::manifest::Catalog;
+use isx_state::command::Command;
+use isx_state::directory::Directory;
+use isx_state::rows::{State, StateError};
+use isx_state::time::Span;
 
 #[derive(Default)]
 pub(super) struct Backups {

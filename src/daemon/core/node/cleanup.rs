@@ -6,7 +6,7 @@ use isx_protocol::reclaim::Retention;
 
 use super::Node;
 use crate::effect::Effects;
-use crate::state::{State, StateError};
+use isx_state::rows::{State, StateError};
 
 #[derive(Debug, Default)]
 pub(super) struct Cleanups {

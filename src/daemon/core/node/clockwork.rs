@@ -1,11 +1,11 @@
 //! What time brings: ticks, reports, unanswered requests, checkpoints.
 use crate::disk::Disks;
-use crate::limits::{ELECTION_TICKS_MIN, HEARTBEAT_TICKS, REPORT_EVERY, TICK};
 use crate::peers::Peers;
 use crate::replica::Waiting;
 use crate::shards::{Shards, membership};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
+use isx_state::limits::{ELECTION_TICKS_MIN, HEARTBEAT_TICKS, REPORT_EVERY, TICK};
+use isx_state::time::{Span, Time};
 
 /// When what has to be done now and then was last done.
 #[derive(Debug)]
@@ -141,6 +141,7 @@ impl Shards {
 const TICKS_AT_ONCE: u64 = 4;
 const _: () = assert!(TICKS_AT_ONCE as usize + HEARTBEAT_TICKS < ELECTION_TICKS_MIN);
 // A pledged follower withdraws before it would vote.
-const _: () = assert!(TICKS_AT_ONCE as usize + crate::replica::pledge::WITHDRAW_TICKS <= crate::limits::ELECTION_TICKS);
+const _: () =
+    assert!(TICKS_AT_ONCE as usize + crate::replica::pledge::WITHDRAW_TICKS <= isx_state::limits::ELECTION_TICKS);
 pub(super) const EXPIRE_EVERY: Span = Span::millis(250);
 pub(super) const COUNT_EVERY: Span = Span::secs(2);

@@ -2,13 +2,13 @@
 use std::collections::BTreeSet;
 
 use super::Hibernation;
-use crate::memory::Memory;
 use crate::planted::Planted;
-use crate::time::Span;
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
 use isx_protocol::key::Position;
 use isx_protocol::operator::SkippedEntry;
 use isx_protocol::shard_map::NodeInfo;
+use isx_state::memory::Memory;
+use isx_state::time::Span;
 
 /// What a node is told when it is made.
 #[derive(Debug, Clone)]

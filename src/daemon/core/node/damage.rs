@@ -2,16 +2,16 @@
 use std::collections::BTreeMap;
 
 use super::{Node, outcome_unknown};
-use crate::directory::Directory;
 use crate::effect::{Effect, Effects};
 use crate::integrity::{blocked, quarantine};
 use crate::replica::{self, Committed, Replica, Waiting};
-use crate::state::{State, StateError};
 use crate::turn::turn;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::{Message, SliceSum};
 use isx_protocol::request::Response;
+use isx_state::directory::Directory;
+use isx_state::rows::{State, StateError};
 
 impl Node {
     // --- damage, and entries that can't be applied -------------------------------------------------------------

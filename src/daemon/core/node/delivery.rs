@@ -1,21 +1,21 @@
 //! Sends, receives and applies messages between entities.
 
 use super::Node;
-use crate::command::Command;
 use crate::effect::{Effect, Effects};
-use crate::entity::machine::Delta;
 use crate::event::Event;
-use crate::limits::PENDING_REQUESTS_MAX;
 use crate::messages::deliver::{self, Applying};
 use crate::messages::{BATCH_TIMEOUT, timers};
 use crate::replica::{Committed, Replica, Waiter, Waiting};
 use crate::shards::freeze;
-use crate::state::{State, StateError};
 use crate::turn::turn;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Response;
+use isx_state::command::Command;
+use isx_state::entity::write::machine::Delta;
+use isx_state::limits::PENDING_REQUESTS_MAX;
+use isx_state::rows::{State, StateError};
 
 impl Node {
     // --- messages between entities -----------------------------------------------------------------------------

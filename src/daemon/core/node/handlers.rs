@@ -11,20 +11,20 @@ use isx_protocol::request::{Condition, Request, Response, Write};
 use isx_protocol::{codec, level};
 
 use super::Node;
-use crate::command::Command;
 use crate::effect::Effects;
-use crate::entity::queue::{Inbox, News, view};
 use crate::handlers::callers::Caller;
 use crate::handlers::workers::Puller;
-use crate::limits::HANDLER_STATS_BYTES_MAX;
-use crate::marks::{Mark, reached};
 use crate::replica::{Replica, Waiter, Waiting};
 use crate::request::Asked;
 use crate::shards::freeze;
 use crate::shares::Held;
-use crate::state::{State, StateError};
-use crate::time::{Span, Time};
 use crate::turn::turn;
+use isx_state::command::Command;
+use isx_state::entity::handlers::{Inbox, News, view};
+use isx_state::limits::HANDLER_STATS_BYTES_MAX;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
 
 /// An answer to a pull ends after this much. Unit: bytes.
 const TASKS_BYTES: usize = 1 << 20;

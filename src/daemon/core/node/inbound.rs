@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use raft::eraftpb::MessageType;
 
 use super::{STASH_FOR, Shards};
-use crate::limits::STASH_MESSAGES_MAX;
-use crate::time::Time;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::RaftMessage;
+use isx_state::limits::STASH_MESSAGES_MAX;
+use isx_state::time::Time;
 
 /// How it stands with a replica that a message is for and that is not here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,7 +79,7 @@ impl Shards {
         if self.unknown_since.len() > STASH_MESSAGES_MAX {
             self.unknown_since.pop_first();
         }
-        if self.stash.len() >= crate::knobs::stash_messages_max() {
+        if self.stash.len() >= isx_state::knobs::stash_messages_max() {
             self.stash.pop_front();
         }
         self.stash.push_back((now, from, raft));

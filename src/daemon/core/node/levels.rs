@@ -1,11 +1,11 @@
 //! Connects [feature levels](crate::levels) to the other parts of the node.
 use super::Node;
-use crate::directory::DirectoryCommand;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::ShardId;
 use isx_protocol::level::{self, NodeLevels};
+use isx_state::directory::DirectoryCommand;
 
 /// The registry's topic for proposals of a level.
 const TOPIC: u64 = u64::MAX;

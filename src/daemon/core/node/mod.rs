@@ -7,14 +7,12 @@
 use super::changes::Watchers;
 use super::checkpoint::Checkpoint;
 use super::conductor::Conductor;
-use super::directory::{Directory, DirectoryCommand};
 use super::disk::{Disks, Room};
 use super::effect::{Answer, Effect, Effects};
 use super::event::Event;
 use super::input::Input;
 use super::integrity::{Integrity, blocked};
 use super::life::Life;
-use super::limits::*;
 use super::messages::Messages;
 use super::peers::Peers;
 use super::recovery::Recovery;
@@ -23,16 +21,19 @@ use super::replica::{self, Read, Replica, Waiter, Waiting};
 use super::request::{Requests, outcome_unknown, route};
 use super::schemas::Schemas;
 use super::shares::SHARE_RETRY_MS;
-use super::state::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite, State, StateError};
-use super::time::{Clock, Span, Time};
 use super::turn::{Counters, turn};
-use crate::marks::{Mark, reached};
 use isx_protocol::change::CHANGES_WAIT_MS_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ReplicaId, RequestId, ShardId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::limits::*;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
+use isx_state::stored::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite};
+use isx_state::time::{Clock, Span, Time};
 
 mod apply;
 mod backup;
@@ -450,7 +451,7 @@ impl Node {
         let is_idle = self.next_deadline() > self.clock.now && awake.iter().all(|&shard| shard == DIRECTORY_SHARD);
         let is_idle = is_idle && self.shards.liveness.is_idle(self.clock.now);
         let directory = self.shards.replicas.get(&DIRECTORY_SHARD).filter(|_| is_idle);
-        Span(crate::limits::TICK.0 * directory.map_or(0, |replica| replica.idle_ticks()))
+        Span(isx_state::limits::TICK.0 * directory.map_or(0, |replica| replica.idle_ticks()))
     }
 
     /// What this node knows of shards, nodes and services.

@@ -1,22 +1,22 @@
 //! Runs the conductor and passes operators' requests to it.
 use super::Node;
-use crate::command::Command;
 use crate::conductor::{ASK_TIMEOUT, Ask, Asks, Conductor, Seen, Verdict};
-use crate::directory::{Directory, NOT_FOUNDED};
 use crate::effect::{Effect, Effects};
 use crate::integrity::{blocked, quarantine};
-use crate::marks::{Mark, reached};
 use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
 use crate::request::Asked;
 use crate::request::confirmed::{CONFIRMED_PER_TURN, Next};
 use crate::shares::Held;
-use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
 use isx_protocol::message::Principal;
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::trial::Trial;
+use isx_state::command::Command;
+use isx_state::directory::{Directory, NOT_FOUNDED};
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::State;
 
 impl Node {
     /// Now and then, where this node leads the directory: a round of the conductor.

@@ -3,16 +3,16 @@
 use super::{Node, outcome_unknown};
 use crate::effect::Effects;
 use crate::integrity::quarantine;
-use crate::marks::{Mark, reached};
 use crate::replica::Waiter;
-use crate::state::State;
-use crate::time::Time;
 use crate::turn::turn;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
 use isx_protocol::request::{Request, Response, RouteHint};
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::State;
+use isx_state::time::Time;
 
 /// A node that starts hears of the members with the first answers to its reports. Unit: ms.
 const TOO_EARLY_RETRY_MS: u32 = 100;

@@ -1,18 +1,18 @@
 //! Serves reads from the replicas that this node leads.
 use super::Node;
-use crate::budget::Budgeted;
 use crate::effect::{Answer, Effects};
 use crate::integrity::quarantine;
-use crate::marks::{Mark, reached};
 use crate::replica::{Read, Replica, Waiter, Waiting};
 use crate::request::serve;
-use crate::state::{State, StateError};
 use crate::turn::turn;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::target::Target;
+use isx_state::budget::Budgeted;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
 
 impl Node {
     // --- reads -------------------------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 use super::Node;
 use crate::effect::Effects;
 use crate::replica::recount::ROW_COST;
-use crate::state::{State, StateError};
+use isx_state::rows::{State, StateError};
 
 /// A tick scans this many times the bytes that a turn may apply: about 700 entities of 300 bytes.
 const TURNS: usize = 4;

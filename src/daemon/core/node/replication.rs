@@ -4,15 +4,16 @@ use super::inbound::{Missing, asks_for_vote};
 use super::{Node, Orphan};
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
-use crate::marks::{Mark, reached};
 use crate::recovery::Probe;
 use crate::replica::{self, Incoming, Replica};
 use crate::shards::snapshots::manifest_of;
-use crate::state::{StagedCopy, State};
 use crate::turn::turn;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::RaftMessage;
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::State;
+use isx_state::stored::StagedCopy;
 
 impl Node {
     // --- Raft's messages ---------------------------------------------------------------------------------------

@@ -2,18 +2,18 @@
 use std::collections::BTreeSet;
 
 use super::Node;
-use crate::directory::Directory;
 use crate::effect::Effects;
 use crate::integrity::blocked;
-use crate::marks::{Mark, reached};
 use crate::replica::Replica;
-use crate::state::{State, StateError};
 use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::message::{CopyRules, Message, Report};
 use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::MapView;
+use isx_state::directory::Directory;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
 
 /// Shards that one report names in turn.
 const LED_PER_REPORT: usize = 256;

@@ -3,17 +3,13 @@ use std::sync::Arc;
 
 use super::Node;
 use super::trying::{may_lead, try_shard};
-use crate::command::Command;
-use crate::directory::DirectoryCommand;
 use crate::effect::Effects;
 use crate::integrity::quarantine;
-use crate::marks::{Mark, reached};
 use crate::replica::{Replica, Waiting};
 use crate::request::route::{Route, Router};
 use crate::request::serve::known_or;
 use crate::request::{Asked, admit, intake};
 use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
-use crate::state::State;
 use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::backup::NodeStep;
@@ -26,6 +22,10 @@ use isx_protocol::level;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
+use isx_state::command::Command;
+use isx_state::directory::DirectoryCommand;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::State;
 
 impl Node {
     // --- the way in --------------------------------------------------------------------------------------------

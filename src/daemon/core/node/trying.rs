@@ -1,15 +1,15 @@
 //! Dry runs of what concerns a shard as a whole.
 use super::Node;
-use crate::command::Command;
 use crate::replica::Replica;
 use crate::shards::closing;
-use crate::state::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_protocol::trial::ShardTrial;
+use isx_state::command::Command;
+use isx_state::rows::State;
 
 /// What a change of the shard would be answered, by the checks of the real one. `None`: the shard is not here any more.
 pub(super) fn try_shard(node: &Node, shard: ShardId, trial: ShardTrial, state: &dyn State) -> Option<Response> {

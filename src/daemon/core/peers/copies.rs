@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use crate::latency::Latencies;
-use crate::limits::REPORT_EVERY;
 use crate::replica::{Waiter, Waiting};
-use crate::time::{Span, Time};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{CopyRules, Report, WriteLatency};
+use isx_state::limits::REPORT_EVERY;
+use isx_state::time::{Span, Time};
 
 /// See the module.
 #[derive(Debug)]

@@ -6,10 +6,10 @@
 //! Counting fewer ticks is always safe: a replica that counts them refuses its vote for longer, never shorter, than leases assume.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::limits::{ELECTION_TICKS, PEER_SILENT_AFTER, TICK};
-use crate::time::{Span, Time};
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::limits::{ELECTION_TICKS, PEER_SILENT_AFTER, TICK};
+use isx_state::time::{Span, Time};
 
 /// Round trips to the peers.
 #[derive(Debug, Default)]

@@ -6,10 +6,10 @@ use isx_protocol::liveness::{Heartbeat, Support};
 use isx_protocol::message::Message;
 use isx_protocol::shard_map::ShardDescriptor;
 
-use crate::knobs;
-use crate::limits::{ELECTION_TICKS, HEARTBEAT_TICKS, LEASE};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
+use isx_state::knobs;
+use isx_state::limits::{ELECTION_TICKS, HEARTBEAT_TICKS, LEASE};
+use isx_state::time::{Span, Time};
 
 /// A leader announces a shard with requests this often.
 pub(crate) const ANNOUNCE_EVERY: Span = Span::secs(1);

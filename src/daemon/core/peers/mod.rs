@@ -16,13 +16,13 @@ use self::copies::Copies;
 use self::distance::Distances;
 use self::standing::Standings;
 use crate::event::Event;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::message::{BlockedEntry, Report};
 use isx_protocol::shard_map::{Membership, ShardMap};
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::time::{Span, Time};
 
 /// The other nodes, as this one hears of them.
 #[derive(Debug)]
@@ -192,6 +192,6 @@ impl Peers {
 
 /// A member that was not heard by then, after the start, is silent.
 const UNHEARD_AFTER: Span = Span::secs(3);
-const _: () = assert!(UNHEARD_AFTER.0 >= crate::limits::PEER_SILENT_AFTER.0);
+const _: () = assert!(UNHEARD_AFTER.0 >= isx_state::limits::PEER_SILENT_AFTER.0);
 /// Reports with all loads to a new leader of the directory.
 const FULL_LOADS: u32 = 3;

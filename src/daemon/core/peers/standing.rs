@@ -20,14 +20,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::effect::Effect;
 use crate::event::Event;
-use crate::recovery::local_row;
-use crate::state::{LogSeq, State, StateError};
 use crate::turn::Turn;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor, ShardMap};
+use isx_state::local::local_row;
+use isx_state::rows::{State, StateError};
+use isx_state::stored::LogSeq;
 
 /// What this node remembers of its peers' disks.
 #[derive(Debug, Default)]

@@ -19,8 +19,6 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::marker::Diverged;
-pub use self::marker::Suspicion;
-pub(crate) use self::marker::local_row;
 use self::probe::LogSummary;
 pub(crate) use self::probe::Probe;
 use self::survey::Survey;
@@ -28,13 +26,14 @@ use crate::event::Event;
 use crate::peers::Peers;
 use crate::replica::Replica;
 use crate::shards::Shards;
-use crate::state::{State, StateError};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::RaftMessage;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::waits::some_of;
+pub use isx_state::local::Suspicion;
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Span, Time};
 
 /// Bounds the work of one tick. Unit: replicas.
 const SURVEYS_PER_TICK: usize = 256;

@@ -2,10 +2,10 @@
 use raft::eraftpb::ConfChangeV2;
 
 use super::Replica;
-use crate::knobs;
-use crate::time::Time;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::message::BlockedEntry;
+use isx_state::knobs;
+use isx_state::time::Time;
 
 /// Entries of one step of applying.
 pub struct Committed {

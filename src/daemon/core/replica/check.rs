@@ -1,10 +1,10 @@
 //! Invariants between the fields of a replica.
 use super::{Held, Replica};
-use crate::broken::broken;
-use crate::directory::FIRST_ALLOCATED_ID;
-use crate::time::Time;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
+use isx_state::broken;
+use isx_state::directory::FIRST_ALLOCATED_ID;
+use isx_state::time::Time;
 
 impl Replica {
     /// Checks that the replica's fields agree. Debug builds call it whenever the replica was worked on, release builds now and then.

@@ -1,5 +1,5 @@
 //! A leader's background scans. One finds [gaps](super::gaps) before a listing meets them. The other nominates rows for
-//! [reclaiming](crate::entity::reclaim). Both live in memory, and a new leader starts them again.
+//! [reclaiming](isx_state::entity::document::reclaim). Both live in memory, and a new leader starts them again.
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -9,12 +9,12 @@ use isx_protocol::level;
 use isx_protocol::reclaim::{Floors, Residue};
 
 use super::{Replica, Waiter, Waiting};
-use crate::budget::Budgeted;
-use crate::command::Command;
-use crate::entity::machine::{BUCKET_MS, decode_head};
-use crate::entity::reclaim::{self, Criteria};
-use crate::state::{State, StateError};
-use crate::time::{Clock, Span, Time};
+use isx_state::budget::Budgeted;
+use isx_state::command::Command;
+use isx_state::entity::document::reclaim::{self, Criteria};
+use isx_state::entity::write::machine::{BUCKET_MS, decode_head};
+use isx_state::rows::{State, StateError};
+use isx_state::time::{Clock, Span, Time};
 
 /// A search for gaps starts after so many deletes, and one for every `ENTITIES_PER_DELETE` entities, which bounds its cost per delete.
 const DELETES_MIN: u64 = 64;

@@ -7,10 +7,10 @@ use raft::eraftpb::MessageType;
 use super::read::{LEASE_RENEW, LEASES_PAY_UP_TO};
 use super::{LOG_BASE, Replica};
 use crate::event::Event;
-use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN};
-use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
+use isx_state::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN};
+use isx_state::time::{Span, Time};
 
 /// Another voter is asked to take over.
 pub(super) struct Offer {

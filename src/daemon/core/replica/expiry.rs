@@ -1,8 +1,8 @@
 //! Who waits for an answer, and until when.
 use super::{Read, Replica};
 use crate::input::SessionId;
-use crate::time::Time;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
+use isx_state::time::Time;
 
 /// Who waits for an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,11 +7,11 @@ use isx_protocol::schema::index;
 
 use super::Replica;
 use super::gaps::Gaps;
-use crate::budget::Budgeted;
-use crate::entity::head::Head;
-use crate::entity::machine::decode_current;
-use crate::marks::{Mark, reached};
-use crate::state::{State, StateError};
+use isx_state::budget::Budgeted;
+use isx_state::entity::document::head::Head;
+use isx_state::entity::write::machine::decode_current;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
 
 /// A deleted index entry still nominates its entity for this long. The message that deletes an entry usually arrives before the one
 /// that adds its successor, so an entity that changes all the time would often have no entry at all. Unit: ms.

@@ -22,11 +22,11 @@
 use std::collections::BTreeSet;
 
 use super::Replica;
-use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, HEARTBEAT_TICKS, LOG_TAIL_BYTES_MAX};
-use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SleepOffer;
 use isx_protocol::shard_map::ReplicaRole;
+use isx_state::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, HEARTBEAT_TICKS, LOG_TAIL_BYTES_MAX};
+use isx_state::time::Time;
 
 /// How a replica rests.
 #[derive(Debug, Default)]

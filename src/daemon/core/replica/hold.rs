@@ -7,9 +7,9 @@ use isx_protocol::key::KeyRange;
 
 use super::Replica;
 use super::propose::Queued;
-use crate::backup::load;
-use crate::command::Command;
-use crate::time::Time;
+use crate::replica::restore as load;
+use isx_state::command::Command;
+use isx_state::time::Time;
 
 pub(super) struct Hold {
     cut: u64,

@@ -3,13 +3,13 @@ use std::collections::BTreeSet;
 
 use super::Replica;
 use super::samples::Samples;
-use crate::knobs;
-use crate::limits::HEARS_WITHIN;
-use crate::time::Time;
 use isx_protocol::id::NodeId;
 use isx_protocol::key::Position;
 use isx_protocol::message::ShardLoad;
 use isx_protocol::shard_map::ReplicaDescriptor;
+use isx_state::knobs;
+use isx_state::limits::HEARS_WITHIN;
+use isx_state::time::Time;
 
 impl Replica {
     /// How much there is of the shard, and who is behind; `None` while a new leader waits to hear how far the other copies are.

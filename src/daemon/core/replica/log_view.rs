@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-use crate::knobs;
+use isx_state::knobs;
 
 /// Log tail, hard state and membership of one replica.
 #[derive(Debug, Default)]
@@ -194,7 +194,7 @@ impl LogView {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::LOG_TAIL_ENTRIES_MAX;
+    use isx_state::limits::LOG_TAIL_ENTRIES_MAX;
 
     fn entry(index: u64, term: u64) -> Entry {
         Entry {

@@ -3,9 +3,9 @@ use raft::StateRole;
 use raft::eraftpb::{ConfChangeV2, ConfState};
 
 use super::{Committed, Replica, Waiting};
-use crate::marks::{Mark, reached};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
+use isx_state::marks::{Mark, reached};
 
 impl Replica {
     /// The log has changed the shard's shape: from here on this is its epoch.

@@ -34,6 +34,7 @@ mod propose;
 mod read;
 mod ready;
 pub(crate) mod recount;
+pub(crate) mod restore;
 #[doc(hidden)]
 pub mod samples;
 mod snapshot;
@@ -50,14 +51,6 @@ use raft::eraftpb::HardState;
 use raft::{RawNode, StateRole};
 
 use crate::changes::Changes;
-use crate::entity::machine::Context;
-use crate::knobs;
-use crate::limits::{
-    APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
-    REQUEST_DEDUP,
-};
-use crate::state::{LogSeq, ReplicaMeta};
-use crate::time::Time;
 use election::Offer;
 use hibernate::Rest;
 use isx_protocol::client_record::{ClientRecords, RecordBefore};
@@ -66,6 +59,14 @@ use isx_protocol::key::Position;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
+use isx_state::entity::write::machine::Context;
+use isx_state::knobs;
+use isx_state::limits::{
+    APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
+    REQUEST_DEDUP,
+};
+use isx_state::stored::{LogSeq, ReplicaMeta};
+use isx_state::time::Time;
 use log_view::LogView;
 use propose::{Making, Queued};
 use read::ReadRound;
@@ -76,15 +77,11 @@ use standing::Standing;
 pub use apply::{Blocked, Committed};
 pub use election::role_name;
 pub use expiry::{Waiter, Waiting};
-pub use meta::{empty_meta, first_meta, no_range};
+pub use isx_state::stored::{LOG_BASE, empty_meta, first_meta, no_range};
 pub(crate) use position::LogPosition;
 pub use propose::{change_pending, not_leader};
 pub use read::Read;
 pub use snapshot::{Incoming, Sending};
-
-/// Index and term behind which a founder's or a split's log begins. Above 0, so that a replica that starts empty needs a
-/// snapshot, and so learns who the members are.
-pub const LOG_BASE: (u64, u64) = (1, 1);
 
 /// One copy of one shard.
 pub struct Replica {

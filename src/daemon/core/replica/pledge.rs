@@ -5,11 +5,11 @@ use isx_protocol::shard_map::ReplicaRole;
 
 use super::Replica;
 use super::read::LEASE_RENEW;
-use crate::limits::{ELECTION_TICKS, LEASE};
-use crate::marks::{Mark, reached};
 use crate::peers::liveness::{ANNOUNCE_EVERY, BUSY_FOR, Liveness};
-use crate::time::{Span, Time};
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_state::limits::{ELECTION_TICKS, LEASE};
+use isx_state::marks::{Mark, reached};
+use isx_state::time::{Span, Time};
 
 /// An awake follower withdraws after this long without a message from its leader. Unit: ticks.
 pub(crate) const WITHDRAW_TICKS: usize = 6;

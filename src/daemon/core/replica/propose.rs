@@ -5,13 +5,13 @@ use std::iter::Peekable;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::{Replica, Waiting};
-use crate::command::{Command, Payload};
-use crate::knobs;
-use crate::limits::MADE_BYTES_MAX;
-use crate::marks::{Mark, reached};
-use crate::time::{Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
+use isx_state::command::{Command, Payload};
+use isx_state::knobs;
+use isx_state::limits::MADE_BYTES_MAX;
+use isx_state::marks::{Mark, reached};
+use isx_state::time::{Span, Time};
 
 /// A command that waits to be proposed.
 pub(super) struct Queued {

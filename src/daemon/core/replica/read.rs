@@ -2,10 +2,10 @@
 use raft::ReadState;
 
 use super::{Replica, Waiting};
-use crate::limits::LEASE;
-use crate::marks::{Mark, reached};
-use crate::time::{Span, Time};
 use isx_protocol::request::Request;
+use isx_state::limits::LEASE;
+use isx_state::marks::{Mark, reached};
+use isx_state::time::{Span, Time};
 
 /// A read that waits until the leader is sure to be one.
 #[derive(Debug, Clone, PartialEq)]

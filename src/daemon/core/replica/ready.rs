@@ -3,8 +3,8 @@ use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
 
 use super::{Committed, Replica};
 use crate::effect::Effects;
-use crate::state::{LogSeq, ShardWrite};
 use isx_protocol::id::ShardId;
+use isx_state::stored::{LogSeq, ShardWrite};
 
 /// Messages that wait for a log write.
 pub(super) struct Held {

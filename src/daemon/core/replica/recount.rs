@@ -7,13 +7,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Replica;
-use crate::entity::machine::decode_current;
-use crate::entity::subject::residue;
-use crate::integrity::slice::Slice;
-use crate::state::{RowVisitor, State, StateError};
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::level;
 use isx_protocol::reclaim::Residue;
+use isx_state::entity::document::subject::residue;
+use isx_state::entity::write::machine::decode_current;
+use isx_state::rows::{RowVisitor, State, StateError};
+use isx_state::slice::Slice;
 
 /// What visiting a row costs beyond its value. Unit: bytes.
 pub(crate) const ROW_COST: usize = 256;

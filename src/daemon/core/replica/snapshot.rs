@@ -7,13 +7,13 @@ use super::Replica;
 use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
-use crate::knobs;
-use crate::limits::INSTALL_BYTES_PER_MS;
-use crate::state::{Install, LogSeq, ReplicaMeta, StagedCopy};
-use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::message::{RaftMessage, SnapshotHeader, SnapshotManifest};
+use isx_state::knobs;
+use isx_state::limits::INSTALL_BYTES_PER_MS;
+use isx_state::stored::{Install, LogSeq, ReplicaMeta, StagedCopy};
+use isx_state::time::{Span, Time};
 
 /// A snapshot that has arrived and that Raft is asked about.
 pub struct Incoming {

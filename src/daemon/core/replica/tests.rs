@@ -6,13 +6,13 @@ use super::election::VOTE_TICKS;
 use super::log_view::LogView;
 use super::{LOG_BASE, Replica, Sending, empty_meta, first_meta};
 use crate::effect::Effects;
-use crate::limits::{ELECTION_TICKS, ELECTION_TICKS_MIN};
-use crate::state::LogSeq;
-use crate::time::{Span, Time};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
+use isx_state::limits::{ELECTION_TICKS, ELECTION_TICKS_MIN};
+use isx_state::stored::LogSeq;
+use isx_state::time::{Span, Time};
 
 /// A copy with id 3 of a shard whose voters are `voters`.
 fn copy(voters: &[u64]) -> Replica {
@@ -211,7 +211,7 @@ fn a_checkpoint_in_a_full_turn_commits_no_replaced_entry() {
     );
 }
 
-const NO_COMMANDS: crate::command::Payload = crate::command::Payload {
+const NO_COMMANDS: isx_state::command::Payload = isx_state::command::Payload {
     elapsed_ms: 0,
     wall_ms: 0,
     commands: Vec::new(),

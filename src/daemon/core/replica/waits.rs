@@ -1,10 +1,10 @@
 //! Why a replica does not go on.
 use super::{Replica, Waiting};
-use crate::knobs;
 use crate::waits::{Reason, Reasons};
 use isx_protocol::id::NodeId;
 use isx_protocol::units::span_text;
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::knobs;
 
 impl Replica {
     /// Lists its reasons. Every request that it holds belongs to one of them.

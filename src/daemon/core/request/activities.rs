@@ -5,14 +5,6 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::serve::Reader;
-use crate::budget::Budgeted;
-use crate::entity::broadcast;
-use crate::entity::machine;
-use crate::entity::message::{
-    Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
-    rejections_row, source_row, split_parked_rest, tally_row,
-};
-use crate::state::{State, StateError};
 use isx_protocol::activity::{
     ActivityFilter, ActivityItem, ActivityView, MessageView, ParkedView, PartnerView, SendView,
 };
@@ -22,6 +14,14 @@ use isx_protocol::key::{
 };
 use isx_protocol::outcome::{ALL_CHILDREN, BROADCAST_SESSION};
 use isx_protocol::request::{LIST_BYTES_MAX, Response};
+use isx_state::budget::Budgeted;
+use isx_state::entity::messages::broadcast;
+use isx_state::entity::messages::message::{
+    Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
+    rejections_row, source_row, split_parked_rest, tally_row,
+};
+use isx_state::entity::write::machine;
+use isx_state::rows::{State, StateError};
 
 impl Reader<'_> {
     /// One entity's pairs in both directions.
@@ -329,11 +329,11 @@ fn decoded<T: serde::de::DeserializeOwned>(entity: &Position, value: &[u8]) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::LOOK_ROWS_MAX;
+    use isx_state::limits::LOOK_ROWS_MAX;
 
     #[test]
     fn a_listing_ends_at_its_end_and_not_among_timers() {
-        let mut rows = crate::entity::testing::Rows::default();
+        let mut rows = isx_state::testing::Rows::default();
         let entity = |n: usize| Position::new("campaign", &format!("c-{n:06}"));
         let to = Position::new("profile", "p");
         let pairs = [0, LOOK_ROWS_MAX + 7, 2 * LOOK_ROWS_MAX + 3];

@@ -1,8 +1,6 @@
 //! Checks of a request before a shard is asked: who may ask it, whether its service exists, whether what it names and brings
 //! is well formed. What only the shard can know is not looked at here.
 use crate::changes::check_ranges;
-use crate::cron;
-use crate::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::node::NodeConfig;
 use isx_protocol::activity::{self, Body};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
@@ -16,6 +14,8 @@ use isx_protocol::schema::{Schema, index};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::timer::TIMERS_MAX;
 use isx_protocol::{tentative, text};
+use isx_state::cron;
+use isx_state::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 
 /// Whether a principal may ask this.
 pub(crate) fn allowed(principal: &Principal, request: &Request) -> Result<(), WireError> {

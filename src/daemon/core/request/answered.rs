@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use crate::effect::Effect;
-use crate::knobs;
 use isx_protocol::codec;
 use isx_protocol::id::ShardId;
 use isx_protocol::message::Message;
+use isx_state::knobs;
 
 /// What the turn that is settled has answered, and what it leaves for the next one.
 #[derive(Debug, Default)]

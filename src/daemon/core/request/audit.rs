@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::event::Event;
 use crate::input::SessionId;
 use crate::replica::Waiter;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::about::about;
 use isx_protocol::audit::DELETES;
@@ -13,6 +12,7 @@ use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, Repeated};
 use isx_protocol::error::Code;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
+use isx_state::time::{Span, Time};
 
 /// Requests whose outcome is waited for; beyond it an entry is told at once, as one of unknown outcome. Unit: requests.
 const OPEN_MAX: usize = 4_096;

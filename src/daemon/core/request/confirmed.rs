@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 
 use super::Requests;
 use crate::replica::{Read, Replica, Waiting};
-use crate::time::Time;
 use isx_protocol::request::Request;
+use isx_state::time::Time;
 
 /// A plan may take milliseconds, so the rest waits for the next turn. Unit: requests.
 pub(crate) const CONFIRMED_PER_TURN: usize = 4;

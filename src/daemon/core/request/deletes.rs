@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use isx_protocol::audit::AuditEntry;
 
-use crate::time::{Span, Time};
+use isx_state::time::{Span, Time};
 
 /// A caller that keeps deleting gets one entry in this time.
 const LONGEST: Span = Span::secs(60);

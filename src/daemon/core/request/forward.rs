@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Asked, Requests};
 use crate::replica::Waiting;
 use crate::shares::Held;
-use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
@@ -12,6 +11,7 @@ use isx_protocol::message::Message;
 use isx_protocol::operator::RouterSettings;
 use isx_protocol::request::Request;
 use isx_protocol::waits::WaitCode;
+use isx_state::time::Time;
 
 /// A request that was handed to another node.
 #[derive(Debug, Clone)]

@@ -4,11 +4,11 @@ use isx_protocol::key::{Position, work_start};
 use isx_protocol::timer::Schedule;
 
 use super::serve::Reader;
-use crate::entity::message::read_row;
-use crate::entity::queue::{Inbox, view};
-use crate::entity::schedule::{self, Stage};
-use crate::entity::timer::timer_row;
-use crate::state::StateError;
+use isx_state::entity::handlers::{Inbox, view};
+use isx_state::entity::messages::message::read_row;
+use isx_state::entity::timers::schedule::{self, Stage};
+use isx_state::entity::timers::timer::timer_row;
+use isx_state::rows::StateError;
 
 impl Reader<'_> {
     pub(super) fn inbox(&self, entity: &Position, query: &InboxQuery) -> Result<InboxResponse, StateError> {

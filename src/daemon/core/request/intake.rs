@@ -1,19 +1,19 @@
 //! Whether a shard's leader takes a request at this moment, whatever the entity says: bounds on what waits, on messages that are
 //! outstanding, and on the disk.
 use crate::disk::Disks;
-use crate::limits::{OUTBOX_SHARD_BYTES_MAX, OUTBOX_SHARD_MAX};
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::replica::Replica;
 use crate::shards::freeze;
-use crate::state::State;
-use crate::time::Time;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{self, KeyOrder, RowKind};
 use isx_protocol::request::{Change, Request, Write};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
+use isx_state::limits::{OUTBOX_SHARD_BYTES_MAX, OUTBOX_SHARD_MAX};
+use isx_state::rows::State;
+use isx_state::time::Time;
 
 /// The refusal where as many requests wait for a shard as may.
 pub(crate) fn has_too_many(replica: &Replica, config: &NodeConfig, map: &ShardMap) -> Option<WireError> {

@@ -18,12 +18,9 @@ mod wait;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::broken::broken;
 use crate::effect::Effect;
 use crate::replica::{Waiter, Waiting};
 use crate::shares::{Held, KINDS, Shares, share_of};
-use crate::state::StateError;
-use crate::time::Time;
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
@@ -31,6 +28,9 @@ use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::broken;
+use isx_state::rows::StateError;
+use isx_state::time::Time;
 
 /// A request on its way through this node.
 #[derive(Debug)]

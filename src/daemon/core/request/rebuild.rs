@@ -5,12 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::serve::Reader;
-use crate::entity::effects::Rules;
-use crate::entity::message::outbox_row;
-use crate::entity::schema::ChildRow;
-use crate::entity::{derived, machine};
 use crate::schemas::judge_to_read;
-use crate::state::{State, StateError};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{
     Position, RowKind, check_entity_key, check_key, split_partner_rest, split_row_key, work_start,
@@ -20,6 +15,12 @@ use isx_protocol::schema::rebuild::{Pass, RebuildStep, RebuildTask, TASKS_MAX, T
 use isx_protocol::schema::{Schema, index};
 use isx_protocol::text::RESUME_BYTES_MAX;
 use isx_protocol::{codec, level};
+use isx_state::entity::messages::message::outbox_row;
+use isx_state::entity::schemas::derived;
+use isx_state::entity::schemas::schema::ChildRow;
+use isx_state::entity::write::effects::Rules;
+use isx_state::entity::write::machine;
+use isx_state::rows::{State, StateError};
 
 /// A rebuild pauses while a shard has this many messages outstanding.
 const BACKLOG_MAX: u64 = 20_000;

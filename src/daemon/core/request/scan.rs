@@ -8,8 +8,8 @@ use isx_protocol::request::{LIST_BYTES_MAX, ListItem, Response};
 use isx_protocol::schema::index;
 
 use super::serve::Reader;
-use crate::entity::head::Head;
-use crate::state::StateError;
+use isx_state::entity::document::head::Head;
+use isx_state::rows::StateError;
 
 impl Reader<'_> {
     pub(super) fn list(

@@ -1,23 +1,26 @@
 //! Answers to reads, from the rows of a shard that this node is sure to lead.
 
-use crate::budget::Budgeted;
-use crate::entity::machine::{self, Context, Delta};
-use crate::entity::{outcomes, refusals};
-use crate::entity::{pair, pool, schema, tentative, traces};
+use isx_state::budget::Budgeted;
+use isx_state::entity::messages::refusals;
+use isx_state::entity::messages::{pair, traces};
+use isx_state::entity::pools::outcomes;
+use isx_state::entity::pools::{pool, tentative};
+use isx_state::entity::schemas::schema;
+use isx_state::entity::write::machine::{self, Context, Delta};
 
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
 use crate::schemas::judge_to_read;
 use crate::shards::seal;
-use crate::sketch::Sketch;
-use crate::state::{State, StateError};
-use crate::time::Clock;
 use isx_protocol::change::History;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{self, Position, RowKind};
 use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, Request, Response, Write};
+use isx_state::rows::{State, StateError};
+use isx_state::sketch::Sketch;
+use isx_state::time::Clock;
 
 /// What an answer is made from.
 pub(crate) struct Reader<'a> {

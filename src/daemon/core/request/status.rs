@@ -4,12 +4,12 @@ use crate::messages::Messages;
 use crate::node::{NodeConfig, Shards};
 use crate::peers::Peers;
 use crate::replica::{Replica, role_name};
-use crate::time::{Clock, Span, Time};
 use crate::turn::Counters;
 use isx_protocol::codec;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::request::{NodeStatus, PeerStatus, ReplicaStatus, STATUS_BYTES_MAX};
 use isx_protocol::shard_map::{ReplicaRole, ShardMap};
+use isx_state::time::{Clock, Span, Time};
 
 /// What a status is made from.
 pub(crate) struct Overview<'a> {

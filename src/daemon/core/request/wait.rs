@@ -3,12 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Asked, Requests};
-use crate::knobs;
 use crate::shares::Held;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::error::WireError;
 use isx_protocol::id::ShardId;
+use isx_state::knobs;
+use isx_state::time::{Span, Time};
 
 /// A request that waits.
 #[derive(Debug)]

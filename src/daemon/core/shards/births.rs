@@ -2,17 +2,17 @@
 use std::collections::BTreeMap;
 
 use super::Shards;
-use crate::directory::FIRST_ALLOCATED_ID;
 use crate::effect::Effect;
 use crate::event::Event;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
-use crate::state::{Install, ReplicaMeta};
 use crate::turn::Turn;
 use isx_protocol::generation;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::message::Message;
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::directory::FIRST_ALLOCATED_ID;
+use isx_state::stored::{Install, ReplicaMeta};
 
 /// Shards that this node has a part in and has not begun with.
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! Invariants between the lists that a node has of its replicas.
 use super::Shards;
-use crate::broken::broken;
 use crate::replica::Replica;
 use isx_protocol::id::ShardId;
+use isx_state::broken;
 
 impl Shards {
     /// Checks that the lists agree. All builds call it before a checkpoint, debug builds more often.

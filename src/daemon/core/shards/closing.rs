@@ -2,16 +2,16 @@
 //! shard that has nothing left in it.
 use std::ops::ControlFlow;
 
-use crate::budget::Budgeted;
-use crate::command::Command;
-use crate::entity::machine;
-use crate::marks::{Mark, reached};
 use crate::replica::Replica;
-use crate::state::{State, StateError};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::{RowKind, split_row_key, work_start};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::budget::Budgeted;
+use isx_state::command::Command;
+use isx_state::entity::write::machine;
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::{State, StateError};
 
 /// Why a copy of a dropped service's shard goes.
 pub(crate) const DROPPED: &str = "its service was dropped";

@@ -7,12 +7,12 @@ use super::refusals::busy;
 use super::seal;
 use crate::event::Event;
 use crate::replica::Replica;
-use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::shard_map::{Frozen, ShardDescriptor, ShardMap};
 use isx_protocol::units::FREEZE;
+use isx_state::time::Time;
 
 /// The refusal of a shard that a restore has yet to open.
 pub(crate) fn restoring(shard: &ShardDescriptor) -> Option<WireError> {

@@ -7,17 +7,17 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::Shards;
-use crate::limits::{ELECTION_TICKS, TICK};
-use crate::marks::{Mark, reached};
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::registry::Registry;
 use crate::replica::Replica;
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::message::{Message, SleepOffer};
+use isx_state::limits::{ELECTION_TICKS, TICK};
+use isx_state::marks::{Mark, reached};
+use isx_state::time::{Span, Time};
 
 /// How eagerly replicas sleep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

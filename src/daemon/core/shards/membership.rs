@@ -10,22 +10,22 @@ use raft::eraftpb::ConfState;
 
 use super::Shards;
 use super::refusals::{busy, stale_epoch};
-use crate::command::Command;
-use crate::directory::FIRST_ALLOCATED_ID;
 use crate::disk::Disks;
 use crate::event::Event;
 use crate::integrity::Integrity;
-use crate::knobs;
-use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::replica::{self, Committed, Replica, Waiter, Waiting};
-use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::request::{ReplicaChange, Response};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardMap};
+use isx_state::command::Command;
+use isx_state::directory::FIRST_ALLOCATED_ID;
+use isx_state::knobs;
+use isx_state::marks::{Mark, reached};
+use isx_state::time::Time;
 
 /// What a leader looks at to see whether a step is dangerous.
 pub(crate) struct Seen<'a> {

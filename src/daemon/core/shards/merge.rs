@@ -13,14 +13,14 @@
 use super::Shards;
 use super::refusals::{bad_merge, busy, stale_epoch};
 use super::seal::is_sealed_for;
-use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::peers::Peers;
 use crate::replica::Replica;
-use crate::state::ReplicaMeta;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::shard_map::{ABSORBED_KEPT, ShardDescriptor};
+use isx_state::marks::{Mark, reached};
+use isx_state::stored::ReplicaMeta;
 
 /// Why an absorbed copy goes.
 pub(crate) const ABSORBED: &str = "its left neighbour took over";

@@ -43,13 +43,13 @@ use raft::eraftpb::{Entry, HardState};
 use self::births::Births;
 use self::hibernation::SleepQueue;
 use self::watch::Watch;
-use crate::command::Command;
 use crate::replica::Waiting;
-use crate::state::ReplicaMeta;
-use crate::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::RaftMessage;
+use isx_state::command::Command;
+use isx_state::stored::ReplicaMeta;
+use isx_state::time::Time;
 
 pub use self::hibernation::Hibernation;
 pub(crate) use self::replicas::Replicas;

@@ -1,9 +1,9 @@
 //! What the driver has done for replicas: log writes, checkpoints, installs, snapshots to other nodes.
 use super::Shards;
-use crate::state::LogSeq;
-use crate::time::Time;
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
+use isx_state::stored::LogSeq;
+use isx_state::time::Time;
 
 impl Shards {
     /// Log writes up to this one are synced.

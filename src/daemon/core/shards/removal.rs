@@ -10,10 +10,10 @@
 use super::{Shards, closing};
 use crate::effect::Effect;
 use crate::replica::{self, Replica};
-use crate::state::{Install, LogSeq, ReplicaMeta};
 use crate::turn::Turn;
 use isx_protocol::id::{Epoch, ReplicaId, ShardId};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::stored::{Install, LogSeq, ReplicaMeta};
 
 impl Shards {
     /// Looks for copies that the map proves not to be needed. `told`: shards as the directory told them.

@@ -4,14 +4,14 @@
 //! ends the seal (`unseal`).
 use super::refusals::{bad_merge, busy, stale_epoch};
 use super::{Shards, merge};
-use crate::directory::dropping::{closed_for, epoch_of, is_of_a_drop};
 use crate::event::Event;
-use crate::limits::EPOCHS_AHEAD_MAX;
 use crate::replica::{Committed, Replica};
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
+use isx_state::directory::dropping::{closed_for, epoch_of, is_of_a_drop};
+use isx_state::limits::EPOCHS_AHEAD_MAX;
 
 /// The error of a request to a shard that stands still.
 pub(crate) fn refusal(shard: &ShardDescriptor) -> WireError {

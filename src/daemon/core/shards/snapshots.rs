@@ -4,10 +4,10 @@
 //! `Node::snapshot_received` joins the steps of one that has arrived: [`manifest_of`], [`Shards::expect_snapshot`],
 //! [`Shards::offer_snapshot`], [`Shards::end_offer`]. Before and after the offer all that is ready is settled.
 use super::Shards;
-use crate::marks::{Mark, reached};
 use crate::registry::Registry;
 use crate::replica::{Incoming, Replica};
 use crate::turn::Turn;
+use isx_state::marks::{Mark, reached};
 
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::Position;

@@ -5,16 +5,16 @@
 use super::Shards;
 use super::refusals::{bad_split, busy, old_child, stale_epoch};
 use crate::changes::Changes;
-use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
-use crate::state::ReplicaMeta;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::message::RaftMessage;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::marks::{Mark, reached};
+use isx_state::stored::ReplicaMeta;
 
 /// The answer to a split that has happened already.
 pub(crate) fn done(left: &ShardDescriptor, at: &Position, child: ShardId, map: &ShardMap) -> Option<Response> {

@@ -5,13 +5,14 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::{Orphan, Shards};
 use crate::event::Event;
-use crate::marks::{Mark, reached};
 use crate::node::NodeConfig;
 use crate::replica::Replica;
 use crate::replica::log_view::LogView;
-use crate::state::{LogSeq, Recovered, ReplicaMeta, ShardWrite, StateError};
 use crate::turn::Turn;
 use isx_protocol::id::{Epoch, ReplicaId, ShardId};
+use isx_state::marks::{Mark, reached};
+use isx_state::rows::StateError;
+use isx_state::stored::{LogSeq, Recovered, ReplicaMeta, ShardWrite};
 
 impl Shards {
     /// This node's copies of the first shards of a new cluster.

@@ -4,10 +4,10 @@ use isx_protocol::liveness::{Heartbeat, Support};
 use isx_protocol::message::Message;
 
 use super::Shards;
-use crate::limits::TICK;
 use crate::peers::Peers;
-use crate::time::Time;
 use crate::turn::Turn;
+use isx_state::limits::TICK;
+use isx_state::time::Time;
 
 impl Shards {
     /// A shard that this node leads has a request.

@@ -20,11 +20,9 @@ use super::Shards;
 use super::refusals::bad_merge;
 use super::seal::check_ahead;
 use crate::conductor::step_id;
-use crate::directory::dropping::closed_for;
 use crate::event::Event;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica, Waiter, Waiting};
-use crate::time::{Span, Time};
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
@@ -33,6 +31,8 @@ use isx_protocol::key::KeyRange;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
 use isx_protocol::waits::{Object, WaitCode};
+use isx_state::directory::dropping::closed_for;
+use isx_state::time::{Span, Time};
 
 // --- applied ---------------------------------------------------------------------------------------------------
 

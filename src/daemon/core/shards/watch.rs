@@ -10,11 +10,11 @@ use crate::disk::Disks;
 use crate::peers::Peers;
 use crate::registry::Registry;
 use crate::replica::Replica;
-use crate::state::LogSeq;
-use crate::time::Time;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::{CopyProgress, Load};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::stored::LogSeq;
+use isx_state::time::Time;
 
 /// Replicas by what they are noted for.
 #[derive(Debug, Default)]

@@ -2,14 +2,14 @@
 use raft::eraftpb::{Entry, Message as RaftInner, MessageType, Snapshot};
 
 use super::*;
-use crate::command::{Command, Payload};
 use crate::replica;
-use crate::state::{Install, LogBatch, LogSeq, ReplicaMeta, ShardWrite, StagedCopy};
 use isx_protocol::codec;
 use isx_protocol::id::{Epoch, ReplicaId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::message::{Message, RaftMessage, SnapshotManifest};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
+use isx_state::command::{Command, Payload};
+use isx_state::stored::{Install, LogBatch, LogSeq, ReplicaMeta, ShardWrite, StagedCopy};
 
 /// A shard of three voters, named as their nodes.
 fn shard(id: u64, epoch: u64, start: &str, end: &str) -> ShardDescriptor {
@@ -303,7 +303,7 @@ fn a_copy_without_the_right_half_applies_nothing_behind_the_merge() {
         id: RequestId(9),
     };
     // Raft gives out so much at a time: this one comes when the copy has stopped already.
-    let name = "x".repeat(crate::limits::APPLY_BYTES_MAX as usize);
+    let name = "x".repeat(isx_state::limits::APPLY_BYTES_MAX as usize);
     let write = Command::Write(Write {
         service: "campaign".into(),
         key: "a".into(),

@@ -2,12 +2,12 @@
 use std::ops::ControlFlow;
 
 use super::*;
-use crate::state::State;
 use isx_protocol::audit::{AUDIT_KEPT, AUDIT_REFUSED_KEPT, AuditEntry, CallerAddress};
 use isx_protocol::error::Code;
 use isx_protocol::op::Settings;
 use isx_protocol::operator::{Question, Told};
 use isx_protocol::sample::Sampler;
+use isx_state::rows::State;
 
 impl Cluster {
     fn audit(&mut self) -> Vec<AuditEntry> {
@@ -119,8 +119,8 @@ fn every_request_that_a_viewer_may_not_ask_is_told_with_its_caller() {
 
 #[test]
 fn the_trail_is_bounded() {
-    let mut audit = crate::directory::audit::Audit::default();
-    let mut rows = crate::entity::testing::Rows::default();
+    let mut audit = isx_state::directory::audit::Audit::default();
+    let mut rows = isx_state::testing::Rows::default();
     for number in 0..(AUDIT_KEPT as u64 + 500) {
         let entry = AuditEntry {
             wall_ms: number,
@@ -147,8 +147,8 @@ fn the_trail_is_bounded() {
 
 #[test]
 fn what_one_caller_is_refused_pushes_out_nothing_that_was_done() {
-    let mut audit = crate::directory::audit::Audit::default();
-    let mut rows = crate::entity::testing::Rows::default();
+    let mut audit = isx_state::directory::audit::Audit::default();
+    let mut rows = isx_state::testing::Rows::default();
     let entry = |number: u64, error| AuditEntry {
         wall_ms: number,
         node: NodeId(1),
@@ -169,7 +169,7 @@ fn what_one_caller_is_refused_pushes_out_nothing_that_was_done() {
     assert_eq!(kept.len(), 1 + AUDIT_REFUSED_KEPT);
     assert_eq!((kept[0].number, kept[1].number), (0, 2_500));
     // The rows say the same after a restart.
-    let mut loaded = crate::directory::audit::Audit::default();
+    let mut loaded = isx_state::directory::audit::Audit::default();
     rows.scan(&[], &[0xff; 9], &mut |_, value| {
         loaded.load(value).expect("it reads");
         ControlFlow::Continue(())

@@ -1,8 +1,8 @@
 //! Client records that end and come back. The simulator has too few clients to fill a shard's records.
 use super::*;
-use crate::limits::{HEAD_REQUESTS_MAX, REQUEST_DEDUP};
 use isx_protocol::client_record::RequestIds;
 use isx_protocol::key::RowKind;
+use isx_state::limits::{HEAD_REQUESTS_MAX, REQUEST_DEDUP};
 
 /// Keys on both sides of `m`.
 const LEFT: &str = "c";

@@ -1,9 +1,9 @@
 //! Shards that merge although their clocks are months apart: nothing that their entities wait for comes early or late, and
 //! nothing that they are to remember is forgotten.
 use super::*;
-use crate::limits::REQUEST_DEDUP;
 use isx_protocol::error::{Knowledge, REQUEST_MEMORY};
 use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::limits::REQUEST_DEDUP;
 
 const MONTH: Span = Span::secs(30 * 86_400);
 

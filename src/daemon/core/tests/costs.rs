@@ -1,12 +1,12 @@
 //! What callers can make a node do at once: no more than its bounds, however few bytes they ask with.
 use super::*;
-use crate::command::Command;
-use crate::entity::cost_tests::{SLACK, costly, schemas, worst};
-use crate::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, TURN_ANSWERS_BYTES_MAX};
 use crate::replica::{Waiter, Waiting};
 use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, row_key};
 use isx_protocol::schema::bundle::{Bundle, SchemaText};
+use isx_state::command::Command;
+use isx_state::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, TURN_ANSWERS_BYTES_MAX};
+use isx_state::testing::worst_cases::{SLACK, costly, schemas, worst};
 
 impl Cluster {
     /// Proposes commands at node 1, without asking whether it would take them. Gives the answers by their places.

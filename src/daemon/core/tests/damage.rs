@@ -268,7 +268,7 @@ fn a_damaged_copy_does_not_close_its_shard() {
         shard: shard.id,
         epoch: shard.epoch,
         into: ShardId(0),
-        left_epoch: crate::directory::dropping::epoch_of(9),
+        left_epoch: isx_state::directory::dropping::epoch_of(9),
         id: RequestId(3),
     };
     cluster.hear_of_drop("campaign", 9);

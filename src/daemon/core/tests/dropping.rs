@@ -1,8 +1,5 @@
 //! Services that are dropped: only where nothing needs them, all of them or nothing, and for good.
 use super::*;
-use crate::directory::dropping::epoch_of;
-use crate::entity::head::Head;
-use crate::limits::LOOK_ROWS_MAX;
 use isx_protocol::error::Class;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::key::{RowKind, row_key};
@@ -11,6 +8,9 @@ use isx_protocol::op::{Goal, Scope, Settings};
 use isx_protocol::operator::{Order, PlacementRule};
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::shard_map::{ServiceInfo, ShardDescriptor, ShardMap};
+use isx_state::directory::dropping::epoch_of;
+use isx_state::entity::document::head::Head;
+use isx_state::limits::LOOK_ROWS_MAX;
 
 impl Cluster {
     fn map_at(&self, node: u64) -> &ShardMap {
@@ -359,7 +359,7 @@ fn a_shard_with_something_left_in_it_is_not_closed_and_the_others_open_again() {
     assert!(matches!(cluster.change(2, "k", put()), Response::Written(_)));
     let leader = cluster.leader_of(DIRECTORY_SHARD);
     let revision = cluster.map_at(1).schema_revision();
-    let begin = super::super::directory::DirectoryCommand::BeginDrop {
+    let begin = isx_state::directory::DirectoryCommand::BeginDrop {
         name: "click".into(),
         number: click.number,
         revision,

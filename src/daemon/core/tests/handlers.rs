@@ -1,13 +1,13 @@
 //! Calls, workers and inboxes: one test for each way in which a handler could run wrongly.
 use super::*;
-use crate::backup::record::Record;
-use crate::knobs;
 use isx_protocol::activity::{ActivityAction, Body};
 use isx_protocol::commit::Commit;
 use isx_protocol::inbox::*;
 use isx_protocol::key::RowKind;
 use isx_protocol::outcome::{self, Lookup, MessageState};
 use isx_protocol::schema::bundle::NewSchema;
+use isx_state::backup::record::Record;
+use isx_state::knobs;
 use serde_json::{Value, json};
 
 const SCHEMA: &str = r#"
@@ -314,7 +314,7 @@ impl App {
             let Some(record) = Record::from_row(row, value).unwrap() else {
                 continue;
             };
-            let (line, _) = crate::backup::record::export(&[(row.clone(), value.clone())]).unwrap();
+            let (line, _) = isx_state::backup::record::export(&[(row.clone(), value.clone())]).unwrap();
             let (key, restored) = Record::parse(&line, &range).unwrap().into_row(&range, 0, 0);
             assert_eq!(key, row);
             assert_eq!(Record::from_row(&key, &restored), Ok(Some(record)));
@@ -813,7 +813,7 @@ fn two_full_entities_do_not_wait_for_each_other() {
     app.commit("a", send("b", &["double"]));
     app.hold("a", "b", ActivityAction::Park);
     let (to, body) = (
-        vec![Position::new("campaign", "b"); crate::limits::OUTBOX_ENTITY_MAX as usize],
+        vec![Position::new("campaign", "b"); isx_state::limits::OUTBOX_ENTITY_MAX as usize],
         Body::named("double", "{}".into()),
     );
     assert_eq!(

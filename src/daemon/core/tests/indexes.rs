@@ -1,13 +1,13 @@
 //! Indexes as services in every node's map.
 use super::*;
-use crate::directory::birth::NewService;
-use crate::directory::catalog::CatalogCommand;
-use crate::directory::{Directory, DirectoryCommand};
 use isx_protocol::codec::{self, FRAME_BYTES_MAX};
 use isx_protocol::operator::Order;
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord, SchemaText};
 use isx_protocol::schema::{PARTS_MAX, index};
 use isx_protocol::shard_map::MAP_BASE_BYTES_MAX;
+use isx_state::directory::birth::NewService;
+use isx_state::directory::catalog::CatalogCommand;
+use isx_state::directory::{Directory, DirectoryCommand};
 
 /// New schemas bring a service for each index. They are refused before a node that starts could no longer be told the map.
 #[test]

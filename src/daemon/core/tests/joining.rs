@@ -1,6 +1,5 @@
 //! Who gets which id in the directory: an id belongs to one key, and a token lets in as many hosts as it says.
 use super::*;
-use crate::directory::{Directory, DirectoryCommand};
 use isx_protocol::id::KeyHash;
 use isx_protocol::member::{ADDRESS_FORMS, check_name};
 use isx_protocol::op::NodeChange;
@@ -9,6 +8,7 @@ use isx_protocol::sample::Sampler;
 use isx_protocol::text::Alphabet;
 use isx_protocol::token::{Allowed, NewToken, TOKENS_MAX, TokenHash};
 use isx_protocol::units::TOKEN_TTL;
+use isx_state::directory::{Directory, DirectoryCommand};
 
 const OWN: KeyHash = KeyHash([1; 32]);
 const OTHER: KeyHash = KeyHash([2; 32]);

@@ -1,9 +1,9 @@
 //! Finalizing, and what level 2 changes.
 use super::*;
-use crate::directory::{Directory, DirectoryCommand};
-use crate::limits::HEAD_REQUESTS_MAX;
 use isx_protocol::level::{BASE, NEWEST, is_estimate};
 use isx_protocol::operator::Order;
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::limits::HEAD_REQUESTS_MAX;
 
 impl Cluster {
     /// Three nodes, of which the last has a level 1 binary.

@@ -1,13 +1,13 @@
 //! What operators ask, order and begin: plans at their epoch, rules, pins, cuts, the router, who is let in.
 use super::*;
-use crate::directory::{Directory, DirectoryCommand};
-use crate::time::Span;
 use isx_protocol::id::{DIRECTORY_SHARD, KeyHash};
 use isx_protocol::message::{Message, Report};
 use isx_protocol::op::{Goal, Intent, NodeChange, Op, OpState, OpView, Scope, Settings};
 use isx_protocol::operator::*;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::token::{Allowed, NewToken, TokenHash};
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::time::Span;
 
 impl Cluster {
     /// A cluster whose directory leader has heard from every node.
@@ -535,7 +535,7 @@ fn what_was_laid_down_outlives_a_restart() {
     ));
     cluster.run(40);
     let (node, rows) = &cluster.nodes[&NodeId(2)];
-    let kept = crate::directory::Directory::load(rows).expect("readable");
+    let kept = isx_state::directory::Directory::load(rows).expect("readable");
     assert_eq!(kept.map.policy, node.map().policy);
     assert_eq!((kept.map.policy.rules.len(), kept.map.policy.marks.len()), (1, 1));
     assert!(kept.history.epoch() > 0);

@@ -5,14 +5,14 @@ use std::task::{Context, Poll, Waker};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::budget::Budgeted;
-use crate::entity::head::Head;
 use isx_protocol::error::WireError;
 use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::query::{self, Failure, Query, QueryPage, Reader, SORTED_MAX};
 use isx_protocol::request::Entity;
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::target::Target;
+use isx_state::budget::Budgeted;
+use isx_state::entity::document::head::Head;
 
 /// Reads from the leaders directly, and counts the rows that they look at.
 struct Leaders<'c> {

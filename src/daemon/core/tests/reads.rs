@@ -1,13 +1,6 @@
 //! What one read may cost, for every read there is, over rows that hold much more than an answer does.
 use super::*;
-use crate::budget::Budgeted;
 use crate::changes::Changes;
-use crate::entity::head::Head;
-use crate::entity::message::*;
-use crate::entity::queue;
-use crate::entity::schema::{ChildRow, child_rest};
-use crate::entity::tentative::{Reservation, Sums, reservation_rest, sums_rest};
-use crate::limits::{LOOK_BYTES_MAX, LOOK_ROWS_MAX};
 use crate::replica::{Read, Waiter, Waiting};
 use crate::tests::wire::most_of;
 use crate::turn::turn;
@@ -20,6 +13,13 @@ use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, message_rest, row_key, wo
 use isx_protocol::sample::names_of;
 use isx_protocol::schema::rebuild::{Cursor, Pass, RebuildStep, links_name};
 use isx_protocol::tentative::LEDGER_ITEMS_MAX;
+use isx_state::budget::Budgeted;
+use isx_state::entity::document::head::Head;
+use isx_state::entity::handlers as queue;
+use isx_state::entity::messages::message::*;
+use isx_state::entity::pools::tentative::{Reservation, Sums, reservation_rest, sums_rest};
+use isx_state::entity::schemas::schema::{ChildRow, child_rest};
+use isx_state::limits::{LOOK_BYTES_MAX, LOOK_ROWS_MAX};
 
 /// Rows of each kind: a few answers' worth.
 const MANY: usize = 2 * LOOK_ROWS_MAX + 7;

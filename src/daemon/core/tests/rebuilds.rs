@@ -3,7 +3,6 @@ use serde_json::{Value, json};
 
 use super::queries::matching;
 use super::*;
-use crate::directory::Directory;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::KeyOrder;
 use isx_protocol::op::Goal;
@@ -11,6 +10,7 @@ use isx_protocol::query::Failure;
 use isx_protocol::schema::Schema;
 use isx_protocol::schema::bundle::NewSchema;
 use isx_protocol::schema::rebuild::Pass;
+use isx_state::directory::Directory;
 
 impl Cluster {
     /// With the ordered service `campaign` and the hashed service `profile`.

@@ -1,12 +1,12 @@
 //! Deleted entities and expired requests: what they cost, when they go, and what their floors preserve.
 use super::*;
-use crate::budget::Budgeted;
 use crate::replica::Replica;
 use isx_protocol::change::Since;
 use isx_protocol::commit::Commit;
 use isx_protocol::key::RowKind;
 use isx_protocol::operator::Order;
 use isx_protocol::request::Written;
+use isx_state::budget::Budgeted;
 use serde_json::{Value, json};
 
 struct Service {
@@ -168,7 +168,8 @@ fn a_new_holder_refuses_refunds_of_a_reclaimed_one() {
         service.commit("a", json!({"refund": [{"reservation": number}]}));
         service.cluster.run(10);
         let found =
-            crate::entity::outcomes::list(&Position::new("campaign", "a"), &[number], service.replica().1).unwrap();
+            isx_state::entity::pools::outcomes::list(&Position::new("campaign", "a"), &[number], service.replica().1)
+                .unwrap();
         assert_eq!(found.items[0].refunded, refunded, "a wrong refund");
     }
 }

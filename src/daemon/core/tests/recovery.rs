@@ -1,8 +1,8 @@
 //! Nodes that return with less than they acknowledged.
 use super::*;
-use crate::recovery::Suspicion;
 use crate::replica::Replica;
 use isx_protocol::hello::NodeHello;
+use isx_state::local::Suspicion;
 
 const SHARD: ShardId = ShardId(1);
 
@@ -179,7 +179,7 @@ fn a_log_whose_terms_decrease_is_refused_unless_the_tail_was_replaced() {
         term: meta.applied_term - 1,
         ..Default::default()
     };
-    let shards = vec![crate::state::ShardWrite {
+    let shards = vec![isx_state::stored::ShardWrite {
         shard: SHARD,
         hard_state: None,
         entries: vec![stale],
@@ -220,7 +220,7 @@ fn an_empty_replica_that_follows_a_destroyed_one_keeps_its_vote() {
         commit: 0,
         ..Default::default()
     });
-    let shards = vec![crate::state::ShardWrite {
+    let shards = vec![isx_state::stored::ShardWrite {
         shard: SHARD,
         hard_state: hard_state.clone(),
         entries: Vec::new(),

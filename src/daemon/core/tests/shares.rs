@@ -76,7 +76,7 @@ impl Cluster {
                     shard: shard.id,
                     epoch: shard.epoch,
                     into: ShardId(0),
-                    left_epoch: crate::directory::dropping::epoch_of(9),
+                    left_epoch: isx_state::directory::dropping::epoch_of(9),
                     id: RequestId(3),
                 };
                 cluster.hear_of_drop("campaign", 9);

@@ -1,7 +1,7 @@
 //! A node that has much to apply does so in turns: in between it hears its peers and answers them, from the first moment of its life on.
 use super::*;
-use crate::limits::{APPLY_BYTES_MAX, TURN_BYTES_MAX};
 use crate::replica::Replica;
+use isx_state::limits::{APPLY_BYTES_MAX, TURN_BYTES_MAX};
 
 const DOCUMENTS: u128 = 200;
 /// Unit: bytes.

@@ -1,13 +1,13 @@
 //! A shard that stands still for a merge which does not come about: it serves again by its own clock, or when an operator
 //! wants it.
 use super::*;
-use crate::command::Command;
-use crate::directory::dropping::epoch_of;
-use crate::limits::EPOCHS_AHEAD_MAX;
 use crate::replica::{Waiter, Waiting};
 use isx_protocol::error::Class;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::shard_map::{ReplicaDescriptor, Sealed, ShardDescriptor};
+use isx_state::command::Command;
+use isx_state::directory::dropping::epoch_of;
+use isx_state::limits::EPOCHS_AHEAD_MAX;
 
 /// The shards act alone: no conductor, two shards on the same three nodes.
 fn two_shards() -> (Cluster, ShardDescriptor, ShardDescriptor) {

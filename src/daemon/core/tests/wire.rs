@@ -2,12 +2,6 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::command::Payload;
-use crate::directory::DirectoryCommand;
-use crate::entity::message::{Letter, Parked, Partner, Rejections, Source};
-use crate::entity::schema::{self, ChildRow};
-use crate::entity::tentative::{self, Reservation};
-use crate::entity::timer::Timer;
 use isx_property::prelude::*;
 use isx_property::{check, collection, sample};
 use isx_protocol::backup::RECORDS_BYTES_MAX;
@@ -20,6 +14,12 @@ use isx_protocol::shard_map::MapView;
 use isx_protocol::text::{self, Alphabet};
 use isx_protocol::walk::{self, Sample, Walked};
 use isx_protocol::{hello, message, request};
+use isx_state::command::Payload;
+use isx_state::directory::DirectoryCommand;
+use isx_state::entity::messages::message::{Letter, Parked, Partner, Rejections, Source};
+use isx_state::entity::pools::tentative::{self, Reservation};
+use isx_state::entity::schemas::schema::{self, ChildRow};
+use isx_state::entity::timers::timer::Timer;
 
 /// A thread of a node has 2 MiB; reading a value may take this much of it. Unit: bytes.
 const STACK_BYTES: usize = 256 << 10;
@@ -358,7 +358,7 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         // The listing ends behind the item that fills it.
         "Listed" => LIST_BYTES_MAX + DOCUMENT_BYTES_MAX + 2 * ENTITY + FEW,
         // `outbox::check` counts each message with at least three times its size here, less 88 bytes.
-        "Committed" => (crate::limits::MADE_BYTES_MAX + 10_000 * 88) / 3 + ENTITY + FEW + DOCUMENT_BYTES_MAX,
+        "Committed" => (isx_state::limits::MADE_BYTES_MAX + 10_000 * 88) / 3 + ENTITY + FEW + DOCUMENT_BYTES_MAX,
         "Trust" => 4 * PEM_BYTES_MAX + CERTIFICATES_TOLD_MAX * 5 * FEW,
         "MessageOutcome" => REASON_BYTES_MAX + FEW,
         "Reservations" => {
@@ -414,7 +414,7 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
                 + (TRAFFIC_ENTITIES_MAX + SLOW_KEPT) * (POSITION_BYTES_MAX + 3 * FEW)
         }
         // The largest kind. Tasks and listings end with the item that fills 1 MiB.
-        "Inbox" => crate::limits::HANDLER_STATS_BYTES_MAX + FEW,
+        "Inbox" => isx_state::limits::HANDLER_STATS_BYTES_MAX + FEW,
         "Signed" => 2 * PEM_BYTES_MAX + FEW,
         "Certificates" => CERTIFICATES_TOLD_MAX * (2 * WORD_BYTES_MAX + 100),
         // 256 kinds of requests with five outcomes, and a line for each of their buckets.

@@ -16,13 +16,14 @@ use crate::open::LIFE_KEY;
 use crate::paths::{open_file, told};
 use crate::runs::Sizes;
 use crate::{CheckpointJob, FileKind, Merged, OpenError, Opened, StoreIdentityCheck};
-use isx_core::directory::Directory;
-use isx_core::entity::message::{Tally, read_row, tally_row};
-use isx_core::levels::fence_row;
-use isx_core::memory::Memory;
-use isx_core::state::{LogSeq, StagedCopy, State};
 use isx_protocol::codec;
 use isx_protocol::key::{RowKind, split_row_key};
+use isx_state::directory::Directory;
+use isx_state::entity::messages::message::{Tally, read_row, tally_row};
+use isx_state::local::fence_row;
+use isx_state::memory::Memory;
+use isx_state::rows::State;
+use isx_state::stored::{LogSeq, StagedCopy};
 
 /// No isxd below this feature level can decode a marked entry.
 const FENCE_LEVEL: u32 = 2;

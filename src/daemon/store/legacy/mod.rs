@@ -27,7 +27,7 @@ use crate::files::{STAGING, open_uncounted};
 use crate::paths::{exists, sync_dir, told};
 use crate::wal::log_file::PLACE_BYTES;
 use crate::{FileKind, OpenError, Opened, StoreIdentityCheck, is_disk_full};
-use isx_core::memory::Memory;
+use isx_state::memory::Memory;
 
 /// The name under which [`open_telling`](crate::open_telling) reports the progress of a conversion.
 pub const CONVERSION: &str = "the store of release be0e491";

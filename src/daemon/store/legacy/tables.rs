@@ -12,7 +12,7 @@ use crate::layout::{Cause, FORMAT_OLDEST};
 use crate::pages::tables::{OpenDatabase, guarded};
 use crate::paths::{exists, refused, told};
 use crate::{FileKind, OpenError};
-use isx_core::state::StoreIdentity;
+use isx_state::stored::StoreIdentity;
 
 /// A table's name, and its number in checksums.
 #[derive(Clone, Copy)]

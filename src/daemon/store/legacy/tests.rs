@@ -8,10 +8,11 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::tests::CHECK;
-use isx_core::state::{LogBatch, LogSeq, ShardWrite, StagedCopy, State};
 use isx_protocol::codec;
 use isx_protocol::id::{ReplicaId, ShardId};
 use isx_protocol::key::{Position, RowKind, row_key};
+use isx_state::rows::State;
+use isx_state::stored::{LogBatch, LogSeq, ShardWrite, StagedCopy};
 
 const TABLES: [&str; 6] = ["about", "replicas", "rows", "log", "floors", "installs"];
 

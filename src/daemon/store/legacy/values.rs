@@ -6,14 +6,14 @@ use raft::eraftpb::EntryType;
 use serde::de::DeserializeOwned;
 
 use crate::layout::{Cause, StoredReplica};
-use isx_core::command::{Command, Payload};
-use isx_core::directory::DirectoryCommand;
-use isx_core::entity::head::{Expiry, Head, SchemaMark};
-use isx_core::state::{LogBatch, LogSeq, ReplicaMeta};
 use isx_protocol::change::Version;
 use isx_protocol::codec;
 use isx_protocol::raft_codec::Adapter;
 use isx_protocol::shard_map::NodeInfo;
+use isx_state::command::{Command, Payload};
+use isx_state::directory::DirectoryCommand;
+use isx_state::entity::document::head::{Expiry, Head, SchemaMark};
+use isx_state::stored::{LogBatch, LogSeq, ReplicaMeta};
 
 /// The tags of `Command::Directory`, and of its two commands that contain a node.
 const FOUND: &[u8] = &[12, 0];

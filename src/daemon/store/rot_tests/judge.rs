@@ -9,9 +9,9 @@ use super::history::{Disk, History, SHARDS, Truth, merge};
 use super::image::PAGE;
 use crate::tests::range_of;
 use crate::{FileKind, Opened, Store};
-use isx_core::integrity::slice::{SLICE_ROWS, Slice, Summing, ranges_from};
-use isx_core::state::State;
 use isx_protocol::message::SliceSum;
+use isx_state::rows::State;
+use isx_state::slice::{SLICE_ROWS, Slice, Summing, ranges_from};
 
 /// What came of a damage. Where several apply, the last one counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -26,7 +26,7 @@ use crate::{FileKind, Staging, Store, open_telling};
 use damage::{Damage, Kind, Targets};
 use history::{Disk, History};
 use image::PAGE;
-use isx_core::memory::Memory;
+use isx_state::memory::Memory;
 use judge::{Outcome, Verdict};
 
 mod damage;

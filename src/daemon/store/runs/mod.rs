@@ -28,7 +28,7 @@ use self::ranges::Ranges;
 use super::direct_read::sections::{self, Section, SectionWriter, shared_bytes};
 use super::layout::{CHECKSUM_BYTES, Cause, ReadFault, Table};
 use super::pages::tables::{Checked, Tables, View};
-use isx_core::memory::Memory;
+use isx_state::memory::Memory;
 
 /// How large the parts of a run are. The simulator's are small, so that it sees many.
 #[derive(Debug, Clone, Copy)]

@@ -20,9 +20,9 @@ use crate::pages::tables::{File, Tables};
 use crate::runs::{RunWriter, Sizes, block_key};
 use crate::snapshot::staging::Staging;
 use crate::{FileKind, Trim, WriteError, fence};
-use isx_core::state::{LogSeq, StagedCopy};
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
+use isx_state::stored::{LogSeq, StagedCopy};
 
 /// A frozen memtable on its way to the disk.
 pub struct CheckpointJob {

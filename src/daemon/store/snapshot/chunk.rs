@@ -9,8 +9,8 @@ use std::iter::Peekable;
 
 use bytes::Bytes;
 
-use isx_core::state::StateError;
 use isx_protocol::message::{ChunkHash, ChunkMark, ChunkPiece, Row, SnapshotPart};
+use isx_state::rows::StateError;
 
 /// Size at which a chunk is closed. Unit: bytes of keys and values. Memory for what is known of a staged chunk is a
 /// thousandth of this; a change of one row costs reading this much again.

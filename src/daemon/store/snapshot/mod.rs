@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::layout::ReadFault;
 use super::memory::memtable::FrozenRows;
 use super::runs::view::StateRows;
-use isx_core::state::StateError;
+use isx_state::rows::StateError;
 
 /// Three layers in key order: where two know a row, the upper one is right, and may say that the row is gone.
 pub(super) struct Layers<A: Iterator, F: Iterator> {

@@ -1,8 +1,8 @@
 //! Slices of rows that are kept as they were at one log entry, to be summed up on another thread.
 use crate::snapshot::SnapshotRows;
-use isx_core::integrity::slice::{Slice, Summing};
-use isx_core::state::StateError;
 use isx_protocol::message::SliceSum;
+use isx_state::rows::StateError;
+use isx_state::slice::{Slice, Summing};
 
 /// A slice of rows exactly as they were when it was kept. It keeps the state file from reusing pages while it lives.
 pub struct KeptSlice {

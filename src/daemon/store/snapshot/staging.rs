@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 
 use super::area::{Area, Blob, Name, lock};
 use super::chunk::{hash_of, row_sum};
-use isx_core::state::StagedCopy;
 use isx_protocol::codec;
 use isx_protocol::id::{ReplicaId, ShardId};
 use isx_protocol::message::{ChunkHash, ChunkMark, ChunkPiece, Row, SnapshotPart};
+use isx_state::stored::StagedCopy;
 
 /// Why a snapshot can't be staged.
 #[derive(Debug, thiserror::Error)]

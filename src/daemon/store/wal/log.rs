@@ -24,8 +24,8 @@ use raft::eraftpb::HardState;
 use super::segments::{Floors, Record, Segments};
 use crate::layout::{Files, StoredReplica};
 use crate::{Durable, FileKind, OpenError, Trim, WriteError};
-use isx_core::state::{LogBatch, LogSeq, ShardWrite};
 use isx_protocol::id::ShardId;
+use isx_state::stored::{LogBatch, LogSeq, ShardWrite};
 
 /// Writes the log. One thread owns it.
 pub struct LogWriter {

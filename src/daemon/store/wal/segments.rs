@@ -20,8 +20,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::Cause;
-use isx_core::state::{LogSeq, StoreIdentity};
 use isx_protocol::id::{ClusterId, NodeId, ShardId};
+use isx_state::stored::{LogSeq, StoreIdentity};
 
 /// What the log is written to. Offsets and lengths are whole blocks, places have numbers from 0 on.
 pub(crate) trait Medium: Send {

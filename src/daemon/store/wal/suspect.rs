@@ -4,7 +4,7 @@ use std::path::Path;
 use crate::open::Opened;
 use crate::paths::{exists, remove_leftover, sync_dir, told};
 use crate::{OpenError, WriteError};
-use isx_core::recovery::Suspicion;
+use isx_state::local::Suspicion;
 
 /// An empty file that the next start turns into the marker.
 const REFUSED: &str = "refused";

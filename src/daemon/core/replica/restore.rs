@@ -1,0 +1,81 @@
+//! Writes restored rows, and computes the rows that a backup leaves out.
+use bytes::Bytes;
+
+use isx_protocol::codec::encode;
+use isx_protocol::generation;
+use isx_protocol::key::{RowKind, split_row_key};
+
+use crate::replica::Replica;
+use isx_protocol::reclaim::Residue;
+use isx_state::backup::json;
+use isx_state::backup::record::Record;
+use isx_state::entity::document::subject::residue;
+use isx_state::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
+use isx_state::entity::write::machine::decode_current;
+use isx_state::rows::{State, StateError};
+
+/// How many records a shard has, while it is being restored. Each record takes one place in the change history.
+pub(crate) fn loaded(replica: &Replica) -> Option<u64> {
+    replica
+        .shard
+        .is_restoring()
+        .then(|| replica.history - generation::origin(replica.history))
+}
+
+/// Translates records that follow `first` others. Only the leader does this, so the log does not depend on the backup format.
+pub(crate) fn rows(
+    replica: &Replica,
+    first: u64,
+    revision_offset: u64,
+    records: &[u8],
+) -> Result<Vec<(Bytes, Bytes)>, String> {
+    let (range, mut place) = (
+        &replica.shard.range,
+        generation::origin(replica.history).saturating_add(first),
+    );
+    let row = |line| {
+        place = place.saturating_add(1);
+        Ok(Record::parse(line, range)?.into_row(range, place, revision_offset))
+    };
+    json::lines(records).map(row).collect()
+}
+
+/// Writes a row that the shard does not have yet. Rows may come in any order.
+pub(crate) fn put(row: &Bytes, value: &Bytes, replica: &mut Replica, state: &mut dyn State) -> Result<(), StateError> {
+    let Some((entity, kind, rest)) = split_row_key(row) else {
+        return Ok(());
+    };
+    state.put(row.clone(), Some(value.clone()));
+    let kind = RowKind::of(kind);
+    replica.add_residue(Residue {
+        sources: (kind == Some(RowKind::Source)).into(),
+        ..Residue::default()
+    });
+    if kind == Some(RowKind::Head) {
+        let head = decode_current(row, value)?;
+        replica.add_residue(residue(&head, row, value));
+        if head.exists {
+            replica.entities += 1;
+            replica.bytes += (entity.parts().1.map_or(0, str::len) + head.document.len()) as u64;
+        }
+    }
+    let Some(kind @ (RowKind::Outbox | RowKind::Parked | RowKind::Body)) = kind else {
+        return Ok(());
+    };
+    let mut tally: Tally = read_row(&tally_row(&entity), state)?.unwrap_or_default();
+    tally.bytes += (row.len() + value.len()) as u64;
+    match kind {
+        RowKind::Outbox => tally.outstanding += 1,
+        RowKind::Parked => tally.parked += 1,
+        _ => tally.bodies = tally.bodies.max(rest[..].try_into().map_or(0, u64::from_be_bytes)),
+    }
+    if let Some((body, _)) = shared_body(value).filter(|_| kind == RowKind::Outbox) {
+        let uses_row = body_uses_row(&entity, body);
+        let before: Option<u64> = read_row(&uses_row, state)?;
+        let uses = encode(&(before.unwrap_or(0) + 1));
+        tally.bytes += before.map_or(uses_row.len() + uses.len(), |before| uses.len() - encode(&before).len()) as u64;
+        state.put(uses_row, Some(uses));
+    }
+    state.put(tally_row(&entity), Some(encode(&tally)));
+    Ok(())
+}

@@ -1,0 +1,603 @@
+//! A backup's records, and their translation from and to rows.
+//!
+//! The names of all fields and variants, also in the types that these contain, are backup format 1. A new row encoding changes only
+//! the two translations.
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use isx_protocol::activity::{Body, Rejection, Sent};
+use isx_protocol::change::{How, Version};
+use isx_protocol::codec::{self, encode};
+use isx_protocol::id::RequestId;
+use isx_protocol::inbox::CallState;
+use isx_protocol::key::{self, KeyRange, Position, RowKind, message_rest, row_key, split_partner_rest};
+use isx_protocol::outcome::MessageState;
+use isx_protocol::reservation::Reservation;
+use isx_protocol::schema::index::ENTRY_KEY_BYTES_MAX;
+use isx_protocol::tentative::Operation;
+use isx_protocol::trace::TraceParent;
+
+use super::json;
+use crate::entity::document::head::{Expiry, Head, Remembered, SchemaMark};
+use crate::entity::handlers::{self as queue, Backlog, Header, Queued};
+use crate::entity::messages::broadcast::{self, Broadcast};
+use crate::entity::messages::message::{self, Filed, Parked, Partner, Source};
+use crate::entity::messages::refusals::Archive;
+use crate::entity::pools::tentative;
+use crate::entity::schemas::schema::{self, ChildRow};
+use crate::entity::timers::schedule::{self, NamedTimer};
+use crate::entity::timers::timer;
+use crate::entity::write::machine::decode_head;
+use crate::knobs;
+use crate::limits::{HEAD_REQUESTS_MAX, HEAD_VERSIONS_MAX};
+use crate::rows::StateError;
+
+/// One fact about an entity. The manifest names its service.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Record {
+    pub key: String,
+    pub data: Data,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Data {
+    Entity(Entity),
+    Request {
+        bucket: u64,
+        request: Remembered,
+    },
+    RequestMessages {
+        bucket: u64,
+        id: RequestId,
+        messages: Vec<Sent>,
+    },
+    RequestDocument {
+        bucket: u64,
+        id: RequestId,
+        document: Bytes,
+    },
+    Sending {
+        to: Position,
+        state: Partner,
+    },
+    Receiving {
+        from: Position,
+        state: Source,
+    },
+    Message {
+        to: Position,
+        number: u64,
+        depth: u8,
+        wall_ms: u64,
+        returns: bool,
+        trace: Option<TraceParent>,
+        body: MessageBody,
+    },
+    SharedBody {
+        number: u64,
+        body: Body,
+    },
+    Parked {
+        to: Position,
+        session: u64,
+        number: u64,
+        message: Parked,
+    },
+    Refusals(Vec<Rejection>),
+    RefusalArchive(Archive),
+    ArchivedRefusal {
+        session: u64,
+        number: u64,
+        state: MessageState,
+    },
+    Child {
+        relation: String,
+        key: String,
+        link: ChildRow,
+    },
+    Aggregates(schema::Sums),
+    Reservations(tentative::Requests),
+    OpenReservation(Operation),
+    Outcome(Reservation),
+    KeptOutcomes(Vec<u64>),
+    Reserved {
+        requester: Position,
+        number: u64,
+        state: tentative::Reservation,
+    },
+    Pool {
+        resource: String,
+        sums: tentative::Sums,
+    },
+    Period {
+        resource: String,
+        period: u64,
+    },
+    /// Without a reservation it is the entity's expiry.
+    Timer {
+        reservation: Option<(Position, u64)>,
+        due_ms: u64,
+    },
+    /// Messages that a parent is sending to its children in pages.
+    Broadcasts(Vec<Broadcast>),
+    BroadcastBody {
+        number: u64,
+        body: Body,
+    },
+    /// A child that needs no broadcast up to this number.
+    BroadcastMark {
+        relation: String,
+        key: String,
+        number: u64,
+    },
+    BroadcastTimer {
+        due_ms: u64,
+    },
+    Inbox(Header),
+    /// Without a number it is parked outside the queue.
+    InboxMessage {
+        number: Option<u64>,
+        queued: Queued,
+    },
+    /// A call that is in the inbox.
+    QueuedCall(RequestId),
+    QueuedFrom {
+        from: Position,
+        backlog: Backlog,
+    },
+    CallOutcome {
+        bucket: u64,
+        id: RequestId,
+        outcome: CallState,
+    },
+    NamedTimers(Vec<NamedTimer>),
+    NamedTimerDue {
+        name: String,
+        by_wall_clock: bool,
+        due_ms: u64,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MessageBody {
+    Inline(Body),
+    Shared(u64),
+}
+
+/// An entity's head. A deleted entity has no document.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Entity {
+    pub document: Option<Bytes>,
+    pub version: u64,
+    pub updated_ms: u64,
+    pub how: How,
+    #[serde(skip_serializing_if = "is_default")]
+    pub expires: Option<Expiry>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub schema: SchemaMark,
+    #[serde(skip_serializing_if = "is_default")]
+    pub sessions_opened: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub sessions_closed: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub history: Vec<Version>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub requests: Vec<Remembered>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub request_buckets: Option<(u64, u64)>,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+impl From<Head> for Entity {
+    fn from(head: Head) -> Self {
+        // A restored shard starts a new change history.
+        let Head {
+            version,
+            updated_ms,
+            changed_at: _,
+            exists,
+            requests,
+            overflow,
+            sessions,
+            closed,
+            schema,
+            how,
+            past,
+            expires,
+            document,
+        } = head;
+        Self {
+            document: exists.then_some(document),
+            sessions_opened: sessions,
+            sessions_closed: closed,
+            history: past,
+            request_buckets: overflow,
+            version,
+            updated_ms,
+            how,
+            expires,
+            schema,
+            requests,
+        }
+    }
+}
+
+impl Entity {
+    fn into_head(mut self, place: u64, revision_offset: u64) -> Head {
+        if self.schema.revision > 0 {
+            self.schema.revision = self.schema.revision.saturating_add(revision_offset);
+        }
+        Head {
+            version: self.version,
+            updated_ms: self.updated_ms,
+            changed_at: if self.version > 0 { place } else { 0 },
+            exists: self.document.is_some(),
+            requests: self.requests,
+            overflow: self.request_buckets,
+            sessions: self.sessions_opened,
+            closed: self.sessions_closed,
+            schema: self.schema,
+            how: self.how,
+            past: self.history,
+            expires: self.expires,
+            document: self.document.unwrap_or_default(),
+        }
+    }
+}
+
+impl Record {
+    /// Reads a line of the shard with this range. Refuses what would break the node that loads it.
+    pub fn parse(line: &[u8], range: &KeyRange) -> Result<Self, String> {
+        let record: Self = serde_json::from_slice(line).map_err(|error| format!("invalid record: {error}"))?;
+        key::check_key(&record.key, ENTRY_KEY_BYTES_MAX).map_err(|error| error.to_string())?;
+        let name = Position::new(range.service(), &record.key);
+        if !range.contains(&name) {
+            return Err(format!("{name} lies outside {range}"));
+        }
+        let is_valid = match &record.data {
+            Data::Entity(entity) => {
+                // The simulator varies these bounds.
+                let most = HEAD_VERSIONS_MAX.max(knobs::head_versions_max())
+                    + HEAD_REQUESTS_MAX.max(knobs::head_requests_max());
+                entity.history.len().max(entity.requests.len()) <= most
+            }
+            Data::Sending { state, .. } => state.acked < state.next,
+            Data::Inbox(header) => header.first <= header.next && header.next.max(header.set_aside) < 1 << 62,
+            // Higher first bytes mark traces and shared bodies.
+            Data::Message { depth, .. } => *depth < 0x80,
+            _ => true,
+        };
+        if is_valid {
+            Ok(record)
+        } else {
+            Err(format!("a record of {name} has a value out of range"))
+        }
+    }
+
+    /// The head of an entity that exists.
+    pub fn live(&self) -> Option<&Entity> {
+        match &self.data {
+            Data::Entity(entity) if entity.document.is_some() => Some(entity),
+            _ => None,
+        }
+    }
+
+    /// `None` for rows that a restore computes, or that describe the shard's log.
+    pub fn from_row(row: &Bytes, value: &Bytes) -> Result<Option<Self>, StateError> {
+        let malformed = || StateError::Malformed(format!("row {} has no form in a backup", row.escape_ascii()));
+        let (position, kind, rest) = key::split_row_key(row).ok_or_else(malformed)?;
+        let data = match RowKind::of(kind).ok_or_else(malformed)? {
+            RowKind::Tally | RowKind::BodyUses | RowKind::Skipped | RowKind::Directory => return Ok(None),
+            RowKind::Head => Some(Data::Entity(decode_head(row, value)?.into())),
+            RowKind::Request => request(&rest, value),
+            RowKind::Source => partner(&rest, value).map(|(from, _, state)| Data::Receiving { from, state }),
+            RowKind::Partner => partner(&rest, value).map(|(to, _, state)| Data::Sending { to, state }),
+            RowKind::Outbox => outgoing(&rest, value),
+            RowKind::Body => number(&rest)
+                .zip(decode(value))
+                .map(|(number, body)| Data::SharedBody { number, body }),
+            RowKind::Parked => partner(&rest, value).and_then(|(to, rest, message)| {
+                let (session, number) = message::split_parked_rest(&rest)?;
+                Some(Data::Parked {
+                    to,
+                    session,
+                    number,
+                    message,
+                })
+            }),
+            RowKind::Rejected => refusal(&rest, value),
+            RowKind::Relation => relation(&rest, value),
+            RowKind::Tentative => reservation(&rest, value),
+            RowKind::Broadcast => paged(&rest, value),
+            RowKind::Inbox => decode(value).map(|header| Data::Inbox(Header { place: 0, ..header })),
+            RowKind::Queued => queued(&rest, value),
+            RowKind::Timer if let Some((name, by_wall_clock)) = timer::name(&rest) => {
+                decode(value).map(|due_ms| Data::NamedTimerDue {
+                    name: name.to_owned(),
+                    by_wall_clock,
+                    due_ms,
+                })
+            }
+            RowKind::Timer if rest == timer::of_broadcast() => {
+                decode(value).map(|due_ms| Data::BroadcastTimer { due_ms })
+            }
+            RowKind::Timer => {
+                let reservation = timer::operation(&rest);
+                let is_known = reservation.is_some() || rest == timer::of_entity();
+                decode(value)
+                    .filter(|_| is_known)
+                    .map(|due_ms| Data::Timer { reservation, due_ms })
+            }
+        };
+        let (key, data) = position.parts().1.zip(data).ok_or_else(malformed)?;
+        Ok(Some(Self {
+            key: key.to_owned(),
+            data,
+        }))
+    }
+
+    /// The row's key and value. `place` is the record's place in the shard's change history.
+    pub fn into_row(self, range: &KeyRange, place: u64, revision_offset: u64) -> (Bytes, Bytes) {
+        let at = &range.order().position(range.service(), &self.key);
+        let row = |kind, parts: &[&[u8]]| row_key(at, kind, &parts.concat());
+        let request_row = |bucket: u64, id: RequestId, end: &[u8]| {
+            row(RowKind::Request, &[&bucket.to_be_bytes(), &id.0.to_be_bytes(), end])
+        };
+        let tentative = |table: u8, rest: &[u8]| row(RowKind::Tentative, &[&[table], rest]);
+        match self.data {
+            Data::Entity(entity) => (
+                row(RowKind::Head, &[]),
+                entity.into_head(place, revision_offset).encode(),
+            ),
+            Data::Request { bucket, request } => (request_row(bucket, request.id, b""), encode(&request)),
+            Data::RequestMessages { bucket, id, messages } => (request_row(bucket, id, b"\x01"), encode(&messages)),
+            Data::RequestDocument { bucket, id, document } => (request_row(bucket, id, b"\x01d"), document),
+            Data::Sending { to, state } => (message::partner_row(at, &to), encode(&state)),
+            Data::Receiving { from, state } => (message::source_row(at, &from), encode(&state)),
+            Data::Message {
+                to,
+                number,
+                depth,
+                wall_ms,
+                returns,
+                trace,
+                body,
+            } => {
+                let filed = |body| Filed::sharing(depth, wall_ms, returns, body).traced(trace);
+                let value = match body {
+                    MessageBody::Inline(body) => filed(encode(&body)).letter(),
+                    MessageBody::Shared(number) => filed(Bytes::new()).row(Some(number)),
+                };
+                (message::outbox_row(at, &to, number), value)
+            }
+            Data::SharedBody { number, body } => (message::body_row(at, number), encode(&body)),
+            Data::Parked {
+                to,
+                session,
+                number,
+                message,
+            } => (message::parked_row(at, &to, session, number), encode(&message)),
+            Data::Refusals(latest) => (message::rejections_row(at), encode(&latest)),
+            Data::RefusalArchive(archive) => (row(RowKind::Rejected, &[b"k"]), encode(&archive)),
+            Data::ArchivedRefusal { session, number, state } => (
+                row(RowKind::Rejected, &[&session.to_be_bytes(), &number.to_be_bytes()]),
+                encode(&state),
+            ),
+            Data::Child { relation, key, link } => (
+                row(RowKind::Relation, &[&schema::child_rest(&relation, &key)]),
+                encode(&link),
+            ),
+            Data::Aggregates(sums) => (row(RowKind::Relation, &[]), encode(&sums)),
+            Data::Reservations(requests) => (tentative(b'c', &[]), encode(&requests)),
+            Data::OpenReservation(open) => (tentative(b'r', &open.operation.to_be_bytes()), encode(&open)),
+            Data::Outcome(ended) => (
+                tentative(b'e', &ended.operation.operation.to_be_bytes()),
+                encode(&ended),
+            ),
+            Data::KeptOutcomes(numbers) => (tentative(b'k', &[]), encode(&numbers)),
+            Data::Reserved {
+                requester,
+                number,
+                state,
+            } => (tentative(b'h', &message_rest(&requester, number)), encode(&state)),
+            Data::Pool { resource, sums } => (tentative(b's', resource.as_bytes()), encode(&sums)),
+            Data::Period { resource, period } => (tentative(b'p', resource.as_bytes()), encode(&period)),
+            Data::Broadcasts(queue) => (broadcast::row(at, broadcast::QUEUE, b""), encode(&queue)),
+            Data::BroadcastBody { number, body } => (
+                broadcast::row(at, broadcast::BODY, &number.to_be_bytes()),
+                encode(&body),
+            ),
+            Data::BroadcastMark { relation, key, number } => (
+                broadcast::row(at, broadcast::MARK, &schema::child_rest(&relation, &key)),
+                encode(&number),
+            ),
+            Data::BroadcastTimer { due_ms } => (timer::timer_row(at, &timer::of_broadcast()), encode(&due_ms)),
+            Data::Inbox(header) => (queue::header_row(at), encode(&Header { place: 0, ..header })),
+            Data::InboxMessage { number, queued } => {
+                let row = match number {
+                    Some(number) => queue::row(at, queue::MESSAGE, &number.to_be_bytes()),
+                    None => queue::row(at, queue::PARKED, &queued.message.id.0.to_be_bytes()),
+                };
+                (row, encode(&queued))
+            }
+            Data::QueuedCall(id) => (
+                queue::row(at, queue::CALL, &id.0.to_be_bytes()),
+                Bytes::from_static(&[1]),
+            ),
+            Data::QueuedFrom { from, backlog } => (
+                queue::row(at, queue::SENDER, &key::partner_rest(&from)),
+                encode(&backlog),
+            ),
+            Data::CallOutcome { bucket, id, outcome } => (request_row(bucket, id, b"r"), encode(&outcome)),
+            Data::NamedTimers(all) => (schedule::list_row(at), encode(&all)),
+            Data::NamedTimerDue {
+                name,
+                by_wall_clock,
+                due_ms,
+            } => (
+                timer::timer_row(at, &timer::of_name(&name, by_wall_clock)),
+                encode(&due_ms),
+            ),
+            Data::Timer { reservation, due_ms } => {
+                let purpose = reservation.map_or_else(timer::of_entity, |(requester, number)| {
+                    timer::of_operation(&requester, number)
+                });
+                (timer::timer_row(at, &purpose), encode(&due_ms))
+            }
+        }
+    }
+}
+
+/// The records of these rows as JSON lines, and the number of existing entities among them.
+pub fn export(rows: &[(Bytes, Bytes)]) -> Result<(Vec<u8>, u64), StateError> {
+    let (mut lines, mut entities) = (Vec::new(), 0);
+    for (row, value) in rows {
+        if let Some(record) = Record::from_row(row, value)? {
+            entities += u64::from(record.live().is_some());
+            json::append_line(&record, &mut lines);
+        }
+    }
+    Ok((lines, entities))
+}
+
+fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
+    codec::decode(value).ok()
+}
+
+fn number(bytes: &[u8]) -> Option<u64> {
+    bytes.try_into().ok().map(u64::from_be_bytes)
+}
+
+fn partner<T: DeserializeOwned>(rest: &Bytes, value: &[u8]) -> Option<(Position, Bytes, T)> {
+    let (other, rest) = split_partner_rest(rest)?;
+    Some((other, rest, decode(value)?))
+}
+
+fn request(rest: &[u8], value: &Bytes) -> Option<Data> {
+    let (bucket, rest) = rest.split_first_chunk()?;
+    let (id, end) = rest.split_first_chunk()?;
+    let (bucket, id) = (u64::from_be_bytes(*bucket), RequestId(u128::from_be_bytes(*id)));
+    match end {
+        b"" => decode(value).map(|request| Data::Request { bucket, request }),
+        b"\x01" => decode(value).map(|messages| Data::RequestMessages { bucket, id, messages }),
+        b"r" => decode(value).map(|outcome| Data::CallOutcome { bucket, id, outcome }),
+        b"\x01d" => Some(Data::RequestDocument {
+            bucket,
+            id,
+            document: value.clone(),
+        }),
+        _ => None,
+    }
+}
+
+fn outgoing(rest: &Bytes, value: &Bytes) -> Option<Data> {
+    let (to, rest) = split_partner_rest(rest)?;
+    let (shared, letter) = message::shared_body(value).unzip();
+    let (trace, letter) = message::split_trace(letter.as_ref().unwrap_or(value));
+    let ((depth, wall_ms, returns), body) = postcard::take_from_bytes(letter).ok()?;
+    let body = shared
+        .map(MessageBody::Shared)
+        .or_else(|| decode(body).map(MessageBody::Inline))?;
+    Some(Data::Message {
+        to,
+        number: number(&rest)?,
+        depth,
+        wall_ms,
+        returns,
+        trace,
+        body,
+    })
+}
+
+fn refusal(rest: &[u8], value: &[u8]) -> Option<Data> {
+    match rest {
+        b"" => decode(value).map(Data::Refusals),
+        b"k" => decode(value).map(Data::RefusalArchive),
+        _ => {
+            let (session, number) = message::split_parked_rest(rest)?;
+            decode(value).map(|state| Data::ArchivedRefusal { session, number, state })
+        }
+    }
+}
+
+fn relation(rest: &[u8], value: &[u8]) -> Option<Data> {
+    if rest.is_empty() {
+        return decode(value).map(Data::Aggregates);
+    }
+    let (relation, key) = str::from_utf8(rest).ok()?.split_once('\0')?;
+    Some(Data::Child {
+        relation: relation.to_owned(),
+        key: key.to_owned(),
+        link: decode(value)?,
+    })
+}
+
+fn paged(rest: &[u8], value: &[u8]) -> Option<Data> {
+    let (&table, rest) = rest.split_first()?;
+    Some(match table {
+        broadcast::QUEUE => Data::Broadcasts(decode(value)?),
+        broadcast::BODY => Data::BroadcastBody {
+            number: number(rest)?,
+            body: decode(value)?,
+        },
+        broadcast::MARK => {
+            let (relation, key) = str::from_utf8(rest).ok()?.split_once('\0')?;
+            Data::BroadcastMark {
+                relation: relation.to_owned(),
+                key: key.to_owned(),
+                number: decode(value)?,
+            }
+        }
+        _ => return None,
+    })
+}
+
+fn queued(rest: &Bytes, value: &[u8]) -> Option<Data> {
+    let (&table, rest) = (rest.first()?, rest.slice(1..));
+    Some(match table {
+        queue::MESSAGE | queue::PARKED => Data::InboxMessage {
+            number: number(&rest),
+            queued: decode(value)?,
+        },
+        queue::CALL => Data::QueuedCall(RequestId(u128::from_be_bytes(rest[..].try_into().ok()?))),
+        queue::SENDER => partner(&rest, value).map(|(from, _, backlog)| Data::QueuedFrom { from, backlog })?,
+        schedule::TIMERS => Data::NamedTimers(decode(value)?),
+        _ => return None,
+    })
+}
+
+fn reservation(rest: &Bytes, value: &[u8]) -> Option<Data> {
+    let (table, rest) = (rest.first()?, rest.slice(1..));
+    let resource = || String::from_utf8(rest.to_vec()).ok();
+    Some(match table {
+        b'c' => Data::Reservations(decode(value)?),
+        b'r' => Data::OpenReservation(decode(value)?),
+        b'e' => Data::Outcome(decode(value)?),
+        b'k' => Data::KeptOutcomes(decode(value)?),
+        b's' => Data::Pool {
+            resource: resource()?,
+            sums: decode(value)?,
+        },
+        b'p' => Data::Period {
+            resource: resource()?,
+            period: decode(value)?,
+        },
+        b'h' => {
+            let (requester, rest, state) = partner(&rest, value)?;
+            Data::Reserved {
+                requester,
+                number: number(&rest)?,
+                state,
+            }
+        }
+        _ => return None,
+    })
+}

@@ -1,0 +1,301 @@
+//! The directory's part in backups and restores: the catalog, the last backup, and the state of a restore.
+use serde::{Deserialize, Serialize};
+
+use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
+use isx_protocol::request::Response;
+use isx_protocol::shard_map::{Dropped, MAP_PART_BYTES, ServiceInfo, restored_copies};
+use isx_protocol::units::{instant_text, span_text};
+use isx_protocol::{generation, level};
+
+use super::birth::{NewService, are_cuts_of, copies_by_node};
+use super::catalog::version_row;
+use super::rows::put;
+use super::{Directory, DirectoryCommand};
+use crate::backup::json;
+use crate::backup::manifest::Catalog;
+use crate::rows::State;
+
+pub(super) const TABLE: u8 = b'z';
+/// A daily backup may take two hours.
+const MAX_AGE_MS: u64 = 26 * 3_600_000;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Backups {
+    /// The time of its cut, and its id.
+    last: Option<(u64, String)>,
+    max_age_ms: Option<u64>,
+    restore: Option<RestoreState>,
+}
+
+fn conflict(text: &str) -> WireError {
+    WireError::new(Code::OpConflict, text)
+}
+
+impl Directory {
+    pub fn backup_catalog(&self) -> Catalog {
+        let map = &self.map;
+        Catalog {
+            version: map.version,
+            revision: self.catalog.revision(),
+            services: map.services.values().cloned().collect(),
+            hashed: map
+                .services
+                .keys()
+                .filter(|name| map.is_hashed(name))
+                .cloned()
+                .collect(),
+            dropped: map
+                .dropped
+                .iter()
+                .map(|(name, dropped)| (name.clone(), dropped.below))
+                .collect(),
+            schemas: self.schema_records(None),
+            unbuilt: map.policy.unbuilt.iter().cloned().collect(),
+            recheck: self.level() < level::QUERIES || self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
+            users: self.users(None),
+            scopes: self.access.scopes.clone(),
+            retention_ms: self.retention.services.clone(),
+            rules: map.policy.rules.values().cloned().collect(),
+            settings: self.ledger.settings.clone(),
+            router: map.policy.router,
+        }
+    }
+
+    pub fn answer_catalog(&self, wall_ms: u64) -> Response {
+        // The caller finds the shards that do not fit through their neighbours.
+        let mut bytes = 0;
+        let starts = self
+            .map
+            .shards()
+            .filter(|shard| shard.id != DIRECTORY_SHARD)
+            .map(|shard| shard.range.start.clone());
+        let starts = starts.take_while(|start| {
+            bytes += start.0.len();
+            bytes <= MAP_PART_BYTES
+        });
+        let catalog = json::line(&self.backup_catalog()).into();
+        BackupResponse::Catalog {
+            catalog,
+            starts: starts.collect(),
+            restore: self.backups.restore.clone(),
+            wall_ms,
+        }
+        .into()
+    }
+
+    pub fn last_backup_ms(&self) -> Option<u64> {
+        self.backups.last.as_ref().map(|&(cut_ms, _)| cut_ms)
+    }
+
+    pub fn backup_finding(&self, wall_ms: u64) -> Option<String> {
+        if let Some(restore) = self.unfinished_restore() {
+            return Some(format!(
+                "RESTORE_UNFINISHED the restore of backup {} has not finished",
+                restore.backup
+            ));
+        }
+        let (cut_ms, max_age_ms) = (self.last_backup_ms()?, self.backups.max_age_ms.unwrap_or(MAX_AGE_MS));
+        (max_age_ms > 0 && wall_ms.saturating_sub(cut_ms) > max_age_ms).then(|| {
+            format!(
+                "BACKUP_OVERDUE the last backup, from {}, is older than {}",
+                instant_text(cut_ms),
+                span_text(max_age_ms)
+            )
+        })
+    }
+
+    pub(super) fn unfinished_restore(&self) -> Option<&RestoreState> {
+        self.backups
+            .restore
+            .as_ref()
+            .filter(|restore| restore.phase != RestorePhase::Done)
+    }
+
+    /// The leader's checks and choices, which apply does not repeat.
+    pub fn draft_backup_step(&self, step: Box<DirectoryStep>) -> Result<DirectoryCommand, WireError> {
+        if self.level() < level::BACKUPS {
+            return Err(level::refusal(
+                Code::ProtocolVersion,
+                "restoring or recording a backup",
+                level::BACKUPS,
+            ));
+        }
+        match *step {
+            DirectoryStep::AddService { restore, service, cuts } => {
+                let mut copies = copies_by_node(&self.map);
+                let replicas = restored_copies(service.replicas, copies.len());
+                if !are_cuts_of(&service.name, &cuts) || replicas == 0 {
+                    return Err(WireError::new(
+                        Code::BadRequest,
+                        format!("cannot place the shards of `{}`", service.name),
+                    ));
+                }
+                let new = NewService::spread(service.name.clone(), replicas, cuts, &mut copies);
+                return Ok(DirectoryCommand::RestoreService {
+                    restore,
+                    new,
+                    service: Box::new(service),
+                });
+            }
+            DirectoryStep::SetSchemas { ref schemas, .. } => {
+                for record in schemas {
+                    record
+                        .schema
+                        .parse()
+                        .map_err(|error| WireError::new(Code::BadSchema, error.to_string()))?;
+                }
+            }
+            _ => {}
+        }
+        Ok(DirectoryCommand::Backup(step))
+    }
+
+    pub(super) fn apply_backup_step(
+        &mut self,
+        step: &DirectoryStep,
+        state: &mut dyn State,
+    ) -> Result<Response, WireError> {
+        match step {
+            DirectoryStep::Catalog | DirectoryStep::AddService { .. } => {}
+            DirectoryStep::Record {
+                backup,
+                cut_ms,
+                max_age_ms,
+            } => {
+                // A time from a clock that ran ahead must not hide later backups.
+                let known = self
+                    .backups
+                    .last
+                    .take()
+                    .filter(|&(known_ms, _)| known_ms <= self.wall_ms);
+                self.backups.last = known.max(Some((*cut_ms, backup.clone())));
+                self.backups.max_age_ms = max_age_ms.or(self.backups.max_age_ms);
+            }
+            DirectoryStep::Begin {
+                backup,
+                services,
+                epoch,
+                generations,
+            } => {
+                if self
+                    .backups
+                    .restore
+                    .as_ref()
+                    .is_none_or(|earlier| earlier.backup != *backup)
+                {
+                    self.begin_restore(backup, services, (*epoch, *generations), state)?;
+                }
+            }
+            DirectoryStep::SetSchemas {
+                restore,
+                schemas,
+                unbuilt,
+                recheck,
+            } => {
+                if self.restore(*restore)?.phase == RestorePhase::Loading && self.map.schemas.is_empty() {
+                    for record in schemas {
+                        let schema = &record.schema;
+                        put(state, b'h', &version_row(&schema.service, schema.version), record);
+                        self.map.schemas.insert(schema.service.clone(), schema.clone());
+                        self.catalog.load(record.clone());
+                    }
+                    if *recheck {
+                        self.begin_upgrade_rebuilds(state);
+                    }
+                    unbuilt.iter().for_each(|name| self.index_begins(name, state));
+                    self.changed(state);
+                }
+            }
+            DirectoryStep::Advance { restore, phase } => {
+                let restore = self.restore(*restore)?;
+                restore.phase = restore.phase.max(*phase);
+            }
+        }
+        put(state, TABLE, b"", &self.backups);
+        Ok(self
+            .backups
+            .restore
+            .clone()
+            .map_or(Response::Asked, |restore| BackupResponse::Restore(restore).into()))
+    }
+
+    fn restore(&mut self, number: u64) -> Result<&mut RestoreState, WireError> {
+        let restore = self.backups.restore.as_mut().filter(|restore| restore.number == number);
+        restore.ok_or_else(|| conflict("another restore has replaced this one"))
+    }
+
+    fn begin_restore(
+        &mut self,
+        backup: &str,
+        services: &[u64],
+        (epoch, generations): (Epoch, u64),
+        state: &mut dyn State,
+    ) -> Result<(), WireError> {
+        let is_opening = self
+            .unfinished_restore()
+            .is_some_and(|other| other.phase == RestorePhase::Opening);
+        if is_opening || !self.map.services.values().map(|service| &service.number).eq(services) {
+            return Err(conflict(
+                "the cluster's services have changed since they were found empty",
+            ));
+        }
+        let number = self.allocate();
+        for name in Vec::from_iter(self.map.services.keys().cloned()) {
+            self.forget_service(&name, state);
+        }
+        // Schemas without a service come only from a restore that this one replaces.
+        for name in Vec::from_iter(self.map.schemas.keys().cloned()) {
+            self.forget_service(&name, state);
+        }
+        let epoch = self
+            .map
+            .dropped
+            .values()
+            .map(|dropped| dropped.epoch)
+            .fold(epoch, Epoch::max);
+        self.backups.restore = Some(RestoreState {
+            backup: backup.to_owned(),
+            number,
+            phase: RestorePhase::Loading,
+            epoch: generation::later_epoch(epoch, generations.max(1)),
+            revision_offset: self.catalog.revision(),
+        });
+        self.configured(format!("the restore of backup {backup} began"), state);
+        Ok(())
+    }
+
+    pub(super) fn restore_service(
+        &mut self,
+        restore: u64,
+        new: &NewService,
+        source: &ServiceInfo,
+        state: &mut dyn State,
+    ) -> Result<Response, WireError> {
+        let RestoreState {
+            phase,
+            epoch,
+            revision_offset: revision,
+            ..
+        } = *self.restore(restore)?;
+        if phase != RestorePhase::Loading || self.map.services.contains_key(&new.name) {
+            return Ok(Response::Asked);
+        }
+        // Nodes take the first epoch of a service from the record of its last drop.
+        let dropped = Dropped {
+            below: self.allocate() + 1,
+            revision,
+            epoch,
+        };
+        put(state, b'd', new.name.as_bytes(), &(&new.name, dropped));
+        self.map.learn_dropped(&new.name, dropped);
+        let response = self.create_service(new, state);
+        if let Some(service) = self.map.services.get_mut(&new.name) {
+            (service.presplit, service.sizes) = (source.presplit, source.sizes);
+            put(state, b'v', new.name.as_bytes(), service);
+        }
+        self.changed(state);
+        Ok(response)
+    }
+}

@@ -1,0 +1,216 @@
+//! A new service: its shards begin as one entry of the directory.
+//!
+//! The entry fixes ids, ranges, copies and the first epoch. Each node that is named makes its copy when it hears of the shard at
+//! that epoch and has none and never had one: all begin alike, as founders do, so the nodes need not coordinate. A node
+//! that hears late finds a shard that has lived without it, as after any absence.
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::Directory;
+use super::rows::put;
+use crate::rows::State;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::{NodeId, ReplicaId, ShardId};
+use isx_protocol::key::{self, KeyOrder, KeyRange, Position};
+use isx_protocol::request::Response;
+use isx_protocol::shard_map::{
+    Membership, ReplicaDescriptor, ReplicaRole, ServiceInfo, ShardDescriptor, ShardMap, ShardSizes,
+};
+
+/// Most shards that a service begins with.
+pub const FIRST_SHARDS_MAX: usize = 256;
+
+/// A service that is wanted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewService {
+    /// Its name.
+    pub name: String,
+    /// Copies wanted of each shard.
+    pub replicas: u32,
+    /// Where its key space is cut.
+    pub cuts: Vec<Position>,
+    /// The nodes of each shard, in key order.
+    pub nodes: Vec<Vec<NodeId>>,
+}
+
+impl NewService {
+    /// About how long it is in an entry. Unit: bytes.
+    pub fn size(&self) -> usize {
+        let cuts: usize = self.cuts.iter().map(|cut| cut.0.len() + 4).sum();
+        cuts + self.nodes.len() * 40 + 100
+    }
+
+    /// An index that begins anew in the service that it had.
+    pub(super) fn again(name: String, replicas: u32) -> Self {
+        let (cuts, nodes) = (Vec::new(), Vec::new());
+        Self {
+            name,
+            replicas,
+            cuts,
+            nodes,
+        }
+    }
+
+    /// One that is asked for: copies go where there are fewest, in as many zones as there are.
+    pub fn draft(map: &ShardMap, name: String, replicas: u32, cuts: Vec<Position>) -> Result<Self, WireError> {
+        if let Err(error) = key::check_service(&name) {
+            let text = format!("{error}; nothing was changed");
+            return Err(WireError::new(Code::BadRequest, text));
+        }
+        Self::place(map, name, replicas, cuts, &mut copies_by_node(map))
+    }
+
+    /// The same, for a service of whatever name. `copies`: as counted before; those of the new service are added.
+    pub fn place(
+        map: &ShardMap,
+        name: String,
+        replicas: u32,
+        cuts: Vec<Position>,
+        copies: &mut CopiesByNode<'_>,
+    ) -> Result<Self, WireError> {
+        let bad = |text: String| Err(WireError::new(Code::BadRequest, format!("{text}; nothing was changed")));
+        if !(1..=7).contains(&replicas) || replicas.is_multiple_of(2) {
+            return bad(format!("{replicas} copies: 1, 3, 5 or 7 can be kept"));
+        }
+        if cuts.len() >= FIRST_SHARDS_MAX || !are_cuts_of(&name, &cuts) {
+            return bad(format!(
+                "a service begins with up to {FIRST_SHARDS_MAX} shards, cut at keys in order"
+            ));
+        }
+        if map.services.contains_key(&name) {
+            let text = format!("the service `{name}` exists already; nothing was changed");
+            return Err(WireError::new(Code::Exists, text));
+        }
+        if (copies.len() as u32) < replicas {
+            let text = format!("{replicas} copies are wanted and there are {} nodes", copies.len());
+            return Err(WireError::new(Code::UnsafeOp, text));
+        }
+        Ok(Self::spread(name, replicas, cuts, copies))
+    }
+
+    /// Chooses the nodes, without the checks of [`NewService::place`].
+    pub(super) fn spread(name: String, replicas: u32, cuts: Vec<Position>, copies: &mut CopiesByNode<'_>) -> Self {
+        let mut all = Vec::new();
+        for _ in 0..=cuts.len() {
+            let mut chosen: Vec<NodeId> = Vec::new();
+            for _ in 0..replicas {
+                let zones: BTreeSet<&str> = chosen.iter().map(|node| copies[node].1).collect();
+                let best = copies
+                    .iter()
+                    .filter(|(node, _)| !chosen.contains(node))
+                    .min_by_key(|(node, (count, zone))| (zones.contains(zone), *count, **node));
+                let Some(node) = best.map(|(&node, _)| node) else { break };
+                chosen.push(node);
+                copies.entry(node).and_modify(|(count, _)| *count += 1);
+            }
+            chosen.sort();
+            all.push(chosen);
+        }
+        Self {
+            name,
+            replicas,
+            cuts,
+            nodes: all,
+        }
+    }
+}
+
+/// Whether these are ascending boundaries inside the service, all of one key order.
+pub(super) fn are_cuts_of(name: &str, cuts: &[Position]) -> bool {
+    let is_inside = |cut: &Position| {
+        let (service, key) = cut.parts();
+        service == name && key.is_some_and(|key| !key.is_empty()) && cut.is_cut_in(KeyOrder::of(cuts))
+    };
+    cuts.iter().all(is_inside) && cuts.is_sorted_by(|a, b| a < b)
+}
+
+/// Copies of shards by node, and the node's zone.
+pub(crate) type CopiesByNode<'a> = BTreeMap<NodeId, (usize, &'a str)>;
+
+/// How many copies each active node has, and its zone. Goes over all shards.
+pub(crate) fn copies_by_node(map: &ShardMap) -> CopiesByNode<'_> {
+    let active = map.nodes.values().filter(|node| node.membership == Membership::Active);
+    let mut copies: CopiesByNode<'_> = active.map(|node| (node.id, (0, node.zone.as_str()))).collect();
+    for replica in map.shards().flat_map(|shard| &shard.replicas) {
+        if let Some((count, _)) = copies.get_mut(&replica.node) {
+            *count += 1;
+        }
+    }
+    copies
+}
+
+impl Directory {
+    pub(super) fn create_service(&mut self, new: &NewService, state: &mut dyn State) -> Response {
+        let presplit = new.cuts.len() as u32 + 1;
+        let number = self.next_id;
+        if let Some(known) = self.map.services.get(&new.name) {
+            // A repeat of the request finds what it made.
+            let first = self.map.find(&Position::new(&new.name, ""));
+            let is_same_order = first.is_none_or(|first| first.range.order() == KeyOrder::of(&new.cuts));
+            if (known.replicas, known.presplit, known.dropping) == (new.replicas, presplit, None) && is_same_order {
+                return Response::Asked;
+            }
+            let text = format!("the service `{}` exists already; nothing was changed", new.name);
+            return Response::Error(WireError::new(Code::Exists, text));
+        }
+        let is_gone = |node: &&NodeId| {
+            let known = self.map.nodes.get(node);
+            known.is_none_or(|known| known.membership == Membership::Gone)
+        };
+        if let Some(node) = new.nodes.iter().flatten().find(is_gone) {
+            let text = format!("{node} is no member of this cluster; nothing was changed");
+            return Response::Error(WireError::new(Code::NoSuchNode, text));
+        }
+        let mut bounds = vec![Position::new(&new.name, "")];
+        bounds.extend(new.cuts.iter().cloned());
+        bounds.push(Position::end_of(&new.name));
+        let mut shards = Vec::new();
+        for (pair, nodes) in bounds.windows(2).zip(&new.nodes) {
+            let id = ShardId(self.allocate());
+            let replicas: Vec<ReplicaDescriptor> = nodes
+                .iter()
+                .map(|&node| ReplicaDescriptor {
+                    node,
+                    id: ReplicaId(self.allocate()),
+                    role: ReplicaRole::Voter,
+                })
+                .collect();
+            shards.push(ShardDescriptor {
+                id,
+                range: KeyRange {
+                    start: pair[0].clone(),
+                    end: pair[1].clone(),
+                },
+                epoch: self.map.first_epoch(&new.name),
+                newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
+                replicas,
+                sealed: None,
+                frozen: self
+                    .unfinished_restore()
+                    .map(|_| isx_protocol::shard_map::Frozen::RESTORING),
+                absorbed: Vec::new(),
+                quarantined: Vec::new(),
+            });
+        }
+        let service = ServiceInfo {
+            number,
+            dropping: None,
+            kept_because: String::new(),
+            name: new.name.clone(),
+            replicas: new.replicas,
+            presplit,
+            sizes: ShardSizes::usual(KeyOrder::of(&new.cuts)),
+        };
+        put(state, b'v', new.name.as_bytes(), &service);
+        self.map.services.insert(new.name.clone(), service);
+        self.learn_shards(&shards, state);
+        self.changed(state);
+        Response::Asked
+    }
+
+    pub(super) fn allocate(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
+}

@@ -1,0 +1,40 @@
+//! The cluster's feature level, as the directory records it.
+use super::Directory;
+use super::rows::put;
+use crate::rows::State;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::NodeId;
+use isx_protocol::level;
+use isx_protocol::request::Response;
+use isx_protocol::shard_map::{Membership, NodeInfo};
+
+impl Directory {
+    /// The cluster's level. The directory's own commands are applied by it.
+    pub fn level(&self) -> u32 {
+        self.level.unwrap_or(level::BASE)
+    }
+
+    /// The nodes that may connect and hold replicas.
+    pub fn members(&self) -> impl Iterator<Item = &NodeInfo> {
+        let nodes = self.map.nodes.values();
+        nodes.filter(|node| !matches!(node.membership, Membership::Pending | Membership::Gone))
+    }
+
+    pub(super) fn raise_level(&mut self, level: u32, fenced: &[NodeId], state: &mut dyn State) -> Response {
+        // A join can precede this entry in the log, although the leader had not applied it.
+        if let Some(node) = self.members().find(|node| !fenced.contains(&node.id)) {
+            let text = format!("{} is not fenced; nothing was changed", node.id);
+            return Response::Error(WireError::new(Code::UnsafeOp, text));
+        }
+        if level > self.level() {
+            let lacked_rebuilds = self.level() < level::QUERIES;
+            self.level = Some(level);
+            put(state, b'f', b"", &level);
+            self.bar_removed_users(state);
+            if lacked_rebuilds {
+                self.begin_upgrade_rebuilds(state);
+            }
+        }
+        Response::Asked
+    }
+}

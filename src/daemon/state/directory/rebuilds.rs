@@ -1,0 +1,81 @@
+//! The [rebuilds](isx_protocol::schema::rebuild) that are under way, with their last checkpoints.
+use serde::{Deserialize, Serialize};
+
+use super::Directory;
+use super::rows::{put, remove};
+use crate::rows::State;
+use isx_protocol::level;
+use isx_protocol::schema::index;
+use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links};
+
+pub(super) const TABLE: u8 = b'w';
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rebuild {
+    /// The directory's version when it began. Another schema change starts it again under a new number.
+    pub number: u64,
+    pub cursor: Cursor,
+    /// It checks data from level 1, which stays in use meanwhile.
+    pub is_upgrade: bool,
+}
+
+impl Directory {
+    /// The caller must raise the directory's version afterwards.
+    pub(super) fn begin_rebuild(&mut self, name: &str, is_upgrade: bool, state: &mut dyn State) {
+        if self.level() >= level::QUERIES {
+            let rebuild = Rebuild {
+                number: self.map.version,
+                cursor: Cursor::default(),
+                is_upgrade,
+            };
+            put(state, TABLE, name.as_bytes(), &(name, &rebuild));
+            self.rebuilds.insert(name.to_owned(), rebuild);
+        }
+    }
+
+    /// Level 1 has no instants, and did not record which schema changes outdated derived data. So all of it is rebuilt once.
+    pub(super) fn begin_upgrade_rebuilds(&mut self, state: &mut dyn State) {
+        let mut names = Vec::new();
+        for schema in self.catalog.newest().filter_map(|text| text.parse().ok()) {
+            names.extend(
+                schema
+                    .indexes()
+                    .map(|field| index::service_of(&schema.service, &field.name)),
+            );
+            names.extend(outdated_links(None, &schema));
+        }
+        for name in &names {
+            self.begin_rebuild(name, true, state);
+        }
+        if !names.is_empty() {
+            self.changed(state);
+        }
+    }
+
+    /// Records a checkpoint, or without a cursor the end.
+    pub(super) fn advance_rebuild(&mut self, name: &str, number: u64, cursor: Option<&Cursor>, state: &mut dyn State) {
+        let Some(rebuild) = self.rebuilds.get_mut(name).filter(|rebuild| rebuild.number == number) else {
+            return;
+        };
+        if let Some(cursor) = cursor {
+            rebuild.cursor = cursor.clone();
+            return put(state, TABLE, name.as_bytes(), &(name, &*rebuild));
+        }
+        self.rebuilds.remove(name);
+        remove(state, TABLE, name.as_bytes());
+        if self.index_is_complete(name, state) {
+            self.changed(state);
+        }
+    }
+
+    pub fn index_state(&self, service: &str) -> IndexState {
+        let is_own = |name: &&String| index::parts(name).is_some_and(|(of, _)| of == service);
+        let upgrades = self.rebuilds.iter().filter(|(_, rebuild)| rebuild.is_upgrade);
+        let mut state = IndexState::default();
+        state.schema = self.map.schemas.get(service).cloned();
+        state.level = self.level();
+        state.unbuilt = self.map.policy.unbuilt.iter().filter(is_own).cloned().collect();
+        state.upgrading = upgrades.map(|(name, _)| name).filter(is_own).cloned().collect();
+        state
+    }
+}

@@ -1,0 +1,76 @@
+//! Shards in the directory: what their leaders report of them.
+use super::Directory;
+use super::legacy::describe_change;
+use super::past::{News, planned};
+use super::rows::{put, remove};
+use crate::rows::State;
+use isx_protocol::id::Epoch;
+use isx_protocol::legacy;
+use isx_protocol::operator::ShardMarks;
+use isx_protocol::shard_map::ShardDescriptor;
+
+impl Directory {
+    /// Whether the directory has heard of this shard at this epoch or a later one.
+    pub fn knows(&self, shard: &ShardDescriptor) -> bool {
+        self.map.absorber(shard.id).is_some()
+            || self.map.is_dropped(shard)
+            || self.map.shard(shard.id).map_or(Epoch(0), |known| known.epoch) >= shard.epoch
+    }
+
+    pub(super) fn learn_shards(&mut self, shards: &[ShardDescriptor], state: &mut dyn State) -> bool {
+        let mut sorted: Vec<&ShardDescriptor> = shards.iter().collect();
+        // What was split before what came of it: a part that comes first pushes the whole out of the map.
+        sorted.sort_by_key(|shard| (shard.epoch, self.map.shard(shard.id).is_none() && !legacy::is_active()));
+        let mut news = false;
+        for shard in sorted {
+            let mut others = self.map.overlapping(shard);
+            others.extend(&shard.absorbed);
+            let before = self.map.shard(shard.id).cloned();
+            let parent = before.is_none().then(|| self.parent_of(shard)).flatten();
+            let absorbed = shard.absorbed.iter().copied();
+            let taken = absorbed.filter(|&id| self.map.shard(id).is_some());
+            let heard = News {
+                before: before.as_ref(),
+                parent: parent.as_ref().map(|parent| parent.id),
+                taken: taken.collect(),
+                now: shard,
+            };
+            // Remembered even where it overlaps with an older view of a neighbour: that view is out of date and its
+            // leader will report.
+            if self.map.learn_shard(shard) {
+                let change = match legacy::is_active() {
+                    true => describe_change(heard.before, shard),
+                    false => planned(&heard, self.wall_ms),
+                };
+                if let Some(told) = change {
+                    self.history.add(told, self.wall_ms, state);
+                }
+                if !legacy::is_active() {
+                    self.past.learn_shard(&heard, &self.ledger, self.wall_ms, state);
+                }
+                self.inherit_marks(parent.as_ref(), shard, state);
+                put(state, b's', &shard.id.0.to_be_bytes(), shard);
+                self.learnt.insert(shard.id, self.map.version + 1);
+                news = true;
+                others.retain(|&id| self.map.absorber(id).is_some());
+                for id in others {
+                    remove(state, b's', &id.0.to_be_bytes());
+                    self.learnt.remove(&id);
+                    self.put_marks(id, ShardMarks::default(), state);
+                }
+            }
+        }
+        news
+    }
+
+    /// The shard that a new one is a part of: the one that still has its keys, or, where that one's news came first, its
+    /// left neighbour of the same epoch, which a split gives to both. What a service began with is no part.
+    fn parent_of(&self, part: &ShardDescriptor) -> Option<ShardDescriptor> {
+        if part.epoch <= self.map.first_epoch(part.range.service()) && !legacy::is_active() {
+            return None;
+        }
+        let is_left = |left: &&ShardDescriptor| left.range.end == part.range.start && left.epoch == part.epoch;
+        let holder = self.map.find(&part.range.start);
+        holder.or_else(|| self.map.shards().find(is_left)).cloned()
+    }
+}

@@ -1,0 +1,321 @@
+//! Applies a worker's results. A result counts only for the version that it saw and for the message at the front, so a message
+//! is committed once however often it runs.
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use isx_protocol::activity::Body;
+use isx_protocol::change::How;
+use isx_protocol::codec;
+use isx_protocol::commit::Commit;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::inbox::{
+    CallState, HandlerResult, LastError, Origin, Outcome, ResultsReceipt, invalid_result, reason_text,
+};
+use isx_protocol::key::Position;
+use isx_protocol::schema::handler::Handler;
+
+use super::{CALL, Inbox, Kind, Queued, Run, arrival, row};
+use crate::entity::document::subject::Subject;
+use crate::entity::messages::message::Outgoing;
+use crate::entity::messages::{inbox, outbox};
+use crate::entity::write::context::{Context, Delta};
+use crate::entity::write::draft::{Stop, outcome};
+use crate::entity::write::effects::Rules;
+use crate::entity::write::machine;
+use crate::knobs;
+use crate::marks::{Mark, reached};
+use crate::rows::{State, StateError};
+
+/// After so many conflicts, other writes wait for the handler.
+const CONFLICTS_MAX: u32 = 2;
+/// Messages without a worker that one write takes from the front.
+const ADVANCE_MAX: usize = 256;
+
+/// An entity whose inbox is being worked on.
+pub(super) struct Handling<'a> {
+    pub(super) subject: &'a mut Subject,
+    pub(super) context: Context,
+    pub(super) rules: &'a dyn Rules,
+    pub(super) state: &'a mut dyn State,
+    pub(super) delta: &'a mut Delta,
+}
+
+/// Commits results in order, until one does not fit the inbox or fails. Without results it only advances the inbox.
+pub fn apply(
+    entity: Position,
+    (version, results): (u64, &[HandlerResult]),
+    context: Context,
+    rules: &dyn Rules,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<ResultsReceipt, StateError> {
+    let mut subject = Subject::load(entity, rules.floors(), state)?;
+    let mut inbox = Inbox::load(&subject.position, state)?;
+    // The log is being applied again over newer rows.
+    if inbox.header.place.max(subject.head.changed_at) > context.change_at {
+        return Ok(ResultsReceipt::default());
+    }
+    let mut handling = Handling {
+        subject: &mut subject,
+        context,
+        rules,
+        state,
+        delta,
+    };
+    let receipt = handling.commit_all(&mut inbox, version, results)?;
+    handling.advance(inbox)?;
+    subject.store(state, delta);
+    Ok(receipt)
+}
+
+/// A handler that the schema no longer has keeps its messages, with the default settings.
+pub(super) fn settings<'r>(rules: &'r dyn Rules, name: &str) -> Cow<'r, Handler> {
+    let declared = rules.schema().and_then(|schema| schema.handler(name));
+    declared.map_or_else(|| Cow::Owned(Handler::new(name)), Cow::Borrowed)
+}
+
+/// Whether a worker has to handle this message, given whether its entity exists.
+pub(super) fn needs_worker(queued: &Queued, exists: bool, rules: &dyn Rules) -> bool {
+    queued
+        .handler()
+        .is_some_and(|name| exists || settings(rules, name).create)
+}
+
+impl Handling<'_> {
+    fn commit_all(
+        &mut self,
+        inbox: &mut Inbox,
+        version: u64,
+        results: &[HandlerResult],
+    ) -> Result<ResultsReceipt, StateError> {
+        let (mut receipt, mut next) = (ResultsReceipt::default(), inbox.get(0, self.state)?);
+        for result in results {
+            let is_its = |front: &Queued| {
+                front.message.id == result.id && needs_worker(front, self.subject.head.exists, self.rules)
+            };
+            let Some(front) = next.take().filter(is_its) else {
+                reached(Mark::ResultIsLate);
+                break;
+            };
+            let handler = settings(self.rules, &front.message.handler);
+            let is_first = receipt.committed == 0;
+            if is_first && version != self.subject.head.version && !matches!(result.outcome, Outcome::Failed(_)) {
+                reached(Mark::ResultConflicts);
+                inbox.header.conflicts = inbox.header.conflicts.saturating_add(1);
+                if inbox.header.conflicts >= CONFLICTS_MAX {
+                    inbox.header.exclusive_until_ms = self.context.shard_time_ms + handler.timeout_ms;
+                }
+                break;
+            }
+            if !is_first && self.state.made() > knobs::made_bytes_max() {
+                break;
+            }
+            self.delta.spans.begin_handler(&self.subject.position, &front.message);
+            let (failure, may_park) = match &result.outcome {
+                Outcome::Failed(why) => (Some(why.clone()), true),
+                Outcome::Refused(reason) => {
+                    self.refuse(&front, Code::NotAccepted, reason)?;
+                    (None, true)
+                }
+                Outcome::Done { commit, reply } => match outcome(self.commit(&front, &handler, commit, reply))? {
+                    Ok(()) => (None, true),
+                    // A slow receiver is no fault of this message.
+                    Err(error) if error.code == Code::OutboxFull => (Some(error.text), false),
+                    Err(error) => (Some(invalid_result(&error)), true),
+                },
+            };
+            self.delta.spans.end(failure.is_none());
+            if let Some(why) = failure {
+                if front.message.failures == result.failures && !front.message.is_parked {
+                    self.fail(inbox, front, &handler, &why, may_park)?;
+                }
+                receipt.error = Some(why);
+                break;
+            }
+            next = inbox.pop(&front, self.state)?;
+            receipt.committed += 1;
+        }
+        Ok(receipt)
+    }
+
+    fn commit(
+        &mut self,
+        front: &Queued,
+        handler: &Handler,
+        commit: &Commit,
+        reply: &Option<Bytes>,
+    ) -> Result<(), Stop> {
+        let message = &front.message;
+        handler
+            .check_reply(reply.as_deref())
+            .map_err(|why| WireError::new(Code::AgainstSchema, why))?;
+        if !commit.parts().is_empty() {
+            // A handler's commit starts a new chain of messages.
+            let mut draft = self.subject.draft(self.context, 0, self.state);
+            (draft.id, draft.is_handler) = (message.id, true);
+            machine::draft_commit(commit, self.rules, &mut draft, self.state)?;
+            let decided = draft.decided();
+            let how = match &message.origin {
+                Origin::Message { from, number, .. } => How::Message {
+                    from: from.to_string(),
+                    number: *number,
+                },
+                _ => How::Message {
+                    from: format!("handler:{}", message.handler),
+                    number: 0,
+                },
+            };
+            self.subject
+                .commit(decided, how, None, self.context, self.state, self.delta)?;
+        }
+        match (&message.origin, &front.kind) {
+            (Origin::Message { from, .. }, Kind::Handled { returns: true }) => {
+                let reply = reply.clone().unwrap_or(Bytes::from_static(b"null"));
+                let body = Arc::new(Body::Reply {
+                    action: message.handler.clone(),
+                    params: message.data.clone(),
+                    reply,
+                });
+                let answer = Outgoing {
+                    to: from.clone(),
+                    body,
+                    returns: false,
+                };
+                inbox::answer(self.subject, answer, 0, self.context, self.state, self.delta)?;
+            }
+            _ => self.end_call(
+                front,
+                CallState::Replied {
+                    version: self.subject.head.version,
+                    reply: reply.clone(),
+                },
+            ),
+        }
+        self.delta.inboxes.runs.push((message.handler.clone(), Run::Handled));
+        Ok(())
+    }
+
+    /// Returns a refusal to the sender or the caller.
+    pub(super) fn refuse(&mut self, queued: &Queued, code: Code, reason: &str) -> Result<(), StateError> {
+        let message = &queued.message;
+        self.delta
+            .inboxes
+            .runs
+            .extend(queued.handler().map(|name| (name.to_owned(), Run::Refused)));
+        self.end_call(queued, CallState::Refused(reason.to_owned()));
+        let returned = match &queued.kind {
+            Kind::Callback => return Ok(()),
+            Kind::Handled { returns } => returns.then(|| Body::named(&message.handler, message.data.clone())),
+            Kind::Declarative(letter) => letter.returns.then(|| letter.body.clone()),
+        };
+        let Origin::Message { from, session, number } = &message.origin else {
+            return Ok(());
+        };
+        let body = Arc::new(Body::Refused {
+            session: *session,
+            number: *number,
+            action: message.handler.clone(),
+            code,
+            reason: reason_text(reason),
+            returned: returned.map(|body| Box::new(body.into_returned())),
+        });
+        let answer = Outgoing {
+            to: from.clone(),
+            body,
+            returns: false,
+        };
+        inbox::answer(self.subject, answer, 0, self.context, self.state, self.delta)
+    }
+
+    /// Stores the outcome, if the message is a client's call.
+    fn end_call(&mut self, queued: &Queued, outcome: CallState) {
+        let Origin::Call(request) = queued.message.origin else {
+            return;
+        };
+        let (entity, bucket) = (
+            self.subject.position.clone(),
+            self.context.shard_time_ms / machine::BUCKET_MS,
+        );
+        self.state.put(row(&entity, CALL, &request.0.to_be_bytes()), None);
+        self.state.put(
+            machine::reply_row(&entity, bucket, request),
+            Some(codec::encode(&outcome)),
+        );
+        machine::widen(self.subject.head_mut(), bucket);
+        self.delta.inboxes.replies.push((entity, request, outcome));
+    }
+
+    fn fail(
+        &mut self,
+        inbox: &mut Inbox,
+        mut front: Queued,
+        handler: &Handler,
+        why: &str,
+        may_park: bool,
+    ) -> Result<(), StateError> {
+        let (wall_ms, text) = (self.context.wall_ms, reason_text(why));
+        inbox.header.last_error = Some(LastError {
+            handler: handler.name.clone(),
+            wall_ms,
+            text: text.clone(),
+        });
+        self.delta.inboxes.runs.push((handler.name.clone(), Run::Failed));
+        inbox.edit(&mut front, self.state, |message| {
+            (message.failures, message.error) = (message.failures.saturating_add(1), Some(text));
+            message.is_parked = may_park && message.failures >= handler.attempts;
+        });
+        if front.message.is_parked && handler.pass_parked {
+            inbox.pop(&front, self.state)?;
+            inbox.set_aside(&front, 1, self.state);
+        } else if let Some(summary) = inbox.header.front.as_mut().filter(|summary| !summary.is_parked) {
+            summary.backoff = Some((wall_ms, handler.backoff_after(summary.failures)));
+        }
+        Ok(())
+    }
+
+    /// Applies declarative messages at the front, refuses those whose entity does not exist, and stores the inbox.
+    pub(super) fn advance(&mut self, mut inbox: Inbox) -> Result<(), StateError> {
+        for taken in 0..ADVANCE_MAX {
+            let exists = self.subject.head.exists;
+            let is_for_worker = inbox
+                .header
+                .front
+                .as_ref()
+                .is_none_or(|front| exists && !front.handler.is_empty());
+            if is_for_worker || taken > 0 && self.state.made() > knobs::made_bytes_max() {
+                break;
+            }
+            let Some(front) = inbox
+                .get(0, self.state)?
+                .filter(|front| !needs_worker(front, exists, self.rules))
+            else {
+                break;
+            };
+            if outbox::is_choked(&self.subject.position, self.state)? {
+                break;
+            }
+            inbox.pop(&front, self.state)?;
+            let Kind::Declarative(letter) = front.kind else {
+                let error = arrival::absent(&self.subject.position);
+                self.refuse(&front, error.code, &error.text)?;
+                continue;
+            };
+            // Applying it can queue a callback.
+            inbox.store(self.context, self.state, self.delta);
+            self.delta.spans.begin_handler(&self.subject.position, &front.message);
+            let is_taken = inbox::take_from(
+                self.subject,
+                (front.message.origin, letter, arrival::Arrival::Apply),
+                self.context,
+                self.rules,
+                self.state,
+                self.delta,
+            )?;
+            self.delta.spans.end(is_taken);
+            inbox = Inbox::load(&self.subject.position, self.state)?;
+        }
+        inbox.store(self.context, self.state, self.delta);
+        Ok(())
+    }
+}

@@ -1,0 +1,13 @@
+//! Messages between entities: sessions, outboxes, receipts and refusals.
+pub mod broadcast;
+pub mod inbox;
+pub mod message;
+pub mod outbox;
+pub mod pair;
+pub mod refusals;
+pub mod traces;
+
+#[cfg(test)]
+mod broadcast_tests;
+#[cfg(test)]
+pub(super) mod tests;

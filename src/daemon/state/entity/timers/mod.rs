@@ -1,0 +1,4 @@
+//! Timers: expiry, the ends of reservations, and named timers.
+pub mod due;
+pub mod schedule;
+pub mod timer;

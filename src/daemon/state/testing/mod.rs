@@ -1,0 +1,53 @@
+//! Rows in memory, for tests.
+pub mod worst_cases;
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow};
+
+use bytes::Bytes;
+
+use crate::rows::{State, StateError, Undo};
+
+#[derive(Default)]
+pub struct Rows(pub BTreeMap<Bytes, Bytes>, Undo<Bytes>);
+
+impl State for Rows {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        Ok(self.0.get(key).cloned())
+    }
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        visit: &mut dyn FnMut(&Bytes, &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), StateError> {
+        for (key, value) in self.0.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end))) {
+            if visit(key, value).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+    fn keep(&mut self, _: crate::slice::Slice) {}
+
+    fn put(&mut self, key: Bytes, value: Option<Bytes>) {
+        let length = value.as_ref().map_or(0, Bytes::len);
+        let before = match value {
+            Some(value) => self.0.insert(key.clone(), value),
+            None => self.0.remove(&key),
+        };
+        self.1.note(key, length, before);
+    }
+    fn begin(&mut self) {
+        self.1.begin();
+    }
+    fn made(&self) -> usize {
+        self.1.made()
+    }
+    fn commit(&mut self) {
+        self.1.clear();
+    }
+    fn undo(&mut self) {
+        self.1.take_back(&mut self.0);
+    }
+}
