@@ -17,6 +17,7 @@ pub mod local;
 pub mod marks;
 pub mod memory;
 pub mod rows;
+pub mod shard;
 pub mod sketch;
 pub mod slice;
 pub mod stored;

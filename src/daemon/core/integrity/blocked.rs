@@ -14,8 +14,6 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::Integrity;
-use crate::changes::Changes;
-use crate::effect::Effects;
 use crate::event::Event;
 use crate::node::{NodeConfig, Shards};
 use crate::peers::Peers;
@@ -27,7 +25,6 @@ use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::message::BlockedEntry;
 use isx_protocol::operator::SkippedEntry;
-use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Span, Time};
@@ -54,41 +51,6 @@ pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, StateError>) -> Result
         let cut = text.char_indices().nth(WHY_CHARS_MAX).map_or(text.len(), |(at, _)| at);
         Err(StateError::Malformed(format!("applying it panicked: {}", &text[..cut])))
     })
-}
-
-/// What a replica was like before an entry.
-pub(crate) struct Before {
-    clock: ShardClock,
-    history: u64,
-    extension: isx_protocol::extension::ShardExtension,
-    entities: u64,
-    bytes: u64,
-    effects: usize,
-}
-
-impl Before {
-    /// Remembers what applying an entry may change.
-    pub(crate) fn of(replica: &Replica, effects: &Effects) -> Self {
-        Self {
-            clock: replica.clock.clone(),
-            history: replica.history,
-            extension: replica.clients.extension.clone(),
-            entities: replica.entities,
-            bytes: replica.bytes,
-            effects: effects.len(),
-        }
-    }
-
-    /// Takes back all that the entry did.
-    pub(crate) fn restore(self, replica: &mut Replica, state: &mut dyn State, effects: &mut Effects) {
-        state.undo();
-        replica.clients.extension = self.extension;
-        effects.truncate(self.effects);
-        (replica.clock, replica.history) = (self.clock, self.history);
-        replica.clients.restore(std::mem::take(&mut replica.noted));
-        (replica.entities, replica.bytes) = (self.entities, self.bytes);
-        replica.changes = Changes::behind(replica.history);
-    }
 }
 
 /// The replica stops before an entry that it can't apply.

@@ -248,11 +248,10 @@ impl Messages {
         }
     }
 
-    /// The shard takes over the entities from `start` on, with the clock that they had.
-    pub(crate) fn take_clock(&mut self, left: &mut Replica, right: &ShardClock, start: &Position) {
-        left.clock.take_over(right, start);
-        if let Some(sender) = self.senders.get_mut(&left.shard.id) {
-            sender.timers.go_by(&left.clock);
+    /// A merge has changed the shard's clock.
+    pub(crate) fn follow_clock(&mut self, shard: ShardId, clock: &ShardClock) {
+        if let Some(sender) = self.senders.get_mut(&shard) {
+            sender.timers.go_by(clock);
         }
     }
 

@@ -1,9 +1,10 @@
 //! Committed entries to rows and answers, in the order of the log: the place where they meet the node's parts.
 use super::{Node, outcome_unknown};
+use crate::changes::Changes;
 use crate::effect::{Answer, Effect, Effects};
 use crate::event::Event;
 use crate::handlers::callers::Caller;
-use crate::integrity::blocked::{self, Before};
+use crate::integrity::blocked;
 use crate::replica::{self, Committed, Replica, Waiting};
 use crate::request::serve::known_or;
 use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
@@ -84,8 +85,7 @@ impl Node {
                 .any(Command::is_about_shape),
             Err(_) => entry.config.is_some(),
         };
-        let before = Before::of(replica, effects);
-        replica.noted.clear();
+        let (saved, effects_before) = (replica.save(), effects.len());
         state.begin();
         let mut answers = Answers::default();
         let applied = match payload {
@@ -97,7 +97,14 @@ impl Node {
                 };
                 match is_shape {
                     true => apply(replica, state),
-                    false => blocked::guarded(|| replica.counting(state, apply)),
+                    false => blocked::guarded(|| {
+                        let Some(mut counting) = replica.begin_counting(state) else {
+                            return apply(replica, state);
+                        };
+                        apply(replica, &mut counting)?;
+                        replica.end_counting(counting);
+                        Ok(())
+                    }),
                 }
             }
             Err(error) => Err(StateError::Malformed(format!("it can't be read: {error}"))),
@@ -106,7 +113,10 @@ impl Node {
         self.checkpoint.made(state.made() as u64);
         match applied {
             Err(StateError::Malformed(why)) if !is_shape => {
-                before.restore(replica, state, effects);
+                state.undo();
+                replica.roll_back(saved);
+                replica.changes = Changes::behind(replica.history);
+                effects.truncate(effects_before);
                 return self.block(replica, entry, why, waiters, state, effects);
             }
             other => other?,
@@ -473,7 +483,10 @@ impl Node {
             Ok(halves) => halves,
             Err(error) => return Response::Error(error),
         };
-        let (meta, changes) = split::cut(parent, halves, at, child);
+        let mut meta = parent.split(halves, child).to_first_meta();
+        meta.written_off = parent.is_written_off();
+        parent.mark_changed();
+        let changes = parent.changes.split_off(at);
         let (left, right) = (parent.shard.clone(), meta.shard.clone());
         self.messages.keep(left.id, &left.range);
         if let Some(here) = self.shards.begin_half(parent, meta, &self.config) {
@@ -549,7 +562,8 @@ impl Node {
         mut taken: Box<Replica>,
         effects: &mut Effects,
     ) {
-        merge::widen(left, right);
+        left.merge(&taken);
+        left.mark_changed();
         let (shard, boundary) = (left.shard.id, &right.range.start);
         self.messages.take_over(shard, &right.range);
         if taken.is_written_off() {
@@ -558,16 +572,8 @@ impl Node {
         if left.take_damage_of(&taken) {
             self.integrity.suspect(shard);
         }
-        left.add_totals(&taken);
-        left.merge_level(&taken);
-        left.clients.extension.floors.raise(taken.floors());
-        left.add_residue(taken.residue());
         self.watchers.joined(left, std::mem::take(&mut taken.changes), boundary);
-        self.messages.take_clock(left, &taken.clock, boundary);
-        left.clients.take_over(&taken.clients, left.clock.now_ms());
-        if taken.schema.revision > left.schema.revision {
-            left.take_schema(taken.schema.clone());
-        }
+        self.messages.follow_clock(shard, &left.clock);
         self.shards.keep_absorbed(shard, self.destroyed_meta(&taken));
         self.map.learn_shard(&left.shard);
         self.forget(taken, merge::ABSORBED, effects);

@@ -14,11 +14,11 @@ use isx_protocol::{generation, level};
 use super::Node;
 use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
-use crate::replica::restore as load;
 use crate::replica::{Read, Replica, Waiting, not_leader};
 use crate::request::serve;
 use isx_protocol::reclaim::Floors;
 use isx_state::backup::interrupted;
+use isx_state::backup::load;
 use isx_state::backup::manifest::Catalog;
 use isx_state::command::Command;
 use isx_state::directory::Directory;
@@ -232,7 +232,7 @@ impl Node {
             // A restored shard starts a new change history.
             replica.clients.extension.floors = Floors { place: 0, ..floors };
             replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
-            replica.clock.adopt(clock, &replica.shard.range);
+            replica.state.clock.adopt(clock, &replica.state.shard.range);
             replica.changes = Changes::behind(replica.history);
             self.map.learn_shard(&replica.shard);
             self.messages

@@ -1,8 +1,8 @@
-//! Shares each tick's budget for [recounts](crate::replica::recount) among the node's replicas.
+//! Shares each tick's budget for [recounts](isx_state::shard::recount) among the node's replicas.
 use super::Node;
 use crate::effect::Effects;
-use crate::replica::recount::ROW_COST;
 use isx_state::rows::{State, StateError};
+use isx_state::shard::recount::ROW_COST;
 
 /// A tick scans this many times the bytes that a turn may apply: about 700 entities of 300 bytes.
 const TURNS: usize = 4;
@@ -22,7 +22,8 @@ impl Node {
                 continue;
             }
             match replica.recount_some(&mut budget, state) {
-                Ok(()) => self.shards.recounts.extend(replica.needs_recount().then_some(shard)),
+                Ok(()) if replica.needs_recount() => self.shards.recounts.extend([shard]),
+                Ok(()) => replica.mark_changed(),
                 Err(StateError::Checksum { key }) => self.row_damaged(shard, &key, effects),
                 Err(error) => return self.halt(format!("recounting {shard}: {error}"), effects),
             }

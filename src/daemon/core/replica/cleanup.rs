@@ -5,13 +5,12 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
-use isx_protocol::level;
-use isx_protocol::reclaim::{Floors, Residue};
+use isx_protocol::reclaim::Residue;
 
 use super::{Replica, Waiter, Waiting};
 use isx_state::budget::Budgeted;
 use isx_state::command::Command;
-use isx_state::entity::document::reclaim::{self, Criteria};
+use isx_state::entity::document::reclaim::Criteria;
 use isx_state::entity::write::machine::{BUCKET_MS, decode_head};
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Clock, Span, Time};
@@ -51,28 +50,13 @@ struct Pass {
 }
 
 impl Replica {
-    /// Where a key without rows starts.
-    pub(crate) fn floors(&self) -> Floors {
-        self.clients.extension.floors
-    }
-
-    pub(crate) fn residue(&self) -> Residue {
-        self.clients.extension.residue
-    }
-
-    pub(crate) fn add_residue(&mut self, change: Residue) {
-        if self.level() >= level::RECLAIMING {
-            self.clients.extension.residue += change;
-        }
-    }
-
     /// Starts the scans that are due. Returns whether one is running.
     pub(crate) fn plan_cleanup(&mut self, retention_ms: Option<u64>, now: Time) -> bool {
         let is_whole = !self.is_quarantined() && self.damage.is_none() && self.blocked.is_none() && !self.stalled;
         if !self.is_leader() || !is_whole || self.shard.sealed.is_some() || self.shard.is_restoring() {
             return false;
         }
-        let (valid_for, start) = ((self.term(), self.shard.epoch), &self.shard.range.start);
+        let (valid_for, start) = ((self.term(), self.shard.epoch), &self.state.shard.range.start);
         if self.cleanup.valid_for != valid_for {
             self.cleanup = Cleanup {
                 valid_for,
@@ -166,27 +150,6 @@ impl Replica {
         self.cleanup.rested = clock.now + Span::millis((pass.wasted_bytes / BYTES_PER_REST_MS) as u64);
         self.cleanup.pass = Some(pass).filter(|pass| pass.next < self.shard.range.end.0);
         Ok(())
-    }
-
-    /// Applies `Command::Reclaim`. Returns the number of entities that it has removed.
-    pub(crate) fn reclaim(
-        &mut self,
-        rows: &[Bytes],
-        deleted_before_ms: u64,
-        state: &mut dyn State,
-    ) -> Result<u64, StateError> {
-        if self.shard.sealed.is_some() || self.level() < level::RECLAIMING {
-            return Ok(0);
-        }
-        let criteria = Criteria {
-            clock: &self.clock,
-            clients: &self.clients,
-            deleted_before_ms,
-        };
-        let done = reclaim::apply(rows, &self.shard.range, &criteria, state)?;
-        self.clients.extension.floors.raise(done.floors);
-        self.add_residue(done.residue);
-        Ok(done.residue.deleted.unsigned_abs())
     }
 }
 

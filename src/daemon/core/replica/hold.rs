@@ -7,7 +7,6 @@ use isx_protocol::key::KeyRange;
 
 use super::Replica;
 use super::propose::Queued;
-use crate::replica::restore as load;
 use isx_state::command::Command;
 use isx_state::time::Time;
 
@@ -103,17 +102,6 @@ impl Replica {
     #[doc(hidden)]
     pub fn backup_state(&self) -> ShardState {
         let (index, term) = self.log().applied;
-        ShardState {
-            id: self.shard.id,
-            node: self.node,
-            range: self.shard.range.clone(),
-            epoch: self.shard.epoch,
-            position: (term, index),
-            clock: self.clock.clone(),
-            floors: self.floors(),
-            entities: self.entities,
-            loaded: load::loaded(self),
-            paused_ms: 0,
-        }
+        self.to_backup(self.node, (term, index))
     }
 }

@@ -4,43 +4,14 @@ use raft::eraftpb::{ConfChangeV2, ConfState};
 
 use super::{Committed, Replica, Waiting};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
-use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
+use isx_protocol::shard_map::ReplicaDescriptor;
 use isx_state::marks::{Mark, reached};
 
 impl Replica {
-    /// The log has changed the shard's shape: from here on this is its epoch.
-    pub fn enter_epoch(&mut self, epoch: Epoch) {
-        // Descriptors are compared by epoch: one epoch must never have two shapes.
-        assert!(
-            epoch > self.shard.epoch,
-            "{}: epoch {epoch} comes after {}",
-            self.shard.id,
-            self.shard.epoch
-        );
-        self.shard.epoch = epoch;
+    /// The descriptor names other members, or other roles.
+    pub(crate) fn members_changed(&mut self) {
         self.mark_changed();
-    }
-
-    /// Takes in a descriptor with other replicas.
-    pub fn set_shard(&mut self, shard: ShardDescriptor) {
-        assert_eq!(shard.id, self.shard.id, "a copy stays with its shard");
-        // An id that is given twice would make a new copy answer for what another one has promised.
-        assert!(
-            shard.newest_replica >= self.shard.newest_replica,
-            "{}: the newest copy is {} after {}",
-            shard.id,
-            shard.newest_replica,
-            self.shard.newest_replica
-        );
-        assert!(
-            shard.replicas.iter().any(|replica| replica.role.votes()),
-            "{}: nobody votes any more, and nothing could ever be changed: {:?}",
-            shard.id,
-            shard.replicas
-        );
-        self.enter_epoch(shard.epoch);
-        self.shard = shard;
-        let shard = &self.shard;
+        let shard = &self.state.shard;
         self.sending.retain(|&id, _| shard.replica(id).is_some());
         self.draw_election_timeout();
     }

@@ -1,6 +1,6 @@
 //! What a checkpoint keeps of a replica.
 use super::Replica;
-use isx_state::stored::{ReplicaMeta, ShardWrite};
+use isx_state::stored::{ReplicaMeta, ShardWrite, empty_meta};
 
 impl Replica {
     /// The next checkpoint has to have this copy's meta: it has changed.
@@ -32,23 +32,16 @@ impl Replica {
         // a crash an older entry could lie at that index.
         let persisted = self.raft.raft.raft_log.persisted;
         hard_state.commit = hard_state.commit.min(persisted).max(log.applied.0);
-        ReplicaMeta {
+        self.state.to_meta(ReplicaMeta {
             replica: self.id,
-            shard: self.shard.clone(),
             conf_state: log.conf_state.clone(),
             hard_state,
             applied: log.applied.0,
             applied_term: log.applied.1,
             log_from: self.log_from,
-            clock: self.clock.clone(),
-            clients: self.clients.clone(),
-            entities: self.entities,
-            bytes: self.bytes,
             written_off: self.written_off,
             shaped: self.shaped,
-            schema: self.schema.clone(),
-            history: self.history,
-            destroyed: false,
-        }
+            ..empty_meta(self.shard.id)
+        })
     }
 }

@@ -22,7 +22,6 @@ pub(crate) mod gaps;
 mod heads;
 pub mod hibernate;
 mod hold;
-mod level;
 mod load;
 pub mod log_view;
 mod members;
@@ -33,19 +32,17 @@ mod position;
 mod propose;
 mod read;
 mod ready;
-pub(crate) mod recount;
-pub(crate) mod restore;
 #[doc(hidden)]
 pub mod samples;
 mod snapshot;
 #[doc(hidden)]
 pub mod standing;
+mod state;
 #[cfg(test)]
 mod tests;
 mod waits;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 use raft::{RawNode, StateRole};
@@ -53,18 +50,13 @@ use raft::{RawNode, StateRole};
 use crate::changes::Changes;
 use election::Offer;
 use hibernate::Rest;
-use isx_protocol::client_record::{ClientRecords, RecordBefore};
-use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId};
-use isx_protocol::key::Position;
-use isx_protocol::schema::bundle::{Bundle, Ruleset};
-use isx_protocol::shard_clock::ShardClock;
-use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
-use isx_state::entity::write::machine::Context;
+use isx_protocol::id::{Epoch, NodeId, ReplicaId};
+use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
 use isx_state::knobs;
 use isx_state::limits::{
     APPLY_BYTES_MAX, ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN, HEARTBEAT_TICKS, LOG_TAIL_ENTRIES_MAX,
-    REQUEST_DEDUP,
 };
+use isx_state::shard::ShardState;
 use isx_state::stored::{LogSeq, ReplicaMeta};
 use isx_state::time::Time;
 use log_view::LogView;
@@ -85,33 +77,15 @@ pub use snapshot::{Incoming, Sending};
 
 /// One copy of one shard.
 pub struct Replica {
-    /// Range, epoch, members: as of the applied index.
-    pub shard: ShardDescriptor,
+    /// What the log has produced besides rows.
+    pub(crate) state: ShardState,
     /// This copy's id.
     pub id: ReplicaId,
     node: NodeId,
     raft: RawNode<LogView>,
     seed: u64,
-    /// The shard's own clock, as of what is applied.
-    pub clock: ShardClock,
-    /// What the shard knows of those who ask it.
-    pub clients: ClientRecords,
-    /// What the entry that is being applied has changed there.
-    pub(crate) noted: Vec<RecordBefore>,
     /// Reads fill this cache.
     pub(crate) gaps: std::cell::RefCell<gaps::Gaps>,
-    /// What the shard's writes are judged by.
-    pub schema: Bundle,
-    /// `schema`, read when it is first needed.
-    pub rules: Option<Arc<Ruleset>>,
-    /// Entities in the shard.
-    pub entities: u64,
-    /// Bytes of keys and documents in the shard.
-    pub bytes: u64,
-    /// The scan that corrects these totals, once it has begun.
-    recount: Option<recount::Recount>,
-    /// The shard's place in history, counted on over splits and merges, see `next_place`.
-    pub history: u64,
     /// The latest changes of its entities.
     pub changes: Changes,
     /// Log writes up to here do not count for this replica.
@@ -262,21 +236,12 @@ impl Replica {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raft = RawNode::new(&config, log, &logger).expect("the configuration is constant and valid");
         let mut replica = Self {
-            shard: meta.shard.clone(),
+            state: ShardState::from_meta(meta),
             id,
             node,
             raft,
             seed,
-            clock: meta.clock.clone(),
-            clients: meta.clients.clone(),
-            noted: Vec::new(),
             gaps: Default::default(),
-            schema: meta.schema.clone(),
-            rules: None,
-            entities: meta.entities,
-            bytes: meta.bytes,
-            recount: None,
-            history: meta.history,
             changes: Changes::behind(meta.history),
             log_from: meta.log_from,
             dirty: true,
@@ -344,69 +309,6 @@ impl Replica {
         };
         replica.draw_election_timeout();
         replica
-    }
-
-    /// From here on the shard's writes are judged by this.
-    pub fn take_schema(&mut self, schema: Bundle) {
-        if schema != self.schema {
-            self.schema = schema;
-            self.rules = None;
-            self.dirty = true;
-        }
-    }
-
-    /// Whether this copy knows its range: not yet when it was made by a peer's message and waits for a snapshot.
-    pub fn is_initialized(&self) -> bool {
-        self.shard.epoch > Epoch(0)
-    }
-
-    /// The place in history of a command that may change an entity. It counts whether the entity changes or not: the log alone
-    /// must decide, since after a restart a parent's log may be applied again over rows that its child got by a snapshot, and
-    /// then changes nothing.
-    pub fn next_place(&mut self) -> u64 {
-        self.history += 1;
-        self.history
-    }
-
-    /// A request has come, and says which others have been answered.
-    pub(crate) fn note_client(&mut self, id: RequestId) {
-        let kept_ms = 2 * REQUEST_DEDUP.as_millis();
-        self.clients.note(id, self.clock.now_ms(), kept_ms, &mut self.noted);
-    }
-
-    /// What a change of this entity finds around it, in an entry with this wall clock; it gets the next place.
-    pub fn context(&mut self, entity: &Position, wall_ms: u64) -> Context {
-        Context {
-            shard: self.shard.id,
-            order: self.order(),
-            wall_ms,
-            shard_time_ms: self.clock.at(entity),
-            change_at: self.next_place(),
-        }
-    }
-
-    /// The key order of the shard's service.
-    pub fn order(&self) -> isx_protocol::key::KeyOrder {
-        self.shard.range.order()
-    }
-
-    /// Takes in what is counted of a shard that this one takes over.
-    pub fn add_totals(&mut self, taken: &Self) {
-        self.entities += taken.entities;
-        self.bytes += taken.bytes;
-        // The greater of two places: along a key they only grow.
-        self.history = self.history.max(taken.history);
-    }
-
-    /// Entities and bytes of one half of the shard, which the other half no longer counts. They are estimated until a later scan
-    /// counts: counting here would stop the shard for as long as it takes.
-    pub fn halve_totals(&mut self) -> (u64, u64) {
-        let half = (self.entities / 2, self.bytes / 2);
-        self.entities -= half.0;
-        self.bytes -= half.1;
-        self.clients.extension.residue = self.residue().map(|count| count / 2);
-        self.start_recount();
-        half
     }
 
     /// Whether this copy leads, as far as it knows.

@@ -84,7 +84,7 @@ impl Replica {
         }
         reached(Mark::PledgeWithdrawn);
         self.pledges.given = None;
-        liveness.withdraw(pledge.node, self.shard.id);
+        liveness.withdraw(pledge.node, self.state.shard.id);
         if follows {
             // The last support counts as a heartbeat of this shard.
             raft.election_elapsed = raft.election_elapsed.min(liveness.silent_ticks(pledge.node));

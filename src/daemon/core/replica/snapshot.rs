@@ -12,6 +12,7 @@ use isx_protocol::key::KeyRange;
 use isx_protocol::message::{RaftMessage, SnapshotHeader, SnapshotManifest};
 use isx_state::knobs;
 use isx_state::limits::INSTALL_BYTES_PER_MS;
+use isx_state::shard::ShardState;
 use isx_state::stored::{Install, LogSeq, ReplicaMeta, StagedCopy};
 use isx_state::time::{Span, Time};
 
@@ -65,15 +66,7 @@ impl Replica {
                 self.raft.report_snapshot(to.0, raft::SnapshotStatus::Failure);
                 continue;
             }
-            let manifest = SnapshotManifest {
-                shard: self.shard.clone(),
-                clock: self.clock.clone(),
-                clients: self.clients.clone(),
-                entities: self.entities,
-                bytes: self.bytes,
-                schema: self.schema.clone(),
-                history: self.history,
-            };
+            let manifest = self.to_manifest();
             let log = self.log();
             let snapshot = Snapshot {
                 data: manifest.encode(),
@@ -219,14 +212,7 @@ impl Replica {
             .mut_store()
             .reset((index, term), snapshot.get_metadata().get_conf_state().clone());
         self.log_from = incoming.log_from;
-        self.shard = incoming.manifest.shard;
-        self.clock = incoming.manifest.clock;
-        self.clients = incoming.manifest.clients;
-        self.entities = incoming.manifest.entities;
-        self.bytes = incoming.manifest.bytes;
-        self.recount = None;
-        self.take_schema(incoming.manifest.schema);
-        self.history = incoming.manifest.history;
+        self.state = ShardState::from_manifest(incoming.manifest);
         self.changes = Changes::behind(self.history);
         // The snapshot may hold what they asked for. Entries behind it are judged when their places in the log are filled.
         let behind = self.proposed.split_off(&(index + 1));

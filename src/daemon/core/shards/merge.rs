@@ -18,7 +18,7 @@ use crate::peers::Peers;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, ShardId};
-use isx_protocol::shard_map::{ABSORBED_KEPT, ShardDescriptor};
+use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::marks::{Mark, reached};
 use isx_state::stored::ReplicaMeta;
 
@@ -98,25 +98,6 @@ pub(super) fn check_neighbours(left: &ShardDescriptor, right: &ShardDescriptor) 
             left.id, right.id
         ))),
     }
-}
-
-/// The left shard's copy has the right one's range from here on.
-pub(crate) fn widen(left: &mut Replica, right: &ShardDescriptor) {
-    // Keys between the two would be served here, and are another shard's.
-    assert!(
-        left.shard.range.end == right.range.start,
-        "{} {} takes over {} {}",
-        left.shard.id,
-        left.shard.range,
-        right.id,
-        right.range
-    );
-    left.shard.range.end = right.range.end.clone();
-    left.shard.frozen = None;
-    left.enter_epoch(Epoch(left.shard.epoch.max(right.epoch).0 + 1));
-    let absorbed = &mut left.shard.absorbed;
-    absorbed.extend(right.absorbed.iter().copied().chain([right.id]));
-    absorbed.drain(..absorbed.len().saturating_sub(ABSORBED_KEPT));
 }
 
 impl Shards {

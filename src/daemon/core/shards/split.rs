@@ -4,9 +4,8 @@
 //! the right half's replica again, until a checkpoint holds it.
 use super::Shards;
 use super::refusals::{bad_split, busy, old_child, stale_epoch};
-use crate::changes::Changes;
 use crate::node::NodeConfig;
-use crate::replica::{self, Replica};
+use crate::replica::Replica;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
@@ -45,47 +44,6 @@ pub(crate) fn check(
         return Err(old_child(shard, child));
     }
     Ok(halves)
-}
-
-/// The parent's copy lets go of its right half. Returns what the right half's copy begins with.
-pub(crate) fn cut(
-    parent: &mut Replica,
-    (left, right): (KeyRange, KeyRange),
-    at: &Position,
-    child: ShardId,
-) -> (ReplicaMeta, Changes) {
-    // A key in neither half would be lost, one in both would have two truths.
-    let whole = &parent.shard.range;
-    assert!(
-        left.start == whole.start && left.end == right.start && right.end == whole.end,
-        "{} {whole} is cut into {left} and {right}",
-        parent.shard.id
-    );
-    let epoch = Epoch(parent.shard.epoch.0 + 1);
-    let right = ShardDescriptor {
-        id: child,
-        range: right,
-        epoch,
-        replicas: parent.shard.replicas.clone(),
-        sealed: None,
-        frozen: parent.shard.frozen,
-        newest_replica: parent.shard.newest_replica,
-        absorbed: Vec::new(),
-        // It begins with their rows.
-        quarantined: parent.shard.quarantined.clone(),
-    };
-    parent.shard.range = left;
-    parent.enter_epoch(epoch);
-    let (entities, bytes) = parent.halve_totals();
-    let changes = parent.changes.split_off(at);
-    let mut meta = replica::first_meta(right, parent.clock.split_off(at));
-    meta.entities = entities;
-    meta.schema = parent.schema.clone();
-    meta.bytes = bytes;
-    meta.clients = parent.clients.clone();
-    meta.written_off = parent.is_written_off();
-    meta.history = parent.history;
-    (meta, changes)
 }
 
 impl Shards {

@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod cut;
 pub mod json;
+pub mod load;
 pub mod manifest;
 pub mod record;
 pub mod restore;

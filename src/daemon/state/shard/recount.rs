@@ -6,17 +6,17 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::Replica;
+use super::ShardState;
+use crate::entity::document::subject::residue;
+use crate::entity::write::machine::decode_current;
+use crate::rows::{RowVisitor, State, StateError};
+use crate::slice::Slice;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::level;
 use isx_protocol::reclaim::Residue;
-use isx_state::entity::document::subject::residue;
-use isx_state::entity::write::machine::decode_current;
-use isx_state::rows::{RowVisitor, State, StateError};
-use isx_state::slice::Slice;
 
 /// What visiting a row costs beyond its value. Unit: bytes.
-pub(crate) const ROW_COST: usize = 256;
+pub const ROW_COST: usize = 256;
 
 /// The sums of all rows before `next`.
 #[derive(Debug)]
@@ -46,19 +46,19 @@ impl Recount {
     }
 }
 
-impl Replica {
+impl ShardState {
     /// Whether the totals are estimates that this replica will correct.
     pub fn needs_recount(&self) -> bool {
         self.clients.extension.needs_recount
     }
 
-    pub(crate) fn start_recount(&mut self) {
+    pub(super) fn start_recount(&mut self) {
         self.clients.extension.needs_recount = self.level() >= level::EXACT_TOTALS;
         self.recount = None;
     }
 
     /// Scans rows until the range or the budget ends. Unit: bytes.
-    pub(crate) fn recount_some(&mut self, budget: &mut usize, state: &dyn State) -> Result<(), StateError> {
+    pub fn recount_some(&mut self, budget: &mut usize, state: &dyn State) -> Result<(), StateError> {
         let range = &self.shard.range;
         let mut recount = self.recount.take().unwrap_or_else(|| Recount {
             next: range.start.0.clone(),
@@ -82,31 +82,25 @@ impl Replica {
                 (self.entities, self.bytes) = (recount.entities, recount.bytes);
                 self.clients.extension.needs_recount = false;
                 self.clients.extension.residue = recount.residue;
-                self.mark_changed();
             }
         }
         Ok(())
     }
 
-    /// Runs `apply`, which must keep the shard's range, and corrects a running recount for the rows that it writes.
-    pub(crate) fn counting(
-        &mut self,
-        state: &mut dyn State,
-        apply: impl FnOnce(&mut Self, &mut dyn State) -> Result<(), StateError>,
-    ) -> Result<(), StateError> {
-        let Some(recount) = self.recount.take() else {
-            return apply(self, state);
-        };
-        let recount = Some(recount);
-        let mut counting = Counting { state, recount };
-        apply(self, &mut counting)?;
+    /// Returns rows that correct a running recount for what is written to them. The shard must keep its range meanwhile.
+    pub fn begin_counting<'a>(&mut self, state: &'a mut dyn State) -> Option<Counting<'a>> {
+        let recount = Some(self.recount.take()?);
+        Some(Counting { state, recount })
+    }
+
+    /// Continues the recount. Without this call it starts again.
+    pub fn end_counting(&mut self, counting: Counting<'_>) {
         self.recount = counting.recount;
-        Ok(())
     }
 }
 
 /// Rows that report their changes to a recount.
-struct Counting<'a> {
+pub struct Counting<'a> {
     state: &'a mut dyn State,
     /// `None` once a change could not be followed.
     recount: Option<Recount>,

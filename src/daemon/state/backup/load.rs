@@ -5,33 +5,33 @@ use isx_protocol::codec::encode;
 use isx_protocol::generation;
 use isx_protocol::key::{RowKind, split_row_key};
 
-use crate::replica::Replica;
+use super::json;
+use super::record::Record;
+use crate::entity::document::subject::residue;
+use crate::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
+use crate::entity::write::machine::decode_current;
+use crate::rows::{State, StateError};
+use crate::shard::ShardState;
 use isx_protocol::reclaim::Residue;
-use isx_state::backup::json;
-use isx_state::backup::record::Record;
-use isx_state::entity::document::subject::residue;
-use isx_state::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
-use isx_state::entity::write::machine::decode_current;
-use isx_state::rows::{State, StateError};
 
 /// How many records a shard has, while it is being restored. Each record takes one place in the change history.
-pub(crate) fn loaded(replica: &Replica) -> Option<u64> {
-    replica
+pub fn loaded(shard: &ShardState) -> Option<u64> {
+    shard
         .shard
         .is_restoring()
-        .then(|| replica.history - generation::origin(replica.history))
+        .then(|| shard.history - generation::origin(shard.history))
 }
 
 /// Translates records that follow `first` others. Only the leader does this, so the log does not depend on the backup format.
-pub(crate) fn rows(
-    replica: &Replica,
+pub fn rows(
+    shard: &ShardState,
     first: u64,
     revision_offset: u64,
     records: &[u8],
 ) -> Result<Vec<(Bytes, Bytes)>, String> {
     let (range, mut place) = (
-        &replica.shard.range,
-        generation::origin(replica.history).saturating_add(first),
+        &shard.shard.range,
+        generation::origin(shard.history).saturating_add(first),
     );
     let row = |line| {
         place = place.saturating_add(1);
@@ -41,22 +41,22 @@ pub(crate) fn rows(
 }
 
 /// Writes a row that the shard does not have yet. Rows may come in any order.
-pub(crate) fn put(row: &Bytes, value: &Bytes, replica: &mut Replica, state: &mut dyn State) -> Result<(), StateError> {
+pub fn put(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mut dyn State) -> Result<(), StateError> {
     let Some((entity, kind, rest)) = split_row_key(row) else {
         return Ok(());
     };
     state.put(row.clone(), Some(value.clone()));
     let kind = RowKind::of(kind);
-    replica.add_residue(Residue {
+    shard.add_residue(Residue {
         sources: (kind == Some(RowKind::Source)).into(),
         ..Residue::default()
     });
     if kind == Some(RowKind::Head) {
         let head = decode_current(row, value)?;
-        replica.add_residue(residue(&head, row, value));
+        shard.add_residue(residue(&head, row, value));
         if head.exists {
-            replica.entities += 1;
-            replica.bytes += (entity.parts().1.map_or(0, str::len) + head.document.len()) as u64;
+            shard.entities += 1;
+            shard.bytes += (entity.parts().1.map_or(0, str::len) + head.document.len()) as u64;
         }
     }
     let Some(kind @ (RowKind::Outbox | RowKind::Parked | RowKind::Body)) = kind else {

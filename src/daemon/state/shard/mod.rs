@@ -1,0 +1,181 @@
+//! A shard's state outside its rows, and every way in which it is copied.
+//!
+//! Each copy destructures [`ShardState`] without `..`. A new field therefore does not compile until a checkpoint, a snapshot, a
+//! backup, an undo, a split and a merge all handle it.
+mod copies;
+pub mod recount;
+mod reshape;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use self::copies::SavePoint;
+use crate::entity::document::reclaim::{self, Criteria};
+use crate::entity::write::context::Context;
+use crate::limits::REQUEST_DEDUP;
+use crate::rows::{State, StateError};
+use isx_protocol::client_record::{ClientRecords, RecordBefore};
+use isx_protocol::id::{Epoch, RequestId};
+use isx_protocol::key::{KeyOrder, Position};
+use isx_protocol::level;
+use isx_protocol::reclaim::{Floors, Residue};
+use isx_protocol::schema::bundle::{Bundle, Ruleset};
+use isx_protocol::shard_clock::ShardClock;
+use isx_protocol::shard_map::ShardDescriptor;
+
+/// What a shard's log has produced besides rows, as of the applied index.
+pub struct ShardState {
+    /// Range, epoch and members.
+    pub shard: ShardDescriptor,
+    /// The shard's own clock.
+    pub clock: ShardClock,
+    /// Which requests each client has had answered. Its extension holds the level, the floors and the residue.
+    pub clients: ClientRecords,
+    /// What the shard's writes are judged by.
+    pub schema: Bundle,
+    /// `schema`, parsed when it is first needed.
+    pub rules: Option<Arc<Ruleset>>,
+    /// Entities in the shard. After a split this is an estimate, which may differ between replicas until each has recounted.
+    pub entities: u64,
+    /// Bytes of keys and documents in the shard, estimated like `entities`.
+    pub bytes: u64,
+    /// The shard's place in history, which continues across splits and merges. See [`ShardState::next_place`].
+    pub history: u64,
+    /// The scan that corrects the totals, once it has begun.
+    recount: Option<recount::Recount>,
+    /// The client records that have changed since the last [`SavePoint`], with their earlier values.
+    noted: Vec<RecordBefore>,
+}
+
+impl ShardState {
+    /// Whether this copy knows its range: not yet when it was made by a peer's message and waits for a snapshot.
+    pub fn is_initialized(&self) -> bool {
+        self.shard.epoch > Epoch(0)
+    }
+
+    /// The key order of the shard's service.
+    pub fn order(&self) -> KeyOrder {
+        self.shard.range.order()
+    }
+
+    /// The feature level by which the next entry is applied.
+    pub fn level(&self) -> u32 {
+        self.clients.extension.level
+    }
+
+    /// Where a key without rows starts.
+    pub fn floors(&self) -> Floors {
+        self.clients.extension.floors
+    }
+
+    pub fn residue(&self) -> Residue {
+        self.clients.extension.residue
+    }
+
+    pub fn add_residue(&mut self, change: Residue) {
+        if self.level() >= level::RECLAIMING {
+            self.clients.extension.residue += change;
+        }
+    }
+
+    /// Applies `Command::Level`. A sealed shard does not change, because a merge takes its replicas at different indexes.
+    pub fn raise_level(&mut self, level: u32) {
+        let before = self.level();
+        if level > before && self.shard.sealed.is_none() {
+            self.clients.extension.level = level;
+            // Level 1 does not count the residue of writes.
+            let has_writes = self.history > isx_protocol::generation::origin(self.history);
+            if before < level::EXACT_TOTALS && (has_writes || level::may_have_been_split(&self.shard)) {
+                self.start_recount();
+            }
+        }
+    }
+
+    /// From here on the shard's writes are judged by this.
+    pub fn take_schema(&mut self, schema: Bundle) {
+        if schema != self.schema {
+            self.schema = schema;
+            self.rules = None;
+        }
+    }
+
+    /// The log has changed the shard's shape: from here on this is its epoch.
+    pub fn enter_epoch(&mut self, epoch: Epoch) {
+        // Descriptors are compared by epoch: one epoch must never have two shapes.
+        assert!(
+            epoch > self.shard.epoch,
+            "{}: epoch {epoch} comes after {}",
+            self.shard.id,
+            self.shard.epoch
+        );
+        self.shard.epoch = epoch;
+    }
+
+    /// Takes in a descriptor with other replicas.
+    pub fn set_shard(&mut self, shard: ShardDescriptor) {
+        assert_eq!(shard.id, self.shard.id, "a copy stays with its shard");
+        // An id that is given twice would make a new copy answer for what another one has promised.
+        assert!(
+            shard.newest_replica >= self.shard.newest_replica,
+            "{}: the newest copy is {} after {}",
+            shard.id,
+            shard.newest_replica,
+            self.shard.newest_replica
+        );
+        assert!(
+            shard.replicas.iter().any(|replica| replica.role.votes()),
+            "{}: nobody votes any more, and nothing could ever be changed: {:?}",
+            shard.id,
+            shard.replicas
+        );
+        self.enter_epoch(shard.epoch);
+        self.shard = shard;
+    }
+
+    /// The place in history of a command that may change an entity. It counts whether the entity changes or not: the log alone
+    /// must decide, since after a restart a parent's log may be applied again over rows that its child got by a snapshot, and
+    /// then changes nothing.
+    pub fn next_place(&mut self) -> u64 {
+        self.history += 1;
+        self.history
+    }
+
+    /// A request has come, and says which others have been answered.
+    pub fn note_client(&mut self, id: RequestId) {
+        let kept_ms = 2 * REQUEST_DEDUP.as_millis();
+        self.clients.note(id, self.clock.now_ms(), kept_ms, &mut self.noted);
+    }
+
+    /// What a change of this entity finds around it, in an entry with this wall clock; it gets the next place.
+    pub fn context(&mut self, entity: &Position, wall_ms: u64) -> Context {
+        Context {
+            shard: self.shard.id,
+            order: self.order(),
+            wall_ms,
+            shard_time_ms: self.clock.at(entity),
+            change_at: self.next_place(),
+        }
+    }
+
+    /// Applies `Command::Reclaim`. Returns the number of entities that it has removed.
+    pub fn reclaim(
+        &mut self,
+        rows: &[Bytes],
+        deleted_before_ms: u64,
+        state: &mut dyn State,
+    ) -> Result<u64, StateError> {
+        if self.shard.sealed.is_some() || self.level() < level::RECLAIMING {
+            return Ok(0);
+        }
+        let criteria = Criteria {
+            clock: &self.clock,
+            clients: &self.clients,
+            deleted_before_ms,
+        };
+        let done = reclaim::apply(rows, &self.shard.range, &criteria, state)?;
+        self.clients.extension.floors.raise(done.floors);
+        self.add_residue(done.residue);
+        Ok(done.residue.deleted.unsigned_abs())
+    }
+}
