@@ -101,8 +101,7 @@ pub enum Effect {
     },
 }
 
-/// An answer, with a correction of the asker's map.
-pub type Answer = (Response, Option<Box<RouteHint>>);
-
 /// Effects of a step, in order.
 pub type Effects = Vec<Effect>;
+
+pub use isx_state::apply::Answer;

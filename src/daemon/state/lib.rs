@@ -4,6 +4,7 @@
 //! It uses Raft's plain data types, but runs no consensus, and has no clock, thread, file or socket.
 #![allow(missing_docs, reason = "items are public only for isx's other crates")]
 
+pub mod apply;
 pub mod backup;
 mod broken;
 pub mod budget;
@@ -11,12 +12,15 @@ pub mod command;
 pub mod cron;
 pub mod directory;
 pub mod entity;
+pub mod founding;
 pub mod knobs;
 pub mod limits;
 pub mod local;
 pub mod marks;
 pub mod memory;
 pub mod rows;
+pub mod rules;
+pub mod shape;
 pub mod shard;
 pub mod sketch;
 pub mod slice;

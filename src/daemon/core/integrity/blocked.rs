@@ -7,11 +7,7 @@
 //! applied the entry all the same, or was skipped past another way, differs from the others, says so, and is replaced.
 //!
 //! That an entry was skipped is a row of the shard, so that it is compared, split off and copied like all else.
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use bytes::Bytes;
 
 use super::Integrity;
 use crate::event::Event;
@@ -19,39 +15,14 @@ use crate::node::{NodeConfig, Shards};
 use crate::peers::Peers;
 use crate::replica::{Blocked, Committed, Replica};
 use crate::turn::Turn;
-use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
-use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::message::BlockedEntry;
 use isx_protocol::operator::SkippedEntry;
-use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::ShardMap;
+use isx_state::apply::{self, skipped_row};
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Span, Time};
-
-thread_local! {
-    static GUARDED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Whether this thread applies an entry, so that a panic is caught and stops one copy only.
-pub fn is_guarded() -> bool {
-    GUARDED.get()
-}
-
-/// Runs what applies an entry. A panic becomes an error.
-pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
-    GUARDED.set(true);
-    let outcome = catch_unwind(AssertUnwindSafe(work));
-    GUARDED.set(false);
-    outcome.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text
-            .or_else(|| panic.downcast_ref::<&str>().copied())
-            .unwrap_or("no message");
-        let cut = text.char_indices().nth(WHY_CHARS_MAX).map_or(text.len(), |(at, _)| at);
-        Err(StateError::Malformed(format!("applying it panicked: {}", &text[..cut])))
-    })
-}
 
 /// The replica stops before an entry that it can't apply.
 pub(crate) fn stop(replica: &mut Replica, entry: &Committed, why: String, turn: &mut Turn) {
@@ -140,8 +111,7 @@ pub(crate) fn is_to_skip(shard: ShardId, committed: &Committed, map: &ShardMap, 
 
 /// The entry takes no effect, on any copy.
 pub(crate) fn skip(replica: &mut Replica, entry: &Committed, state: &mut dyn State, turn: &mut Turn) {
-    let row = skipped_row(&replica.shard, entry.index);
-    state.put(row, Some(codec::encode(&entry.term)));
+    apply::skip(&replica.shard, entry.index, entry.term, state);
     let (shard, index) = (replica.shard.id, entry.index);
     turn.tell(Event::EntrySkipped { shard, index });
     replica.set_applied(entry.index, entry.term);
@@ -235,14 +205,5 @@ impl Integrity {
     }
 }
 
-/// Key of the row that says that a shard has skipped an entry. It lies where the shard begins, which stays as long as the shard
-/// does.
-fn skipped_row(shard: &ShardDescriptor, index: u64) -> Bytes {
-    let rest = [shard.id.0.to_be_bytes(), index.to_be_bytes()].concat();
-    row_key(&shard.range.start, RowKind::Skipped, &rest)
-}
-
-/// Longest told part of a panic's message. Unit: characters.
-const WHY_CHARS_MAX: usize = 200;
 /// A leader that can't apply an entry waits this long for the others to say whether they can.
 const HAND_OVER_AFTER: Span = Span::secs(2);

@@ -14,7 +14,6 @@ use crate::node::Shards;
 use crate::replica::{self, Replica, Waiter, Waiting};
 use crate::request::Requests;
 use crate::turn::Turn;
-use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::message::SliceSum;
@@ -22,8 +21,7 @@ use isx_protocol::request::Response;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::verify::{CopyState, VerifiedCopy};
 use isx_protocol::waits::some_of;
-use isx_state::rows::State;
-use isx_state::slice::{SLICE_ROWS, SLICE_TIMEOUT, Slice, mix, ranges_from};
+use isx_state::slice::SLICE_TIMEOUT;
 use isx_state::time::{Span, Time};
 
 /// When and how a shard's replicas were last compared by this leader.
@@ -45,42 +43,28 @@ pub(super) struct Compared {
 impl Integrity {
     // --- every replica -----------------------------------------------------------------------------------------
 
-    /// Applies `Command::Verify`: keeps the rows as they are, for the driver to sum up.
-    pub(crate) fn keep_slice(
+    /// A replica has applied `Command::Verify`. If `is_kept`, the driver will report the slice's sum.
+    pub(crate) fn verify_applied(
         &mut self,
         replica: &Replica,
         index: u64,
         (by, from, rows): (NodeId, &Bytes, u32),
-        state: &mut dyn State,
+        is_kept: bool,
         turn: &mut Turn,
     ) {
-        let shard = &replica.shard;
+        let shard = replica.shard.id;
         if by == turn.config.node
-            && let Some(pass) = self.passes.get_mut(&shard.id)
+            && let Some(pass) = self.passes.get_mut(&shard)
         {
             pass.applied(index, from, rows);
         }
-        if !is_comparable(replica) {
-            return;
+        if is_kept {
+            self.summing.insert((shard, index), (replica.id, by));
+            while self.summing.len() > SUMMING_MAX {
+                self.summing.pop_first();
+            }
+            turn.effects.push(Effect::HashSlice { shard, index });
         }
-        // Not its totals: they are estimates, and a copy that was made from a snapshot may have others.
-        let mut bookkeeping = codec::encode(&(shard, &replica.clock, &replica.clients)).to_vec();
-        if !replica.floors().is_zero() {
-            bookkeeping.extend(codec::encode(&replica.floors()));
-        }
-        state.keep(Slice {
-            shard: shard.id,
-            index,
-            ranges: ranges_from(&shard.range, from),
-            rows: rows.clamp(1, SLICE_ROWS),
-            seed: mix(u64::from(replica.level() - isx_protocol::level::BASE), &bookkeeping),
-        });
-        self.summing.insert((shard.id, index), (replica.id, by));
-        while self.summing.len() > SUMMING_MAX {
-            self.summing.pop_first();
-        }
-        let shard = shard.id;
-        turn.effects.push(Effect::HashSlice { shard, index });
     }
 
     /// The driver has summed up a slice: which replica it is of, and the node that asked.

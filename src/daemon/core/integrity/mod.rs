@@ -15,7 +15,7 @@ mod comparing;
 mod pass;
 pub(crate) mod quarantine;
 
-pub use blocked::is_guarded;
+pub use isx_state::apply::is_guarded;
 pub use isx_state::slice;
 
 /// What this node found out about its replicas and, as a leader, about those of other nodes.

@@ -17,11 +17,12 @@ use crate::node::Shards;
 use crate::replica::{self, Replica, Waiter, Waiting};
 use crate::turn::Turn;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId, ShardId};
+use isx_protocol::id::{NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::message::Message;
-use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::{ReplicaDescriptor, ShardMap};
 use isx_state::command::Command;
 use isx_state::rows::StateError;
+use isx_state::shape::quarantine::check;
 use isx_state::time::Time;
 
 impl Integrity {
@@ -148,23 +149,6 @@ pub(super) fn propose(shards: &mut Shards, shard: ShardId, id: ReplicaId, now: T
     shards.touched.insert(shard);
 }
 
-/// Applies the decision, the same on every copy. False if it was applied before.
-pub(crate) fn set_aside(replica: &mut Replica, id: ReplicaId, turn: &mut Turn) -> Result<bool, WireError> {
-    if replica.shard.is_quarantined(id) {
-        return Ok(false);
-    }
-    check(&replica.shard, id)?;
-    let mut shard = replica.shard.clone();
-    shard.quarantined.push(id);
-    shard.quarantined.sort();
-    shard.epoch = Epoch(shard.epoch.0 + 1);
-    replica.set_shard(shard);
-    replica.pin_commit();
-    let shard = replica.shard.id;
-    turn.tell(Event::Quarantined { shard, replica: id });
-    Ok(true)
-}
-
 /// Why a copy that leads must not be asked.
 pub(crate) fn refusal(replica: &Replica) -> Option<WireError> {
     let blocked = blocked::refusal(replica);
@@ -217,22 +201,6 @@ pub(crate) fn unreadable(
     let mut error = WireError::new(Code::NoLeader, text);
     error.retry_after_ms = 100;
     error
-}
-
-/// Whether the log may set a copy aside: one must be left that votes and serves.
-fn check(shard: &ShardDescriptor, id: ReplicaId) -> Result<(), WireError> {
-    let bad = |text: String| Err(WireError::new(Code::BadChange, format!("{text}; nothing was changed")));
-    if shard.replica(id).is_none() {
-        return bad(format!("{id} is no copy of {}", shard.id));
-    }
-    if shard.sealed.is_some() {
-        return bad(format!("{} is being merged", shard.id));
-    }
-    let stays = |other: ReplicaId| other != id && !shard.is_quarantined(other);
-    if !shard.replicas.iter().any(|other| other.role.votes() && stays(other.id)) {
-        return bad(format!("{} would have no copy left to serve", shard.id));
-    }
-    Ok(())
 }
 
 const WRITTEN_OFF: &str = "a row failed its checksum before the node was started again";

@@ -1,19 +1,12 @@
-//! What messages do at their receivers, and acknowledgements at their senders.
+//! Screens parcels before the leader proposes them, and reports those that an entry has delivered.
 use crate::event::Event;
 use crate::replica::Replica;
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
-use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::legacy;
+use isx_protocol::key::Position;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
-use isx_protocol::request::RouteHint;
-use isx_protocol::shard_map::ShardMap;
-use isx_state::entity::messages::message::{Acknowledgement, PairNews, ParkNews};
-use isx_state::entity::messages::{inbox, outbox};
-use isx_state::entity::write::effects::Rules;
-use isx_state::entity::write::machine::Delta;
-use isx_state::knobs;
-use isx_state::marks::{Mark, reached};
+use isx_state::entity::messages::inbox;
+use isx_state::entity::messages::message::{PairNews, ParkNews};
 use isx_state::rows::{State, StateError};
 
 /// Parcels that have arrived, as the receiving shard's leader finds them.
@@ -68,75 +61,27 @@ pub(crate) fn look_at(
     Ok(arrived)
 }
 
-/// What an entry says to all that is applied of it.
-pub(crate) struct Applying<'a> {
-    /// Its place in the log.
-    pub(crate) index: u64,
-    /// The leader's wall clock. Unit: ms since 1970.
-    pub(crate) wall_ms: u64,
-    /// What the shard's entities are judged by.
-    pub(crate) rules: &'a dyn Rules,
-}
-
-/// Applies parcels. Gives their receipts, and what they did besides.
-pub(crate) fn deliver(
-    parcels: &[Parcel],
-    applying: &Applying<'_>,
-    replica: &mut Replica,
-    map: &ShardMap,
-    state: &mut dyn State,
-    turn: &mut Turn<'_>,
-) -> Result<(Vec<(u32, Receipt)>, Delta), StateError> {
-    let mut delta = Delta::default();
-    let mut receipts = Vec::with_capacity(parcels.len());
+/// Counts the messages that the entry at `index` has delivered, if this replica leads.
+pub(crate) fn count(all: &[(&Parcel, inbox::Delivered)], replica: &Replica, index: u64, turn: &mut Turn<'_>) {
+    if turn.config.tells_messages {
+        for (parcel, delivered) in all {
+            tell_delivered((replica.shard.id, index), parcel, delivered, turn);
+        }
+    }
+    if !replica.is_leader() {
+        return;
+    }
     let (mut applied, mut refused) = (0, 0);
-    let counts = replica.is_leader();
-    for parcel in parcels {
-        if !replica.shard.range.contains(&parcel.to) {
-            reached(Mark::ParcelBehindSplit);
-            receipts.push((parcel.slot, Receipt::Elsewhere(RouteHint::find(map, &parcel.to))));
-            continue;
-        }
-        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
-            receipts.push((parcel.slot, Receipt::Crowded));
-            continue;
-        }
-        let context = replica.context(&parcel.to, applying.wall_ms);
-        let delivered = inbox::deliver(parcel, context, applying.rules, state, &mut delta)?;
+    for (_, delivered) in all {
         applied += delivered.applied.end - delivered.applied.start;
         refused += delivered.refused.len() as u64;
-        for &lag_ms in delivered.lags_ms.iter().filter(|_| counts) {
+        for &lag_ms in &delivered.lags_ms {
             let bound = LAGS.iter().find(|(bound_ms, _)| lag_ms <= *bound_ms);
-            let name = bound.map_or(LAG_BEYOND, |(_, name)| name);
-            turn.counters.add(name, 1);
+            turn.counters.add(bound.map_or(LAG_BEYOND, |(_, name)| name), 1);
         }
-        if turn.config.tells_messages {
-            tell_delivered((replica.shard.id, applying.index), parcel, &delivered, turn);
-        }
-        receipts.push((parcel.slot, delivered.receipt));
     }
-    if counts {
-        turn.counters.add("messages_applied", applied);
-        turn.counters.add("messages_refused", refused);
-    }
-    Ok((receipts, delta))
-}
-
-/// Applies what is known of messages that entities of this range have sent.
-pub(crate) fn acknowledge(
-    all: &[Acknowledgement],
-    range: &KeyRange,
-    state: &mut dyn State,
-) -> Result<Delta, StateError> {
-    let mut delta = Delta::default();
-    for known in all.iter().filter(|known| range.contains(&known.from)) {
-        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
-            // The leader acknowledges the rest again before long.
-            break;
-        }
-        outbox::acknowledge(known, state, &mut delta)?;
-    }
-    Ok(delta)
+    turn.counters.add("messages_applied", applied);
+    turn.counters.add("messages_refused", refused);
 }
 
 /// Tells the simulator of messages that entry `at` has recorded, and of those that were refused.

@@ -12,7 +12,7 @@ pub(crate) mod deliver;
 mod pair;
 mod read;
 mod sender;
-pub(crate) mod timers;
+mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -9,21 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::deliver::Applying;
 use crate::node::Shards;
 use crate::replica::Replica;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::legacy;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::text::POSITION_BYTES_MAX;
 use isx_state::broken;
 use isx_state::command::Command;
-use isx_state::entity::timers::due;
 use isx_state::entity::timers::schedule::{self, Tick};
-use isx_state::entity::timers::timer::{self, Timer, TimerNews, of_broadcast};
-use isx_state::entity::write::machine::Delta;
-use isx_state::knobs;
+use isx_state::entity::timers::timer::{self, Timer, TimerNews};
 use isx_state::limits::{ENTRY_BYTES_MAX, TICK};
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Clock, Span, Time};
@@ -286,49 +281,6 @@ fn batch_for(replica: &Replica) -> usize {
     } else {
         TIMERS_AT_ONCE_MAX
     }
-}
-
-/// Timers of the wall clock take effect.
-pub(crate) fn tick(
-    ticks: &[Tick],
-    applying: &Applying<'_>,
-    replica: &mut Replica,
-    state: &mut dyn State,
-) -> Result<Delta, StateError> {
-    let mut delta = Delta::default();
-    for tick in ticks {
-        if replica.shard.range.contains(&tick.due.entity) && state.made() <= knobs::made_bytes_max() {
-            let context = replica.context(&tick.due.entity, applying.wall_ms);
-            schedule::fire((&tick.due, Some(tick)), context, applying.rules, state, &mut delta)?;
-        }
-    }
-    Ok(delta)
-}
-
-/// Timers whose time has come take effect.
-pub(crate) fn fire(
-    timers: &[Timer],
-    applying: &Applying<'_>,
-    replica: &mut Replica,
-    state: &mut dyn State,
-) -> Result<Delta, StateError> {
-    let mut delta = Delta::default();
-    for due in timers {
-        if !replica.shard.range.contains(&due.entity) {
-            continue;
-        }
-        if legacy::exceeds(state.made(), knobs::made_bytes_max()) {
-            // The rest is still set, and due.
-            break;
-        }
-        // One entry may have the timers of many parents. The others stay due.
-        if due.what == of_broadcast() && delta.pairs.len() >= 2 * knobs::broadcast_page() {
-            continue;
-        }
-        let context = replica.context(&due.entity, applying.wall_ms);
-        due::fire(due, context, applying.rules, state, &mut delta)?;
-    }
-    Ok(delta)
 }
 
 /// Timers of one shard that its leader has in memory; behind the last of them it reads the rows again. Unit: timers.

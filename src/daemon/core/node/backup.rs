@@ -1,28 +1,21 @@
-//! Serves the steps of backups and restores at a shard's leader, and applies those of a restore.
+//! Serves the steps of backups and restores at a shard's leader.
 use std::collections::BTreeSet;
-
-use bytes::Bytes;
 
 use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, ShardStep};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ShardId};
-use isx_protocol::key::split_row_key;
+use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::request::{Request, Response};
-use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::{generation, level};
 
 use super::Node;
-use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
 use crate::replica::{Read, Replica, Waiting, not_leader};
 use crate::request::serve;
-use isx_protocol::reclaim::Floors;
 use isx_state::backup::interrupted;
 use isx_state::backup::load;
 use isx_state::backup::manifest::Catalog;
 use isx_state::command::Command;
 use isx_state::directory::Directory;
-use isx_state::rows::{State, StateError};
 use isx_state::time::Span;
 
 #[derive(Default)]
@@ -205,40 +198,5 @@ impl Node {
             }
             remains
         });
-    }
-
-    pub(super) fn apply_load(
-        &self,
-        replica: &mut Replica,
-        first: u64,
-        rows: &[(Bytes, Bytes)],
-        state: &mut dyn State,
-    ) -> Result<Response, StateError> {
-        if load::loaded(replica) == Some(first) {
-            for (row, value) in rows {
-                // After a restart, a half that was split off later may already have newer rows from a snapshot.
-                if split_row_key(row).is_some_and(|(entity, ..)| self.router().local_shard(&entity).is_none()) {
-                    load::put(row, value, replica, state)?;
-                }
-            }
-            replica.history += rows.len() as u64;
-        }
-        Ok(state_of(replica))
-    }
-
-    pub(super) fn apply_open(&mut self, replica: &mut Replica, clock: &ShardClock, floors: Floors) -> Response {
-        if replica.shard.is_restoring() {
-            replica.shard.frozen = None;
-            // A restored shard starts a new change history.
-            replica.clients.extension.floors = Floors { place: 0, ..floors };
-            replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
-            replica.state.clock.adopt(clock, &replica.state.shard.range);
-            replica.changes = Changes::behind(replica.history);
-            self.map.learn_shard(&replica.shard);
-            self.messages
-                .watch_leadership(replica, self.config.close_sessions_after);
-            self.clockwork.report_with_tick();
-        }
-        state_of(replica)
     }
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use super::Hibernation;
 use crate::planted::Planted;
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
-use isx_protocol::key::Position;
 use isx_protocol::operator::SkippedEntry;
 use isx_protocol::shard_map::NodeInfo;
+use isx_state::founding::ServiceConfig;
 use isx_state::memory::Memory;
 use isx_state::time::Span;
 
@@ -76,15 +76,4 @@ pub struct NodeConfig {
     /// Ignored.
     #[doc(hidden)]
     pub planted: Planted,
-}
-
-/// A service of a new cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceConfig {
-    /// Its name.
-    pub name: String,
-    /// Copies of each shard.
-    pub replicas: u32,
-    /// Where its key space is cut; empty for one shard.
-    pub cuts: Vec<Position>,
 }

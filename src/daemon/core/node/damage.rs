@@ -1,15 +1,17 @@
 //! Handles replicas that are damaged, differ from their peers or cannot apply an entry.
 use std::collections::BTreeMap;
 
-use super::{Node, outcome_unknown};
+use super::Node;
+use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
-use crate::integrity::{blocked, quarantine};
+use crate::integrity::blocked;
 use crate::replica::{self, Committed, Replica, Waiting};
 use crate::turn::turn;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::{Message, SliceSum};
 use isx_protocol::request::Response;
+use isx_state::apply::outcome_unknown;
 use isx_state::directory::Directory;
 use isx_state::rows::{State, StateError};
 
@@ -56,21 +58,6 @@ impl Node {
         for waiting in taken.into_iter().chain(unknown) {
             self.reply(waiting, outcome_unknown(waiting.id), None, None, effects);
         }
-    }
-
-    /// Applies `Command::Quarantine`.
-    pub(super) fn apply_quarantine(&mut self, replica: &mut Replica, id: ReplicaId, effects: &mut Effects) -> Response {
-        match quarantine::set_aside(replica, id, &mut turn!(self, effects)) {
-            Ok(true) => {}
-            Ok(false) => return Response::Asked,
-            Err(error) => return Response::Error(error),
-        }
-        self.map.learn_shard(&replica.shard);
-        self.clockwork.report_with_tick();
-        if replica.id == id {
-            self.rows_in_doubt(replica, effects);
-        }
-        Response::Asked
     }
 
     /// `Input::Hashed`.
@@ -127,6 +114,7 @@ impl Node {
         effects: &mut Effects,
     ) -> Result<(), StateError> {
         // These have been told of what was taken back. The replica that leads when the shard resumes reads the rows anew.
+        replica.changes = Changes::behind(replica.history);
         self.messages.forget(replica.shard.id);
         self.handlers.outcomes.clear();
         self.review_inboxes(replica, true, effects);

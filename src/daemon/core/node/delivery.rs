@@ -1,11 +1,10 @@
-//! Sends, receives and applies messages between entities.
+//! Sends and receives messages between entities.
 
 use super::Node;
-use crate::effect::{Effect, Effects};
-use crate::event::Event;
-use crate::messages::deliver::{self, Applying};
-use crate::messages::{BATCH_TIMEOUT, timers};
-use crate::replica::{Committed, Replica, Waiter, Waiting};
+use crate::effect::Effects;
+use crate::messages::BATCH_TIMEOUT;
+use crate::messages::deliver;
+use crate::replica::{Replica, Waiter, Waiting};
 use crate::shards::freeze;
 use crate::turn::turn;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
@@ -13,7 +12,6 @@ use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Response;
 use isx_state::command::Command;
-use isx_state::entity::write::machine::Delta;
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
 
@@ -108,77 +106,5 @@ impl Node {
         }
         self.shards.propose(shard, Command::Deliver(arrived.proposed), waiting);
         Ok(())
-    }
-
-    /// Messages, what became of messages, timers.
-    pub(super) fn apply_messages(
-        &mut self,
-        replica: &mut Replica,
-        entry: &Committed,
-        command: &Command,
-        wall_ms: u64,
-        state: &mut dyn State,
-        effects: &mut Effects,
-    ) -> Result<Response, StateError> {
-        if let Command::Acknowledge(all) = command {
-            let delta = deliver::acknowledge(all, &replica.shard.range, state)?;
-            self.take_delta(replica, entry, delta, effects);
-            return Ok(Response::Receipts(Vec::new()));
-        }
-        let applying = Applying {
-            index: entry.index,
-            wall_ms,
-            rules: &self.schemas.judge(replica, &self.config)?,
-        };
-        let mut receipts = Vec::new();
-        match command {
-            Command::Deliver(parcels) => {
-                let mut turn = turn!(self, effects);
-                let (told, delta) = deliver::deliver(parcels, &applying, replica, &self.map, state, &mut turn)?;
-                self.take_delta(replica, entry, delta, effects);
-                receipts = told;
-            }
-            Command::Due(due) => {
-                let delta = timers::fire(due, &applying, replica, state)?;
-                self.take_delta(replica, entry, delta, effects);
-                self.messages.timers_applied(replica.shard.id);
-            }
-            Command::Tick(ticks) => {
-                let delta = timers::tick(ticks, &applying, replica, state)?;
-                self.take_delta(replica, entry, delta, effects);
-                self.messages.timers_applied(replica.shard.id);
-            }
-            _ => return Err(StateError::Malformed("applied elsewhere".to_owned())),
-        }
-        Ok(Response::Receipts(receipts))
-    }
-
-    /// Takes in what a write or messages did besides.
-    pub(super) fn take_delta(
-        &mut self,
-        replica: &mut Replica,
-        entry: &Committed,
-        mut delta: Delta,
-        effects: &mut Effects,
-    ) {
-        replica.entities = replica.entities.saturating_add_signed(delta.entities);
-        replica.bytes = replica.bytes.saturating_add_signed(delta.bytes);
-        replica.add_residue(delta.residue);
-        for change in &delta.changes {
-            replica.gaps.get_mut().changed(&change.position, change.deleted);
-        }
-        self.watchers.note(replica, std::mem::take(&mut delta.changes));
-        self.learn_inboxes(replica, std::mem::take(&mut delta.inboxes));
-        // A later leader may apply the entry again after a restart.
-        if replica.is_leader() && entry.term == replica.term() {
-            effects.extend(
-                delta
-                    .spans
-                    .take()
-                    .map(|span| Effect::Event(Event::Traced(Box::new(span)))),
-            );
-        }
-        self.messages
-            .learn(replica, entry.index, delta, &mut turn!(self, effects));
     }
 }

@@ -148,7 +148,7 @@ impl Node {
                 .hold(entity, shard, front, now + Span(LOOK_AGAIN_AFTER.0 / 4), None);
             return Ok(None);
         }
-        let rules = self.schemas.judge(replica, &self.config)?;
+        let rules = self.schemas.rules.judge(replica, self.config.tells_messages)?;
         let Some(task) = pull
             .map(|pull| view::task(&entity, pull, &rules, state))
             .transpose()?

@@ -18,7 +18,7 @@ use super::peers::Peers;
 use super::recovery::Recovery;
 use super::registry::Registry;
 use super::replica::{self, Read, Replica, Waiter, Waiting};
-use super::request::{Requests, outcome_unknown, route};
+use super::request::{Requests, route};
 use super::schemas::Schemas;
 use super::shares::SHARE_RETRY_MS;
 use super::turn::{Counters, turn};
@@ -28,6 +28,7 @@ use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ReplicaId, RequestId, ShardId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::apply::outcome_unknown;
 use isx_state::directory::{Directory, DirectoryCommand};
 use isx_state::limits::*;
 use isx_state::marks::{Mark, reached};
@@ -40,6 +41,7 @@ mod backup;
 mod cleanup;
 mod clockwork;
 mod config;
+mod consequences;
 mod damage;
 mod delivery;
 mod handlers;
@@ -61,7 +63,8 @@ use super::shards::{Orphan, closing, merge, removal};
 #[doc(hidden)]
 pub use crate::planted::{Planted, PlantedBug};
 use clockwork::{COUNT_EVERY, Clockwork, EXPIRE_EVERY, is_due};
-pub use config::{NodeConfig, ServiceConfig};
+pub use config::NodeConfig;
+pub use isx_state::founding::ServiceConfig;
 
 /// One node as a pure function over time.
 pub struct Node {

@@ -1,6 +1,6 @@
 //! Tracks connections to peers and dispatches their messages.
 
-use super::{Node, outcome_unknown};
+use super::Node;
 use crate::effect::Effects;
 use crate::integrity::quarantine;
 use crate::replica::Waiter;
@@ -10,6 +10,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
 use isx_protocol::request::{Request, Response, RouteHint};
+use isx_state::apply::outcome_unknown;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
 use isx_state::time::Time;

@@ -10,6 +10,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::target::Target;
+use isx_state::apply::known_or;
 use isx_state::budget::Budgeted;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
@@ -96,10 +97,10 @@ impl Node {
                     error.retry_after_ms = 1;
                     error
                 });
-                serve::known_or(refusal, write, replica, self.clock, rows)?
+                known_or(refusal, write, replica, self.clock.wall_ms, rows)?
             }
             Request::TryWrite(write) if let Some(refusal) = self.takes_no(write, replica) => {
-                serve::known_or(refusal, write, replica, self.clock, rows)?
+                known_or(refusal, write, replica, self.clock.wall_ms, rows)?
             }
             request => {
                 let reader = serve::Reader {

@@ -7,9 +7,8 @@ use crate::effect::Effects;
 use crate::integrity::quarantine;
 use crate::replica::{Replica, Waiting};
 use crate::request::route::{Route, Router};
-use crate::request::serve::known_or;
 use crate::request::{Asked, admit, intake};
-use crate::shards::{closing, freeze, membership, merge, seal, split, unseal};
+use crate::shards::{closing, freeze, membership, merge, seal};
 use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::backup::NodeStep;
@@ -22,10 +21,12 @@ use isx_protocol::level;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
+use isx_state::apply::known_or;
 use isx_state::command::Command;
 use isx_state::directory::DirectoryCommand;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
+use isx_state::shape::{split, unseal};
 
 impl Node {
     // --- the way in --------------------------------------------------------------------------------------------
@@ -433,7 +434,7 @@ impl Node {
         } else if let Some(replica) = replica.filter(|replica| has_chosen_id && replica.clients.has_answer(write.id)) {
             // The entity may also have applied this write and forgotten it, so the outcome is unknown.
             let refusal = level::refusal(Code::OutcomeUnknown, "this request id", level::CHOSEN_IDS);
-            if let Ok(response) = known_or(refusal, &write, replica, self.clock, state) {
+            if let Ok(response) = known_or(refusal, &write, replica, self.clock.wall_ms, state) {
                 return self.reply(waiting, response, None, None, effects);
             }
         }

@@ -36,8 +36,9 @@ fn try_close(node: &Node, replica: &Replica, state: &dyn State) -> Result<(), Wi
         left_epoch: epoch,
         id: Default::default(),
     };
-    match closing::refusal(
+    match isx_state::shape::closing::refusal(
         replica,
+        replica.is_written_off(),
         &closing::prepare(replica, seal, node.is_drained(replica.shard.id), state)?,
         state,
     ) {

@@ -1,23 +1,10 @@
 //! How far the log is applied, what stands in the way, and how much of the log is kept behind that.
-use raft::eraftpb::ConfChangeV2;
 
 use super::Replica;
 use isx_protocol::id::ReplicaId;
 use isx_protocol::message::BlockedEntry;
 use isx_state::knobs;
 use isx_state::time::Time;
-
-/// Entries of one step of applying.
-pub struct Committed {
-    /// Index.
-    pub index: u64,
-    /// Term.
-    pub term: u64,
-    /// Command batch.
-    pub data: bytes::Bytes,
-    /// Where it changes who votes: Raft's part of it.
-    pub config: Option<ConfChangeV2>,
-}
 
 /// An entry that can't be applied.
 #[derive(Debug, Clone)]

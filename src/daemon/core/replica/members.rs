@@ -32,6 +32,21 @@ impl Replica {
         Ok(state)
     }
 
+    /// Gives Raft the change of members that an entry has made.
+    pub(crate) fn follow_members(&mut self, entry: &Committed, members: &ConfState) {
+        let change = entry.config.as_ref().expect("only such an entry changes members");
+        let of_raft = self.apply_conf_change(entry, change);
+        assert!(
+            of_raft
+                .as_ref()
+                .is_ok_and(|of_raft| raft_proto::conf_state_eq(of_raft, members)),
+            "{}: entry {} gives the members {members:?}, but Raft has {of_raft:?}",
+            self.shard.id,
+            entry.index
+        );
+        self.members_changed();
+    }
+
     /// The shard's epoch as its leader knew it when it first spoke to this copy; 0 for a copy that a log or a snapshot made.
     pub fn made_at(&self) -> Epoch {
         self.made_at

@@ -66,12 +66,14 @@ use ready::Held;
 use samples::Samples;
 use standing::Standing;
 
-pub use apply::{Blocked, Committed};
+pub use apply::Blocked;
 pub use election::role_name;
 pub use expiry::{Waiter, Waiting};
+pub use isx_state::apply::Committed;
+pub use isx_state::shape::refusals::change_pending;
 pub use isx_state::stored::{LOG_BASE, empty_meta, first_meta, no_range};
 pub(crate) use position::LogPosition;
-pub use propose::{change_pending, not_leader};
+pub use propose::not_leader;
 pub use read::Read;
 pub use snapshot::{Incoming, Sending};
 

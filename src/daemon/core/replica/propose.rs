@@ -6,11 +6,11 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::{Replica, Waiting};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::ShardId;
 use isx_state::command::{Command, Payload};
 use isx_state::knobs;
 use isx_state::limits::MADE_BYTES_MAX;
 use isx_state::marks::{Mark, reached};
+use isx_state::shape::refusals::change_pending;
 use isx_state::time::{Span, Time};
 
 /// A command that waits to be proposed.
@@ -301,14 +301,6 @@ fn entry_of(payload: &Payload, conf_change: Option<ConfChangeV2>) -> Entry {
 /// The error of a request that reached a replica which does not lead.
 pub fn not_leader() -> WireError {
     let mut error = WireError::new(Code::LeaderChanged, "the shard's leader changed; nothing was done");
-    error.retry_after_ms = 20;
-    error
-}
-
-/// The error of a change of replicas while another is under way.
-pub fn change_pending(shard: ShardId) -> WireError {
-    let text = format!("{shard} is at another change of its replicas; nothing was changed");
-    let mut error = WireError::new(Code::ChangePending, text);
     error.retry_after_ms = 20;
     error
 }

@@ -1,5 +1,5 @@
 //! What Raft has ready: its part of the log write, and what may leave before the disk has that, or must wait.
-use raft::eraftpb::{Entry, EntryType, HardState, MessageType};
+use raft::eraftpb::{Entry, HardState, MessageType};
 
 use super::{Committed, Replica};
 use crate::effect::Effects;
@@ -46,7 +46,7 @@ impl Replica {
         let behind = self.log().entries_behind(self.applied()).into_iter();
         behind
             .take_while(|entry| entry.index <= until)
-            .map(committed_of)
+            .map(Committed::from)
             .collect()
     }
 
@@ -97,7 +97,11 @@ impl Replica {
         }
 
         self.take_entries(ready.take_entries(), must_sync, write);
-        let committed = ready.take_committed_entries().into_iter().map(committed_of).collect();
+        let committed = ready
+            .take_committed_entries()
+            .into_iter()
+            .map(Committed::from)
+            .collect();
 
         if self.hold > self.synced {
             late.splice(0..0, now_messages.drain(..));
@@ -238,23 +242,6 @@ impl Replica {
             entries,
             complete: true,
         })
-    }
-}
-
-fn committed_of(entry: Entry) -> Committed {
-    match entry.entry_type {
-        EntryType::EntryNormal => Committed {
-            index: entry.index,
-            term: entry.term,
-            config: None,
-            data: entry.data,
-        },
-        _ => Committed {
-            index: entry.index,
-            term: entry.term,
-            config: Some(isx_protocol::raft_codec::decode_conf_change(&entry.data)),
-            data: entry.context,
-        },
     }
 }
 

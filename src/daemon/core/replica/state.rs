@@ -1,6 +1,8 @@
 //! Gives a replica the fields and methods of its [`ShardState`].
 use std::ops::{Deref, DerefMut};
 
+use raft::eraftpb::ConfState;
+
 use super::Replica;
 use isx_protocol::id::Epoch;
 use isx_protocol::key::{KeyOrder, Position};
@@ -8,6 +10,13 @@ use isx_protocol::schema::bundle::Bundle;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::entity::write::context::Context;
 use isx_state::shard::ShardState;
+
+impl Replica {
+    /// The shard's state, and Raft's configuration as of the applied index.
+    pub(crate) fn state_and_members(&mut self) -> (&mut ShardState, &ConfState) {
+        (&mut self.state, &self.raft.store().conf_state)
+    }
+}
 
 impl Deref for Replica {
     type Target = ShardState;

@@ -24,7 +24,7 @@ use crate::shares::{Held, KINDS, Shares, share_of};
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{DIRECTORY_SHARD, RequestId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::waits::{Object, WaitCode};
@@ -223,13 +223,3 @@ impl Requests {
 
 /// With more requests than this `check` counts nothing: it looks at all of them after each step. Unit: requests.
 const CHECKED_MAX: usize = 500;
-
-/// The answer to a request that may or may not have happened.
-pub(crate) fn outcome_unknown(id: RequestId) -> Response {
-    let what_to_do = match id {
-        RequestId(0) => String::from("look before it is asked for again"),
-        id => format!("repeat it with request id {id}, or ask for it"),
-    };
-    let text = format!("the request was taken and its outcome was not heard of; {what_to_do}");
-    Response::Error(WireError::new(Code::OutcomeUnknown, text))
-}

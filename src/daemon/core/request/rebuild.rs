@@ -5,7 +5,6 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::serve::Reader;
-use crate::schemas::judge_to_read;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{
     Position, RowKind, check_entity_key, check_key, split_partner_rest, split_row_key, work_start,
@@ -21,6 +20,7 @@ use isx_state::entity::schemas::schema::ChildRow;
 use isx_state::entity::write::effects::Rules;
 use isx_state::entity::write::machine;
 use isx_state::rows::{State, StateError};
+use isx_state::rules::judge_to_read;
 
 /// A rebuild pauses while a shard has this many messages outstanding.
 const BACKLOG_MAX: u64 = 20_000;
@@ -46,7 +46,7 @@ impl Reader<'_> {
             let text = format!("{shard} has at least {BACKLOG_MAX} messages outstanding");
             return Ok(Response::Error(WireError::new(Code::Busy, text)));
         }
-        let rules = judge_to_read(self.replica, self.config)?;
+        let rules = judge_to_read(self.replica, self.config.tells_messages)?;
         let (source, target) = source_and_target(&step.name);
         let mut survey = Survey {
             reader: self,

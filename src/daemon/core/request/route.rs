@@ -10,6 +10,7 @@ use isx_protocol::parcel::Receipt;
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
+use isx_state::shape::refusals::stale_route;
 
 /// Where a request has to go.
 pub(crate) enum Route {
@@ -57,7 +58,7 @@ impl Router<'_> {
     /// The shard with a replica on this node that a request is for.
     pub(crate) fn replica_for(&self, request: &Request) -> Option<ShardId> {
         match request.target() {
-            Target::Position(position) => self.local_shard(&position),
+            Target::Position(position) => self.shards.holder_of(&position),
             Target::Shard(shard) => Some(shard).filter(|shard| self.shards.replicas.contains_key(shard)),
             Target::Any => None,
         }
@@ -65,15 +66,8 @@ impl Router<'_> {
 
     /// The shard that holds a position.
     fn shard_of(&self, position: &Position) -> Option<ShardId> {
-        let here = self.local_shard(position);
+        let here = self.shards.holder_of(position);
         here.or_else(|| self.map.find(position).map(|shard| shard.id))
-    }
-
-    /// The initialized replica on this node whose range holds `position`.
-    pub(crate) fn local_shard(&self, position: &Position) -> Option<ShardId> {
-        let id = isx_protocol::key::last_at(&self.shards.by_start, position)?;
-        let replica = self.shards.replicas.get(id)?;
-        replica.shard.range.contains(position).then_some(*id)
     }
 
     /// The shard that holds an entity, and the node to be asked about it, as far as this node knows.
@@ -138,15 +132,9 @@ impl Router<'_> {
         }
     }
 
-    /// The answer where this shard does not hold a position: the shard that does may know of the request, so that this speaks of
-    /// the attempt alone.
+    /// The answer where this shard does not hold a position.
     pub(crate) fn strange(&self, replica: &Replica, position: &Position) -> Option<Answer> {
-        let shard = &replica.shard;
-        if shard.range.contains(position) {
-            return None;
-        }
-        let text = format!("{} no longer holds {position}", shard.id);
-        let error = WireError::new(Code::StaleRoute, text);
+        let error = stale_route(&replica.shard, position)?;
         Some((Response::Error(error), RouteHint::find(self.map, position)))
     }
 

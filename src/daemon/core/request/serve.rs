@@ -6,12 +6,11 @@ use isx_state::entity::messages::{pair, traces};
 use isx_state::entity::pools::outcomes;
 use isx_state::entity::pools::{pool, tentative};
 use isx_state::entity::schemas::schema;
-use isx_state::entity::write::machine::{self, Context, Delta};
+use isx_state::entity::write::machine::{self, Delta};
 
 use crate::messages::Messages;
 use crate::node::NodeConfig;
 use crate::replica::{self, Replica};
-use crate::schemas::judge_to_read;
 use crate::shards::seal;
 use isx_protocol::change::History;
 use isx_protocol::error::{Code, WireError};
@@ -19,6 +18,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::key::{self, Position, RowKind};
 use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, Request, Response, Write};
 use isx_state::rows::{State, StateError};
+use isx_state::rules::judge_to_read;
 use isx_state::sketch::Sketch;
 use isx_state::time::Clock;
 
@@ -111,7 +111,7 @@ impl Reader<'_> {
                     clock: &self.replica.clock,
                     now_ms: self.replica.clock_now(self.clock.now).0,
                 };
-                let rules = judge_to_read(self.replica, self.config)?;
+                let rules = judge_to_read(self.replica, self.config.tells_messages)?;
                 Response::Ledger(Box::new(pool::page(&query, &rules, self.rows)?))
             }
             Request::Reservations { service, key, numbers } => {
@@ -145,8 +145,10 @@ impl Reader<'_> {
 
     /// What a write would be answered now: it is applied, to rows that are then discarded.
     fn try_write(&self, write: &Write) -> Result<Response, StateError> {
-        let context = context_of(self.replica, &Position::new(&write.service, &write.key), self.clock);
-        let rules = judge_to_read(self.replica, self.config)?;
+        let context = self
+            .replica
+            .read_context(&Position::new(&write.service, &write.key), self.clock.wall_ms);
+        let rules = judge_to_read(self.replica, self.config.tells_messages)?;
         let mut sketch = Sketch::over(self.rows);
         let outcome = machine::apply(write, context, &rules, &mut sketch, &mut Delta::default())?;
         machine::respond(write, outcome, context, &sketch)
@@ -195,37 +197,13 @@ impl Reader<'_> {
     }
 
     fn show_request(&self, service: &str, key: &str, id: RequestId) -> Result<Response, StateError> {
-        let context = context_of(self.replica, &Position::new(service, key), self.clock);
+        let context = self
+            .replica
+            .read_context(&Position::new(service, key), self.clock.wall_ms);
         Ok(match machine::show_request(service, key, id, context, self.rows)? {
             Some(Err(error)) => Response::Error(error),
             Some(Ok(written)) => Response::Request(Some(written)),
             None => Response::Request(None),
         })
-    }
-}
-
-/// What became of a write that is remembered; the refusal, where it is not. A refusal that has nothing to do with the entity
-/// comes behind its memory of requests: an earlier attempt may have been done. Only for a shard that holds the entity: nothing
-/// else can know.
-pub(crate) fn known_or(
-    refusal: WireError,
-    write: &Write,
-    replica: &Replica,
-    clock: Clock,
-    state: &dyn State,
-) -> Result<Response, StateError> {
-    let context = context_of(replica, &Position::new(&write.service, &write.key), clock);
-    let known = machine::recall(write, context, state)?;
-    machine::respond(write, known.unwrap_or(Err(refusal)), context, state)
-}
-
-/// What a look into an entity's memory of requests goes by: nothing is changed.
-fn context_of(replica: &Replica, position: &Position, clock: Clock) -> Context {
-    Context {
-        shard: replica.shard.id,
-        order: replica.order(),
-        wall_ms: clock.wall_ms,
-        shard_time_ms: replica.clock.at(&replica.order().place(position.clone())),
-        change_at: replica.history + 1,
     }
 }

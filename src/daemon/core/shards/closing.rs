@@ -5,40 +5,14 @@ use std::ops::ControlFlow;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
-use isx_protocol::key::{RowKind, split_row_key, work_start};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::budget::Budgeted;
 use isx_state::command::Command;
-use isx_state::entity::write::machine;
 use isx_state::marks::{Mark, reached};
-use isx_state::rows::{State, StateError};
+use isx_state::rows::State;
 
 /// Why a copy of a dropped service's shard goes.
 pub(crate) const DROPPED: &str = "its service was dropped";
-
-/// Why this copy does not let its shard be closed.
-pub(crate) fn refusal(
-    replica: &Replica,
-    command: &Command,
-    state: &dyn State,
-) -> Result<Option<WireError>, StateError> {
-    // Rows that stopped at some entry may look empty where the others' are not: it must not say that it is closed.
-    if replica.is_written_off() {
-        let text = format!("whether {} is empty can't be seen in damaged rows", replica.shard.id);
-        return Ok(Some(WireError::new(Code::UnsafeOp, text)));
-    }
-    if replica.shard.sealed.is_some() {
-        return Ok(None);
-    }
-    match command {
-        Command::Close { place, .. } if *place == replica.history => Ok(None),
-        Command::Close { .. } => Ok(Some(WireError::new(
-            Code::Busy,
-            format!("{} has changed since it was found empty", replica.shard.id),
-        ))),
-        _ => what_is_left(&replica.shard, state),
-    }
-}
 
 /// The command with which a leader closes its shard. A `Seal` makes each replica scan all rows, so a large shard is judged here
 /// by its counts. Other commands pass unchanged.
@@ -92,65 +66,3 @@ fn is_small(shard: &ShardDescriptor, state: &dyn State) -> bool {
     }
     !rows.is_spent()
 }
-
-/// What is in the way of closing a shard: an entity, or what one that was deleted still has to do with others. What remains
-/// of deleted entities alone is a memory of versions and requests, and goes. A session with a tentative operation in it is not
-/// closed, so the rows of sessions speak for those as well.
-fn what_is_left(shard: &ShardDescriptor, state: &dyn State) -> Result<Option<WireError>, StateError> {
-    let (start, end) = (&shard.range.start, &shard.range.end);
-    let (mut left, mut bad) = (None, None);
-    let mut rows = 0;
-    let mut visit = |row: &bytes::Bytes, value: &bytes::Bytes| {
-        rows += 1;
-        if rows > ROWS_LOOKED_AT_MAX {
-            let halves = "where most are deleted entities, halves of it can be looked at after a split";
-            left = Some(format!("it has more than {ROWS_LOOKED_AT_MAX} rows, and {halves}"));
-            return ControlFlow::Break(());
-        }
-        let Some((position, kind, _)) = split_row_key(row) else {
-            return ControlFlow::Continue(());
-        };
-        let is = |wanted: RowKind| kind == wanted as u8;
-        let what = if is(RowKind::Head) {
-            match machine::decode_head(row, value) {
-                Ok(head) if head.exists => "is there",
-                Ok(_) => return ControlFlow::Continue(()),
-                Err(error) => {
-                    bad = Some(error);
-                    return ControlFlow::Break(());
-                }
-            }
-        } else if is(RowKind::Source) {
-            "is deleted, and still remembers messages of others"
-        } else if is(RowKind::Inbox) {
-            "does not exist, but has messages in its inbox"
-        } else if is(RowKind::Partner) || is(RowKind::Outbox) || is(RowKind::Broadcast) {
-            "is deleted, and its messages are not all known to be applied"
-        } else {
-            return ControlFlow::Continue(());
-        };
-        left = Some(format!("{position} {what}"));
-        ControlFlow::Break(())
-    };
-    let mut is_done = false;
-    for (start, end) in [(start.0.clone(), end.0.clone()), (work_start(start), work_start(end))] {
-        if !is_done {
-            state.scan(&start, &end, &mut |row, value| {
-                let flow = visit(row, value);
-                is_done = flow.is_break();
-                flow
-            })?;
-        }
-    }
-    if let Some(error) = bad {
-        return Err(error);
-    }
-    Ok(left.map(|left| {
-        let text = format!("{} can't be closed: {left}; nothing was changed", shard.id);
-        WireError::new(Code::UnsafeOp, text)
-    }))
-}
-
-/// What is looked at stands in the way of everything else that its node has to do. All copies have the same rows, and come to
-/// the same end. Unit: rows.
-const ROWS_LOOKED_AT_MAX: u32 = 100_000;

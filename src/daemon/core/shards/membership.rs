@@ -6,25 +6,21 @@
 //! and so does its successor.
 use std::collections::BTreeSet;
 
-use raft::eraftpb::ConfState;
-
 use super::Shards;
-use super::refusals::{busy, stale_epoch};
 use crate::disk::Disks;
-use crate::event::Event;
 use crate::integrity::Integrity;
 use crate::node::NodeConfig;
 use crate::peers::Peers;
-use crate::replica::{self, Committed, Replica, Waiter, Waiting};
-use crate::turn::Turn;
+use crate::replica::{self, Replica, Waiter, Waiting};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, RequestId, ShardId};
 use isx_protocol::request::{ReplicaChange, Response};
-use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor, ShardMap};
 use isx_state::command::Command;
-use isx_state::directory::FIRST_ALLOCATED_ID;
 use isx_state::knobs;
 use isx_state::marks::{Mark, reached};
+use isx_state::shape::membership::{is_done, well_formed};
+use isx_state::shape::refusals::{busy, stale_epoch};
 use isx_state::time::Time;
 
 /// What a leader looks at to see whether a step is dangerous.
@@ -175,59 +171,6 @@ impl Seen<'_> {
     }
 }
 
-/// Applies a step, or the end of one that is under way. False where there is nothing to be done.
-pub(crate) fn apply(
-    replica: &mut Replica,
-    entry: &Committed,
-    command: &Command,
-    map: &mut ShardMap,
-    turn: &mut Turn,
-) -> Result<bool, WireError> {
-    let mut shard = replica.shard.clone();
-    match command {
-        Command::ChangeReplicas { epoch, changes, .. } => {
-            if is_done(&shard, changes) {
-                return Ok(false);
-            }
-            if let Some(error) = busy(&shard) {
-                return Err(error);
-            }
-            if shard.epoch != *epoch {
-                return Err(stale_epoch(&shard, *epoch));
-            }
-            well_formed(&shard, changes)?;
-            for change in changes {
-                if let ReplicaChange::AddLearner { node, replica } = *change {
-                    let role = ReplicaRole::Learner;
-                    shard.newest_replica = replica;
-                    shard.replicas.push(ReplicaDescriptor {
-                        node,
-                        id: replica,
-                        role,
-                    });
-                }
-            }
-        }
-        _ if !shard.is_joint() => return Ok(false),
-        _ => {}
-    }
-    let Some(change) = &entry.config else {
-        return Err(WireError::new(Code::BadChange, "not a change of the configuration"));
-    };
-    let state = replica
-        .apply_conf_change(entry, change)
-        .map_err(|why| WireError::new(Code::BadChange, format!("{why}; nothing was changed")))?;
-    set_roles(&mut shard, &state);
-    shard.epoch = Epoch(shard.epoch.0 + 1);
-    replica.set_shard(shard);
-    replica.pin_commit();
-    map.learn_shard(&replica.shard);
-    turn.tell(Event::Changed {
-        shard: replica.shard.clone(),
-    });
-    Ok(true)
-}
-
 /// Ends a step that goes through a joint configuration, if this is the leader and the time has come.
 pub(crate) fn leave_joint(replica: &mut Replica, now: Time) {
     if !replica.should_leave_joint() {
@@ -241,99 +184,11 @@ pub(crate) fn leave_joint(replica: &mut Replica, now: Time) {
     replica.propose(Command::LeaveJoint, waiting);
 }
 
-/// Whether the shard is already as the step would make it.
-fn is_done(shard: &ShardDescriptor, changes: &[ReplicaChange]) -> bool {
-    let role = |id: ReplicaId| shard.replica(id).map(|replica| replica.role);
-    !shard.is_joint()
-        && changes.iter().all(|change| match *change {
-            ReplicaChange::AddLearner { node, replica } => shard.replica(replica).is_some_and(|r| r.node == node),
-            ReplicaChange::Promote { replica } => role(replica) == Some(ReplicaRole::Voter),
-            ReplicaChange::Demote { replica } => role(replica) == Some(ReplicaRole::Learner),
-            ReplicaChange::Remove { replica } => role(replica).is_none(),
-        })
-}
-
 fn loses_vote(change: &ReplicaChange) -> Option<ReplicaId> {
     match *change {
         ReplicaChange::Demote { replica } | ReplicaChange::Remove { replica } => Some(replica),
         _ => None,
     }
-}
-
-/// The voters after the step, if it can be made at all. The same on every replica.
-fn well_formed(shard: &ShardDescriptor, changes: &[ReplicaChange]) -> Result<BTreeSet<ReplicaId>, WireError> {
-    let bad = |text: String| Err(WireError::new(Code::BadChange, format!("{text}; nothing was changed")));
-    let voters: BTreeSet<ReplicaId> = shard.replicas.iter().filter(|r| r.role.votes()).map(|r| r.id).collect();
-    let mut after = voters.clone();
-    let mut named = BTreeSet::new();
-    for change in changes {
-        let (id, wanted) = match *change {
-            ReplicaChange::AddLearner { node, replica } => {
-                let taken = shard.replicas.iter().any(|other| other.id >= replica);
-                if taken || replica <= shard.newest_replica || replica < ReplicaId(FIRST_ALLOCATED_ID) {
-                    return bad(format!("{replica} is no fresh replica id"));
-                }
-                if shard.replica_on(node).is_some() {
-                    return bad(format!("{node} has a replica of {} already", shard.id));
-                }
-                (replica, None)
-            }
-            ReplicaChange::Promote { replica } => {
-                after.insert(replica);
-                (replica, Some(ReplicaRole::Learner))
-            }
-            ReplicaChange::Demote { replica } => {
-                after.remove(&replica);
-                (replica, Some(ReplicaRole::Voter))
-            }
-            ReplicaChange::Remove { replica } => {
-                after.remove(&replica);
-                let role = shard
-                    .replica(replica)
-                    .map_or(ReplicaRole::Voter, |replica| replica.role);
-                (replica, Some(role))
-            }
-        };
-        if !named.insert(id) {
-            return bad(format!("{id} is named twice"));
-        }
-        if let Some(wanted) = wanted
-            && shard.replica(id).is_none_or(|replica| replica.role != wanted)
-        {
-            return bad(format!("{id} is no {wanted:?} of {}", shard.id).to_lowercase());
-        }
-    }
-    if changes.is_empty() || (changes.len() > 1 && after == voters) {
-        return bad(String::from("learners are added and removed one at a time"));
-    }
-    if after.is_empty() {
-        return bad(format!("{} would have no voter left", shard.id));
-    }
-    Ok(after)
-}
-
-/// Roles as Raft has them; who is in neither configuration is gone.
-fn set_roles(shard: &mut ShardDescriptor, state: &ConfState) {
-    let joint = !state.voters_outgoing.is_empty();
-    shard.replicas.retain_mut(|replica| {
-        let (new, old) = (
-            state.voters.contains(&replica.id.0),
-            state.voters_outgoing.contains(&replica.id.0),
-        );
-        replica.role = match (new, old) {
-            (true, true) => ReplicaRole::Voter,
-            (true, false) if joint => ReplicaRole::Incoming,
-            (true, false) => ReplicaRole::Voter,
-            (false, true) => ReplicaRole::Outgoing,
-            (false, false) => ReplicaRole::Learner,
-        };
-        new || old || state.learners.contains(&replica.id.0)
-    });
-    shard.replicas.sort_by_key(|replica| replica.id);
-    let replicas = &shard.replicas;
-    shard
-        .quarantined
-        .retain(|id| replicas.iter().any(|replica| replica.id == *id));
 }
 
 /// The directory never goes below so many voters by itself.

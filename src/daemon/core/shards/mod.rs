@@ -23,13 +23,12 @@ pub(crate) mod hibernation;
 pub(crate) mod membership;
 pub(crate) mod merge;
 mod progress;
-mod refusals;
 pub(crate) mod removal;
 mod replay;
 mod replicas;
 pub(crate) mod seal;
 pub(crate) mod snapshots;
-pub(crate) mod split;
+mod split;
 mod start;
 mod support;
 mod tails;
@@ -47,7 +46,10 @@ use crate::replica::Waiting;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::RaftMessage;
+use isx_protocol::shard_map::ShardDescriptor;
+use isx_state::apply::OtherReplicas;
 use isx_state::command::Command;
+use isx_state::shard::ShardState;
 use isx_state::stored::ReplicaMeta;
 use isx_state::time::Time;
 
@@ -100,6 +102,13 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
+    /// The initialized replica on this node whose range holds `position`.
+    pub(crate) fn holder_of(&self, position: &Position) -> Option<ShardId> {
+        let id = isx_protocol::key::last_at(&self.by_start, position)?;
+        let replica = self.replicas.get(id)?;
+        replica.shard.range.contains(position).then_some(*id)
+    }
+
     /// A replica has work for the next `settle`.
     pub(crate) fn touch(&mut self, shard: ShardId) {
         self.touched.insert(shard);
@@ -122,6 +131,18 @@ impl Shards {
             replica.propose(command, waiting);
             self.touch(shard);
         }
+    }
+}
+
+/// The replica that applies an entry is out of the list meanwhile.
+impl OtherReplicas for Shards {
+    fn sealed(&self, shard: &ShardDescriptor) -> Option<(&ShardState, bool)> {
+        self.at_seal(shard)
+            .map(|replica| (&replica.state, replica.is_written_off()))
+    }
+
+    fn hold(&self, entity: &Position) -> bool {
+        self.holder_of(entity).is_some()
     }
 }
 

@@ -2,41 +2,15 @@
 //!
 //! Behind the seal in its log nothing changes, and nothing is served, until the shard is no more or an entry of the same log
 //! ends the seal (`unseal`).
-use super::refusals::{bad_merge, busy, stale_epoch};
-use super::{Shards, merge};
-use crate::event::Event;
-use crate::replica::{Committed, Replica};
-use crate::turn::Turn;
+use super::Shards;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
-use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
-use isx_state::directory::dropping::{closed_for, epoch_of, is_of_a_drop};
-use isx_state::limits::EPOCHS_AHEAD_MAX;
-
-/// The error of a request to a shard that stands still.
-pub(crate) fn refusal(shard: &ShardDescriptor) -> WireError {
-    if closed_for(shard).is_some() {
-        let text = format!("{} is being dropped with its service; nothing was changed", shard.id);
-        let mut error = WireError::new(Code::ShardFrozen, text);
-        error.retry_after_ms = 50;
-        return error;
-    }
-    let into = shard
-        .sealed
-        .map_or_else(String::new, |sealed| format!(" into {}", sealed.into));
-    let text = format!("{} is being merged{into}; nothing was changed", shard.id);
-    let mut error = WireError::new(Code::ShardFrozen, text);
-    error.retry_after_ms = 20;
-    error
-}
-
-/// Whether the shard stands still for this very merge.
-pub(crate) fn is_sealed_for(shard: &ShardDescriptor, into: ShardId, left_epoch: Epoch) -> bool {
-    let is_it = |sealed: Sealed| sealed.into == into && sealed.left_epoch == left_epoch;
-    shard.sealed.is_some_and(is_it)
-}
-
-// --- asked -----------------------------------------------------------------------------------------------------
+use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::directory::dropping::epoch_of;
+use isx_state::shape::merge;
+use isx_state::shape::refusals::{bad_merge, stale_epoch};
+use isx_state::shape::seal::check;
+pub(crate) use isx_state::shape::seal::{check_ahead, is_sealed_for, refusal};
 
 /// Refuses a seal that can't lead to a merge, as far as the node `me` knows.
 pub(crate) fn check_proposal(
@@ -72,68 +46,6 @@ fn check_close(shard: &ShardDescriptor, left_epoch: Epoch, map: &ShardMap, me: N
     let mut error = WireError::new(Code::NotCaughtUp, text);
     error.retry_after_ms = 100;
     Err(error)
-}
-
-/// Refuses an epoch that is further ahead of a shard than any delay of news explains.
-pub(crate) fn check_ahead(shard: &ShardDescriptor, epoch: Epoch) -> Result<(), WireError> {
-    if epoch.0.saturating_sub(shard.epoch.0) <= EPOCHS_AHEAD_MAX {
-        return Ok(());
-    }
-    let text = format!(
-        "{} is at epoch {}, and {epoch} is over {EPOCHS_AHEAD_MAX} ahead of that",
-        shard.id, shard.epoch
-    );
-    Err(bad_merge(text))
-}
-
-// --- applied ---------------------------------------------------------------------------------------------------
-
-/// What of a seal every replica judges alike.
-fn check(shard: &ShardDescriptor, epoch: Epoch, into: ShardId, left_epoch: Epoch) -> Result<(), WireError> {
-    // A shard that can never be merged would serve nothing until it is unsealed.
-    if shard.id == DIRECTORY_SHARD || into == shard.id {
-        return Err(bad_merge(format!("{} is merged into nothing like {into}", shard.id)));
-    }
-    if is_of_a_drop(left_epoch) != (into == DIRECTORY_SHARD) {
-        return Err(bad_merge(format!("{left_epoch} is no epoch of {into}")));
-    }
-    if let Some(error) = busy(shard) {
-        return Err(error);
-    }
-    if shard.epoch != epoch {
-        return Err(stale_epoch(shard, epoch));
-    }
-    if shard.settled_nodes().is_none() {
-        return Err(bad_merge(format!("{} has replicas that are no voters", shard.id)));
-    }
-    Ok(())
-}
-
-/// Applies `Command::Seal`. False where the shard stands still for this merge already.
-pub(crate) fn apply(
-    replica: &mut Replica,
-    entry: &Committed,
-    epoch: Epoch,
-    into: ShardId,
-    left_epoch: Epoch,
-    map: &mut ShardMap,
-    turn: &mut Turn,
-) -> Result<bool, WireError> {
-    if is_sealed_for(&replica.shard, into, left_epoch) {
-        return Ok(false);
-    }
-    check(&replica.shard, epoch, into, left_epoch)?;
-    replica.shard.sealed = Some(Sealed {
-        into,
-        left_epoch,
-        index: entry.index,
-        term: entry.term,
-    });
-    replica.enter_epoch(Epoch(epoch.0 + 1));
-    map.learn_shard(&replica.shard);
-    let shard = replica.shard.id;
-    turn.tell(Event::Sealed { shard, into });
-    Ok(true)
 }
 
 impl Shards {

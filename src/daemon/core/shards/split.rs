@@ -3,48 +3,12 @@
 //! Each replica decides by the parent's log alone, so all of them cut at the same entry. After a restart the parent's log makes
 //! the right half's replica again, until a checkpoint holds it.
 use super::Shards;
-use super::refusals::{bad_split, busy, old_child, stale_epoch};
 use crate::node::NodeConfig;
 use crate::replica::Replica;
-use isx_protocol::error::WireError;
-use isx_protocol::id::{Epoch, NodeId, ShardId};
-use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::RaftMessage;
-use isx_protocol::request::Response;
-use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_state::marks::{Mark, reached};
 use isx_state::stored::ReplicaMeta;
-
-/// The answer to a split that has happened already.
-pub(crate) fn done(left: &ShardDescriptor, at: &Position, child: ShardId, map: &ShardMap) -> Option<Response> {
-    let right = map.shard(child).filter(|right| right.range.start == *at)?;
-    (left.range.end <= *at).then(|| Response::Split {
-        left: Box::new(left.clone()),
-        right: Box::new(right.clone()),
-    })
-}
-
-/// The two halves, if the shard may be split there. The leader asks before it proposes, and every replica when it applies.
-pub(crate) fn check(
-    shard: &ShardDescriptor,
-    epoch: Epoch,
-    at: &Position,
-    child: ShardId,
-) -> Result<(KeyRange, KeyRange), WireError> {
-    if shard.epoch != epoch {
-        return Err(stale_epoch(shard, epoch));
-    }
-    if let Some(error) = busy(shard).or_else(|| super::freeze::restoring(shard)) {
-        return Err(error);
-    }
-    let Some(halves) = shard.range.split(at) else {
-        return Err(bad_split(shard, at));
-    };
-    if child <= shard.id {
-        return Err(old_child(shard, child));
-    }
-    Ok(halves)
-}
 
 impl Shards {
     /// The right half begins on this node, unless its replica is here already, was destroyed, or is not for this node.

@@ -17,13 +17,9 @@
 use std::collections::BTreeMap;
 
 use super::Shards;
-use super::refusals::bad_merge;
-use super::seal::check_ahead;
 use crate::conductor::step_id;
-use crate::event::Event;
 use crate::node::NodeConfig;
-use crate::replica::{self, Replica, Waiter, Waiting};
-use crate::turn::Turn;
+use crate::replica::{self, Waiter, Waiting};
 use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, OpId, ShardId};
@@ -32,60 +28,8 @@ use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
 use isx_protocol::waits::{Object, WaitCode};
 use isx_state::directory::dropping::closed_for;
+use isx_state::shape::unseal::check;
 use isx_state::time::{Span, Time};
-
-// --- applied ---------------------------------------------------------------------------------------------------
-
-/// What of an unseal every replica judges alike. The proof is the left shard's descriptor, or that of the shard that has
-/// absorbed it since.
-pub(crate) fn check(shard: &ShardDescriptor, proof: &ShardDescriptor) -> Result<(), WireError> {
-    let Some(sealed) = shard.sealed else { return Ok(()) };
-    let is_past = (proof.id == sealed.into && proof.epoch > sealed.left_epoch) || proof.absorbed.contains(&sealed.into);
-    if !is_past {
-        let text = format!(
-            "{} {} does not prove that the merge can't happen",
-            proof.id, proof.epoch
-        );
-        return Err(bad_merge(text));
-    }
-    if proof.absorbed.contains(&shard.id) || proof.range.contains(&shard.range.start) {
-        return Err(bad_merge(format!("{} has taken over {}", proof.id, shard.id)));
-    }
-    Ok(())
-}
-
-/// Applies `Command::Unseal`. False where the shard does not stand still.
-pub(crate) fn apply(
-    replica: &mut Replica,
-    proof: &ShardDescriptor,
-    map: &mut ShardMap,
-    turn: &mut Turn,
-) -> Result<bool, WireError> {
-    check(&replica.shard, proof)?;
-    if replica.shard.sealed.take().is_none() {
-        return Ok(false);
-    }
-    replica.enter_epoch(Epoch(replica.shard.epoch.0 + 1));
-    map.learn_shard(&replica.shard);
-    let shard = replica.shard.id;
-    turn.tell(Event::Unsealed { shard });
-    Ok(true)
-}
-
-/// Applies `Command::BumpEpoch`: the shard leaves an epoch behind for which a merge was planned. False where it has done so
-/// already, or can't.
-pub(crate) fn leave_behind(replica: &mut Replica, epoch: Epoch, map: &mut ShardMap) -> bool {
-    // A seal may have been planned for an epoch that never was: that is left behind as well.
-    let is_ahead = replica.shard.epoch <= epoch && check_ahead(&replica.shard, epoch).is_ok();
-    if !is_ahead || replica.shard.sealed.is_some() {
-        return false;
-    }
-    replica.enter_epoch(Epoch(epoch.0 + 1));
-    map.learn_shard(&replica.shard);
-    true
-}
-
-// --- by itself -------------------------------------------------------------------------------------------------
 
 /// Seals that copies on this node have applied, and what was done to end them.
 #[derive(Debug, Default)]

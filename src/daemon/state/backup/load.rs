@@ -41,7 +41,7 @@ pub fn rows(
 }
 
 /// Writes a row that the shard does not have yet. Rows may come in any order.
-pub fn put(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mut dyn State) -> Result<(), StateError> {
+pub(crate) fn put(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mut dyn State) -> Result<(), StateError> {
     let Some((entity, kind, rest)) = split_row_key(row) else {
         return Ok(());
     };

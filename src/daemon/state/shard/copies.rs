@@ -9,7 +9,7 @@ use isx_protocol::message::SnapshotManifest;
 use isx_protocol::shard_clock::ShardClock;
 
 /// The values that commands on rows can change, from before an entry.
-pub struct SavePoint {
+pub(crate) struct SavePoint {
     clock: ShardClock,
     extension: ShardExtension,
     entities: u64,
@@ -141,7 +141,7 @@ impl ShardState {
     }
 
     /// Prepares to undo an entry. Only entries that leave the descriptor and the schema alone can be undone.
-    pub fn save(&mut self) -> SavePoint {
+    pub(crate) fn save(&mut self) -> SavePoint {
         let Self {
             shard: _,
             clock,
@@ -164,7 +164,7 @@ impl ShardState {
         }
     }
 
-    pub fn roll_back(&mut self, saved: SavePoint) {
+    pub(crate) fn roll_back(&mut self, saved: SavePoint) {
         let SavePoint {
             clock,
             extension,

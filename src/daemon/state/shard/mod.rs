@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::copies::SavePoint;
+pub(crate) use self::copies::SavePoint;
 use crate::entity::document::reclaim::{self, Criteria};
 use crate::entity::write::context::Context;
 use crate::limits::REQUEST_DEDUP;
@@ -44,7 +44,7 @@ pub struct ShardState {
     pub history: u64,
     /// The scan that corrects the totals, once it has begun.
     recount: Option<recount::Recount>,
-    /// The client records that have changed since the last [`SavePoint`], with their earlier values.
+    /// The client records that have changed since the last save point, with their earlier values.
     noted: Vec<RecordBefore>,
 }
 
@@ -73,14 +73,14 @@ impl ShardState {
         self.clients.extension.residue
     }
 
-    pub fn add_residue(&mut self, change: Residue) {
+    pub(crate) fn add_residue(&mut self, change: Residue) {
         if self.level() >= level::RECLAIMING {
             self.clients.extension.residue += change;
         }
     }
 
     /// Applies `Command::Level`. A sealed shard does not change, because a merge takes its replicas at different indexes.
-    pub fn raise_level(&mut self, level: u32) {
+    pub(crate) fn raise_level(&mut self, level: u32) {
         let before = self.level();
         if level > before && self.shard.sealed.is_none() {
             self.clients.extension.level = level;
@@ -158,8 +158,19 @@ impl ShardState {
         }
     }
 
+    /// The context of a read or a dry run. It takes no place in the history.
+    pub fn read_context(&self, entity: &Position, wall_ms: u64) -> Context {
+        Context {
+            shard: self.shard.id,
+            order: self.order(),
+            wall_ms,
+            shard_time_ms: self.clock.at(&self.order().place(entity.clone())),
+            change_at: self.history + 1,
+        }
+    }
+
     /// Applies `Command::Reclaim`. Returns the number of entities that it has removed.
-    pub fn reclaim(
+    pub(crate) fn reclaim(
         &mut self,
         rows: &[Bytes],
         deleted_before_ms: u64,

@@ -87,20 +87,25 @@ impl ShardState {
         Ok(())
     }
 
-    /// Returns rows that correct a running recount for what is written to them. The shard must keep its range meanwhile.
-    pub fn begin_counting<'a>(&mut self, state: &'a mut dyn State) -> Option<Counting<'a>> {
-        let recount = Some(self.recount.take()?);
-        Some(Counting { state, recount })
-    }
-
-    /// Continues the recount. Without this call it starts again.
-    pub fn end_counting(&mut self, counting: Counting<'_>) {
+    /// Runs `apply`, which must keep the shard's range, and corrects a running recount for the rows that it writes.
+    pub(crate) fn counting<T>(
+        &mut self,
+        state: &mut dyn State,
+        apply: impl FnOnce(&mut Self, &mut dyn State) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        let Some(recount) = self.recount.take() else {
+            return apply(self, state);
+        };
+        let recount = Some(recount);
+        let mut counting = Counting { state, recount };
+        let applied = apply(self, &mut counting)?;
         self.recount = counting.recount;
+        Ok(applied)
     }
 }
 
 /// Rows that report their changes to a recount.
-pub struct Counting<'a> {
+struct Counting<'a> {
     state: &'a mut dyn State,
     /// `None` once a change could not be followed.
     recount: Option<Recount>,

@@ -7,7 +7,7 @@ use isx_protocol::shard_map::{ABSORBED_KEPT, ShardDescriptor};
 
 impl ShardState {
     /// Keeps the left half, and returns the right half with the id `child`.
-    pub fn split(&mut self, (left, right): (KeyRange, KeyRange), child: ShardId) -> Self {
+    pub(crate) fn split(&mut self, (left, right): (KeyRange, KeyRange), child: ShardId) -> Self {
         // A key in neither half would be lost, one in both would have two truths.
         let whole = &self.shard.range;
         assert!(
@@ -56,7 +56,7 @@ impl ShardState {
     }
 
     /// Absorbs the right neighbour, as of its seal.
-    pub fn merge(&mut self, right: &Self) {
+    pub(crate) fn merge(&mut self, right: &Self) {
         // `add_totals` handles the totals and the history.
         let Self {
             shard,

@@ -1,0 +1,36 @@
+//! Applies `Command::Verify`: keeps a slice of the rows as they are, for the driver to hash.
+use bytes::Bytes;
+
+use super::{Applier, Consequence};
+use crate::slice::{SLICE_ROWS, Slice, mix, ranges_from};
+use isx_protocol::id::NodeId;
+use isx_protocol::request::Response;
+use isx_protocol::{codec, level};
+
+impl<'e> Applier<'_, 'e, '_> {
+    pub(super) fn verify(&mut self, by: NodeId, from: &'e Bytes, rows: u32) -> Response {
+        let (state, shard) = (&*self.shard, &self.shard.shard);
+        let is_kept = shard.sealed.is_none() && !shard.is_quarantined(self.host.replica);
+        if is_kept {
+            // Not its totals: they are estimates, and a copy that was made from a snapshot may have others.
+            let mut bookkeeping = codec::encode(&(shard, &state.clock, &state.clients)).to_vec();
+            if !state.floors().is_zero() {
+                bookkeeping.extend(codec::encode(&state.floors()));
+            }
+            self.rows.keep(Slice {
+                shard: shard.id,
+                index: self.entry.index,
+                ranges: ranges_from(&shard.range, from),
+                rows: rows.clamp(1, SLICE_ROWS),
+                seed: mix(u64::from(state.level() - level::BASE), &bookkeeping),
+            });
+        }
+        self.report(Consequence::Verify {
+            by,
+            from,
+            rows,
+            is_kept,
+        });
+        Response::Asked
+    }
+}

@@ -1,0 +1,113 @@
+//! Applies a client's write, or a worker's results.
+use super::Applier;
+use crate::entity::handlers::results;
+use crate::entity::write::context::Delta;
+use crate::entity::write::machine;
+use crate::marks::{Mark, reached};
+use crate::rows::{State, StateError};
+use crate::shape::{freeze, refusals, seal};
+use crate::shard::ShardState;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::RequestId;
+use isx_protocol::inbox::{InboxResponse, InboxWrite};
+use isx_protocol::key::Position;
+use isx_protocol::request::{Change, Response, Write};
+use isx_protocol::trace::TraceParent;
+
+impl Applier<'_, '_, '_> {
+    pub(super) fn write(
+        &mut self,
+        write: &Write,
+        trace: Option<TraceParent>,
+        has_chosen_id: bool,
+    ) -> Result<Response, StateError> {
+        let wall_ms = self.entry.payload.wall_ms;
+        let position = self.shard.order().position(&write.service, &write.key);
+        if self.shard.shard.sealed.is_some() {
+            reached(Mark::WriteBehindSeal);
+            return Ok(Response::Error(seal::refusal(&self.shard.shard)));
+        }
+        if let Some(error) = refusals::stale_route(&self.shard.shard, &position) {
+            reached(Mark::WriteBehindSplit);
+            return Ok(Response::Error(error));
+        }
+        if let Some(error) = freeze::refusal(&self.shard.shard, self.shard.clock.now_ms()) {
+            reached(Mark::WriteBehindFreeze);
+            return known_or(error, write, self.shard, wall_ms, self.rows);
+        }
+        if self.is_full() {
+            reached(Mark::EntryWritesTooMuch);
+            return known_or(too_much_at_once(), write, self.shard, wall_ms, self.rows);
+        }
+        let context = self.shard.context(&position, wall_ms);
+        let mut delta = Delta::default();
+        if let Change::Inbox(change) = &write.change
+            && let InboxWrite::Results { version, results } = &**change
+        {
+            let rules = self.judge()?;
+            let receipt = results::apply(position, (*version, results), context, &rules, self.rows, &mut delta)?;
+            self.record(delta);
+            return Ok(InboxResponse::Receipt(receipt).into());
+        }
+        if !has_chosen_id && self.shard.clients.has_answer(write.id) {
+            reached(Mark::LateCopy);
+            // A late copy. The caller has the answer, and the entity may have forgotten the request.
+            let Response::Error(late) = outcome_unknown(write.id) else {
+                unreachable!("it is an error")
+            };
+            return known_or(late, write, self.shard, wall_ms, self.rows);
+        }
+        if !has_chosen_id && !self.entry.is_legacy() {
+            self.shard.note_client(write.id);
+        }
+        let rules = self.judge()?;
+        let is_answered = |id| self.shard.clients.has_answer(id);
+        delta.spans.begin_write(trace, write, wall_ms);
+        let outcome = machine::apply_pinning(
+            write,
+            has_chosen_id,
+            context,
+            &rules,
+            &is_answered,
+            self.rows,
+            &mut delta,
+        )?;
+        delta.spans.end(outcome.is_ok());
+        self.record(delta);
+        machine::respond(write, outcome, context, self.rows)
+    }
+}
+
+/// What became of a write that is remembered; the refusal, where it is not. A refusal that has nothing to do with the entity
+/// comes behind its memory of requests: an earlier attempt may have been done. Only for a shard that holds the entity: nothing
+/// else can know.
+pub fn known_or(
+    refusal: WireError,
+    write: &Write,
+    shard: &ShardState,
+    wall_ms: u64,
+    state: &dyn State,
+) -> Result<Response, StateError> {
+    let context = shard.read_context(&Position::new(&write.service, &write.key), wall_ms);
+    let known = machine::recall(write, context, state)?;
+    machine::respond(write, known.unwrap_or(Err(refusal)), context, state)
+}
+
+/// The answer to a request that may or may not have happened.
+pub fn outcome_unknown(id: RequestId) -> Response {
+    let what_to_do = match id {
+        RequestId(0) => String::from("look before it is asked for again"),
+        id => format!("repeat it with request id {id}, or ask for it"),
+    };
+    let text = format!("the request was taken and its outcome was not heard of; {what_to_do}");
+    Response::Error(WireError::new(Code::OutcomeUnknown, text))
+}
+
+/// The refusal of a write behind others of its entry that have written as much as one entry may.
+fn too_much_at_once() -> WireError {
+    let text =
+        "the writes before this one in its log entry have changed as much as one entry may; this one was not begun";
+    let mut error = WireError::new(Code::Busy, text);
+    error.retry_after_ms = 100;
+    error
+}

@@ -1,0 +1,144 @@
+//! Turns a shard's schema into the rules that judge its writes and messages.
+//!
+//! Only simulations set `accepts_relay`. Entities without a schema then accept the action `relay`.
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::entity::schemas::schema::BySchema;
+use crate::entity::write::draft::{Draft, Stop};
+use crate::entity::write::effects::{NoRules, RelayRules, Rules};
+use crate::rows::StateError;
+use crate::shard::ShardState;
+use isx_protocol::activity::Body;
+use isx_protocol::key::Position;
+use isx_protocol::legacy;
+use isx_protocol::reclaim::Floors;
+use isx_protocol::schema::bundle::{Bundle, Ruleset};
+
+/// Parsed schemas. Its contents never affect a result.
+#[derive(Debug, Default)]
+pub struct RuleCache {
+    /// Rules by service, revision and whether the legacy rules parsed them, shared by all of its shards here.
+    read: BTreeMap<(String, u64, bool), Arc<Ruleset>>,
+}
+
+/// The rules of a service, with a schema or without.
+pub struct Judge {
+    schema: Option<Arc<Ruleset>>,
+    plain: &'static dyn Rules,
+    level: u32,
+    floors: Floors,
+}
+
+impl Rules for Judge {
+    fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
+        draft.level = self.level;
+        match &self.schema {
+            Some(rules) => BySchema(rules).follow(draft),
+            None => self.plain.follow(draft),
+        }
+    }
+
+    fn receive(&self, from: &Position, body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
+        match &self.schema {
+            Some(rules) => BySchema(rules).receive(from, body, draft),
+            None => self.plain.receive(from, body, draft),
+        }
+    }
+
+    fn level(&self) -> u32 {
+        self.level
+    }
+
+    fn floors(&self) -> Floors {
+        self.floors
+    }
+
+    fn pools(&self) -> Vec<&str> {
+        match &self.schema {
+            Some(rules) => rules.own.schema.pools.iter().map(|pool| pool.field.as_str()).collect(),
+            None => self.plain.pools(),
+        }
+    }
+
+    fn parks(&self, to: &Position, body: &Body) -> bool {
+        match &self.schema {
+            Some(rules) => BySchema(rules).parks(to, body),
+            None => self.plain.parks(to, body),
+        }
+    }
+
+    fn ruleset(&self) -> Option<&Ruleset> {
+        self.schema.as_deref()
+    }
+}
+
+impl Judge {
+    fn new(schema: Option<Arc<Ruleset>>, shard: &ShardState, accepts_relay: bool) -> Self {
+        let plain: &'static dyn Rules = match accepts_relay {
+            true => &RelayRules,
+            false => &NoRules,
+        };
+        Self {
+            schema,
+            plain,
+            level: shard.level(),
+            floors: shard.floors(),
+        }
+    }
+}
+
+/// What judges a shard's writes, for a read that is only told what there is.
+pub fn judge_to_read(shard: &ShardState, accepts_relay: bool) -> Result<Judge, StateError> {
+    let mut rules = shard.rules.clone();
+    if rules.is_none() && !shard.schema.is_empty() {
+        let read = shard.schema.read();
+        rules = Some(Arc::new(
+            read.map_err(|error| StateError::Malformed(error.to_string()))?,
+        ));
+    }
+    Ok(Judge::new(rules, shard, accepts_relay))
+}
+
+impl RuleCache {
+    /// What judges a shard's writes as of its applied index.
+    pub fn judge(&mut self, shard: &mut ShardState, accepts_relay: bool) -> Result<Judge, StateError> {
+        if legacy::is_active() {
+            // The legacy rules spell a schema's constants differently, so the replica must not keep this result.
+            return Ok(Judge::new(
+                self.read(shard.shard.range.service(), &shard.schema)?,
+                shard,
+                accepts_relay,
+            ));
+        }
+        if shard.rules.is_none() && !shard.schema.is_empty() {
+            shard.rules = self.read(shard.shard.range.service(), &shard.schema)?;
+        }
+        Ok(Judge::new(shard.rules.clone(), shard, accepts_relay))
+    }
+
+    pub(crate) fn read(&mut self, service: &str, schema: &Bundle) -> Result<Option<Arc<Ruleset>>, StateError> {
+        if schema.is_empty() {
+            return Ok(None);
+        }
+        let name = (service.to_owned(), schema.revision, legacy::is_active());
+        if let Some(known) = self.read.get(&name) {
+            return Ok(Some(known.clone()));
+        }
+        // Another version of isx found this text good: this one must not go on without understanding it.
+        let read = schema.read().map_err(|error| {
+            StateError::Malformed(format!(
+                "a schema that this isx does not understand; upgrade it: {error}"
+            ))
+        })?;
+        let read = Arc::new(read);
+        if self.read.len() >= RULES_KEPT {
+            self.read.clear();
+        }
+        self.read.insert(name, read.clone());
+        Ok(Some(read))
+    }
+}
+
+/// Rules kept in memory; more would be a cluster whose schemas change all the time.
+const RULES_KEPT: usize = 256;

@@ -1,0 +1,47 @@
+//! Freezes a shard for an operator, and refuses writes while it is frozen or being restored.
+use super::refusals::busy;
+use crate::shard::ShardState;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::Epoch;
+use isx_protocol::shard_map::{Frozen, ShardDescriptor};
+
+/// The refusal of a shard that a restore has yet to open.
+pub fn restoring(shard: &ShardDescriptor) -> Option<WireError> {
+    shard.is_restoring().then(|| WireError {
+        retry_after_ms: 500,
+        ..WireError::new(Code::ShardHeld, format!("{} is being restored from a backup", shard.id))
+    })
+}
+
+/// The refusal of a write, where the shard is frozen at this moment of its clock.
+pub fn refusal(shard: &ShardDescriptor, shard_time_ms: u64) -> Option<WireError> {
+    let left_ms = shard.frozen?.until_ms.saturating_sub(shard_time_ms);
+    if left_ms == 0 || shard.is_restoring() {
+        return restoring(shard);
+    }
+    let text = format!(
+        "an operator has frozen {} for {} s more: it takes no writes; nothing was changed",
+        shard.id,
+        left_ms.div_ceil(1_000)
+    );
+    let mut error = WireError::new(Code::ShardHeld, text);
+    error.retry_after_ms = left_ms.clamp(20, 1_000) as u32;
+    Some(error)
+}
+
+/// Applies `Command::Freeze`. False where the shard is frozen like that already.
+pub(crate) fn apply(state: &mut ShardState, for_ms: u64, wall_ms: u64) -> Result<bool, WireError> {
+    if let Some(error) = busy(&state.shard).or_else(|| restoring(&state.shard)) {
+        return Err(error);
+    }
+    let frozen = (for_ms > 0).then(|| Frozen {
+        until_ms: state.clock.now_ms().saturating_add(for_ms),
+        ends_ms: wall_ms.saturating_add(for_ms),
+    });
+    if state.shard.frozen == frozen {
+        return Ok(false);
+    }
+    state.shard.frozen = frozen;
+    state.enter_epoch(Epoch(state.shard.epoch.0 + 1));
+    Ok(true)
+}
