@@ -82,7 +82,13 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/daemon/sim",
-        uses: &["isx-protocol", "isx-client-machine", "isx-core", "isx-store"],
+        uses: &[
+            "isx-protocol",
+            "isx-client-machine",
+            "isx-state",
+            "isx-core",
+            "isx-store",
+        ],
         never: OUTSIDE,
     },
     Layer {

@@ -3,6 +3,7 @@ use std::path::Path;
 
 use isx::ctl::reference::{commands, errors, findings};
 use isx::daemon::config;
+use isx_state::row_kinds::{self, Backup, BlocksDrop, Description, Lifetime};
 
 #[test]
 fn the_reference_pages_are_those_of_the_code() {
@@ -14,6 +15,45 @@ fn the_reference_pages_are_those_of_the_code() {
     ] {
         crate::check_generated(&format!("docs/reference/{name}"), &page);
     }
+}
+
+#[test]
+fn the_page_of_row_kinds_is_the_table_in_the_code() {
+    let mut page = String::from(
+        "# Row kinds\n\n\
+        This page is generated from `src/daemon/state/row_kinds.rs`. The owner is the folder of that crate whose code writes the rows.\n\
+        A transient row is gone once all messages, inboxes and timers have been handled. A backup has the directory's contents in its\n\
+        manifest.\n\n\
+        | byte | kind | owner | in a backup | blocks `service drop` | transient |\n|---|---|---|---|---|---|\n",
+    );
+    for &kind in row_kinds::ALL {
+        let Description {
+            owner,
+            backup,
+            blocks_drop,
+            lifetime,
+        } = row_kinds::describe(kind);
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("src/daemon/state")
+            .join(owner);
+        assert!(folder.is_dir(), "the owner of {kind:?} does not exist");
+        let backup = match backup {
+            Backup::Entity | Backup::Record(_) => "as a record",
+            Backup::Recomputed => "no; a restore computes it",
+            Backup::Omitted => "no",
+        };
+        let blocks_drop = match blocks_drop {
+            BlocksDrop::No => "no",
+            BlocksDrop::IfExists(_) => "if the entity exists",
+            BlocksDrop::Yes(_) => "yes",
+        };
+        let transient = if lifetime == Lifetime::Transient { "yes" } else { "no" };
+        page += &format!(
+            "| {} | `{kind:?}` | `{owner}` | {backup} | {blocks_drop} | {transient} |\n",
+            kind as u8
+        );
+    }
+    crate::check_generated("docs/internals/row-kinds.md", &page);
 }
 
 /// The cells of the table in docs/guarantees.md, a row each, and the numbers of its promises.

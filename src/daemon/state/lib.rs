@@ -18,6 +18,7 @@ pub mod limits;
 pub mod local;
 pub mod marks;
 pub mod memory;
+pub mod row_kinds;
 pub mod rows;
 pub mod rules;
 pub mod shape;

@@ -7,21 +7,11 @@ use crate::machine::Machine;
 use isx_core::entity::machine;
 use isx_core::state::State;
 use isx_protocol::key::{RowKind, split_row_key};
+use isx_state::row_kinds::{self, Lifetime};
 
 /// A row of a pair that has nothing more to say to each other, or of something that has ended.
 pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option<String> {
-    let kinds = [
-        RowKind::Tally,
-        RowKind::Partner,
-        RowKind::Outbox,
-        RowKind::Source,
-        RowKind::Timer,
-        RowKind::Parked,
-        RowKind::Broadcast,
-        RowKind::Inbox,
-        RowKind::Queued,
-    ];
-    let kinds = kinds.map(|kind| kind as u8);
+    let is_transient = |kind| row_kinds::describe(kind).lifetime == Lifetime::Transient;
     for machine in living {
         let Some(process) = &machine.process else {
             return Some(format!("{} is down", machine.id));
@@ -37,7 +27,7 @@ pub(crate) fn rows_left<'a>(living: impl Iterator<Item = &'a Machine>) -> Option
                             return true;
                         }
                         let is_open = kind == RowKind::Tentative as u8 && matches!(rest.first(), Some(b'h' | b'r'));
-                        kinds.contains(&kind) || is_open
+                        RowKind::of(kind).is_some_and(is_transient) || is_open
                     };
                     if split_row_key(row).is_some_and(|(_, kind, rest)| is_left(kind, &rest)) {
                         left = Some(row.clone());

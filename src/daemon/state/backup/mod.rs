@@ -11,6 +11,7 @@ pub mod restore;
 pub mod salvage;
 #[cfg(test)]
 mod tests;
+pub(crate) mod translate;
 
 use std::time::Duration;
 

@@ -1,17 +1,17 @@
 //! A backup's records, and their translation from and to rows.
 //!
 //! The names of all fields and variants, also in the types that these contain, are backup format 1. A new row encoding changes only
-//! the two translations.
+//! [`Record::into_row`] and its translation in `translate.rs`.
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::row_kinds::{self, Backup};
 use isx_protocol::activity::{Body, Rejection, Sent};
 use isx_protocol::change::{How, Version};
-use isx_protocol::codec::{self, encode};
+use isx_protocol::codec::encode;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::CallState;
-use isx_protocol::key::{self, KeyRange, Position, RowKind, message_rest, row_key, split_partner_rest};
+use isx_protocol::key::{self, KeyRange, Position, RowKind, message_rest, row_key};
 use isx_protocol::outcome::MessageState;
 use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::index::ENTRY_KEY_BYTES_MAX;
@@ -294,48 +294,10 @@ impl Record {
     pub fn from_row(row: &Bytes, value: &Bytes) -> Result<Option<Self>, StateError> {
         let malformed = || StateError::Malformed(format!("row {} has no form in a backup", row.escape_ascii()));
         let (position, kind, rest) = key::split_row_key(row).ok_or_else(malformed)?;
-        let data = match RowKind::of(kind).ok_or_else(malformed)? {
-            RowKind::Tally | RowKind::BodyUses | RowKind::Skipped | RowKind::Directory => return Ok(None),
-            RowKind::Head => Some(Data::Entity(decode_head(row, value)?.into())),
-            RowKind::Request => request(&rest, value),
-            RowKind::Source => partner(&rest, value).map(|(from, _, state)| Data::Receiving { from, state }),
-            RowKind::Partner => partner(&rest, value).map(|(to, _, state)| Data::Sending { to, state }),
-            RowKind::Outbox => outgoing(&rest, value),
-            RowKind::Body => number(&rest)
-                .zip(decode(value))
-                .map(|(number, body)| Data::SharedBody { number, body }),
-            RowKind::Parked => partner(&rest, value).and_then(|(to, rest, message)| {
-                let (session, number) = message::split_parked_rest(&rest)?;
-                Some(Data::Parked {
-                    to,
-                    session,
-                    number,
-                    message,
-                })
-            }),
-            RowKind::Rejected => refusal(&rest, value),
-            RowKind::Relation => relation(&rest, value),
-            RowKind::Tentative => reservation(&rest, value),
-            RowKind::Broadcast => paged(&rest, value),
-            RowKind::Inbox => decode(value).map(|header| Data::Inbox(Header { place: 0, ..header })),
-            RowKind::Queued => queued(&rest, value),
-            RowKind::Timer if let Some((name, by_wall_clock)) = timer::name(&rest) => {
-                decode(value).map(|due_ms| Data::NamedTimerDue {
-                    name: name.to_owned(),
-                    by_wall_clock,
-                    due_ms,
-                })
-            }
-            RowKind::Timer if rest == timer::of_broadcast() => {
-                decode(value).map(|due_ms| Data::BroadcastTimer { due_ms })
-            }
-            RowKind::Timer => {
-                let reservation = timer::operation(&rest);
-                let is_known = reservation.is_some() || rest == timer::of_entity();
-                decode(value)
-                    .filter(|_| is_known)
-                    .map(|due_ms| Data::Timer { reservation, due_ms })
-            }
+        let data = match row_kinds::describe(RowKind::of(kind).ok_or_else(malformed)?).backup {
+            Backup::Recomputed | Backup::Omitted => return Ok(None),
+            Backup::Entity => Some(Data::Entity(decode_head(row, value)?.into())),
+            Backup::Record(translate) => translate(&rest, value),
         };
         let (key, data) = position.parts().1.zip(data).ok_or_else(malformed)?;
         Ok(Some(Self {
@@ -466,138 +428,4 @@ pub fn export(rows: &[(Bytes, Bytes)]) -> Result<(Vec<u8>, u64), StateError> {
         }
     }
     Ok((lines, entities))
-}
-
-fn decode<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
-    codec::decode(value).ok()
-}
-
-fn number(bytes: &[u8]) -> Option<u64> {
-    bytes.try_into().ok().map(u64::from_be_bytes)
-}
-
-fn partner<T: DeserializeOwned>(rest: &Bytes, value: &[u8]) -> Option<(Position, Bytes, T)> {
-    let (other, rest) = split_partner_rest(rest)?;
-    Some((other, rest, decode(value)?))
-}
-
-fn request(rest: &[u8], value: &Bytes) -> Option<Data> {
-    let (bucket, rest) = rest.split_first_chunk()?;
-    let (id, end) = rest.split_first_chunk()?;
-    let (bucket, id) = (u64::from_be_bytes(*bucket), RequestId(u128::from_be_bytes(*id)));
-    match end {
-        b"" => decode(value).map(|request| Data::Request { bucket, request }),
-        b"\x01" => decode(value).map(|messages| Data::RequestMessages { bucket, id, messages }),
-        b"r" => decode(value).map(|outcome| Data::CallOutcome { bucket, id, outcome }),
-        b"\x01d" => Some(Data::RequestDocument {
-            bucket,
-            id,
-            document: value.clone(),
-        }),
-        _ => None,
-    }
-}
-
-fn outgoing(rest: &Bytes, value: &Bytes) -> Option<Data> {
-    let (to, rest) = split_partner_rest(rest)?;
-    let (shared, letter) = message::shared_body(value).unzip();
-    let (trace, letter) = message::split_trace(letter.as_ref().unwrap_or(value));
-    let ((depth, wall_ms, returns), body) = postcard::take_from_bytes(letter).ok()?;
-    let body = shared
-        .map(MessageBody::Shared)
-        .or_else(|| decode(body).map(MessageBody::Inline))?;
-    Some(Data::Message {
-        to,
-        number: number(&rest)?,
-        depth,
-        wall_ms,
-        returns,
-        trace,
-        body,
-    })
-}
-
-fn refusal(rest: &[u8], value: &[u8]) -> Option<Data> {
-    match rest {
-        b"" => decode(value).map(Data::Refusals),
-        b"k" => decode(value).map(Data::RefusalArchive),
-        _ => {
-            let (session, number) = message::split_parked_rest(rest)?;
-            decode(value).map(|state| Data::ArchivedRefusal { session, number, state })
-        }
-    }
-}
-
-fn relation(rest: &[u8], value: &[u8]) -> Option<Data> {
-    if rest.is_empty() {
-        return decode(value).map(Data::Aggregates);
-    }
-    let (relation, key) = str::from_utf8(rest).ok()?.split_once('\0')?;
-    Some(Data::Child {
-        relation: relation.to_owned(),
-        key: key.to_owned(),
-        link: decode(value)?,
-    })
-}
-
-fn paged(rest: &[u8], value: &[u8]) -> Option<Data> {
-    let (&table, rest) = rest.split_first()?;
-    Some(match table {
-        broadcast::QUEUE => Data::Broadcasts(decode(value)?),
-        broadcast::BODY => Data::BroadcastBody {
-            number: number(rest)?,
-            body: decode(value)?,
-        },
-        broadcast::MARK => {
-            let (relation, key) = str::from_utf8(rest).ok()?.split_once('\0')?;
-            Data::BroadcastMark {
-                relation: relation.to_owned(),
-                key: key.to_owned(),
-                number: decode(value)?,
-            }
-        }
-        _ => return None,
-    })
-}
-
-fn queued(rest: &Bytes, value: &[u8]) -> Option<Data> {
-    let (&table, rest) = (rest.first()?, rest.slice(1..));
-    Some(match table {
-        queue::MESSAGE | queue::PARKED => Data::InboxMessage {
-            number: number(&rest),
-            queued: decode(value)?,
-        },
-        queue::CALL => Data::QueuedCall(RequestId(u128::from_be_bytes(rest[..].try_into().ok()?))),
-        queue::SENDER => partner(&rest, value).map(|(from, _, backlog)| Data::QueuedFrom { from, backlog })?,
-        schedule::TIMERS => Data::NamedTimers(decode(value)?),
-        _ => return None,
-    })
-}
-
-fn reservation(rest: &Bytes, value: &[u8]) -> Option<Data> {
-    let (table, rest) = (rest.first()?, rest.slice(1..));
-    let resource = || String::from_utf8(rest.to_vec()).ok();
-    Some(match table {
-        b'c' => Data::Reservations(decode(value)?),
-        b'r' => Data::OpenReservation(decode(value)?),
-        b'e' => Data::Outcome(decode(value)?),
-        b'k' => Data::KeptOutcomes(decode(value)?),
-        b's' => Data::Pool {
-            resource: resource()?,
-            sums: decode(value)?,
-        },
-        b'p' => Data::Period {
-            resource: resource()?,
-            period: decode(value)?,
-        },
-        b'h' => {
-            let (requester, rest, state) = partner(&rest, value)?;
-            Data::Reserved {
-                requester,
-                number: number(&rest)?,
-                state,
-            }
-        }
-        _ => return None,
-    })
 }

@@ -3,6 +3,7 @@ use std::ops::ControlFlow;
 
 use crate::command::Command;
 use crate::entity::write::machine;
+use crate::row_kinds::{self, BlocksDrop};
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
 use isx_protocol::error::{Code, WireError};
@@ -51,24 +52,17 @@ fn what_is_left(shard: &ShardDescriptor, state: &dyn State) -> Result<Option<Wir
         let Some((position, kind, _)) = split_row_key(row) else {
             return ControlFlow::Continue(());
         };
-        let is = |wanted: RowKind| kind == wanted as u8;
-        let what = if is(RowKind::Head) {
-            match machine::decode_head(row, value) {
-                Ok(head) if head.exists => "is there",
+        let what = match RowKind::of(kind).map(|kind| row_kinds::describe(kind).blocks_drop) {
+            None | Some(BlocksDrop::No) => return ControlFlow::Continue(()),
+            Some(BlocksDrop::Yes(what)) => what,
+            Some(BlocksDrop::IfExists(what)) => match machine::decode_head(row, value) {
+                Ok(head) if head.exists => what,
                 Ok(_) => return ControlFlow::Continue(()),
                 Err(error) => {
                     bad = Some(error);
                     return ControlFlow::Break(());
                 }
-            }
-        } else if is(RowKind::Source) {
-            "is deleted, and still remembers messages of others"
-        } else if is(RowKind::Inbox) {
-            "does not exist, but has messages in its inbox"
-        } else if is(RowKind::Partner) || is(RowKind::Outbox) || is(RowKind::Broadcast) {
-            "is deleted, and its messages are not all known to be applied"
-        } else {
-            return ControlFlow::Continue(());
+            },
         };
         left = Some(format!("{position} {what}"));
         ControlFlow::Break(())
