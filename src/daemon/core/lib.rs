@@ -4,49 +4,32 @@
 //! file, socket or unseeded chance in here; rows are read through [`state::State`].
 //!
 //! `docs/glossary.md` defines the terms that this crate uses.
-pub mod access;
-#[doc(hidden)]
-mod aliases;
-pub mod changes;
-mod checkpoint;
-mod conductor;
-mod disk;
+mod cluster;
+mod compat;
+mod config;
+mod control;
 pub mod effect;
 pub mod event;
-mod founding;
-mod handlers;
+mod group;
 pub mod input;
-pub mod integrity;
 pub mod latency;
-pub mod levels;
-mod life;
-mod messages;
-mod moved;
 pub mod node;
-mod peers;
 #[doc(hidden)]
 pub mod planted;
-pub mod recovery;
-mod registry;
 pub mod replica;
-mod request;
-mod schemas;
-mod shards;
 pub mod shares;
-#[doc(hidden)]
-pub mod slips;
 #[cfg(test)]
 mod tests;
 mod turn;
+mod waiting;
 pub mod waits;
 
-pub use self::moved::{backup, directory, entity, marks, state};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use self::compat::aliases::{birth, catalog, history, ledger, verify};
+pub use self::compat::{access, backup, changes, directory, entity, integrity, levels, marks, recovery, slips, state};
 pub use isx_placement as placement;
 pub use isx_placement::settings::check_settings;
 #[doc(hidden)]
 pub use isx_state::cron;
 pub use isx_state::{command, knobs, limits, memory, time};
-
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use aliases::{birth, catalog, history, ledger, verify};

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::effect::{Effect, Effects};
 use super::input::{Input, SessionId};
-use super::node::{Hibernation, Node, NodeConfig, Planted, ServiceConfig};
+use super::node::{Node, Planted, ServiceConfig};
+use crate::config::{Hibernation, NodeConfig};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::id::{ClusterId, NodeId, RequestId, ShardId};

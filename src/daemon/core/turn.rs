@@ -1,9 +1,9 @@
 //! What a part of the node is handed while one input is taken in or one round is settled.
 use std::collections::BTreeMap;
 
+use crate::config::NodeConfig;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
-use crate::node::NodeConfig;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
 use isx_state::time::{Clock, Time};

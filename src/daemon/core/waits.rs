@@ -4,7 +4,7 @@
 //! so no reason outlives its cause, and requests pay nothing. The simulation checks that no request is held without one (L8 WHY).
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::replica::{Waiter, Waiting};
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::NodeId;
 use isx_protocol::waits::{Object, WAIT_DETAIL_BYTES_MAX, WAIT_ON_MAX, WAITS_TOLD_MAX, Wait, WaitCode};
 use isx_state::time::{Span, Time};

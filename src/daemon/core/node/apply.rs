@@ -1,9 +1,10 @@
 //! Passes committed entries to the state machine in the order of the log, and answers their callers.
 use super::Node;
 use crate::effect::Effects;
-use crate::integrity::blocked;
-use crate::replica::{self, Committed, Replica, Waiting};
-use crate::shards::membership;
+use crate::group::integrity::blocked;
+use crate::group::shards::membership;
+use crate::replica::{self, Committed, Replica};
+use crate::waiting::Waiting;
 use isx_protocol::id::ShardId;
 use isx_protocol::message::Principal;
 use isx_protocol::request::Response;

@@ -9,8 +9,9 @@ use isx_protocol::{generation, level};
 
 use super::Node;
 use crate::effect::{Effect, Effects};
-use crate::replica::{Read, Replica, Waiting, not_leader};
-use crate::request::serve;
+use crate::group::request::serve;
+use crate::replica::{Read, Replica, not_leader};
+use crate::waiting::Waiting;
 use isx_state::backup::interrupted;
 use isx_state::backup::load;
 use isx_state::backup::manifest::Catalog;
@@ -99,7 +100,10 @@ impl Node {
                 },
                 _,
             ) => {
-                if self.disks.has_no_room_for(replica, &self.peers, now) {
+                if self
+                    .disks
+                    .has_no_room_for(|well| replica.successor(well).is_some(), &self.peers, now)
+                {
                     return Err(WireError::new(
                         Code::DiskFull,
                         format!("the disks of {shard} are nearly full"),

@@ -1,11 +1,11 @@
 //! Updates the node's memory after an entry has been applied.
 use super::Node;
-use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
-use crate::messages::deliver;
+use crate::group::messages::deliver;
+use crate::group::shards::merge;
+use crate::replica::changes::Changes;
 use crate::replica::{Committed, Replica};
-use crate::shards::merge;
 use crate::turn::turn;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::apply::Consequence;

@@ -2,11 +2,12 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
-use crate::integrity::blocked;
-use crate::replica::{self, Committed, Replica, Waiting};
+use crate::group::integrity::blocked;
+use crate::replica::changes::Changes;
+use crate::replica::{self, Committed, Replica};
 use crate::turn::turn;
+use crate::waiting::Waiting;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::{Message, SliceSum};

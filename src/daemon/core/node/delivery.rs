@@ -2,11 +2,12 @@
 
 use super::Node;
 use crate::effect::Effects;
-use crate::messages::BATCH_TIMEOUT;
-use crate::messages::deliver;
-use crate::replica::{Replica, Waiter, Waiting};
-use crate::shards::freeze;
+use crate::group::messages::BATCH_TIMEOUT;
+use crate::group::messages::deliver;
+use crate::group::shards::freeze;
+use crate::replica::Replica;
 use crate::turn::turn;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;

@@ -12,13 +12,14 @@ use isx_protocol::{codec, level};
 
 use super::Node;
 use crate::effect::Effects;
-use crate::handlers::callers::Caller;
-use crate::handlers::workers::Puller;
-use crate::replica::{Replica, Waiter, Waiting};
-use crate::request::Asked;
-use crate::shards::freeze;
+use crate::group::handlers::callers::Caller;
+use crate::group::handlers::workers::Puller;
+use crate::group::request::Asked;
+use crate::group::shards::freeze;
+use crate::replica::Replica;
 use crate::shares::Held;
 use crate::turn::turn;
+use crate::waiting::{Waiter, Waiting};
 use isx_state::command::Command;
 use isx_state::entity::handlers::{Inbox, News, view};
 use isx_state::limits::HANDLER_STATS_BYTES_MAX;
@@ -465,6 +466,6 @@ impl Node {
 /// Whether a leader's rows are current, and a worker's results could be committed now.
 fn takes_results(replica: &Replica, now: Time) -> bool {
     replica.is_readable()
-        && crate::request::serve::refusal(replica).is_none()
+        && crate::group::request::serve::refusal(replica).is_none()
         && freeze::refusal_now(replica, now).is_none()
 }

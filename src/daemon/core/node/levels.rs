@@ -1,4 +1,4 @@
-//! Connects [feature levels](crate::levels) to the other parts of the node.
+//! Connects [feature levels](crate::cluster::levels) to the other parts of the node.
 use super::Node;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
@@ -60,7 +60,8 @@ impl Node {
 
     /// The directory has recorded this level.
     pub(super) fn learn_level(&mut self, level: u32) {
-        if self.levels.activate(level, &self.shards) {
+        if self.levels.activate(level) {
+            self.shards.review_levels();
             self.clockwork.report_at_once();
         }
     }
@@ -71,7 +72,7 @@ impl Node {
         if level > level::BASE {
             let fenced = self.config.founders.iter().map(|founder| founder.id).collect();
             let command = DirectoryCommand::Level { level, fenced };
-            self.registry.propose(TOPIC, command, &mut self.shards, self.clock.now);
+            self.registrar.propose(TOPIC, command, &mut self.shards, self.clock.now);
         }
     }
 
@@ -84,8 +85,8 @@ impl Node {
     pub(super) fn tend_levels(&mut self) {
         let directory = self.directory.as_ref().filter(|_| self.shards.lead_directory());
         if let Some(command) = directory.and_then(|directory| self.levels.to_record(directory, self.config.node)) {
-            self.registry.propose(TOPIC, command, &mut self.shards, self.clock.now);
+            self.registrar.propose(TOPIC, command, &mut self.shards, self.clock.now);
         }
-        self.levels.tend(&mut self.shards, self.clock.now);
+        self.shards.tend_levels(self.levels.progress().active, self.clock.now);
     }
 }

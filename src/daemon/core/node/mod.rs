@@ -4,24 +4,27 @@
 //! all replicas that have work the expensive steps, once per round: entries, log write, applying, messages, answers.
 //!
 //! Long: the order in which the parts have their turns is read here from top to bottom.
-use super::changes::Watchers;
-use super::checkpoint::Checkpoint;
-use super::conductor::Conductor;
-use super::disk::{Disks, Room};
 use super::effect::{Answer, Effect, Effects};
 use super::event::Event;
 use super::input::Input;
-use super::integrity::{Integrity, blocked};
-use super::life::Life;
-use super::messages::Messages;
-use super::peers::Peers;
-use super::recovery::Recovery;
-use super::registry::Registry;
-use super::replica::{self, Read, Replica, Waiter, Waiting};
-use super::request::{Requests, route};
-use super::schemas::Schemas;
+use super::replica::{self, Read, Replica};
 use super::shares::SHARE_RETRY_MS;
 use super::turn::{Counters, turn};
+use crate::cluster::disk::{Disks, Room};
+use crate::cluster::life::Life;
+use crate::cluster::peers::Peers;
+use crate::cluster::registry::Registry;
+use crate::control::conductor::Conductor;
+use crate::control::registrar::Registrar;
+use crate::group::changes::Watchers;
+use crate::group::checkpoint::Checkpoint;
+use crate::group::integrity::{Integrity, blocked};
+use crate::group::messages::Messages;
+use crate::group::recovery::Recovery;
+use crate::group::request::{Requests, route};
+use crate::group::schemas::Schemas;
+use crate::group::shards::inbound::STASH_FOR;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::change::CHANGES_WAIT_MS_MAX;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ReplicaId, RequestId, ShardId};
@@ -39,13 +42,10 @@ use isx_state::time::{Clock, Span, Time};
 mod apply;
 mod backup;
 mod cleanup;
-mod clockwork;
-mod config;
 mod consequences;
 mod damage;
 mod delivery;
 mod handlers;
-mod inbound;
 mod levels;
 mod operations;
 mod peer_messages;
@@ -57,13 +57,12 @@ mod requests;
 mod status;
 mod trying;
 
-pub use super::shards::Hibernation;
-pub(crate) use super::shards::Shards;
-use super::shards::{Orphan, closing, merge, removal};
+use crate::cluster::clockwork::{COUNT_EVERY, Clockwork, EXPIRE_EVERY, is_due};
+pub use crate::config::{Hibernation, NodeConfig};
+use crate::group::shards::Shards;
+use crate::group::shards::{Orphan, closing, merge, removal};
 #[doc(hidden)]
 pub use crate::planted::{Planted, PlantedBug};
-use clockwork::{COUNT_EVERY, Clockwork, EXPIRE_EVERY, is_due};
-pub use config::NodeConfig;
 pub use isx_state::founding::ServiceConfig;
 
 /// One node as a pure function over time.
@@ -76,13 +75,14 @@ pub struct Node {
     /// The directory, where this node has a copy of it.
     pub(super) directory: Option<Directory>,
     pub(super) registry: Registry,
+    pub(super) registrar: Registrar,
     pub(super) shards: Shards,
     pub(super) peers: Peers,
     pub(super) requests: Requests,
     pub(super) integrity: Integrity,
     recovery: Recovery,
-    levels: crate::levels::Levels,
-    access: crate::access::AccessControl,
+    levels: crate::cluster::levels::Levels,
+    access: crate::cluster::access::AccessControl,
     pub(super) watchers: Watchers,
     clockwork: Clockwork,
     pub(super) checkpoint: Checkpoint,
@@ -96,7 +96,7 @@ pub struct Node {
     schemas: Schemas,
     backups: backup::Backups,
     cleanups: cleanup::Cleanups,
-    handlers: crate::handlers::Handlers,
+    handlers: crate::group::handlers::Handlers,
 }
 
 impl Node {
@@ -122,13 +122,14 @@ impl Node {
             map: ShardMap::default(),
             directory: None,
             registry: Registry::default(),
+            registrar: Registrar::default(),
             shards: Shards::default(),
             peers: Peers::new(now),
             requests: Requests::new(next_forward),
             integrity: Integrity::new(now),
             recovery: Recovery::load(names.u64(..), state)?,
-            levels: crate::levels::Levels::load(state)?,
-            access: crate::access::AccessControl::load(state)?,
+            levels: crate::cluster::levels::Levels::load(state)?,
+            access: crate::cluster::access::AccessControl::load(state)?,
             watchers: Watchers::default(),
             clockwork: Clockwork::new(now),
             checkpoint: Checkpoint::new(recovered.last_seq, now),
@@ -174,7 +175,8 @@ impl Node {
             }
         }
         if node.config.hibernation.after_ticks.is_some() {
-            node.shards.sleep_at_first(&node.messages, &node.config);
+            node.shards
+                .sleep_at_first(&|shard| node.messages.are_pending(shard), &node.config);
         }
         let shards: Vec<ShardDescriptor> = node
             .shards
@@ -308,7 +310,8 @@ impl Node {
             Input::Hashed { shard, index, sum } => self.hashed(shard, index, sum, effects),
             Input::Damaged { shard, row } => self.row_damaged(shard, &row, effects),
             Input::StopAsked => {
-                self.life.stop(&mut self.shards, &self.peers, self.clock.now);
+                self.life.stop(clock.now);
+                self.shards.hand_over_all(&self.peers.alive(clock.now), clock.now);
             }
         }
     }
@@ -359,10 +362,15 @@ impl Node {
         self.take_cuts(effects);
         self.shards.start_snapshots(&self.registry, &mut turn!(self, effects));
         let turn = &mut turn!(self, effects);
-        self.shards
-            .put_to_sleep(&self.messages, &self.peers, &self.registry, turn);
+        self.shards.put_to_sleep(
+            &|shard| self.messages.are_pending(shard),
+            &self.peers,
+            &self.registry,
+            turn,
+        );
         self.maybe_checkpoint(state, effects);
-        self.life.end(&self.shards, &self.peers, &mut turn!(self, effects));
+        let is_done = || self.shards.are_handed_over(&self.peers.alive(clock.now));
+        self.life.end(is_done, &mut turn!(self, effects));
         // A check looks at all that the node knows: behind one log write in eight, which is a fifth of the time of a simulation less.
         if cfg!(debug_assertions) && self.checkpoint.next_write().0.is_multiple_of(8) {
             assert_eq!(self.check(), Ok(()), "on {}", self.config.node);
@@ -499,7 +507,7 @@ impl Node {
         self.disks.findings(self.shards.led(), &self.peers, self.clock.now)
     }
 
-    /// Whether the log may still lack writes that this node acknowledged: see [`crate::recovery`].
+    /// Whether the log may still lack writes that this node acknowledged: see [`crate::group::recovery`].
     pub fn is_recovering(&self) -> bool {
         self.recovery.is_running()
     }
@@ -616,7 +624,7 @@ impl Node {
         }
         if replica.is_leader() {
             self.schemas.check(replica.shard.id);
-            self.levels.leads(replica.shard.id);
+            self.shards.review_level_of(replica.shard.id);
         } else {
             self.watchers
                 .dismiss(replica, &self.map, &mut self.requests, &mut turn!(self, effects));
@@ -882,8 +890,10 @@ impl Node {
             return;
         };
         if !directory.map.nodes.is_empty() {
-            let (persisted, turn) = (self.checkpoint.persisted(), &mut turn!(self, effects));
-            return self.registry.report_own(directory, persisted, &mut self.shards, turn);
+            let news = self.shards.news(&self.registry, self.checkpoint.persisted());
+            return self
+                .registrar
+                .report_own(directory, news, &mut self.shards, &mut turn!(self, effects));
         }
         // A directory that is replaying its log also looks empty, and its cluster must keep its level.
         if self.levels.for_new_cluster() > isx_protocol::level::BASE && !self.knows_whole_directory() {
@@ -895,7 +905,7 @@ impl Node {
             services,
             shards,
         };
-        self.registry.propose(0, found, &mut self.shards, self.clock.now);
+        self.registrar.propose(0, found, &mut self.shards, self.clock.now);
         self.propose_first_level();
     }
 
@@ -953,7 +963,7 @@ impl Node {
             self.reply(waiting, outcome_unknown(waiting.id), None, None, effects);
         }
         self.shards.stash.retain(|(since, _, _)| now.since(*since) < STASH_FOR);
-        self.registry.expire(now);
+        self.registrar.expire(now);
     }
 
     /// Begins a checkpoint if one is due. What is kept of the other nodes goes with it.
@@ -963,7 +973,7 @@ impl Node {
             self.checkpoint.hurry();
         }
         if self.checkpoint.begins(turn) {
-            let directory = self.registry.directory_shard(&self.shards).cloned();
+            let directory = self.registry.directory_shard(self.shards.own_directory()).cloned();
             let has_kept = self.peers.standings.keep(&self.map, directory, state)
                 | self.recovery.save(state)
                 | self.levels.save(state)
@@ -987,8 +997,6 @@ const SETTLE_ROUNDS_MAX: u32 = 16;
 /// How often a release build checks the replicas that have work. Unit: log writes.
 const REPLICAS_CHECKED_EVERY: u64 = 8;
 const REQUEST_TIMEOUT_MS_MAX: u32 = 60_000;
-const STASH_FOR: Span = Span::secs(2);
-
 // A copy of a request may arrive as late as that, and must find out what the first one did.
 const _: () = assert!((REQUEST_TIMEOUT_MS_MAX as u64) < REQUEST_DEDUP.as_millis());
 // A watcher that waits for changes is answered before its time is up.

@@ -1,12 +1,13 @@
 //! Runs the conductor and passes operators' requests to it.
 use super::Node;
-use crate::conductor::{ASK_TIMEOUT, Ask, Asks, Conductor, Seen, Verdict};
+use crate::control::conductor::{ASK_TIMEOUT, Ask, Asks, Conductor, Seen, Verdict};
 use crate::effect::{Effect, Effects};
-use crate::integrity::{blocked, quarantine};
-use crate::replica::{Read, Replica, Waiter, Waiting, not_leader};
-use crate::request::Asked;
-use crate::request::confirmed::{CONFIRMED_PER_TURN, Next};
+use crate::group::integrity::{blocked, quarantine};
+use crate::group::request::Asked;
+use crate::group::request::confirmed::{CONFIRMED_PER_TURN, Next};
+use crate::replica::{Read, Replica, not_leader};
 use crate::shares::Held;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
 use isx_protocol::message::Principal;
@@ -116,7 +117,7 @@ impl Node {
             }
             Ask::ProposeOnce { topic, command } => {
                 let (shards, now) = (&mut self.shards, self.clock.now);
-                self.registry.propose(topic, command, shards, now);
+                self.registrar.propose(topic, command, shards, now);
             }
             Ask::ProposeFor { waiting, command } => {
                 self.shards
@@ -127,7 +128,7 @@ impl Node {
         }
     }
 
-    /// Has a majority confirm that this node leads the directory: see [`crate::request::confirmed`].
+    /// Has a majority confirm that this node leads the directory: see [`crate::group::request::confirmed`].
     pub(super) fn confirm_directory(&mut self, asked: Asked) -> Result<(), WireError> {
         let replica = self.shards.replicas.get_mut(&DIRECTORY_SHARD).ok_or_else(not_leader)?;
         quarantine::refusal(replica).map_or(Ok(()), Err)?;

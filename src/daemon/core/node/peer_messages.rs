@@ -2,9 +2,9 @@
 
 use super::Node;
 use crate::effect::Effects;
-use crate::integrity::quarantine;
-use crate::replica::Waiter;
+use crate::group::integrity::quarantine;
 use crate::turn::turn;
+use crate::waiting::Waiter;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
@@ -131,7 +131,11 @@ impl Node {
                 let (started, now) = (self.life.started(), self.clock.now);
                 self.peers.distances.ponged(from, Time(at), started, now);
             }
-            Message::Level(progress) => self.levels.reported(from, progress, &self.shards),
+            Message::Level(progress) => {
+                if self.levels.reported(from, progress) {
+                    self.shards.review_levels();
+                }
+            }
             Message::Map(view) => self.map_heard(from, &view, &Default::default(), &Default::default(), effects),
             Message::MapWithAccess(all) => self.map_heard(from, &all.0, &all.1, &all.2, effects),
         }

@@ -1,10 +1,11 @@
 //! Serves reads from the replicas that this node leads.
 use super::Node;
 use crate::effect::{Answer, Effects};
-use crate::integrity::quarantine;
-use crate::replica::{Read, Replica, Waiter, Waiting};
-use crate::request::serve;
+use crate::group::integrity::quarantine;
+use crate::group::request::serve;
+use crate::replica::{Read, Replica};
 use crate::turn::turn;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::ShardId;

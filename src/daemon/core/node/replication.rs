@@ -1,12 +1,12 @@
 //! Checks incoming Raft messages and snapshots, and passes them to their replica.
 
-use super::inbound::{Missing, asks_for_vote};
 use super::{Node, Orphan};
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
-use crate::recovery::Probe;
+use crate::group::recovery::Probe;
+use crate::group::shards::inbound::{Missing, asks_for_vote};
+use crate::group::shards::snapshots::manifest_of;
 use crate::replica::{self, Incoming, Replica};
-use crate::shards::snapshots::manifest_of;
 use crate::turn::turn;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::RaftMessage;
@@ -160,7 +160,7 @@ impl Node {
         self.settle_replicas(state, effects);
     }
 
-    /// Asks Raft about a snapshot: see [`crate::shards::snapshots`]. The error says why it is dropped.
+    /// Asks Raft about a snapshot: see [`crate::group::shards::snapshots`]. The error says why it is dropped.
     fn offer_snapshot(
         &mut self,
         from: NodeId,

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use super::Node;
 use crate::effect::Effects;
-use crate::integrity::blocked;
+use crate::group::integrity::blocked;
 use crate::replica::Replica;
 use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
@@ -31,7 +31,9 @@ impl Node {
         let directory = directory.or_else(|| self.map.leader(DIRECTORY_SHARD).map(|(_, node)| node));
         let tells_all = self.peers.tells_all_loads(directory);
         let (now, peers) = (self.clock.now, &self.peers);
-        let voucher = self.registry.next_voucher(&self.map, &self.shards, peers, now);
+        let voucher = self
+            .registry
+            .next_voucher(&self.map, self.shards.own_directory(), peers, now);
         for node in self.peers.audience(self.config.node, &self.map) {
             let loaded = if tells_all { &self.shards.watch.led } else { &named };
             let load = || self.shards.load_of(loaded, &self.peers, &self.disks, self.clock.now);
@@ -111,7 +113,7 @@ impl Node {
         }
         self.conductor.led_reported(from, report);
         if let Some(directory) = &self.directory {
-            self.registry.answer(report, directory, &mut self.shards, turn);
+            self.registrar.answer(report, directory, &mut self.shards, turn);
         }
     }
 
@@ -126,10 +128,14 @@ impl Node {
         effects: &mut Effects,
     ) {
         let (shards, peers, turn) = (&self.shards, &self.peers, &turn!(self, effects));
-        if view.version == 0 || !self.registry.believes(from, shards, peers, &self.life, turn) {
+        if view.version == 0
+            || !self
+                .registry
+                .believes(from, shards.own_directory(), peers, &self.life, turn)
+        {
             return self.map.learn_shards(view);
         }
-        if self.registry.directory_shard(shards).is_none() {
+        if self.registry.directory_shard(shards.own_directory()).is_none() {
             // Before this life ends it must be on disk who is believed in the next.
             self.checkpoint.hurry();
         }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use super::Node;
 use super::trying::{may_lead, try_shard};
 use crate::effect::Effects;
-use crate::integrity::quarantine;
-use crate::replica::{Replica, Waiting};
-use crate::request::route::{Route, Router};
-use crate::request::{Asked, admit, intake};
-use crate::shards::{closing, freeze, membership, merge, seal};
+use crate::group::integrity::quarantine;
+use crate::group::request::route::{Route, Router};
+use crate::group::request::{Asked, admit, intake};
+use crate::group::shards::{closing, freeze, membership, merge, seal};
+use crate::replica::Replica;
 use crate::turn::turn;
+use crate::waiting::Waiting;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::calls::Kind;
@@ -290,7 +291,7 @@ impl Node {
                     map: &self.map,
                     peers: &self.peers,
                     disks: &self.disks,
-                    integrity: &self.integrity,
+                    is_sound: &|shard| self.integrity.is_sound(shard),
                     config: &self.config,
                     now: self.clock.now,
                 };

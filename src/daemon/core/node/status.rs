@@ -1,7 +1,7 @@
 //! The node's status, waits and running operations.
 use super::Node;
-use crate::integrity::{blocked, quarantine};
-use crate::request::status;
+use crate::group::integrity::{blocked, quarantine};
+use crate::group::request::status;
 use crate::waits::Reasons;
 use isx_protocol::backup::LAST_BACKUP_COUNTER;
 use isx_protocol::request::NodeStatus;

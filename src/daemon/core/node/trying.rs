@@ -1,7 +1,7 @@
 //! Dry runs of what concerns a shard as a whole.
 use super::Node;
+use crate::group::shards::closing;
 use crate::replica::Replica;
-use crate::shards::closing;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};

@@ -7,7 +7,8 @@ use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
 use isx_protocol::reclaim::Residue;
 
-use super::{Replica, Waiter, Waiting};
+use super::Replica;
+use crate::waiting::{Waiter, Waiting};
 use isx_state::budget::Budgeted;
 use isx_state::command::Command;
 use isx_state::entity::document::reclaim::Criteria;

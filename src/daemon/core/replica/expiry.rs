@@ -1,73 +1,7 @@
-//! Who waits for an answer, and until when.
+//! Counts the requests that wait at a replica, and takes out those that must end.
 use super::{Read, Replica};
-use crate::input::SessionId;
-use isx_protocol::id::{NodeId, RequestId, ShardId};
+use crate::waiting::{Waiter, Waiting};
 use isx_state::time::Time;
-
-/// Who waits for an answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Waiter {
-    /// A caller on this node.
-    Client {
-        /// Connection.
-        session: SessionId,
-        /// Request.
-        tag: u64,
-        /// What the request holds of its caller's share until it is answered.
-        bytes: u32,
-    },
-    /// A peer that handed a request on.
-    Peer {
-        /// The peer.
-        node: NodeId,
-        /// Its name for the request.
-        id: u64,
-    },
-    /// The directory leader's conductor, on this node.
-    Conductor {
-        /// Its name for the question.
-        token: u64,
-    },
-    /// This node, which wants a shard that it leads to stand still no longer.
-    Unseal {
-        /// The shard that stands still.
-        shard: ShardId,
-        /// Its name for the question.
-        token: u64,
-    },
-    /// Another shard's leader, on this node or a peer, that sent messages between entities.
-    Batch {
-        /// Its node.
-        node: NodeId,
-        /// Its name for the batch.
-        id: u64,
-    },
-    /// This node's dispatch of messages, which wants to be sure that it leads.
-    Dispatch {
-        /// The sending shard.
-        shard: ShardId,
-        /// The term in which it leads.
-        term: u64,
-    },
-    /// This node's report of its audit trail.
-    Audit {
-        /// The last entry in it.
-        number: u64,
-    },
-    /// No caller: the node's own request.
-    Own,
-}
-
-/// An answer to come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Waiting {
-    /// For whom.
-    pub waiter: Waiter,
-    /// Until when.
-    pub deadline: Time,
-    /// The write asked for, to be named when its outcome is not known.
-    pub id: RequestId,
-}
 
 impl Replica {
     /// Commands and reads that wait.

@@ -2,7 +2,8 @@
 use raft::StateRole;
 use raft::eraftpb::{ConfChangeV2, ConfState};
 
-use super::{Committed, Replica, Waiting};
+use super::{Committed, Replica};
+use crate::waiting::Waiting;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
 use isx_protocol::shard_map::ReplicaDescriptor;
 use isx_state::marks::{Mark, reached};

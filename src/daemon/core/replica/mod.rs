@@ -14,6 +14,7 @@
 //! One exception: while a change of term or vote is unsynced nothing leaves at all. A single voter becomes leader without
 //! a synced term; its appends could reach a learner, a crash could forget the term, and the same term be used again.
 mod apply;
+pub(crate) mod changes;
 mod check;
 pub(crate) mod cleanup;
 mod election;
@@ -47,7 +48,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raft::eraftpb::HardState;
 use raft::{RawNode, StateRole};
 
-use crate::changes::Changes;
+use crate::replica::changes::Changes;
 use election::Offer;
 use hibernate::Rest;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
@@ -66,9 +67,9 @@ use ready::Held;
 use samples::Samples;
 use standing::Standing;
 
+pub use crate::waiting::{Waiter, Waiting};
 pub use apply::Blocked;
 pub use election::role_name;
-pub use expiry::{Waiter, Waiting};
 pub use isx_state::apply::Committed;
 pub use isx_state::shape::refusals::change_pending;
 pub use isx_state::stored::{LOG_BASE, empty_meta, first_meta, no_range};

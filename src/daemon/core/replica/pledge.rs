@@ -1,11 +1,11 @@
-//! Pledges, by which the [heartbeats between nodes](crate::peers::liveness) renew a shard's lease.
+//! Pledges, by which the [heartbeats between nodes](crate::cluster::peers::liveness) renew a shard's lease.
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SleepOffer;
 use isx_protocol::shard_map::ReplicaRole;
 
 use super::Replica;
 use super::read::LEASE_RENEW;
-use crate::peers::liveness::{ANNOUNCE_EVERY, BUSY_FOR, Liveness};
+use crate::cluster::peers::liveness::{ANNOUNCE_EVERY, BUSY_FOR, Liveness};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_state::limits::{ELECTION_TICKS, LEASE};
 use isx_state::marks::{Mark, reached};

@@ -1,4 +1,4 @@
-//! Compares this replica's log with those of others, for [`crate::recovery`].
+//! Compares this replica's log with those of others, for [`crate::group::recovery`].
 use raft::eraftpb::{Entry, Message, MessageType};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,8 @@ use std::iter::Peekable;
 
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
-use super::{Replica, Waiting};
+use super::Replica;
+use crate::waiting::Waiting;
 use isx_protocol::error::{Code, WireError};
 use isx_state::command::{Command, Payload};
 use isx_state::knobs;

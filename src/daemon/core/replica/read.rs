@@ -1,7 +1,8 @@
 //! Reads: answered at once under a lease, or after a round in which a majority confirms that this copy still leads.
 use raft::ReadState;
 
-use super::{Replica, Waiting};
+use super::Replica;
+use crate::waiting::Waiting;
 use isx_protocol::request::Request;
 use isx_state::limits::LEASE;
 use isx_state::marks::{Mark, reached};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use raft::eraftpb::Snapshot;
 
 use super::Replica;
-use crate::changes::Changes;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
+use crate::replica::changes::Changes;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::message::{RaftMessage, SnapshotHeader, SnapshotManifest};

@@ -240,7 +240,7 @@ fn a_proposal_from_a_peer_never_reaches_protobuf() {
         message,
     };
     assert_eq!(
-        crate::shards::snapshots::manifest_of(&header, NodeId(3)),
+        crate::group::shards::snapshots::manifest_of(&header, NodeId(3)),
         Err("another message on a snapshot's stream")
     );
 }

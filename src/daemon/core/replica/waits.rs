@@ -1,5 +1,6 @@
 //! Why a replica does not go on.
-use super::{Replica, Waiting};
+use super::Replica;
+use crate::waiting::Waiting;
 use crate::waits::{Reason, Reasons};
 use isx_protocol::id::NodeId;
 use isx_protocol::units::span_text;

@@ -1,8 +1,8 @@
 //! What callers are told whose answers got lost, for every request there is.
 use super::*;
-use crate::replica::{Waiter, Waiting};
-use crate::request::Asked;
+use crate::group::request::Asked;
 use crate::turn::turn;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::sample::Sampler;
 use isx_protocol::target::Target;
 

@@ -1,6 +1,6 @@
 //! What callers can make a node do at once: no more than its bounds, however few bytes they ask with.
 use super::*;
-use crate::replica::{Waiter, Waiting};
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::key::{ENTITY_KEY_BYTES_MAX, RowKind, row_key};
 use isx_protocol::schema::bundle::{Bundle, SchemaText};

@@ -1,9 +1,10 @@
 //! What one read may cost, for every read there is, over rows that hold much more than an answer does.
 use super::*;
-use crate::changes::Changes;
-use crate::replica::{Read, Waiter, Waiting};
+use crate::replica::Read;
+use crate::replica::changes::Changes;
 use crate::tests::wire::most_of;
 use crate::turn::turn;
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::activity::{ActivityFilter, Body, Sent};
 use isx_protocol::calls::Kind;
 use isx_protocol::change::Since;

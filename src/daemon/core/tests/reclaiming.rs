@@ -180,7 +180,7 @@ fn a_watcher_that_may_have_missed_a_delete_must_start_again() {
     service.put("a");
     service.reclaim("a");
     service.put("b");
-    service.replica().0.changes = crate::changes::Changes::behind(3);
+    service.replica().0.changes = crate::replica::changes::Changes::behind(3);
     let outcomes = [0, 1, 2].map(|after| {
         let ranges = vec![Since {
             range: KeyRange::all_of("campaign"),

@@ -213,7 +213,10 @@ fn a_log_whose_terms_decrease_is_refused_unless_the_tail_was_replaced() {
 fn an_empty_replica_that_follows_a_destroyed_one_keeps_its_vote() {
     let mut cluster = Cluster::new(3);
     cluster.run(60);
-    let replicas = vec![crate::shards::removal::destroyed_meta(replica(&cluster, 1), LogSeq(1))];
+    let replicas = vec![crate::group::shards::removal::destroyed_meta(
+        replica(&cluster, 1),
+        LogSeq(1),
+    )];
     let hard_state = Some(raft::eraftpb::HardState {
         term: 4,
         vote: 2,

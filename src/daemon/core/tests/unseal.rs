@@ -1,7 +1,7 @@
 //! A shard that stands still for a merge which does not come about: it serves again by its own clock, or when an operator
 //! wants it.
 use super::*;
-use crate::replica::{Waiter, Waiting};
+use crate::waiting::{Waiter, Waiting};
 use isx_protocol::error::Class;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::shard_map::{ReplicaDescriptor, Sealed, ShardDescriptor};

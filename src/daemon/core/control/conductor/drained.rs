@@ -1,0 +1,109 @@
+//! Nodes that are drained or leave: leaderships go, and when they are empty.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Asks, Conductor, HAND_OVER_EVERY, HAND_OVER_EVERY_PER_THOUSAND, HAND_OVERS_AT_ONCE, SPLIT_AGAIN_AFTER, Seen,
+};
+use crate::waiting::Waiter;
+use isx_protocol::id::{NodeId, ReplicaId, ShardId};
+use isx_protocol::op::Intent;
+use isx_protocol::request::Request;
+use isx_protocol::shard_map::ReplicaRole;
+use isx_state::time::Span;
+
+impl Conductor {
+    /// Leaders leave drained nodes, and do not come back; and transfers that the planner wants.
+    pub(super) fn hand_over_drained(&mut self, see: &Seen<'_>, out: &mut Asks) {
+        let now = see.now();
+        self.split_tried.retain(|_, at| now.since(*at) < SPLIT_AGAIN_AFTER);
+        self.handed_over.retain(|_, (at, _)| now.since(*at) < Span::secs(10));
+        let mut transfers = std::mem::take(&mut self.transfers);
+        let drained: BTreeSet<NodeId> = see
+            .map
+            .nodes
+            .values()
+            .filter(|info| info.overlay.intent != Intent::Stay || !see.disk_of(info.id).is_well())
+            .map(|info| info.id)
+            .collect();
+        let within = see.hands_over_within();
+        let is_due = now.since(self.last_hand_over) >= see.pause(HAND_OVER_EVERY_PER_THOUSAND);
+        if !drained.is_empty() && is_due && !see.disks_are_unsettled {
+            self.last_hand_over = now;
+            self.leave_drained(see, &drained, within, &mut transfers);
+        }
+        transfers.extend(self.pinned_elsewhere(see, &drained, within));
+        for (shard, to) in transfers {
+            self.handed_over.insert(shard, (now, to));
+            out.request(Waiter::Own, Request::TransferLeader { shard, to });
+        }
+    }
+
+    /// Leaderships of drained nodes, each with the voter that leads least.
+    fn leave_drained(
+        &self,
+        see: &Seen<'_>,
+        drained: &BTreeSet<NodeId>,
+        within: Span,
+        transfers: &mut Vec<(ShardId, NodeId)>,
+    ) {
+        let now = see.now();
+        let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
+        for shard in see.map.shards() {
+            if let Some((_, leader)) = see.map.leader(shard.id) {
+                *leads.entry(leader).or_default() += 1;
+            }
+        }
+        for shard in see.map.shards() {
+            let Some((_, leader)) = see.map.leader(shard.id).filter(|(_, node)| drained.contains(node)) else {
+                continue;
+            };
+            let asked = self.handed_over.get(&shard.id);
+            if transfers.len() >= HAND_OVERS_AT_ONCE || asked.is_some_and(|&(at, _)| now.since(at) < within) {
+                continue;
+            }
+            let load = self.loads.get(&shard.id).filter(|(node, _)| *node == leader);
+            let behind = |id: ReplicaId| load.is_some_and(|(_, load)| load.behind.contains(&id));
+            let fit = shard.replicas.iter().filter(|replica| {
+                replica.role == ReplicaRole::Voter
+                    && !drained.contains(&replica.node)
+                    && see.is_up(replica.node)
+                    && !behind(replica.id)
+            });
+            if let Some(to) = fit.min_by_key(|replica| (leads.get(&replica.node).copied().unwrap_or(0), replica.node)) {
+                *leads.entry(to.node).or_default() += 1;
+                transfers.push((shard.id, to.node));
+            }
+        }
+    }
+
+    /// Shards that are not led by the node they are pinned to, although that node could lead them.
+    fn pinned_elsewhere(&self, see: &Seen<'_>, drained: &BTreeSet<NodeId>, within: Span) -> Vec<(ShardId, NodeId)> {
+        let now = see.now();
+        let mut transfers = Vec::new();
+        for (&id, marks) in &see.map.policy.marks {
+            let Some(pin) = marks.at(see.clock.wall_ms).pin else {
+                continue;
+            };
+            let Some((_, leader)) = see.map.leader(id).filter(|(_, leader)| *leader != pin.node) else {
+                continue;
+            };
+            let asked = self.handed_over.get(&id);
+            let copy = see.map.shard(id).and_then(|shard| shard.replica_on(pin.node));
+            let votes = copy.is_some_and(|copy| copy.role == ReplicaRole::Voter);
+            let may_lead = votes && see.is_up(pin.node) && see.is_up(leader) && !drained.contains(&pin.node);
+            if may_lead && asked.is_none_or(|&(at, _)| now.since(at) >= within) {
+                transfers.push((id, pin.node));
+            }
+        }
+        transfers
+    }
+}
+
+impl Seen<'_> {
+    /// A transfer has had its time after this: the question, the election, and the report of it come and go.
+    pub(super) fn hands_over_within(&self) -> Span {
+        let round_trip = |node: &NodeId| self.nodes.get(node).map(|seen| seen.round_trip);
+        let trips = self.map.nodes.keys().filter_map(round_trip);
+        Span(HAND_OVER_EVERY.0 + 4 * trips.max().unwrap_or_default().0)
+    }
+}

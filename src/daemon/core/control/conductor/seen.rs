@@ -1,0 +1,216 @@
+//! What the conductor may look at.
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cluster::disk::Disks;
+use crate::cluster::peers::Peers;
+use crate::config::NodeConfig;
+use crate::group::shards::Replicas;
+use crate::group::shards::Shards;
+use isx_placement::plan::{Step, StepKind, Why};
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
+use isx_protocol::message::DiskHealth;
+use isx_protocol::op::{Scope, Task, TaskStep};
+use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardMap};
+use isx_state::directory::Directory;
+use isx_state::limits::PEER_SILENT_AFTER;
+use isx_state::time::{Clock, Span, Time};
+
+/// The cluster as the directory's leader sees it during one round, or one question: nothing of it changes meanwhile.
+pub(crate) struct Seen<'a> {
+    pub(crate) clock: Clock,
+    pub(crate) config: &'a NodeConfig,
+    /// What this node knows of shards, nodes and services. It may be newer than the directory.
+    pub(crate) map: &'a ShardMap,
+    pub(crate) directory: &'a Directory,
+    /// The replicas on this node.
+    pub(crate) replicas: &'a Replicas,
+    /// Every node that is a member or was heard from, this one too.
+    pub(crate) nodes: BTreeMap<NodeId, SeenNode>,
+    /// How many shards this node leads.
+    pub(crate) led: u64,
+    /// This node's disk: total and free. Unit: bytes.
+    pub(crate) disk: (u64, u64),
+    /// Whether it is too early to say which disks are slow.
+    pub(crate) disks_are_unsettled: bool,
+    pub(crate) copying: Copying,
+}
+
+/// What one node is like.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SeenNode {
+    /// When it was last heard from, if ever.
+    pub(crate) heard: Option<Time>,
+    /// A node that was not heard from for longer than this is not up.
+    pub(crate) silent_after: Span,
+    /// How long a message and its answer take.
+    pub(crate) round_trip: Span,
+    pub(crate) disk: DiskHealth,
+}
+
+/// How fast snapshots are sent, and what writes suffer from it.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Copying {
+    /// The 99th percentile of writes that operators protect; 0 if none. Unit: us.
+    pub(crate) protect_p99_us: u64,
+    /// The 99th percentile on the node with the slowest writes. Unit: us.
+    pub(crate) slowest_p99_us: u64,
+    /// The lowest rate that any node holds its snapshots to. Unit: bytes per second.
+    pub(crate) lowest_rate: u64,
+}
+
+impl<'a> Seen<'a> {
+    /// What the directory's leader sees now.
+    pub(crate) fn new(
+        clock: Clock,
+        config: &'a NodeConfig,
+        map: &'a ShardMap,
+        directory: &'a Directory,
+        shards: &'a Shards,
+        peers: &Peers,
+        disks: &Disks,
+    ) -> Self {
+        let node = |&node: &NodeId| {
+            let seen = SeenNode {
+                heard: peers.heard_at(node),
+                silent_after: peers.distances.silent_after(node),
+                round_trip: peers.distances.round_trip(node),
+                disk: disks.health_of(node, clock.now),
+            };
+            (node, seen)
+        };
+        let members = map.nodes.keys().chain(directory.map.nodes.keys());
+        let nodes = members.chain(peers.all_heard()).chain([&config.node]);
+        let room = disks.room();
+        Self {
+            clock,
+            config,
+            map,
+            directory,
+            replicas: &shards.replicas,
+            nodes: nodes.map(node).collect(),
+            led: shards.led(),
+            disk: (room.total, room.free),
+            disks_are_unsettled: disks.are_unsettled(clock.now),
+            copying: Copying {
+                protect_p99_us: directory.ledger.copy_rules().protect_p99_us,
+                slowest_p99_us: peers.copies.slowest_writes(),
+                lowest_rate: peers.copies.lowest_rate(),
+            },
+        }
+    }
+}
+
+impl Seen<'_> {
+    /// The cluster as the directory has it on record, which plans are made from and judged by.
+    pub(super) fn on_record(&self) -> Seen<'_> {
+        Seen {
+            map: &self.directory.map,
+            nodes: self.nodes.clone(),
+            ..*self
+        }
+    }
+
+    /// The monotonic clock.
+    pub(super) fn now(&self) -> Time {
+        self.clock.now
+    }
+
+    /// When a node was last heard from, if ever.
+    pub(super) fn heard(&self, node: NodeId) -> Option<Time> {
+        self.nodes.get(&node)?.heard
+    }
+
+    /// A node that was not heard from for longer than this is not up.
+    pub(super) fn silent_after(&self, node: NodeId) -> Span {
+        let seen = self.nodes.get(&node);
+        seen.map_or(PEER_SILENT_AFTER, |seen| seen.silent_after)
+    }
+
+    /// Whether a node was heard from a moment ago.
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        let is_recent = |heard: Time| self.now().since(heard) <= self.silent_after(node);
+        node == self.config.node || self.heard(node).is_some_and(is_recent)
+    }
+
+    /// What a node's disk is like; well where nothing is known to the contrary.
+    pub(super) fn disk_of(&self, node: NodeId) -> DiskHealth {
+        self.nodes.get(&node).map(|seen| seen.disk).unwrap_or_default()
+    }
+
+    /// A pause that is longer the more shards there are, so that looking at all of them costs about the same at any size.
+    pub(super) fn pause(&self, per_thousand: Span) -> Span {
+        Span(per_thousand.0 * self.map.shard_count() as u64 / 1_000)
+    }
+
+    /// How many replicas a shard is to have, by mark, rule or service.
+    pub(super) fn replicas_wanted(&self, shard: &ShardDescriptor) -> usize {
+        let service = self.map.services.get(shard.range.service());
+        let wanted = self.map.policy.replicas_of(shard).or_else(|| Some(service?.replicas));
+        wanted.unwrap_or(3) as usize
+    }
+
+    /// Whether a shard is what a scope names, or belongs to it.
+    pub(super) fn is_within(&self, shard: ShardId, of: &Scope) -> bool {
+        match of {
+            Scope::Shard(one) => *one == shard,
+            Scope::Service(name) => self
+                .map
+                .shard(shard)
+                .is_some_and(|shard| shard.id != DIRECTORY_SHARD && shard.range.service() == name),
+        }
+    }
+
+    /// Whether a shard has a replica at `to` now, and none at `from`.
+    pub(super) fn has_moved(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+        let shard = self.map.shard(shard);
+        shard.is_some_and(|shard| shard.replica_on(to).is_some() && shard.replica_on(from).is_none())
+    }
+
+    /// Whether another voter than `without` is on a node that is up.
+    pub(super) fn has_other_voter(&self, shard: &ShardDescriptor, without: ReplicaId) -> bool {
+        let is_fit = |other: &ReplicaDescriptor| {
+            other.id != without && other.role == ReplicaRole::Voter && self.is_up(other.node)
+        };
+        shard.replicas.iter().any(is_fit)
+    }
+
+    /// What the tasks under way are to the planner.
+    pub(super) fn running_steps(&self) -> Vec<Step> {
+        let step = |task: &Task| {
+            let shard = self.map.shard(task.shard)?;
+            let kind = match task.step {
+                TaskStep::Swap {
+                    add: Some((to, _)),
+                    remove: Some(from),
+                } => StepKind::SwapReplica { from, to, lead: None },
+                TaskStep::Swap {
+                    add: Some((node, _)),
+                    remove: None,
+                } => StepKind::AddReplica { node },
+                TaskStep::Swap {
+                    add: None,
+                    remove: Some(node),
+                } => StepKind::RemoveReplica { node },
+                TaskStep::Swap { .. } => return None,
+                TaskStep::Merge { right } => StepKind::Merge { right },
+            };
+            Some(Step {
+                shard: shard.id,
+                epoch: shard.epoch,
+                kind,
+                why: Why::Drain,
+                bytes: 0,
+            })
+        };
+        self.directory.ledger.tasks.values().filter_map(step).collect()
+    }
+
+    /// Shards that are the right half of a merge under way.
+    pub(super) fn right_of_merges(&self) -> BTreeSet<ShardId> {
+        let right = |task: &Task| match task.step {
+            TaskStep::Merge { right } => Some(right),
+            TaskStep::Swap { .. } => None,
+        };
+        self.directory.ledger.tasks.values().filter_map(right).collect()
+    }
+}

@@ -1,0 +1,108 @@
+//! The directory's leader records what nodes report about themselves and their shards.
+use std::collections::BTreeMap;
+
+use crate::group::shards::Shards;
+use crate::turn::Turn;
+use crate::waiting::{Waiter, Waiting};
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
+use isx_protocol::message::Report;
+use isx_protocol::shard_map::{Membership, ShardDescriptor};
+use isx_state::command::Command;
+use isx_state::directory::{Directory, DirectoryCommand};
+use isx_state::time::{Span, Time};
+
+use crate::cluster::registry::tell;
+
+#[derive(Debug, Default)]
+pub(crate) struct Registrar {
+    /// Directory commands proposed by this node lately, so as not to repeat them every second.
+    proposed_lately: BTreeMap<u64, Time>,
+}
+
+impl Registrar {
+    /// Proposes a command to the directory, unless one on the same topic was proposed a moment ago.
+    pub(crate) fn propose(&mut self, topic: u64, command: DirectoryCommand, shards: &mut Shards, now: Time) {
+        let last = self.proposed_lately.get(&topic);
+        if last.is_some_and(|&at| now.since(at) < PROPOSE_AGAIN_AFTER) {
+            return;
+        }
+        self.proposed_lately.insert(topic, now);
+        let waiting = Waiting {
+            waiter: Waiter::Own,
+            deadline: now + PROPOSE_AGAIN_AFTER,
+            id: RequestId(0),
+        };
+        shards.propose(DIRECTORY_SHARD, Command::Directory(command), waiting);
+    }
+
+    /// Forgets what was proposed so long ago that it may be proposed again.
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.proposed_lately
+            .retain(|_, since| now.since(*since) < PROPOSE_AGAIN_AFTER);
+    }
+
+    /// A report comes to the directory's leader: it answers with what the sender does not know, and has the directory learn
+    /// what it does not know itself.
+    pub(crate) fn answer(&mut self, report: &Report, directory: &Directory, shards: &mut Shards, turn: &mut Turn) {
+        if directory.map.version > report.map_version {
+            let view = directory.view_since(report.map_version, report.schema_revision);
+            tell(report.node, view, &directory.access, &directory.retention, turn);
+        }
+        if let Some(known) = directory.map.nodes.get(&report.node) {
+            let mut info = known.clone();
+            info.store_id = report.store_id;
+            info.address.clone_from(&report.address);
+            info.version.clone_from(&report.version);
+            info.key = info.key.or(report.key);
+            info.signs = report.signs;
+            if info != *known || info.membership == Membership::Joining {
+                self.propose(report.node.0, DirectoryCommand::Register(info), shards, turn.now());
+            }
+        }
+        self.propose_news(report.node, report.news.clone(), directory, shards, turn.now());
+    }
+
+    /// What the directory's leader has to tell the directory about itself and the shards that it leads.
+    pub(crate) fn report_own(
+        &mut self,
+        directory: &Directory,
+        news: Vec<ShardDescriptor>,
+        shards: &mut Shards,
+        turn: &mut Turn,
+    ) {
+        let (config, now) = (turn.config, turn.now());
+        if let Some(known) = directory.map.nodes.get(&config.node) {
+            let mut info = known.clone();
+            info.store_id = config.store_id;
+            info.address.clone_from(&config.address);
+            info.version.clone_from(&config.version);
+            info.key = info.key.or(config.key);
+            info.signs = config.signs;
+            if info.membership == Membership::Joining {
+                info.membership = Membership::Active;
+            }
+            if info != *known {
+                self.propose(config.node.0, DirectoryCommand::Register(info), shards, now);
+            }
+        }
+        self.propose_news(config.node, news, directory, shards, now);
+    }
+
+    /// Has the directory learn those of the shards that it does not know as they are.
+    fn propose_news(
+        &mut self,
+        from: NodeId,
+        mut news: Vec<ShardDescriptor>,
+        directory: &Directory,
+        shards: &mut Shards,
+        now: Time,
+    ) {
+        news.retain(|shard| !directory.knows(shard));
+        if !news.is_empty() {
+            self.propose(1 << 40 | from.0, DirectoryCommand::LearnShards(news), shards, now);
+        }
+    }
+}
+
+/// A command to the directory that has had no effect by then is proposed again.
+const PROPOSE_AGAIN_AFTER: Span = Span::secs(3);

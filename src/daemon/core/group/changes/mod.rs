@@ -1,0 +1,5 @@
+//! Serves those who follow the changes of entities. `watchers` has who waits for more, and `news` what they are answered.
+mod news;
+mod watchers;
+
+pub(crate) use watchers::Watchers;

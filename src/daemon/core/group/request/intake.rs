@@ -1,0 +1,87 @@
+//! Whether a shard's leader takes a request at this moment, whatever the entity says: bounds on what waits, on messages that are
+//! outstanding, and on the disk.
+use crate::cluster::disk::Disks;
+use crate::cluster::peers::Peers;
+use crate::config::NodeConfig;
+use crate::group::messages::Messages;
+use crate::group::shards::freeze;
+use crate::replica::Replica;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::key::{self, KeyOrder, RowKind};
+use isx_protocol::request::{Change, Request, Write};
+use isx_protocol::shard_map::ShardMap;
+use isx_protocol::target::Target;
+use isx_state::limits::{OUTBOX_SHARD_BYTES_MAX, OUTBOX_SHARD_MAX};
+use isx_state::rows::State;
+use isx_state::time::Time;
+
+/// The refusal where as many requests wait for a shard as may.
+pub(crate) fn has_too_many(replica: &Replica, config: &NodeConfig, map: &ShardMap) -> Option<WireError> {
+    let pending = replica.waiting();
+    if pending < config.requests_max {
+        return None;
+    }
+    let text = format!("{} has {pending} requests in hand; nothing was done", replica.shard.id);
+    let mut error = WireError::new(Code::Busy, text);
+    error.retry_after_ms = map.policy.router.retry_ms as u32;
+    Some(error)
+}
+
+/// The refusal of a write that the leader does not take now.
+pub(crate) fn takes_no(
+    write: &Write,
+    replica: &Replica,
+    messages: &Messages,
+    disks: &Disks,
+    peers: &Peers,
+    now: Time,
+) -> Option<WireError> {
+    let shard = replica.shard.id;
+    if let Some(error) = freeze::refusal_now(replica, now) {
+        return Some(error);
+    }
+    let (outstanding, kept) = messages.outstanding(shard);
+    let sends = match &write.change {
+        Change::Commit(commit) => commit.receivers().next().is_some(),
+        Change::Inbox(write) => write.commits().any(|commit| commit.receivers().next().is_some()),
+        other => matches!(other, Change::Send { .. }),
+    };
+    if sends && (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX) {
+        let text = format!("{shard} has over {OUTBOX_SHARD_MAX} messages outstanding, or {kept} bytes of them");
+        return Some(WireError::new(Code::ShardOutboxFull, text));
+    }
+    (disks.has_no_room_for(|well| replica.successor(well).is_some(), peers, now) && (sends || !write.change.deletes()))
+        .then(|| WireError::new(Code::DiskFull, "the leader's disk is nearly full"))
+}
+
+/// Notes which keys of a shard are asked for, now and then.
+pub(crate) fn note_sample(replica: &mut Replica, request: &Request) {
+    if replica.wants_sample()
+        && matches!(
+            request,
+            Request::Get { .. } | Request::Write(_) | Request::TracedWrite(..) | Request::ChosenIdWrite(..)
+        )
+        && let Target::Position(position) = request.target()
+    {
+        replica.note_sample(position);
+    }
+}
+
+/// What a write will put into rows, about: most change a row that holds all of the document. Unit: bytes.
+pub(crate) fn made_by(write: &Write, order: KeyOrder, state: &dyn State) -> u64 {
+    let bytes = match &write.change {
+        Change::Put(_) | Change::Post(_) | Change::PutFor { .. } | Change::PutUntil { .. } | Change::Delete => 0,
+        Change::Patch(_)
+        | Change::Send { .. }
+        | Change::Activity { .. }
+        | Change::Tentative(_)
+        | Change::Commit(_)
+        | Change::Inbox(_)
+        | Change::Reindex { .. } => {
+            let head = key::row_key(&order.position(&write.service, &write.key), RowKind::Head, &[]);
+            // One that can't be read is found out when it is applied.
+            state.get(&head).ok().flatten().map_or(0, |head| head.len())
+        }
+    };
+    (write.change.size() + bytes) as u64
+}

@@ -1,0 +1,196 @@
+//! Changing who holds a shard's copies: one step at a time, each a Raft entry of its own.
+//!
+//! A leader refuses a step that it can see to be dangerous before it proposes it; what decides when it is applied is
+//! only what every replica knows: the epoch, and whether the shard stands still. A step with more than one change of
+//! voters goes through a joint configuration, in which each of two majorities is needed; the leader ends it by itself,
+//! and so does its successor.
+use std::collections::BTreeSet;
+
+use super::Shards;
+use crate::cluster::disk::Disks;
+use crate::cluster::peers::Peers;
+use crate::config::NodeConfig;
+use crate::replica::{self, Replica};
+use crate::waiting::{Waiter, Waiting};
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ReplicaId, RequestId, ShardId};
+use isx_protocol::request::{ReplicaChange, Response};
+use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor, ShardMap};
+use isx_state::command::Command;
+use isx_state::knobs;
+use isx_state::marks::{Mark, reached};
+use isx_state::shape::membership::{is_done, well_formed};
+use isx_state::shape::refusals::{busy, stale_epoch};
+use isx_state::time::Time;
+
+/// What a leader looks at to see whether a step is dangerous.
+pub(crate) struct Seen<'a> {
+    pub(crate) map: &'a ShardMap,
+    pub(crate) peers: &'a Peers,
+    pub(crate) disks: &'a Disks,
+    /// Whether the shard's sound replicas have been read in full since one was quarantined.
+    pub(crate) is_sound: &'a dyn Fn(&ShardDescriptor) -> bool,
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) now: Time,
+}
+
+impl Shards {
+    /// `Request::ChangeReplicas` at the shard's leader, which may propose the step if this is `Ok`. `Err` is the answer where
+    /// there is nothing to propose.
+    pub(crate) fn may_change(
+        &mut self,
+        shard: ShardId,
+        epoch: Epoch,
+        changes: &[ReplicaChange],
+        seen: &Seen,
+    ) -> Result<(), Response> {
+        let Some(replica) = self.replicas.get_mut(&shard) else {
+            return Err(Response::Error(replica::not_leader()));
+        };
+        if is_done(&replica.shard, changes) {
+            return Err(Response::Shard(Box::new(replica.shard.clone())));
+        }
+        seen.check(replica, epoch, changes).map_err(Response::Error)?;
+        let leaves: BTreeSet<ReplicaId> = changes.iter().filter_map(loses_vote).collect();
+        if !leaves.contains(&replica.id) {
+            return Ok(());
+        }
+        // A leader does not remove itself: it hands over, and the next one is asked.
+        let successor_among = |mut nodes: BTreeSet<NodeId>| {
+            nodes.retain(|&node| {
+                replica
+                    .shard
+                    .replica_on(node)
+                    .is_some_and(|there| !leaves.contains(&there.id))
+            });
+            replica.successor(&nodes)
+        };
+        // A node with a slow or short disk would hand the lead back before it is asked.
+        let well = successor_among(seen.disks.well(seen.peers, seen.now));
+        let Some(successor) = well.or_else(|| successor_among(seen.peers.alive(seen.now))) else {
+            let text = format!(
+                "{} leads {shard} and nobody can take over; nothing was changed",
+                seen.config.node
+            );
+            return Err(Response::Error(WireError::new(Code::TooFewReplicas, text)));
+        };
+        reached(Mark::LeaderRemovesItself);
+        replica.transfer(successor.id, seen.now);
+        self.touch(shard);
+        Err(Response::Error(replica::not_leader()))
+    }
+}
+
+impl Seen<'_> {
+    /// Whether the leader may propose the step.
+    fn check(&self, replica: &Replica, epoch: Epoch, changes: &[ReplicaChange]) -> Result<(), WireError> {
+        let shard = &replica.shard;
+        if let Some(error) = busy(shard) {
+            return Err(error);
+        }
+        if shard.epoch != epoch {
+            return Err(stale_epoch(shard, epoch));
+        }
+        if replica.has_pending_change() {
+            return Err(replica::change_pending(shard.id));
+        }
+        let voters_after = well_formed(shard, changes)?;
+
+        let alive = self.peers.alive(self.now);
+        let health = |id: ReplicaId, node: NodeId| -> Result<(), String> {
+            if shard.is_quarantined(id) {
+                return Err(format!("{id} on {node} is quarantined"));
+            }
+            if node != self.config.node && !alive.contains(&node) {
+                return Err(format!("{node} is not heard from"));
+            }
+            match replica.lag(id) {
+                Some(lag) if lag <= knobs::caught_up_within() => Ok(()),
+                Some(lag) => Err(format!("{id} on {node} is {lag} entries behind")),
+                None => Err(format!("{id} on {node} does not follow yet")),
+            }
+        };
+        let is_healthy = |replica: &&ReplicaDescriptor| health(replica.id, replica.node).is_ok();
+        for change in changes {
+            if let ReplicaChange::Promote { replica: id } = *change
+                && let Some(learner) = shard.replica(id)
+                && let Err(why) = health(id, learner.node)
+            {
+                let mut error = WireError::new(Code::NotCaughtUp, format!("{why}; nothing was changed"));
+                error.retry_after_ms = 50;
+                return Err(error);
+            }
+        }
+        let mut gives_up = changes
+            .iter()
+            .filter_map(loses_vote)
+            .filter(|&id| shard.is_quarantined(id));
+        if gives_up.next().is_some() && !(self.is_sound)(shard) {
+            // What is damaged here may be whole there.
+            let text = format!(
+                "the other copies of {} have not been read from end to end since; nothing was changed",
+                shard.id
+            );
+            let mut error = WireError::new(Code::NotCaughtUp, text);
+            error.retry_after_ms = 500;
+            return Err(error);
+        }
+        let before = shard
+            .replicas
+            .iter()
+            .filter(|r| r.role.votes())
+            .filter(is_healthy)
+            .count();
+        let stays = |replica: &&ReplicaDescriptor| voters_after.contains(&replica.id);
+        let after = shard.replicas.iter().filter(stays).filter(is_healthy).count();
+        let majority = voters_after.len() / 2 + 1;
+        let wanted = self.wanted(shard);
+        if after < majority || (after < before && after < wanted) {
+            reached(Mark::ChangeWouldLoseQuorum);
+            let text = format!(
+                "{after} of {} voters of {} would be healthy, {before} are now and {wanted} are wanted; nothing was changed",
+                voters_after.len(),
+                shard.id
+            );
+            return Err(WireError::new(Code::TooFewReplicas, text));
+        }
+        Ok(())
+    }
+
+    /// How many voters a shard should have at least.
+    fn wanted(&self, shard: &ShardDescriptor) -> usize {
+        if shard.id == DIRECTORY_SHARD {
+            // As the planner wants it. With more than there are nodes for, the last but one could never leave.
+            let staying = self.map.nodes.values().filter(|node| node.stays()).count();
+            return DIRECTORY_VOTERS_MIN.min(staying.max(1));
+        }
+        if let Some(replicas) = self.map.policy.replicas_of(shard) {
+            return replicas as usize;
+        }
+        let service = self.map.services.get(shard.range.service());
+        service.map_or(DIRECTORY_VOTERS_MIN, |service| service.replicas as usize)
+    }
+}
+
+/// Ends a step that goes through a joint configuration, if this is the leader and the time has come.
+pub(crate) fn leave_joint(replica: &mut Replica, now: Time) {
+    if !replica.should_leave_joint() {
+        return;
+    }
+    let waiting = Waiting {
+        waiter: Waiter::Own,
+        deadline: now,
+        id: RequestId(0),
+    };
+    replica.propose(Command::LeaveJoint, waiting);
+}
+
+fn loses_vote(change: &ReplicaChange) -> Option<ReplicaId> {
+    match *change {
+        ReplicaChange::Demote { replica } | ReplicaChange::Remove { replica } => Some(replica),
+        _ => None,
+    }
+}
+
+/// The directory never goes below so many voters by itself.
+const DIRECTORY_VOTERS_MIN: usize = 3;
