@@ -194,6 +194,62 @@ fn no_layer_uses_what_is_not_for_it() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// The modules of the core, lowest first. Each may import only from those before it.
+const CORE: &str =
+    "planted config input event effect waiting waits turn latency shares cluster replica group control node compat";
+/// The parts of `group`, in the same way. None of them may use the `ShardGroup` that owns them.
+const GROUP: &str = "shards checkpoint recovery schemas handlers messages request changes integrity";
+
+/// The lines in which a module of `folder` names, after `prefix`, anything but itself and the modules before it.
+fn upward_imports(folder: &Path, prefix: &str, order: &str) -> Vec<String> {
+    let (order, mut found): (Vec<&str>, _) = (order.split(' ').collect(), Vec::new());
+    for (rank, module) in order.iter().enumerate() {
+        let mut files = Vec::from_iter(Some(folder.join(format!("{module}.rs"))).filter(|file| file.exists()));
+        sources(&folder.join(module), &mut files);
+        assert!(!files.is_empty(), "{module} does not exist");
+        // A unit test may use any layer.
+        for file in files.iter().filter(|file| !file.ends_with("tests.rs")) {
+            let text = std::fs::read_to_string(file).expect("a readable source");
+            // `super` must not leave the module, or it would hide an import.
+            let depth = file.strip_prefix(folder).expect("below it").components().count()
+                - usize::from(file.ends_with("mod.rs"));
+            let escape = "super::".repeat(depth);
+            for line in text.lines().take_while(|line| *line != "mod tests {") {
+                let code = line.split("//").next().unwrap_or_default();
+                let is_upward = |rest: &str| {
+                    !order[..=rank]
+                        .iter()
+                        .any(|lower| has(rest, lower) && rest.starts_with(lower))
+                };
+                if code.split(prefix).skip(1).any(is_upward) || code.contains(&escape) {
+                    found.push(format!("{}: {line}", file.display()));
+                }
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn imports_in_the_core_run_one_way() {
+    let core = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/daemon/core");
+    for entry in std::fs::read_dir(&core).expect("a folder") {
+        let path = entry.expect("a readable folder").path();
+        let name = path.file_stem().expect("a name").to_string_lossy();
+        assert!(
+            has(CORE, &name) || has("lib tests Cargo clippy", &name),
+            "{name} is in no layer"
+        );
+    }
+    let mut found = upward_imports(&core, "crate::", CORE);
+    found.extend(upward_imports(&core.join("group"), "crate::group::", GROUP));
+    assert!(found.is_empty(), "{}", found.join("\n"));
+    assert!(
+        !upward_imports(&core, "crate::", "node group").is_empty(),
+        "the check finds a wrong order"
+    );
+}
+
 /// Cargo leaves out a feature that only dev-dependencies name when it builds programs.
 #[test]
 fn no_program_is_built_with_test_features() {

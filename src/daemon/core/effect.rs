@@ -2,8 +2,8 @@
 //!
 //! What has to wait for the disk is not in here yet: the core keeps it and gives it out when `Input::Persisted` says
 //! that it may leave. A driver therefore never decides about order.
-use super::event::Event;
-use super::input::SessionId;
+use crate::event::Event;
+use crate::input::SessionId;
 use isx_protocol::error::WireError;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::KeyRange;

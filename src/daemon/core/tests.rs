@@ -374,7 +374,13 @@ impl Cluster {
     /// Every node has heard that the service is being dropped, whatever the directory says by now.
     fn hear_of_drop(&mut self, name: &str, drop: u64) {
         for (node, _) in self.nodes.values_mut() {
-            node.map.services.get_mut(name).expect("a service").dropping = Some(drop);
+            node.group
+                .cluster
+                .map
+                .services
+                .get_mut(name)
+                .expect("a service")
+                .dropping = Some(drop);
         }
     }
 

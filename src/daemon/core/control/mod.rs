@@ -1,3 +1,18 @@
 //! The control plane: reports between nodes, and the work of the directory's leader.
+//!
+//! It drives the [`ShardGroup`](crate::group::ShardGroup) and is never called by it.
 pub(crate) mod conductor;
-pub(crate) mod registrar;
+mod directory;
+mod operations;
+mod registrar;
+mod reports;
+
+use self::conductor::Conductor;
+use self::registrar::Registrar;
+
+/// What a node remembers while it leads the directory.
+#[derive(Default)]
+pub(crate) struct Control {
+    pub(crate) conductor: Conductor,
+    pub(crate) registrar: Registrar,
+}

@@ -4,9 +4,9 @@
 //! writes from before it are then of no use to them.
 use std::collections::BTreeSet;
 
-use super::shards::Shards;
 use crate::cluster::disk::Disks;
 use crate::effect::Effect;
+use crate::group::shards::Shards;
 use crate::turn::Turn;
 use isx_protocol::id::ShardId;
 use isx_state::broken;

@@ -4,7 +4,7 @@
 //! proposes what is newer than what the shard has; behind that entry every write and message is judged by it.
 use std::collections::BTreeMap;
 
-use super::shards::Shards;
+use crate::group::shards::Shards;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::schema::bundle::Bundle;

@@ -335,7 +335,7 @@ fn a_copy_without_the_right_half_applies_nothing_behind_the_merge() {
     };
     let mut node = Returned::with_log(&[shard(1, 2, "", "m")], vec![log]);
     for _ in 0..3 {
-        node.node.touch(ShardId(1));
+        node.node.group.touch(ShardId(1));
         node.step(Input::Ticked);
     }
     let left = node

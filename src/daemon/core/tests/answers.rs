@@ -38,10 +38,11 @@ fn a_forwarded_request_that_may_change_something_is_never_told_as_not_done() {
                 request: request.clone(),
                 hops: 0,
             };
-            let router = node.map.policy.router;
+            let router = node.group.cluster.map.policy.router;
             let handed_on = node
+                .group
                 .requests
-                .hand_on(NodeId(2), asked, router, &mut turn!(node, &mut effects));
+                .hand_on(NodeId(2), asked, router, &mut turn!(node.group, &mut effects));
             assert_eq!(handed_on, Ok(()));
             let sent = |effect: &Effect| matches!(effect, Effect::Send { to: NodeId(2), .. });
             assert!(effects.iter().any(sent), "{} was not handed on", sample.variant);
@@ -124,7 +125,7 @@ fn a_shard_says_nothing_of_what_it_no_longer_holds() {
     cluster.inbox.push_back((NodeId(1), space));
     cluster.run(5);
     let (node, rows) = cluster.nodes.get_mut(&NodeId(1)).expect("it is there");
-    let mut replica = node.shards.replicas.remove(&ShardId(1)).expect("it has a copy");
+    let mut replica = node.group.shards.replicas.remove(&ShardId(1)).expect("it has a copy");
     replica.shard.range.end = replica.shard.range.start.clone();
     let mut asked = 0;
     for sample in Sampler::new(7).variants::<Request>() {
@@ -134,7 +135,10 @@ fn a_shard_says_nothing_of_what_it_no_longer_holds() {
             continue;
         }
         asked += 1;
-        let (response, _) = node.serve_read(&replica, &sample.value, rows).expect("rows are sound");
+        let (response, _) = node
+            .group
+            .serve_read(&replica, &sample.value, rows)
+            .expect("rows are sound");
         let is_told = matches!(&response, Response::Error(error) if error.code == Code::StaleRoute);
         assert!(is_told, "{}: {response:?}", sample.variant);
     }

@@ -147,7 +147,7 @@ fn a_copy_that_has_applied_a_skipped_entry_is_written_off() {
     let entry = cluster.blocked()[0].1;
     for (id, (node, _)) in &mut cluster.nodes {
         if id.0 != 1 {
-            node.config.skips.insert(entry);
+            node.group.config.skips.insert(entry);
         }
     }
     cluster.run(40);

@@ -36,7 +36,7 @@ impl Cluster {
     fn crowd(&mut self, key: &str, first: u64) {
         let shard = self.holder(key).id;
         for (node, _) in self.nodes.values_mut() {
-            let replica = node.shards.replicas.get_mut(&shard).expect("one on every node");
+            let replica = node.group.shards.replicas.get_mut(&shard).expect("one on every node");
             for client in first..first + CROWD {
                 replica.note_client(RequestIds::new(client).begin(|| 0));
             }
@@ -44,7 +44,7 @@ impl Cluster {
     }
 
     fn has_record_of(&self, id: RequestId, key: &str) -> bool {
-        let replica = &self.nodes[&NodeId(1)].0.shards.replicas[&self.holder(key).id];
+        let replica = &self.nodes[&NodeId(1)].0.group.shards.replicas[&self.holder(key).id];
         replica.clients.has_answer(id)
     }
 

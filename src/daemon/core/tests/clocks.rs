@@ -65,7 +65,12 @@ impl Cluster {
     pub(super) fn passes(&mut self, key: &str, span: Span) {
         let shard = self.holder(key).id;
         for (node, _) in self.nodes.values_mut() {
-            let copy = node.shards.replicas.get_mut(&shard).expect("a copy on every node");
+            let copy = node
+                .group
+                .shards
+                .replicas
+                .get_mut(&shard)
+                .expect("a copy on every node");
             copy.clock.advance(span.as_millis());
         }
     }

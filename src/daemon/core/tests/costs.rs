@@ -15,7 +15,7 @@ impl Cluster {
         let (node, _) = self.nodes.get_mut(&NodeId(1)).expect("there");
         let whole = Position::new("whole", "");
         let shard = node.map().find(&whole).expect("a shard").id;
-        let replica = node.shards.replicas.get_mut(&shard).expect("its copy");
+        let replica = node.group.shards.replicas.get_mut(&shard).expect("its copy");
         for (command, tag) in commands.into_iter().zip(0..) {
             let waiter = Waiter::Client {
                 session: SessionId(1),
@@ -25,7 +25,7 @@ impl Cluster {
             let id = RequestId(0);
             replica.propose(command, Waiting { waiter, deadline, id });
         }
-        node.touch(shard);
+        node.group.touch(shard);
         self.answers.clear();
         let mut answers = BTreeMap::new();
         // What comes of the messages is of no interest here, and there may be very many.
@@ -271,7 +271,7 @@ fn writes_cost_nothing_for_those_who_wait_for_others() {
     for id in 1..=100 {
         assert!(matches!(cluster.put(1, id, "k"), Response::Written(_)));
     }
-    assert_eq!(cluster.nodes[&NodeId(1)].0.watchers.looked_at(), 0);
+    assert_eq!(cluster.nodes[&NodeId(1)].0.group.watchers.looked_at(), 0);
     // One of the ranges is enough.
     let Request::Changes { ranges, .. } = &behind else {
         panic!()

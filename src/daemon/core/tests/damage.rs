@@ -86,7 +86,13 @@ impl Cluster {
         };
         let mut rows = Rows(BTreeMap::new(), Some(bad), Undo::default(), 0, false);
         let mut effects = Effects::new();
-        let node = Node::new(before.config.clone(), recovered, self.clock(), &mut rows, &mut effects);
+        let node = Node::new(
+            before.group.config.clone(),
+            recovered,
+            self.clock(),
+            &mut rows,
+            &mut effects,
+        );
         self.nodes.insert(N3, (node.expect("a sound log"), rows));
         assert!(self.inbox.is_empty());
         for _ in 0..10 {
@@ -179,7 +185,7 @@ fn what_a_damaged_copy_has_applied_of_the_shape_is_applied_once() {
     };
     let (mut rows, mut effects) = (Rows::default(), Effects::new());
     let node = Node::new(
-        before.config.clone(),
+        before.group.config.clone(),
         recovered,
         cluster.clock(),
         &mut rows,

@@ -365,8 +365,8 @@ fn a_shard_with_something_left_in_it_is_not_closed_and_the_others_open_again() {
         revision,
     };
     let (node, _) = cluster.nodes.get_mut(&leader).expect("there");
-    let now = node.clock.now;
-    node.registrar.propose(77, begin, &mut node.shards, now);
+    let now = node.group.clock.now;
+    node.control.registrar.propose(77, begin, &mut node.group.shards, now);
     for _ in 0..200 {
         cluster.run(2);
         if cluster.service("click").number != click.number {

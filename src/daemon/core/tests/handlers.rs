@@ -876,7 +876,7 @@ fn a_waiting_worker_wakes_no_shard() {
             app.cluster
                 .nodes
                 .values()
-                .all(|(node, _)| !node.shards.watch.awake.contains(&ShardId(1))),
+                .all(|(node, _)| !node.group.shards.watch.awake.contains(&ShardId(1))),
             "a shard is awake"
         );
     }
@@ -884,7 +884,7 @@ fn a_waiting_worker_wakes_no_shard() {
         app.cluster
             .nodes
             .values()
-            .map(|(node, _)| node.counters.get("pull"))
+            .map(|(node, _)| node.group.counters.get("pull"))
             .sum::<u64>(),
         3,
         "a pull was forwarded"

@@ -103,7 +103,7 @@ fn an_index_is_unbuilt_until_somebody_says_otherwise() {
         let lists = cluster
             .nodes
             .values()
-            .map(|(node, _)| node.map.policy.unbuilt.contains(INDEX));
+            .map(|(node, _)| node.group.cluster.map.policy.unbuilt.contains(INDEX));
         let lists: Vec<bool> = lists.collect();
         assert!(lists.iter().all(|is| *is == lists[0]), "{lists:?}");
         lists[0]

@@ -63,7 +63,7 @@ fn reads_cost_no_message_of_their_shard() {
         cluster
             .nodes
             .values()
-            .all(|(node, _)| node.shards.liveness.is_idle(cluster.now))
+            .all(|(node, _)| node.group.shards.liveness.is_idle(cluster.now))
     );
 }
 

@@ -607,7 +607,7 @@ fn a_drain_for_a_restart_plans_no_copy_away() {
 #[test]
 fn who_knows_nothing_yet_is_told_by_anybody() {
     let mut cluster = Cluster::settled(3);
-    let leads = |cluster: &Cluster, node: u64| cluster.nodes[&NodeId(node)].0.shards.lead_directory();
+    let leads = |cluster: &Cluster, node: u64| cluster.nodes[&NodeId(node)].0.group.shards.lead_directory();
     let (asked, fresh) = match (1..=3).find(|&node| leads(&cluster, node)) {
         Some(1) => (2, 3),
         Some(2) => (1, 3),
@@ -821,7 +821,7 @@ fn a_drain_is_not_over_while_the_node_leads_something_that_nobody_has_heard_of()
         let leader = cluster.map_of(1).leader(shard).expect("a leader").1;
         // A node that leads neither this shard nor the directory gets the leadership and is drained.
         let node = (1..=3)
-            .find(|&node| NodeId(node) != leader && !cluster.nodes[&NodeId(node)].0.shards.lead_directory())
+            .find(|&node| NodeId(node) != leader && !cluster.nodes[&NodeId(node)].0.group.shards.lead_directory())
             .expect("one of three");
         let to = NodeId(node);
         assert_eq!(cluster.ask(1, Request::TransferLeader { shard, to }), Response::Asked);

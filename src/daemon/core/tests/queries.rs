@@ -34,7 +34,7 @@ impl Leaders<'_> {
         });
         let (node, replica, rows) = found.expect("a leader");
         let rows = Budgeted::new(rows);
-        let (response, _) = node.serve_read(replica, request, &rows).unwrap();
+        let (response, _) = node.group.serve_read(replica, request, &rows).unwrap();
         self.rows += rows.looked_at().0;
         match response {
             Response::Error(error) => Err(error),

@@ -380,7 +380,7 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
     cluster.run(60);
     let (node, rows) = cluster.nodes.get_mut(&NodeId(1)).expect("it is there");
     crowded(&mut rows.0);
-    let mut replica = node.shards.replicas.remove(&ShardId(1)).expect("it has a copy");
+    let mut replica = node.group.shards.replicas.remove(&ShardId(1)).expect("it has a copy");
     (replica.history, replica.changes) = (100, Changes::behind(100));
     let reads = Request::CALLS.iter().filter(|call| call.kind == Kind::Read);
     for request in reads.flat_map(|call| questions(call.name)) {
@@ -405,9 +405,17 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
                         request,
                         by: String::new(),
                     };
-                    let (map, requests) = (&node.map, &mut node.requests);
-                    node.watchers
-                        .watch(&replica, read, map, &state, requests, &mut turn!(node, &mut effects))
+                    let (map, requests) = (&node.group.cluster.map, &mut node.group.requests);
+                    node.group
+                        .watchers
+                        .watch(
+                            &replica,
+                            read,
+                            map,
+                            &state,
+                            requests,
+                            &mut turn!(node.group, &mut effects),
+                        )
                         .expect("rows are sound");
                     let answer = effects.into_iter().find_map(|effect| match effect {
                         Effect::Reply { response, .. } => Some(response),
@@ -415,7 +423,12 @@ fn every_read_has_a_bound_on_what_it_looks_at() {
                     });
                     answer.expect("an answer at once")
                 }
-                _ => node.serve_read(&replica, &request, &state).expect("rows are sound").0,
+                _ => {
+                    node.group
+                        .serve_read(&replica, &request, &state)
+                        .expect("rows are sound")
+                        .0
+                }
             };
             assert!(!matches!(response, Response::Error(_)), "{name}: {response:?}");
             // An answer of several parts has a budget for each, and a part ends behind the row that goes beyond it.

@@ -29,11 +29,11 @@ impl Cluster {
 
     fn conducting(&self) -> &Node {
         let mut nodes = self.nodes.values().map(|(node, _)| node);
-        nodes.find(|node| node.shards.lead_directory()).expect("a leader")
+        nodes.find(|node| node.group.shards.lead_directory()).expect("a leader")
     }
 
     pub(super) fn directory(&self) -> &Directory {
-        self.conducting().directory.as_ref().unwrap()
+        self.conducting().group.cluster.directory.as_ref().unwrap()
     }
 
     fn fresh_id(&self, nth: usize) -> RequestId {

@@ -93,7 +93,7 @@ impl Service {
 
     fn replica(&mut self) -> (&mut Replica, &Rows) {
         let (node, rows) = self.cluster.nodes.get_mut(&NodeId(1)).unwrap();
-        (node.shards.replicas.get_mut(&ShardId(1)).unwrap(), rows)
+        (node.group.shards.replicas.get_mut(&ShardId(1)).unwrap(), rows)
     }
 
     /// The entities that a listing finds, and the rows that it reads.

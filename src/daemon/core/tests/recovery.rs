@@ -9,7 +9,13 @@ const SHARD: ShardId = ShardId(1);
 type Log = Vec<(LogSeq, LogBatch)>;
 
 fn replica(cluster: &Cluster, node: u64) -> &Replica {
-    cluster.nodes[&NodeId(node)].0.shards.replicas.get(&SHARD).unwrap()
+    cluster.nodes[&NodeId(node)]
+        .0
+        .group
+        .shards
+        .replicas
+        .get(&SHARD)
+        .unwrap()
 }
 
 fn findings(cluster: &Cluster, node: u64) -> String {
@@ -24,7 +30,7 @@ fn image(cluster: &Cluster, node: u64) -> Image {
     let mut local = Rows::default();
     local.0.clone_from(&rows.0);
     local.0.retain(|key, _| key.starts_with(b"\x03\0"));
-    Image(running.config.clone(), cluster.logs[&NodeId(node)].clone(), local)
+    Image(running.group.config.clone(), cluster.logs[&NodeId(node)].clone(), local)
 }
 
 fn stop(cluster: &mut Cluster, node: u64) -> Image {
@@ -201,7 +207,7 @@ fn a_log_whose_terms_decrease_is_refused_unless_the_tail_was_replaced() {
         &mut Effects::new(),
     );
     assert_eq!(
-        node.unwrap().shards.replicas.get(&SHARD).unwrap().last_index(),
+        node.unwrap().group.shards.replicas.get(&SHARD).unwrap().last_index(),
         meta.applied
     );
 
@@ -241,5 +247,5 @@ fn an_empty_replica_that_follows_a_destroyed_one_keeps_its_vote() {
         &mut Rows::default(),
         &mut Effects::new(),
     );
-    assert_eq!(node.unwrap().shards.orphans[&SHARD].hard_state, hard_state);
+    assert_eq!(node.unwrap().group.shards.orphans[&SHARD].hard_state, hard_state);
 }

@@ -29,7 +29,7 @@ fn restarted(cluster: &mut Cluster, id: NodeId) -> (Node, Rows) {
         log,
         ..Recovered::default()
     };
-    let (mut rows, config) = (Rows::default(), before.config.clone());
+    let (mut rows, config) = (Rows::default(), before.group.config.clone());
     let node = Node::new(config, recovered, cluster.clock(), &mut rows, &mut Effects::new());
     (node.expect("a sound log"), rows)
 }

@@ -37,7 +37,7 @@ impl Cluster {
     /// As if such a seal had been taken before it was refused.
     fn seal_by_hand(&mut self, right: ShardId, into: ShardId, left_epoch: Epoch) {
         for (node, _) in self.nodes.values_mut() {
-            let Some(copy) = node.shards.replicas.get_mut(&right) else {
+            let Some(copy) = node.group.shards.replicas.get_mut(&right) else {
                 continue;
             };
             copy.shard.sealed = Some(Sealed {
@@ -48,8 +48,8 @@ impl Cluster {
             });
             copy.shard.epoch = Epoch(copy.shard.epoch.0 + 1);
             let shard = copy.shard.clone();
-            node.map.learn_shard(&shard);
-            node.touch(right);
+            node.group.cluster.map.learn_shard(&shard);
+            node.group.touch(right);
         }
     }
 
@@ -59,7 +59,7 @@ impl Cluster {
     }
 
     fn is_sealed(&self, shard: ShardId) -> bool {
-        let copies = self.nodes.values().map(|(node, _)| &node.shards.replicas[&shard]);
+        let copies = self.nodes.values().map(|(node, _)| &node.group.shards.replicas[&shard]);
         let sealed = copies.filter(|copy| copy.shard.sealed.is_some()).count();
         assert!(sealed == 0 || sealed == self.nodes.len(), "{sealed} copies are frozen");
         sealed > 0
@@ -289,16 +289,16 @@ fn no_copy_applies_a_senseless_freeze() {
             .nodes
             .values_mut()
             .map(|(node, _)| node)
-            .find(|node| node.shards.replicas[&shard.id].is_leader())
+            .find(|node| node.group.shards.replicas[&shard.id].is_leader())
             .expect("a leader");
         let waiting = Waiting {
             waiter: Waiter::Own,
             deadline,
             id: RequestId(80),
         };
-        let replica = leader.shards.replicas.get_mut(&shard.id).expect("it leads it");
+        let replica = leader.group.shards.replicas.get_mut(&shard.id).expect("it leads it");
         replica.propose(command, waiting);
-        leader.touch(shard.id);
+        leader.group.touch(shard.id);
         cluster.run(20);
         assert!(!cluster.is_sealed(shard.id), "{} into {into} {left_epoch}", shard.id);
         let after = cluster.map_of(1).shard(shard.id).expect("known").epoch;

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use self::batch::Batches;
 use self::sender::Sender;
-use super::shards::Shards;
+use crate::group::shards::Shards;
 use crate::replica::Replica;
 use crate::turn::{Counters, Turn};
 use crate::waiting::{Waiter, Waiting};

@@ -93,7 +93,7 @@ pub enum Run {
     Failed,
 }
 
-/// An inbox that is being changed. [`Inbox::store`] must follow before anything else loads it.
+/// An inbox that is being changed. `Inbox::store` must follow before anything else loads it.
 pub struct Inbox {
     entity: Position,
     before: Option<Header>,

@@ -47,7 +47,7 @@ pub(crate) fn of_name(name: &str, by_wall_clock: bool) -> Bytes {
         .into()
 }
 
-/// The arguments of [`of_name`], if it is a named timer.
+/// The arguments of `of_name`, if it is a named timer.
 pub fn name(what: &[u8]) -> Option<(&str, bool)> {
     let (&kind, name) = what
         .split_first()

@@ -10,7 +10,7 @@ use isx_protocol::message::Message;
 use isx_protocol::request::{Condition, Request, Response, Write};
 use isx_protocol::{codec, level};
 
-use super::Node;
+use super::ShardGroup;
 use crate::effect::Effects;
 use crate::group::handlers::callers::Caller;
 use crate::group::handlers::workers::Puller;
@@ -42,11 +42,11 @@ fn wait_until(waiting: &Waiting, wait_ms: u32, now: Time) -> Time {
     (now + Span::millis(wait_ms.into())).min(waiting.deadline - ANSWER_MARGIN)
 }
 
-impl Node {
+impl ShardGroup {
     /// The figures of the handlers, for the shards that this node leads.
-    pub fn handler_stats(&self) -> Vec<HandlerStats> {
+    pub(crate) fn handler_stats(&self) -> Vec<HandlerStats> {
         let mut all = self.handlers.index.stats(self.handlers.workers.pulled());
-        all.retain(|stats| self.map.services.contains_key(&stats.name.service));
+        all.retain(|stats| self.cluster.map.services.contains_key(&stats.name.service));
         let mut bytes = 0;
         all.retain(|stats| {
             bytes += codec::length(stats);
@@ -222,7 +222,7 @@ impl Node {
     }
 
     /// Matches waiting workers with work, at the end of a turn.
-    pub(super) fn serve_workers(&mut self, state: &dyn State, effects: &mut Effects) {
+    pub(crate) fn serve_workers(&mut self, state: &dyn State, effects: &mut Effects) {
         for shard in self.messages.take_shards_with_inboxes() {
             if let Some(replica) = self.shards.replicas.get(&shard).filter(|replica| replica.is_leader()) {
                 self.handlers.index.open(replica);
@@ -257,7 +257,7 @@ impl Node {
                 };
                 if let Err(error) =
                     self.requests
-                        .hand_on(peer, asked, self.map.policy.router, &mut turn!(self, effects))
+                        .hand_on(peer, asked, self.cluster.map.policy.router, &mut turn!(self, effects))
                 {
                     self.reply(waiting, Response::Error(error), None, None, effects);
                 }
@@ -277,17 +277,17 @@ impl Node {
         }
     }
 
-    pub(super) fn announce_workers(&mut self, effects: &mut Effects) {
+    pub(crate) fn announce_workers(&mut self, effects: &mut Effects) {
         let names = self.handlers.workers.announce(self.clock.now);
         if !names.is_empty() {
-            for peer in self.peers.audience(self.config.node, &self.map) {
+            for peer in self.cluster.peers.audience(self.config.node, &self.cluster.map) {
                 turn!(self, effects).send(peer, Message::WorkWanted(names.clone()));
             }
         }
     }
 
     /// Ends waits and holds that have expired, advances inboxes that need no worker, and refills the lists.
-    pub(super) fn tend_handlers(&mut self, state: &dyn State, effects: &mut Effects) {
+    pub(crate) fn tend_handlers(&mut self, state: &dyn State, effects: &mut Effects) {
         let now = self.clock.now;
         while let Some(puller) = self.handlers.workers.next_expired(now) {
             self.reply(

@@ -1,7 +1,7 @@
 //! Handles replicas that are damaged, differ from their peers or cannot apply an entry.
 use std::collections::BTreeMap;
 
-use super::Node;
+use super::ShardGroup;
 use crate::effect::{Effect, Effects};
 use crate::group::integrity::blocked;
 use crate::replica::changes::Changes;
@@ -16,22 +16,22 @@ use isx_state::apply::outcome_unknown;
 use isx_state::directory::Directory;
 use isx_state::rows::{State, StateError};
 
-impl Node {
+impl ShardGroup {
     // --- damage, and entries that can't be applied -------------------------------------------------------------
 
     /// A row of a shard's copy on this node fails its checksum; nothing was read from it or done to it.
-    pub(super) fn row_damaged(&mut self, shard: ShardId, row: &str, effects: &mut Effects) {
-        let alive = self.peers.alive(self.clock.now);
-        let (map, shards) = (&self.map, &mut self.shards);
+    pub(crate) fn row_damaged(&mut self, shard: ShardId, row: &str, effects: &mut Effects) {
+        let alive = self.cluster.peers.alive(self.clock.now);
+        let (map, shards) = (&self.cluster.map, &mut self.shards);
         self.integrity
             .row_damaged(shard, row, &alive, map, shards, &mut turn!(self, effects));
     }
 
     /// Hands over what damaged copies lead, and has them replaced.
     pub(super) fn tend_ailing(&mut self, effects: &mut Effects) {
-        let alive = self.peers.alive(self.clock.now);
+        let alive = self.cluster.peers.alive(self.clock.now);
         self.integrity
-            .tend_ailing(&alive, &self.map, &mut self.shards, &mut turn!(self, effects));
+            .tend_ailing(&alive, &self.cluster.map, &mut self.shards, &mut turn!(self, effects));
     }
 
     /// An entry can't be applied because a row that it needs is damaged: the rows stay as they are, and count no more. What the
@@ -62,7 +62,7 @@ impl Node {
     }
 
     /// `Input::Hashed`.
-    pub(super) fn hashed(&mut self, shard: ShardId, index: u64, sum: SliceSum, effects: &mut Effects) {
+    pub(crate) fn hashed(&mut self, shard: ShardId, index: u64, sum: SliceSum, effects: &mut Effects) {
         let Some((replica, by)) = self.integrity.take_summing(shard, index) else {
             return;
         };
@@ -85,7 +85,7 @@ impl Node {
     }
 
     /// `Message::Summed`.
-    pub(super) fn summed(
+    pub(crate) fn summed(
         &mut self,
         from: NodeId,
         shard: ShardId,
@@ -120,14 +120,18 @@ impl Node {
         self.handlers.outcomes.clear();
         self.review_inboxes(replica, true, effects);
         if replica.shard.id == DIRECTORY_SHARD {
-            self.directory = Some(Directory::load(state)?);
+            self.cluster.directory = Some(Directory::load(state)?);
         }
         blocked::stop(replica, entry, why, &mut turn!(self, effects));
         let refusal = blocked::refusal(replica).unwrap_or_else(replica::not_leader);
         self.send_away(replica, waiters, &refusal, effects);
-        self.watchers
-            .dismiss(replica, &self.map, &mut self.requests, &mut turn!(self, effects));
-        self.clockwork.report_at_once();
+        self.watchers.dismiss(
+            replica,
+            &self.cluster.map,
+            &mut self.requests,
+            &mut turn!(self, effects),
+        );
+        self.cluster.clockwork.report_at_once();
         Ok(())
     }
 
@@ -150,9 +154,9 @@ impl Node {
 
     /// Copies that stand at an entry which is to be skipped go on; a copy that has applied it is written off. Called when the map
     /// has news, and when there are copies of which that is not known.
-    pub(super) fn heed_skips(&mut self, state: &dyn State, effects: &mut Effects) -> Result<(), StateError> {
+    pub(crate) fn heed_skips(&mut self, state: &dyn State, effects: &mut Effects) -> Result<(), StateError> {
         let mut overtaken = BTreeMap::new();
-        let (map, config, shards) = (&self.map, &self.config, &mut self.shards);
+        let (map, config, shards) = (&self.cluster.map, &self.config, &mut self.shards);
         let heeded = self.integrity.heed_skips(map, config, shards, state, &mut overtaken);
         for (shard, why) in overtaken {
             if let Some(mut replica) = self.shards.replicas.remove(&shard) {

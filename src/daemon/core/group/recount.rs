@@ -1,5 +1,5 @@
 //! Shares each tick's budget for [recounts](isx_state::shard::recount) among the node's replicas.
-use super::Node;
+use super::ShardGroup;
 use crate::effect::Effects;
 use isx_state::rows::{State, StateError};
 use isx_state::shard::recount::ROW_COST;
@@ -7,8 +7,8 @@ use isx_state::shard::recount::ROW_COST;
 /// A tick scans this many times the bytes that a turn may apply: about 700 entities of 300 bytes.
 const TURNS: usize = 4;
 
-impl Node {
-    pub(super) fn recount(&mut self, state: &dyn State, effects: &mut Effects) {
+impl ShardGroup {
+    pub(crate) fn recount(&mut self, state: &dyn State, effects: &mut Effects) {
         let mut budget = self.config.turn_bytes.saturating_mul(TURNS);
         // A replica that is passed over joins the list again when it has next settled.
         while budget > 0

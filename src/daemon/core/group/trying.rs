@@ -1,5 +1,5 @@
 //! Dry runs of what concerns a shard as a whole.
-use super::Node;
+use super::ShardGroup;
 use crate::group::shards::closing;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
@@ -12,23 +12,23 @@ use isx_state::command::Command;
 use isx_state::rows::State;
 
 /// What a change of the shard would be answered, by the checks of the real one. `None`: the shard is not here any more.
-pub(super) fn try_shard(node: &Node, shard: ShardId, trial: ShardTrial, state: &dyn State) -> Option<Response> {
-    let replica = node.shards.replicas.get(&shard)?;
+pub(crate) fn try_shard(group: &ShardGroup, shard: ShardId, trial: ShardTrial, state: &dyn State) -> Option<Response> {
+    let replica = group.shards.replicas.get(&shard)?;
     let is_done = || Response::Shard(Box::new(replica.shard.clone()));
     Some(match trial {
         ShardTrial::TransferLeader { to } => {
             may_lead(&replica.shard, to).map_or_else(Response::Error, |_| Response::Asked)
         }
-        ShardTrial::Close => try_close(node, replica, state).map_or_else(Response::Error, |()| is_done()),
-        ShardTrial::HoldShard { for_ms: 0 } if node.shards.is_sealed(shard) => is_done(),
-        ShardTrial::HoldShard { .. } => match node.command_for(replica, trial.request(shard)) {
+        ShardTrial::Close => try_close(group, replica, state).map_or_else(Response::Error, |()| is_done()),
+        ShardTrial::HoldShard { for_ms: 0 } if group.shards.is_sealed(shard) => is_done(),
+        ShardTrial::HoldShard { .. } => match group.command_for(replica, trial.request(shard)) {
             Ok(_) => is_done(),
             Err(response) => response,
         },
     })
 }
 
-fn try_close(node: &Node, replica: &Replica, state: &dyn State) -> Result<(), WireError> {
+fn try_close(group: &ShardGroup, replica: &Replica, state: &dyn State) -> Result<(), WireError> {
     let ShardDescriptor { id: shard, epoch, .. } = replica.shard;
     let seal = Command::Seal {
         epoch,
@@ -39,7 +39,7 @@ fn try_close(node: &Node, replica: &Replica, state: &dyn State) -> Result<(), Wi
     match isx_state::shape::closing::refusal(
         replica,
         replica.is_written_off(),
-        &closing::prepare(replica, seal, node.is_drained(replica.shard.id), state)?,
+        &closing::prepare(replica, seal, group.is_drained(replica.shard.id), state)?,
         state,
     ) {
         Ok(refusal) => refusal.map_or(Ok(()), Err),
@@ -48,7 +48,7 @@ fn try_close(node: &Node, replica: &Replica, state: &dyn State) -> Result<(), Wi
 }
 
 /// The copy on this node, where it may lead the shard.
-pub(super) fn may_lead(shard: &ShardDescriptor, node: NodeId) -> Result<ReplicaId, WireError> {
+pub(crate) fn may_lead(shard: &ShardDescriptor, node: NodeId) -> Result<ReplicaId, WireError> {
     match shard.replica_on(node) {
         Some(copy) if matches!(copy.role, ReplicaRole::Voter | ReplicaRole::Incoming) => Ok(copy.id),
         _ => {

@@ -1,5 +1,5 @@
 //! Updates the node's memory after an entry has been applied.
-use super::Node;
+use super::ShardGroup;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
 use crate::group::messages::deliver;
@@ -13,7 +13,7 @@ use isx_state::entity::write::context::Delta;
 use isx_state::marks::{Mark, reached};
 use isx_state::shard::ShardState;
 
-impl Node {
+impl ShardGroup {
     pub(super) fn follow(
         &mut self,
         replica: &mut Replica,
@@ -32,9 +32,9 @@ impl Node {
             Consequence::Reclaimed { .. } => {}
             Consequence::Registered(node) => effects.push(Effect::Event(Event::Registered { node })),
             Consequence::DirectoryChanged => {
-                let directory = self.directory.take().expect("apply has changed it");
+                let directory = self.cluster.directory.take().expect("apply has changed it");
                 self.learn_directory(&directory);
-                self.directory = Some(directory);
+                self.cluster.directory = Some(directory);
             }
             Consequence::Verify {
                 by,
@@ -54,10 +54,10 @@ impl Node {
             Consequence::Level(level) => self.learn_level(level),
             Consequence::Split(right) => self.follow_split(replica, &right, effects),
             Consequence::Sealed { into } => {
-                self.map.learn_shard(&replica.shard);
+                self.cluster.map.learn_shard(&replica.shard);
                 effects.push(Effect::Event(Event::Sealed { shard, into }));
                 // Each moment that the others do not know is a moment in which no node serves these keys.
-                self.clockwork.report_at_once();
+                self.cluster.clockwork.report_at_once();
                 self.requests.wake_waiting();
             }
             Consequence::Unsealed => {
@@ -106,8 +106,8 @@ impl Node {
 
     /// Adds a new descriptor to the map. The other nodes hear of it at the next tick.
     fn announce(&mut self, shard: &ShardDescriptor) {
-        self.map.learn_shard(shard);
-        self.clockwork.report_with_tick();
+        self.cluster.map.learn_shard(shard);
+        self.cluster.clockwork.report_with_tick();
     }
 
     /// Takes in what a write or messages did besides.

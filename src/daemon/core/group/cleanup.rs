@@ -4,29 +4,29 @@ use std::collections::BTreeSet;
 use isx_protocol::id::ShardId;
 use isx_protocol::reclaim::Retention;
 
-use super::Node;
+use super::ShardGroup;
 use crate::effect::Effects;
 use isx_state::rows::{State, StateError};
 
 #[derive(Debug, Default)]
-pub(super) struct Cleanups {
-    pub(super) retention: Retention,
+pub(crate) struct Cleanups {
+    pub(crate) retention: Retention,
     running: BTreeSet<ShardId>,
     /// The shards take turns, from this one on.
     next: ShardId,
 }
 
 impl Cleanups {
-    pub(super) fn learn(&mut self, retention: &Retention) {
+    pub(crate) fn learn(&mut self, retention: &Retention) {
         if retention.version > self.retention.version {
             self.retention = retention.clone();
         }
     }
 }
 
-impl Node {
+impl ShardGroup {
     /// Starts the scans that are due in these shards.
-    pub(super) fn plan_cleanups(&mut self, shards: &BTreeSet<ShardId>) {
+    pub(crate) fn plan_cleanups(&mut self, shards: &BTreeSet<ShardId>) {
         for &shard in shards {
             if let Some(replica) = self.shards.replicas.get_mut(&shard)
                 && replica.plan_cleanup(
@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    pub(super) fn clean_up(&mut self, state: &dyn State, effects: &mut Effects) {
+    pub(crate) fn clean_up(&mut self, state: &dyn State, effects: &mut Effects) {
         let Cleanups {
             retention,
             running,

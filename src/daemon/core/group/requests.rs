@@ -1,7 +1,6 @@
 //! Routes a request, and proposes it if this node leads its shard.
-use std::sync::Arc;
 
-use super::Node;
+use super::ShardGroup;
 use super::trying::{may_lead, try_shard};
 use crate::effect::Effects;
 use crate::group::integrity::quarantine;
@@ -9,13 +8,15 @@ use crate::group::request::route::{Route, Router};
 use crate::group::request::{Asked, admit, intake};
 use crate::group::shards::{closing, freeze, membership, merge, seal};
 use crate::replica::Replica;
+use crate::replica::{Read, not_leader};
+use crate::shares::Held;
 use crate::turn::turn;
 use crate::waiting::Waiting;
-use isx_protocol::access_list::AccessList;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::calls::Kind;
 use isx_protocol::client_record::looks_numbered;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inbox::{self, InboxResponse, InboxWrite};
 use isx_protocol::level;
@@ -29,7 +30,7 @@ use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
 use isx_state::shape::{split, unseal};
 
-impl Node {
+impl ShardGroup {
     // --- the way in --------------------------------------------------------------------------------------------
 
     /// A request from a caller (`hops` 0) or handed on by a peer.
@@ -64,15 +65,15 @@ impl Node {
         }
         // A peer that hands a request on has checked it already.
         if hops == 0
-            && let Err(error) = admit::check(&mut request, &self.map, &self.config)
+            && let Err(error) = admit::check(&mut request, &self.cluster.map, &self.config)
                 .and_then(|()| admit::check_schedules(&request, self.clock.wall_ms))
         {
             self.counters.add("refused", 1);
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         let own = match &request {
-            Request::Map => Response::Map(self.map.part(None)),
-            Request::MapFrom { from } => Response::Map(self.map.part(Some(from))),
+            Request::Map => Response::Map(self.cluster.map.part(None)),
+            Request::MapFrom { from } => Response::Map(self.cluster.map.part(Some(from))),
             Request::Status => Response::Status(Box::new(self.status())),
             Request::Trust(_) => Response::Error(WireError::new(Code::BadRequest, "this node has no certificates")),
             // The driver keeps the views, and has answered the steps about them.
@@ -107,23 +108,20 @@ impl Node {
         match change {
             InboxWrite::Skip { by, .. } | InboxWrite::Clear { by } => principal.name.clone_into(by),
             InboxWrite::Results { results, .. } => inbox::screen(results, &mut |commit| {
-                admit::check_receivers(commit, &self.map, &self.config)?;
+                admit::check_receivers(commit, &self.cluster.map, &self.config)?;
                 admit::check_timers(commit, self.clock.wall_ms)?;
-                self.access.check_result(principal, &write.service, commit, &self.map)
+                self.cluster
+                    .access
+                    .check_result(principal, &write.service, commit, &self.cluster.map)
             }),
             InboxWrite::Call { .. } | InboxWrite::Retry(_) => {}
         }
     }
 
-    /// The access list, as far as this node has received it.
-    pub fn access_list(&self) -> &Arc<AccessList> {
-        self.access.list()
-    }
-
-    /// Checks the caller's role and the access list. A driver must call this for the requests that it answers itself.
-    pub fn authorize(&mut self, principal: &Principal, request: &Request) -> Result<(), WireError> {
+    /// Checks the caller's role and the access list.
+    pub(crate) fn authorize(&mut self, principal: &Principal, request: &Request) -> Result<(), WireError> {
         admit::allowed(principal, request)?;
-        self.access.check(principal, request, &self.map)
+        self.cluster.access.check(principal, request, &self.cluster.map)
     }
 
     /// A request that was found fit to be asked; perhaps it has waited since.
@@ -131,7 +129,7 @@ impl Node {
         let waiting = asked.waiting;
         let route = match asked.request {
             Request::Pull(_) => return self.pulled(asked, state, effects),
-            Request::StatusOf(node) | Request::HandlerStats(node) if self.peers.is_connected(node) => {
+            Request::StatusOf(node) | Request::HandlerStats(node) if self.cluster.peers.is_connected(node) => {
                 Route::There(node)
             }
             Request::StatusOf(node) | Request::HandlerStats(node) => {
@@ -155,11 +153,14 @@ impl Node {
                 },
             },
             Route::There(node) => {
-                let router = self.map.policy.router;
-                asked.request.for_level(self.levels.of_peer(node)).and_then(|request| {
-                    let asked = Asked { request, ..asked };
-                    self.requests.hand_on(node, asked, router, &mut turn!(self, effects))
-                })
+                let router = self.cluster.map.policy.router;
+                asked
+                    .request
+                    .for_level(self.cluster.levels.of_peer(node))
+                    .and_then(|request| {
+                        let asked = Asked { request, ..asked };
+                        self.requests.hand_on(node, asked, router, &mut turn!(self, effects))
+                    })
             }
             Route::Nowhere(error) => {
                 self.rouse_for(&asked.request);
@@ -171,8 +172,24 @@ impl Node {
         }
     }
 
+    /// Has a majority confirm that this node leads the directory: see [`crate::group::request::confirmed`].
+    fn confirm_directory(&mut self, asked: Asked) -> Result<(), WireError> {
+        let replica = self.shards.replicas.get_mut(&DIRECTORY_SHARD).ok_or_else(not_leader)?;
+        quarantine::refusal(replica).map_or(Ok(()), Err)?;
+        self.requests
+            .hold(asked.waiting.waiter, &asked.principal, Held::Waits)?;
+        let read = Read {
+            waiting: asked.waiting,
+            request: asked.request,
+            by: asked.principal.name,
+        };
+        replica.read(self.clock.now, false, read);
+        self.touch(DIRECTORY_SHARD);
+        Ok(())
+    }
+
     /// Asks again what waited, if anything has changed since. Returns whether there was any.
-    pub(super) fn ask_waiting(&mut self, state: &mut dyn State, effects: &mut Effects) -> bool {
+    pub(crate) fn ask_waiting(&mut self, state: &mut dyn State, effects: &mut Effects) -> bool {
         let waiting = self.requests.take_waiting();
         let is_any = !waiting.is_empty();
         for postponed in waiting {
@@ -201,12 +218,12 @@ impl Node {
     }
 
     /// What this node looks at to find a shard and its leader.
-    pub(crate) fn router(&self) -> Router<'_> {
+    pub(super) fn router(&self) -> Router<'_> {
         Router {
             me: self.config.node,
-            map: &self.map,
+            map: &self.cluster.map,
             shards: &self.shards,
-            peers: &self.peers,
+            peers: &self.cluster.peers,
         }
     }
 
@@ -215,7 +232,7 @@ impl Node {
         let replica = self.shards.replicas.get(&shard)?;
         match request {
             Request::MergeShards { left_epoch, right, .. } => {
-                let (shards, peers, config) = (&self.shards, &self.peers, &self.config);
+                let (shards, peers, config) = (&self.shards, &self.cluster.peers, &self.config);
                 let checked = merge::check_proposal(&replica.shard, *left_epoch, right, shards, peers, config);
                 checked.err().filter(|error| error.code == Code::NotFrozenYet)
             }
@@ -240,7 +257,7 @@ impl Node {
     ) {
         if let Some(replica) = self.shards.replicas.get_mut(&shard) {
             let restoring = freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard);
-            let refusal = restoring.or_else(|| intake::has_too_many(replica, &self.config, &self.map));
+            let refusal = restoring.or_else(|| intake::has_too_many(replica, &self.config, &self.cluster.map));
             if let Some(error) = refusal.or_else(|| quarantine::refusal(replica)) {
                 return self.reply(waiting, Response::Error(error), None, None, effects);
             }
@@ -260,7 +277,7 @@ impl Node {
                 return self.reply(waiting, Response::Error(error), None, None, effects);
             }
             // A schema that has just arrived must precede the first call of its handler.
-            self.schemas.tend(&self.map, &mut self.shards, self.clock.now);
+            self.schemas.tend(&self.cluster.map, &mut self.shards, self.clock.now);
         }
         if self.query_inbox(shard, waiting, &request, state, effects) {
             return;
@@ -288,9 +305,9 @@ impl Node {
             }
             Request::ChangeReplicas { epoch, changes, id, .. } => {
                 let seen = membership::Seen {
-                    map: &self.map,
-                    peers: &self.peers,
-                    disks: &self.disks,
+                    map: &self.cluster.map,
+                    peers: &self.cluster.peers,
+                    disks: &self.cluster.disks,
                     is_sound: &|shard| self.integrity.is_sound(shard),
                     config: &self.config,
                     now: self.clock.now,
@@ -336,14 +353,14 @@ impl Node {
             Request::SplitShard {
                 epoch, at, child, id, ..
             } => {
-                if let Some(done) = split::done(shard, &at, child, &self.map) {
+                if let Some(done) = split::done(shard, &at, child, &self.cluster.map) {
                     return Err(done);
                 }
                 let checked = split::check(shard, epoch, &at, child).map(drop);
                 (checked, Command::Split { epoch, at, child, id })
             }
             Request::HoldShard { for_ms, id, .. } => (
-                freeze::check_proposal(shard, for_ms, &self.map),
+                freeze::check_proposal(shard, for_ms, &self.cluster.map),
                 Command::Freeze { for_ms, id },
             ),
             Request::FreezeShard { into, left_epoch, .. } if seal::is_sealed_for(shard, into, left_epoch) => {
@@ -362,7 +379,7 @@ impl Node {
                     left_epoch,
                     id,
                 };
-                let (map, me) = (&self.map, self.config.node);
+                let (map, me) = (&self.cluster.map, self.config.node);
                 let checked = seal::check_proposal(shard, epoch, into, left_epoch, map, me);
                 (checked, command)
             }
@@ -370,7 +387,7 @@ impl Node {
             Request::MergeShards {
                 left_epoch, right, id, ..
             } => {
-                let (shards, peers, config) = (&self.shards, &self.peers, &self.config);
+                let (shards, peers, config) = (&self.shards, &self.cluster.peers, &self.config);
                 let checked = merge::check_proposal(shard, left_epoch, &right, shards, peers, config);
                 (checked, Command::Merge { left_epoch, right, id })
             }
@@ -380,7 +397,7 @@ impl Node {
             Request::AllocateIds { count, .. } => (Ok(()), Command::Directory(DirectoryCommand::AllocateIds { count })),
             Request::NoteAudit { entries, .. } => (Ok(()), Command::Directory(DirectoryCommand::Audit(entries))),
             Request::RegisterNode { node, token, .. } => {
-                let directory = self.directory.as_ref();
+                let directory = self.cluster.directory.as_ref();
                 let refusal = directory.and_then(|known| known.refuses_join(&node, token, self.clock.wall_ms));
                 let command = Command::Directory(DirectoryCommand::Join { node, token });
                 (refusal.map_or(Ok(()), Err), command)
@@ -428,7 +445,7 @@ impl Node {
         }
         // Level 1 clients cannot declare a chosen id. But their own client numbers are random, and an id made from 64 bits has none.
         let has_chosen_id = has_chosen_id || write.id.0 >> 64 == 0 && looks_numbered(write.id);
-        let active = self.levels.progress().active;
+        let active = self.cluster.levels.progress().active;
         let is_declared = has_chosen_id && active >= level::CHOSEN_IDS;
         if is_declared {
             self.shards.propose_level(shard, active, self.clock.now);
@@ -461,7 +478,7 @@ impl Node {
 
     /// Why this leader takes no such write at the moment, whatever the entity says.
     pub(super) fn takes_no(&self, write: &Write, replica: &Replica) -> Option<WireError> {
-        let (messages, disks, peers) = (&self.messages, &self.disks, &self.peers);
+        let (messages, disks, peers) = (&self.messages, &self.cluster.disks, &self.cluster.peers);
         intake::takes_no(write, replica, messages, disks, peers, self.clock.now)
     }
 }

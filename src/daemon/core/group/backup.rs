@@ -7,23 +7,21 @@ use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::{generation, level};
 
-use super::Node;
+use super::ShardGroup;
 use crate::effect::{Effect, Effects};
 use crate::group::request::serve;
 use crate::replica::{Read, Replica, not_leader};
 use crate::waiting::Waiting;
 use isx_state::backup::interrupted;
 use isx_state::backup::load;
-use isx_state::backup::manifest::Catalog;
 use isx_state::command::Command;
-use isx_state::directory::Directory;
 use isx_state::time::Span;
 
 #[derive(Default)]
-pub(super) struct Backups {
+pub(crate) struct Backups {
     held: BTreeSet<ShardId>,
     /// Probes and cuts for which a majority has confirmed the leader.
-    pub(super) confirmed: Vec<(ShardId, Read)>,
+    pub(crate) confirmed: Vec<(ShardId, Read)>,
 }
 
 fn later(code: Code, text: String) -> WireError {
@@ -37,13 +35,7 @@ fn state_of(replica: &Replica) -> Response {
     BackupResponse::Shard(replica.backup_state()).into()
 }
 
-impl Node {
-    /// The catalog, if this node has a replica of the directory.
-    #[doc(hidden)]
-    pub fn backup_catalog(&self) -> Option<Catalog> {
-        self.directory.as_ref().map(Directory::backup_catalog)
-    }
-
+impl ShardGroup {
     /// Returns `None` if the answer comes later.
     pub(super) fn backup_step(
         &mut self,
@@ -100,10 +92,11 @@ impl Node {
                 },
                 _,
             ) => {
-                if self
-                    .disks
-                    .has_no_room_for(|well| replica.successor(well).is_some(), &self.peers, now)
-                {
+                if self.cluster.disks.has_no_room_for(
+                    |well| replica.successor(well).is_some(),
+                    &self.cluster.peers,
+                    now,
+                ) {
                     return Err(WireError::new(
                         Code::DiskFull,
                         format!("the disks of {shard} are nearly full"),
@@ -142,7 +135,7 @@ impl Node {
     }
 
     /// Answers probes and cuts. Nothing may be applied between this and the driver's taking of the views.
-    pub(super) fn take_cuts(&mut self, effects: &mut Effects) {
+    pub(crate) fn take_cuts(&mut self, effects: &mut Effects) {
         for (shard, read) in std::mem::take(&mut self.backups.confirmed) {
             let response = self
                 .take_cut(shard, &read.request, effects)

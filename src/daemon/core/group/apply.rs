@@ -1,5 +1,5 @@
 //! Passes committed entries to the state machine in the order of the log, and answers their callers.
-use super::Node;
+use super::ShardGroup;
 use crate::effect::Effects;
 use crate::group::integrity::blocked;
 use crate::group::shards::membership;
@@ -14,16 +14,7 @@ use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
 use isx_state::stored::{LogBatch, LogSeq};
 
-impl Node {
-    /// For tests that replay a log: reports the outcomes of the shard's next entry, as if this node had proposed it. Takes one
-    /// waiter for each command.
-    #[doc(hidden)]
-    pub fn await_next_entry(&mut self, shard: ShardId, waiters: Vec<Waiting>) {
-        if let Some(replica) = self.shards.replicas.get_mut(&shard) {
-            replica.await_next_entry(waiters, self.clock.now);
-        }
-    }
-
+impl ShardGroup {
     /// Where a row that is needed fails its checksum the copy's rows are written off, and from there on only what the log says
     /// of the shard's shape is applied: other copies on this node may have been born of it before a restart.
     pub(super) fn apply(
@@ -48,7 +39,7 @@ impl Node {
             self.reply(waiting, Response::Error(replica::not_leader()), hint, None, effects);
         }
         let (proposed, waiters) = ours.map_or((None, Vec::new()), |(at, waiters)| (Some(at), waiters));
-        if committed.config.is_none() && blocked::is_to_skip(shard, committed, &self.map, &self.config) {
+        if committed.config.is_none() && blocked::is_to_skip(shard, committed, &self.cluster.map, &self.config) {
             self.skip_entry(replica, committed, waiters, state, effects);
             return Ok(());
         }
@@ -75,7 +66,7 @@ impl Node {
         }
         if let Some(proposed) = proposed {
             let now = self.clock.now;
-            self.peers.copies.write_took(now.since(proposed), &waiters, now);
+            self.cluster.peers.copies.write_took(now.since(proposed), &waiters, now);
         }
         self.answer_entry(replica, &entry, answers, waiters, effects);
         replica.set_applied(entry.index, entry.term);
@@ -97,7 +88,7 @@ impl Node {
             replica: id,
             members,
             is_written_off,
-            directory: self.directory.as_mut(),
+            directory: self.cluster.directory.as_mut(),
             rules: &mut self.schemas.rules,
             accepts_relay: self.config.tells_messages,
             others: &self.shards,
@@ -169,7 +160,7 @@ impl Node {
                     None => {
                         let routing = Routing {
                             node: self.config.node,
-                            map: &self.map,
+                            map: &self.cluster.map,
                             shard: &replica.shard,
                             position: (term, index),
                         };
@@ -241,12 +232,12 @@ impl Node {
     }
 
     /// Ends seals that have lasted too long, step by step, where this node leads the shard that stands still.
-    pub(super) fn tend_seals(&mut self, state: &mut dyn State, effects: &mut Effects) {
-        for (waiting, response) in self.shards.note_seals(&self.map, self.clock.now) {
+    pub(crate) fn tend_seals(&mut self, state: &mut dyn State, effects: &mut Effects) {
+        for (waiting, response) in self.shards.note_seals(&self.cluster.map, self.clock.now) {
             self.reply(waiting, response, None, None, effects);
         }
         for shard in self.shards.seals.shards() {
-            let (map, config) = (&mut self.map, &self.config);
+            let (map, config) = (&mut self.cluster.map, &self.config);
             let tended = self.shards.tend_seal(shard, map, config, self.clock.now);
             for (waiting, response) in tended.answers {
                 self.reply(waiting, response, None, None, effects);

@@ -1,5 +1,5 @@
 //! Serves reads from the replicas that this node leads.
-use super::Node;
+use super::ShardGroup;
 use crate::effect::{Answer, Effects};
 use crate::group::integrity::quarantine;
 use crate::group::request::serve;
@@ -16,7 +16,7 @@ use isx_state::budget::Budgeted;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
 
-impl Node {
+impl ShardGroup {
     // --- reads -------------------------------------------------------------------------------------------------
 
     pub(super) fn read_here(
@@ -50,7 +50,7 @@ impl Node {
             let Some(replica) = self.shards.replicas.remove(&shard) else {
                 return;
             };
-            let (map, requests) = (&self.map, &mut self.requests);
+            let (map, requests) = (&self.cluster.map, &mut self.requests);
             let result = self
                 .watchers
                 .watch(&replica, read, map, state, requests, &mut turn!(self, effects));
@@ -164,7 +164,7 @@ impl Node {
             return Ok(());
         }
         if matches!(read.request, Request::Changes { .. }) {
-            let (map, requests) = (&self.map, &mut self.requests);
+            let (map, requests) = (&self.cluster.map, &mut self.requests);
             return self
                 .watchers
                 .watch(replica, read, map, state, requests, &mut turn!(self, effects));
@@ -181,7 +181,7 @@ impl Node {
     }
 
     /// A read met something that it can't read. The caller is sent to another copy, where there is one.
-    pub(super) fn unreadable(&mut self, shard: ShardId, waiting: Waiting, error: &StateError, effects: &mut Effects) {
+    pub(crate) fn unreadable(&mut self, shard: ShardId, waiting: Waiting, error: &StateError, effects: &mut Effects) {
         match error {
             StateError::Malformed(_) => {
                 let wire = WireError::new(Code::Corrupt, format!("{error}; nothing was returned"));
@@ -194,7 +194,7 @@ impl Node {
             }
             StateError::Checksum { key } => {
                 let here = self.shards.replicas.get(&shard);
-                let wire = quarantine::unreadable(shard, here, &self.peers.alive(self.clock.now), error);
+                let wire = quarantine::unreadable(shard, here, &self.cluster.peers.alive(self.clock.now), error);
                 self.reply(waiting, Response::Error(wire), None, None, effects);
                 self.row_damaged(shard, key, effects);
             }

@@ -1,6 +1,6 @@
 //! Sends and receives messages between entities.
 
-use super::Node;
+use super::ShardGroup;
 use crate::effect::Effects;
 use crate::group::messages::BATCH_TIMEOUT;
 use crate::group::messages::deliver;
@@ -16,12 +16,12 @@ use isx_state::command::Command;
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
 
-impl Node {
+impl ShardGroup {
     // --- messages between entities -----------------------------------------------------------------------------
 
     /// Sends what is ready and proposes what is known. True if this node's own replicas have something to settle.
-    pub(super) fn dispatch(&mut self, state: &dyn State, effects: &mut Effects) -> Result<bool, StateError> {
-        if self.life.is_over() {
+    pub(crate) fn dispatch(&mut self, state: &dyn State, effects: &mut Effects) -> Result<bool, StateError> {
+        if self.cluster.life.is_over() {
             return Ok(false);
         }
         let mut has_proposed = false;
@@ -61,7 +61,7 @@ impl Node {
     }
 
     /// A batch for entities of a shard that this node is believed to lead.
-    pub(super) fn delivered_here(
+    pub(crate) fn delivered_here(
         &mut self,
         from: NodeId,
         id: u64,
@@ -90,7 +90,7 @@ impl Node {
             self.reply(waiting, receipts, None, None, effects);
             return Ok(());
         };
-        let arrived = deliver::look_at(parcels, replica, self.disks.is_refusing(), &elsewhere, state)?;
+        let arrived = deliver::look_at(parcels, replica, self.cluster.disks.is_refusing(), &elsewhere, state)?;
         self.shards.note_request(shard, &mut turn!(self, effects));
         if !arrived.receipts.is_empty() {
             self.reply(waiting, Response::Receipts(arrived.receipts), None, None, effects);

@@ -1,9 +1,10 @@
 //! Checks incoming Raft messages and snapshots, and passes them to their replica.
 
-use super::{Node, Orphan};
+use super::ShardGroup;
 use crate::effect::{Effect, Effects};
 use crate::event::Event;
 use crate::group::recovery::Probe;
+use crate::group::shards::Orphan;
 use crate::group::shards::inbound::{Missing, asks_for_vote};
 use crate::group::shards::snapshots::manifest_of;
 use crate::replica::{self, Incoming, Replica};
@@ -15,10 +16,10 @@ use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
 use isx_state::stored::StagedCopy;
 
-impl Node {
+impl ShardGroup {
     // --- Raft's messages ---------------------------------------------------------------------------------------
 
-    pub(super) fn raft_received(&mut self, from: NodeId, raft: RaftMessage, effects: &mut Effects) {
+    pub(crate) fn raft_received(&mut self, from: NodeId, raft: RaftMessage, effects: &mut Effects) {
         let shard = raft.shard;
         if let Some(probe) = Probe::decode(&raft).filter(|_| !self.is_unproven(from)) {
             let turn = &mut turn!(self, effects);
@@ -32,7 +33,9 @@ impl Node {
         }
         if self.shards.replicas.contains_key(&shard) {
             let may_send = self.shards.may_send_snapshots();
-            let heard = self.shards.raft_received(from, raft, self.peers.silent(), may_send);
+            let heard = self
+                .shards
+                .raft_received(from, raft, self.cluster.peers.silent(), may_send);
             if let Err(why) = heard {
                 self.drop_message(from, why, effects);
             }
@@ -69,7 +72,7 @@ impl Node {
 
     /// Guards a Raft message or snapshot against lost writes on either side. The error says why it is dropped.
     fn screen(&mut self, from: NodeId, raft: &RaftMessage, effects: &mut Effects) -> Result<(), &'static str> {
-        if self.peers.standings.is_unsaved(from) {
+        if self.cluster.peers.standings.is_unsaved(from) {
             return Err("from a node whose restart is not on disk here yet");
         }
         match self.shards.replicas.get(&raft.shard) {
@@ -82,7 +85,7 @@ impl Node {
     fn turns_down(&self, from: NodeId, raft: &RaftMessage) -> Option<&'static str> {
         if self.is_unproven(from) {
             Some("from a node whose store is not known here yet")
-        } else if asks_for_vote(raft) && !self.life.may_vote(self.clock.now) {
+        } else if asks_for_vote(raft) && !self.cluster.life.may_vote(self.clock.now) {
             Some("a vote was asked for just after the start")
         } else if raft.message.from != raft.from.0 || raft.message.to != raft.to.0 {
             Some("names inside and outside differ")
@@ -96,9 +99,9 @@ impl Node {
     /// Whether a peer could be one whose disk was wiped without this node being able to tell: this node has promised things
     /// in an earlier life, and has not heard yet which store the peer has. Nothing that counts is taken from it until the
     /// directory has said. Where a copy of the directory is, it has said all there is.
-    pub(super) fn is_unproven(&self, peer: NodeId) -> bool {
-        let is_known = self.map.nodes.get(&peer).is_some_and(|info| info.store_id != 0);
-        !self.life.is_first() && !is_known && self.directory.is_none()
+    pub(crate) fn is_unproven(&self, peer: NodeId) -> bool {
+        let is_known = self.cluster.map.nodes.get(&peer).is_some_and(|info| info.store_id != 0);
+        !self.cluster.life.is_first() && !is_known && self.cluster.directory.is_none()
     }
 
     /// No split makes the replica that this message is for: it begins empty here, and gets the shard by snapshot.
@@ -129,7 +132,7 @@ impl Node {
     // --- snapshots ---------------------------------------------------------------------------------------------
 
     /// A snapshot lies whole on the disk: it is installed, or let go.
-    pub(super) fn snapshot_received(
+    pub(crate) fn snapshot_received(
         &mut self,
         from: NodeId,
         raft: RaftMessage,
@@ -214,7 +217,7 @@ impl Node {
                 reached(Mark::SnapshotOverMerge);
                 self.forget(dead, "a snapshot of the shard that took over its keys", effects);
             }
-            self.map.learn_shard(&shard);
+            self.cluster.map.learn_shard(&shard);
         }
         Ok(())
     }

@@ -1,0 +1,147 @@
+//! Exchanges reports and shard maps with peers.
+use std::collections::BTreeSet;
+
+use super::Control;
+use crate::effect::Effects;
+use crate::group::ShardGroup;
+use crate::group::integrity::blocked;
+use crate::replica::Replica;
+use crate::turn::turn;
+use isx_protocol::access_list::AccessList;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::message::{Message, Report};
+use isx_protocol::reclaim::Retention;
+use isx_protocol::shard_map::MapView;
+
+/// Shards that one report names in turn.
+const LED_PER_REPORT: usize = 256;
+
+impl Control {
+    /// Tells the others how this node is. Of the shards that it leads a report names only some, in turn: there may be
+    /// thousands, and hardly any has changed.
+    pub(crate) fn report(&mut self, group: &mut ShardGroup, effects: &mut Effects) {
+        let named = group.shards.next_led(LED_PER_REPORT, &mut group.cluster.registry);
+        group.plan_cleanups(&named);
+        let report = self.own_report(group, &named);
+        let directory = group.shards.replicas.get(&DIRECTORY_SHARD).and_then(Replica::leader);
+        let directory = directory.or_else(|| group.cluster.map.leader(DIRECTORY_SHARD).map(|(_, node)| node));
+        let tells_all = group.cluster.peers.tells_all_loads(directory);
+        let (now, peers) = (group.clock.now, &group.cluster.peers);
+        let voucher = group
+            .cluster
+            .registry
+            .next_voucher(&group.cluster.map, group.shards.own_directory(), peers, now);
+        for node in group.cluster.peers.audience(group.config.node, &group.cluster.map) {
+            let loaded = if tells_all { &group.shards.watch.led } else { &named };
+            let load = || {
+                group
+                    .shards
+                    .load_of(loaded, &group.cluster.peers, &group.cluster.disks, group.clock.now)
+            };
+            let load = (directory == Some(node)).then(load);
+            let mut report = Report { load, ..report.clone() };
+            if voucher == Some(node) {
+                // A node that knows nothing is told everything.
+                report.map_version = 0;
+            }
+            let mut turn = turn!(group, effects);
+            let progress = group.cluster.levels.progress();
+            if progress.target.min(group.cluster.levels.of_peer(node)) > isx_protocol::level::BASE {
+                turn.send(node, Message::Level(progress));
+            }
+            turn.send(node, Message::Report(report));
+            turn.send(node, Message::Ping { at: turn.now().0 });
+        }
+    }
+
+    /// A report that names these of the shards that are led here, without loads.
+    fn own_report(&mut self, group: &mut ShardGroup, named: &BTreeSet<ShardId>) -> Report {
+        let now = group.clock.now;
+        let led = named.iter().filter_map(|shard| group.shards.replicas.get(shard));
+        let leads = led.map(|replica| (replica.shard.id, replica.term())).collect();
+        Report {
+            node: group.config.node,
+            store_id: group.config.store_id,
+            address: group.config.address.clone(),
+            version: group.config.version.clone(),
+            map_version: group.cluster.map.version,
+            schema_revision: group.cluster.map.schema_revision(),
+            leads,
+            led: group.shards.led(),
+            news: group.shards.news(&group.cluster.registry, group.checkpoint.persisted()),
+            sealed: group.shards.sealed_here(),
+            blocked: blocked::here(&group.shards),
+            writes: group.cluster.peers.copies.own_writes(now),
+            copy_rate: group.cluster.peers.copies.rate(),
+            copies: group.wanted_copies(),
+            load: None,
+            key: group.config.key,
+            disk: group.cluster.disks.health(now),
+            signs: group.config.signs,
+        }
+    }
+
+    /// `Message::Report`: each part takes what it is for.
+    pub(crate) fn reported(&mut self, group: &mut ShardGroup, from: NodeId, report: &Report, effects: &mut Effects) {
+        for &(shard, term) in &report.leads {
+            group.cluster.map.learn_leader(shard, term, from);
+        }
+        for shard in &report.news {
+            group.cluster.map.learn_shard(shard);
+        }
+        if group.cluster.peers.reported(from, report, group.clock.now) {
+            group.requests.wake_waiting();
+        }
+        if group.cluster.disks.told(group.clock.now, from, report.disk) {
+            self.conductor.disks_changed();
+        }
+        if let Some(load) = &report.load {
+            self.conductor.load_reported(from, load.clone());
+        }
+        let turn = &mut turn!(group, effects);
+        if !group.shards.lead_directory() {
+            return group.cluster.registry.greet(
+                report,
+                &group.cluster.map,
+                group.cluster.access.list(),
+                &group.cleanups.retention,
+                turn,
+            );
+        }
+        self.conductor.led_reported(from, report);
+        if let Some(directory) = &group.cluster.directory {
+            self.registrar.answer(report, directory, &mut group.shards, turn);
+        }
+    }
+
+    /// `Message::Map`. Copies are destroyed and nodes are turned away for what the directory says, so only who holds it can
+    /// say that. Of any other node's map it is taken where shards are: that is checked where it leads.
+    pub(crate) fn map_heard(
+        &mut self,
+        group: &mut ShardGroup,
+        from: NodeId,
+        view: &MapView,
+        access: &AccessList,
+        retention: &Retention,
+        effects: &mut Effects,
+    ) {
+        let (shards, peers, turn) = (&group.shards, &group.cluster.peers, &turn!(group, effects));
+        if view.version == 0
+            || !group
+                .cluster
+                .registry
+                .believes(from, shards.own_directory(), peers, &group.cluster.life, turn)
+        {
+            return group.cluster.map.learn_shards(view);
+        }
+        if group.cluster.registry.directory_shard(shards.own_directory()).is_none() {
+            // Before this life ends it must be on disk who is believed in the next.
+            group.checkpoint.hurry();
+        }
+        let has_rows = group.cluster.directory.is_some() && shards.follow_directory();
+        group.cluster.access.learn(access);
+        group.cleanups.learn(retention);
+        group.cluster.registry.learn(view, has_rows, &mut group.cluster.map);
+        group.note_births(&view.shards);
+    }
+}

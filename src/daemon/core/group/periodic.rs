@@ -1,0 +1,99 @@
+//! The group's work at each tick, and at each report.
+
+use crate::cluster::clockwork::{COUNT_EVERY, EXPIRE_EVERY, is_due};
+use crate::effect::Effects;
+use crate::group::integrity::blocked;
+use crate::turn::turn;
+use isx_state::stored::LogBatch;
+
+use super::ShardGroup;
+
+impl ShardGroup {
+    /// Probes this node's disk, and hands over what others can lead better.
+    pub(crate) fn tend_disk(&mut self, effects: &mut Effects) {
+        let now = self.clock.now;
+        if self.cluster.disks.wants_probe(now) {
+            let turn = &mut turn!(self, effects);
+            self.checkpoint
+                .write(LogBatch::default(), &mut self.cluster.disks, turn);
+        }
+        if self.cluster.life.is_stopping() || !self.cluster.disks.is_hand_over_due(now) {
+            return;
+        }
+        self.shards.take_back_offers(&self.cluster.disks);
+        if !self.cluster.disks.health(now).is_well() {
+            let successors = self.cluster.disks.successors(&self.cluster.peers, now);
+            // Idle shards stay: no request waits for them, and they wake as leaders that are looked at here.
+            let led = self
+                .shards
+                .watch
+                .active()
+                .filter(|shard| self.shards.watch.led.contains(shard));
+            let led = led.copied().collect();
+            self.shards.hand_over(led, &successors, now);
+        }
+    }
+
+    /// Notices silent peers, and wakes the replicas that have to act.
+    pub(crate) fn tend_peers(&mut self, effects: &mut Effects) {
+        let now = self.clock.now;
+        let turn = &mut turn!(self, effects);
+        for peer in self
+            .cluster
+            .peers
+            .tend(self.cluster.life.started(), &self.cluster.map, turn)
+        {
+            self.shards.wake_followers_of(peer, &self.cluster.peers, turn);
+            // A leader that has lost its quorum must send its watchers away.
+            self.shards.wake_in_turn(self.watchers.shards());
+        }
+        self.recovery
+            .tick(&mut self.shards, &self.cluster.map, &self.cluster.peers, turn);
+        self.shards
+            .tend_sleep_queue(&self.cluster.peers, self.cluster.life.may_vote(now), turn);
+    }
+
+    /// Ends what has expired, and continues births, deliveries and comparisons.
+    pub(crate) fn tend_work(&mut self, effects: &mut Effects) {
+        let now = self.clock.now;
+        self.end_holds(None);
+        self.shards.tend_births(&self.cluster.map, &mut turn!(self, effects));
+        self.messages.tick(&mut self.shards, &mut self.cluster.map, now);
+        let (shards, requests) = (&mut self.shards, &mut self.requests);
+        self.integrity
+            .tend_passes(self.cluster.peers.silent(), shards, requests, &mut turn!(self, effects));
+        self.requests.tick();
+        if is_due(&mut self.cluster.clockwork.last_expiry, EXPIRE_EVERY, now) {
+            self.expire(effects);
+            self.watchers
+                .expire(&self.shards, &mut self.requests, &mut turn!(self, effects));
+        }
+        let counted = now.since(self.cluster.clockwork.last_count);
+        if is_due(&mut self.cluster.clockwork.last_count, COUNT_EVERY, now) {
+            self.shards.count_requests(counted);
+            self.messages.count(&self.counters, counted.as_millis(), now);
+        }
+        if self.cluster.life.is_stopping() {
+            self.shards.hand_over_all(&self.cluster.peers.alive(now), now);
+        }
+    }
+
+    /// Does the upkeep that is due once per report.
+    pub(crate) fn tend_replicas(&mut self, effects: &mut Effects) {
+        let now = self.clock.now;
+        self.schemas.tend(&self.cluster.map, &mut self.shards, now);
+        let told = self.cluster.registry.told();
+        self.shards.find_condemned(told, &self.cluster.map);
+        self.shards.unload_abandoned(told);
+        self.bury_condemned(effects);
+        self.integrity
+            .begin_passes(self.cluster.peers.silent(), &self.shards, &turn!(self, effects));
+        self.tend_ailing(effects);
+        let alive = self.cluster.peers.alive(now);
+        blocked::hand_over(&mut self.shards, &alive, &self.cluster.peers, now);
+        self.watchers.share(self.config.memory.changes(), &mut self.shards);
+        let is_alive = |node| node == self.config.node || alive.contains(&node);
+        self.shards.trim_tails(self.config.memory.log_tails(), is_alive);
+        self.requests.trail.is_due = true;
+    }
+}

@@ -1,0 +1,193 @@
+//! What drivers and tests ask a node between its steps.
+use std::sync::Arc;
+
+use crate::replica::Replica;
+use crate::waiting::Waiting;
+use crate::waits::Reasons;
+use isx_protocol::access_list::AccessList;
+use isx_protocol::error::WireError;
+use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
+use isx_protocol::level::{self, NodeLevels};
+use isx_protocol::message::Principal;
+use isx_protocol::request::Request;
+use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor, ShardMap};
+use isx_state::backup::manifest::Catalog;
+use isx_state::directory::Directory;
+use isx_state::stored::LogSeq;
+use isx_state::time::{Span, Time};
+
+use super::Node;
+use isx_protocol::inbox::HandlerStats;
+
+impl Node {
+    /// When `Input::Ticked` is due next.
+    pub fn next_deadline(&self) -> Time {
+        let is_active = self.group.messages.are_active()
+            || self.group.handlers.has_changed
+            || self.group.handlers.index.is_counting();
+        if self.group.shards.touched.is_empty() && !self.group.requests.answered.has_left() && !is_active {
+            self.group.cluster.clockwork.next_tick()
+        } else {
+            self.group.clock.now
+        }
+    }
+
+    /// How long after [`Node::next_deadline`] the driver may wake, if nothing else wakes it. With no shard awake but the directory, and
+    /// that at rest, only its heartbeats have to be on time.
+    pub fn slack(&self) -> Span {
+        let awake = &self.group.shards.watch.awake;
+        let is_idle =
+            self.next_deadline() > self.group.clock.now && awake.iter().all(|&shard| shard == DIRECTORY_SHARD);
+        let is_idle = is_idle && self.group.shards.liveness.is_idle(self.group.clock.now);
+        let directory = self.group.shards.replicas.get(&DIRECTORY_SHARD).filter(|_| is_idle);
+        Span(isx_state::limits::TICK.0 * directory.map_or(0, |replica| replica.idle_ticks()))
+    }
+
+    /// What this node knows of shards, nodes and services.
+    pub fn map(&self) -> &ShardMap {
+        &self.group.cluster.map
+    }
+
+    /// The node's copies of shards, for status and for checks.
+    pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
+        self.group.shards.replicas.values()
+    }
+
+    /// Sets [`NodeConfig::turn_bytes`](super::NodeConfig::turn_bytes). The core has no clock within a turn, so only the driver knows when turns take too long.
+    pub fn set_turn_bytes(&mut self, bytes: usize) {
+        self.group.config.turn_bytes = bytes;
+    }
+
+    /// Committed entries that the last turn had no time to apply.
+    pub fn entries_left(&self) -> u64 {
+        let waiting = self
+            .group
+            .shards
+            .touched
+            .iter()
+            .filter_map(|shard| self.group.shards.replicas.get(shard));
+        waiting
+            .map(|replica| replica.committed().saturating_sub(replica.reached()))
+            .sum()
+    }
+
+    /// How often this node has compared the copies of a shard from end to end.
+    pub fn shards_verified(&self) -> u64 {
+        self.group.counters.get("shards_verified")
+    }
+
+    /// How fast copies may leave this node now. Unit: bytes per second.
+    pub fn copy_rate(&self) -> u64 {
+        self.group.cluster.peers.copies.rate()
+    }
+
+    /// What is to be said about this node's disk.
+    pub fn disk_findings(&self) -> Vec<String> {
+        self.group
+            .cluster
+            .disks
+            .findings(self.group.shards.led(), &self.group.cluster.peers, self.group.clock.now)
+    }
+
+    /// Whether the log may still lack writes that this node acknowledged.
+    pub fn is_recovering(&self) -> bool {
+        self.group.recovery.is_running()
+    }
+
+    /// Findings about an incomplete log and diverged replicas.
+    pub fn recovery_findings(&self) -> Vec<String> {
+        self.group
+            .recovery
+            .findings(&self.group.shards, self.group.config.node, self.group.clock.now)
+    }
+
+    /// The last log write given out.
+    pub fn last_seq(&self) -> LogSeq {
+        self.group.checkpoint.last_write()
+    }
+
+    /// The driver must refuse peers and joining hosts whose binaries are below this level.
+    pub fn required_level(&self) -> u32 {
+        self.group.cluster.levels.progress().target
+    }
+
+    /// Makes this node stand in for an older binary in a simulation.
+    #[doc(hidden)]
+    pub fn limit_level(&mut self, level: u32) {
+        self.group.cluster.levels.supported = level.min(level::NEWEST);
+    }
+
+    /// The access list, as far as this node has received it.
+    pub fn access_list(&self) -> &Arc<AccessList> {
+        self.group.cluster.access.list()
+    }
+
+    /// The catalog, if this node has a replica of the directory.
+    #[doc(hidden)]
+    pub fn backup_catalog(&self) -> Option<Catalog> {
+        self.group.cluster.directory.as_ref().map(Directory::backup_catalog)
+    }
+
+    /// For tests that replay a log: reports the outcomes of the shard's next entry, as if this node had proposed it. Takes one
+    /// waiter for each command.
+    #[doc(hidden)]
+    pub fn await_next_entry(&mut self, shard: ShardId, waiters: Vec<Waiting>) {
+        if let Some(replica) = self.group.shards.replicas.get_mut(&shard) {
+            replica.await_next_entry(waiters, self.group.clock.now);
+        }
+    }
+
+    /// How many shards lack a majority among the nodes that this one hears. Includes hibernating shards, and those with no replica here.
+    pub fn shards_without_quorum(&self) -> usize {
+        let mut alive = self.group.cluster.peers.alive(self.group.clock.now);
+        alive.insert(self.group.config.node);
+        // A shard that is changing its voters needs the old and the new majority.
+        let lacks_quorum = |shard: &&ShardDescriptor| {
+            [ReplicaRole::Incoming, ReplicaRole::Outgoing].into_iter().any(|side| {
+                let voters = shard
+                    .replicas
+                    .iter()
+                    .filter(|replica| [ReplicaRole::Voter, side].contains(&replica.role));
+                2 * voters.clone().filter(|voter| alive.contains(&voter.node)).count() <= voters.count()
+            })
+        };
+        self.group.cluster.map.shards().filter(lacks_quorum).count()
+    }
+
+    /// Operations that are not over, and what shards are going through for them, with what is in the way. Empty where this
+    /// node does not lead the directory.
+    pub fn undertakings(&self) -> Vec<String> {
+        let directory = self
+            .group
+            .cluster
+            .directory
+            .as_ref()
+            .filter(|_| self.group.shards.lead_directory());
+        directory.map_or_else(Vec::new, |directory| self.control.conductor.undertakings(directory))
+    }
+
+    /// This node's feature levels.
+    pub fn levels(&self) -> NodeLevels {
+        self.group.levels()
+    }
+
+    /// Checks the caller's role and the access list. A driver must call this for the requests that it answers itself.
+    pub fn authorize(&mut self, principal: &Principal, request: &Request) -> Result<(), WireError> {
+        self.group.authorize(principal, request)
+    }
+
+    /// The figures of the handlers, for the shards that this node leads.
+    pub fn handler_stats(&self) -> Vec<HandlerStats> {
+        self.group.handler_stats()
+    }
+
+    /// Everything that waits on this node, with its reason. It looks at each replica once.
+    pub fn reasons(&self) -> Reasons {
+        let mut reasons = self.group.reasons();
+        if let Some(directory) = &self.group.cluster.directory {
+            // Also for the moment between the loss of the lead and the next round.
+            self.control.conductor.list_waits(directory, &mut reasons);
+        }
+        reasons
+    }
+}
