@@ -2,80 +2,72 @@
 //! then the outcomes in short.
 use std::process::Command;
 
-use isx::daemon::core::entity::message::Letter;
-use isx::daemon::core::integrity::slice::mix;
-use isx::protocol::activity::Body;
+use isx::daemon::core::effect::Effect;
+use isx::daemon::core::input::SessionId;
+use isx::daemon::core::node::{Node, NodeConfig, ServiceConfig};
+use isx::daemon::core::replica::{Replica, Waiter, Waiting};
+use isx::daemon::core::state::{LogBatch, LogSeq, Recovered, ReplicaMeta, ShardWrite};
+use isx::daemon::core::time::Time;
 use isx::protocol::codec;
-use isx::protocol::key::{RowKind, split_row_key};
+use isx::protocol::id::RequestId;
 use isx::protocol::request::Response;
+use isx::protocol::shard_map::NodeInfo;
 
-use super::describe::describe;
+use super::log::{self, Engine, Rows, payload, transcript};
 use super::release::{Release, output};
-use super::replay::{Replay, Rows, Step, meta_hash, payload};
+use super::replay::{config, settle, start};
 use super::{apply_coverage, apply_script};
 
-fn transcript(steps: &[Step]) -> Vec<String> {
-    let (mut replay, mut lines, mut cluster) = (Replay::default(), Vec::new(), "");
-    for step in steps {
-        let responses = replay.step(step);
-        if let Step::Begin(name, ..) = step {
-            cluster = name;
-        }
-        let Step::Entry(write) = step else { continue };
-        let mut outcomes: Vec<String> = responses.iter().map(outcome).collect();
-        outcomes.extend(refused_messages(&replay.rows));
-        outcomes.dedup();
-        lines.push(format!(
-            "{cluster} {}@{} {} rows={:016x} metas={:08x} outcomes={:08x} [{}]",
-            write.shard,
-            write.entries[0].index,
-            label(&payload(write).commands[0], 3),
-            replay.rows.hash,
-            replay.metas.iter().fold(0, meta_hash) as u32,
-            mix(0, &codec::encode(&(&responses, &replay.rows.verified))) as u32,
-            outcomes.join(" | ").replace('\n', " "),
+impl Engine for Node {
+    fn found(founders: &[NodeInfo], services: Vec<ServiceConfig>) -> Vec<ReplicaMeta> {
+        let config = NodeConfig {
+            founders: founders.to_vec(),
+            services,
+            ..config()
+        };
+        let node = start(config, Recovered::default(), &mut Rows::default());
+        node.replicas().map(Replica::meta).collect()
+    }
+
+    fn apply(write: &ShardWrite, metas: &mut Vec<ReplicaMeta>, rows: &mut Rows) -> Vec<Response> {
+        let mut recovered = Recovered::default();
+        recovered.replicas.append(metas);
+        recovered.last_seq = LogSeq(1);
+        recovered.log.push((
+            LogSeq(1),
+            LogBatch {
+                shards: vec![write.clone()],
+            },
         ));
-    }
-    lines
-}
-
-/// The first variants in a value.
-fn label(value: &impl serde::Serialize, count: usize) -> String {
-    let variants = describe(value).variants.into_iter().filter(|(of, _)| *of != "Option");
-    variants
-        .take(count)
-        .map(|(_, variant)| variant)
-        .collect::<Vec<_>>()
-        .join("/")
-}
-
-fn outcome(response: &Response) -> String {
-    match response {
-        Response::Error(error) => format!("{:?}: {}", error.code, error.text),
-        Response::Receipts(_) => label(response, 2),
-        Response::Inbox(_) => describe(response).text,
-        _ => label(response, 1),
-    }
-}
-
-/// A receiver refuses a message by putting a reply into its outbox.
-fn refused_messages(rows: &Rows) -> impl Iterator<Item = String> {
-    rows.written.iter().filter_map(|key| {
-        split_row_key(key).filter(|(_, kind, _)| *kind == RowKind::Outbox as u8)?;
-        match codec::decode::<Letter>(rows.all.get(key)?).ok()?.body {
-            Body::Refused { code, reason, .. } => Some(format!("replies {code:?}: {reason}")),
-            Body::Decided { state, reason, .. } => Some(format!("replies {state:?}: {reason}")),
+        let mut node = start(config(), recovered, rows);
+        let waiting = |tag| Waiting {
+            waiter: Waiter::Client {
+                session: SessionId(1),
+                tag,
+                bytes: 0,
+            },
+            deadline: Time(u64::MAX),
+            id: RequestId(0),
+        };
+        node.await_next_entry(
+            write.shard,
+            (0..payload(write).commands.len() as u64).map(waiting).collect(),
+        );
+        let effects = settle(&mut node, rows);
+        *metas = node.replicas().map(Replica::meta).collect();
+        let outcome = |effect| match effect {
+            Effect::Reply { response, .. } => Some(response),
             _ => None,
-        }
-    })
+        };
+        effects.into_iter().filter_map(outcome).collect()
+    }
 }
 
 #[test]
 fn released_logs_give_the_same_rows_and_outcomes() {
     for release in Release::all() {
-        let log = output(Command::new("gzip").arg("-dc").arg(release.path("log.gz")));
-        let steps: Vec<Step> = codec::decode(&log).expect("the released log decodes");
-        let lines = transcript(&steps);
+        let steps = log::steps(&release);
+        let lines = transcript::<Node>(&steps);
         release.check("applied.txt", &lines);
         apply_coverage::check(&release.lines("coverage.txt"), &steps, &lines);
     }
@@ -85,7 +77,7 @@ fn released_logs_give_the_same_rows_and_outcomes() {
 #[ignore = "records a new release"]
 fn record() {
     let steps = apply_script::steps();
-    let (lines, required) = (transcript(&steps), apply_coverage::required());
+    let (lines, required) = (transcript::<Node>(&steps), apply_coverage::required());
     println!("{}", lines.join("\n"));
     apply_coverage::check(&required, &steps, &lines);
     let log = tempfile::NamedTempFile::new().expect("a file");

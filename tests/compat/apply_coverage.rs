@@ -11,8 +11,8 @@ use isx::protocol::parcel::Content;
 use isx::protocol::walk::walk;
 
 use super::describe::describe;
+use super::log::{Step, payload};
 use super::release::input;
-use super::replay::{Step, payload};
 use super::source::{Item, all_items};
 
 pub fn required() -> Vec<String> {

@@ -11,8 +11,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::inbox_rows;
+use super::log::{Replay, Step};
 use super::release::{hex, output, read, repository, unhex};
-use super::replay::{Replay, Step};
 
 pub fn steps() -> Vec<Step> {
     let script = output(std::process::Command::new("bash").arg(repository("tests/compat/inputs/log.sh")));
@@ -41,7 +41,7 @@ pub fn steps() -> Vec<Step> {
             None if value["restoring"].is_u64() => Step::Restoring(typed(&value["restoring"])),
             None => Step::Rows(typed(&value["key"]), typed(&value["value"]), typed(&value["count"])),
         };
-        replay.step(&step);
+        replay.step::<isx::daemon::core::node::Node>(&step);
         steps.push(step);
     }
     steps

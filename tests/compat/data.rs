@@ -11,6 +11,7 @@ use isx::daemon::core::state::State;
 use isx::daemon::store;
 use serde_json::Value;
 
+use super::meta::meta_hash;
 use super::node::Node;
 use super::release::{Release, input, output};
 use super::{http, replay, worker};
@@ -45,13 +46,10 @@ fn rows(release: &Release) -> Vec<String> {
         facts.len(),
         checkpointed.len()
     ));
-    facts.extend(node.replicas().map(|replica| {
-        format!(
-            "meta {} {:016x}",
-            replica.shard.id,
-            replay::meta_hash(0, &replica.meta())
-        )
-    }));
+    facts.extend(
+        node.replicas()
+            .map(|replica| format!("meta {} {:016x}", replica.shard.id, meta_hash(0, &replica.meta()))),
+    );
     facts
 }
 

@@ -11,7 +11,7 @@ use isx::protocol::request::Change;
 use isx::protocol::timer;
 use serde::{Deserialize, Serialize};
 
-use super::replay::Rows;
+use super::log::Rows;
 
 #[derive(Serialize, Deserialize)]
 enum MessageKind {

@@ -12,6 +12,8 @@ mod examples;
 mod http;
 mod inbox_rows;
 mod interfaces;
+mod log;
+mod meta;
 mod node;
 pub mod protocol_1;
 mod release;

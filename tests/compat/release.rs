@@ -79,7 +79,11 @@ impl Release {
 }
 
 pub fn repository(path: impl AsRef<Path>) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+    let mut folders = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
+    folders
+        .find(|folder| folder.join("Cargo.lock").exists())
+        .expect("the workspace")
+        .join(path)
 }
 
 /// Reads a file. A relative path starts at the repository's root.

@@ -8,6 +8,7 @@ use isx::daemon::core::node::NodeConfig;
 use isx::daemon::core::state::State;
 use isx::daemon::store;
 
+use super::meta_hash;
 use super::replay;
 
 pub struct Contents {
@@ -41,7 +42,7 @@ impl Contents {
                 meta.applied,
                 replica.last_index(),
             );
-            format!("{} at {position:?}: {:x}", meta.shard.id, replay::meta_hash(0, &meta))
+            format!("{} at {position:?}: {:x}", meta.shard.id, meta_hash(0, &meta))
         }));
         Self { facts, has_tail }
     }

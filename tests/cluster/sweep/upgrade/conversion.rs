@@ -1,12 +1,14 @@
 //! Clusters that an earlier release wrote, opened by this build after all their nodes were stopped or killed.
 #[path = "../../../compat/data/contents.rs"]
 mod contents;
+#[path = "../../../compat/meta.rs"]
+mod meta;
 #[path = "../../../compat/replay.rs"]
-#[allow(dead_code, reason = "only the `offline` tests replay scripts")]
 mod replay;
 
 use serde_json::Value;
 
+use self::meta::meta_hash;
 use crate::support::{Cluster, Release, Sandbox};
 
 fn with_workload(release: &Release, script: &str) -> String {
