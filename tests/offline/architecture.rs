@@ -195,8 +195,7 @@ fn no_layer_uses_what_is_not_for_it() {
 }
 
 /// The modules of the core, lowest first. Each may import only from those before it.
-const CORE: &str =
-    "planted config input event effect waiting waits turn latency shares cluster replica group control node compat";
+const CORE: &str = "small_map planted config input event effect waiting waits turn latency shares cluster replica group control node compat";
 /// The parts of `group`, in the same way. None of them may use the `ShardGroup` that owns them.
 const GROUP: &str = "shards checkpoint recovery schemas handlers messages request changes integrity";
 

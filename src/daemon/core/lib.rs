@@ -18,6 +18,7 @@ pub mod node;
 pub mod planted;
 pub mod replica;
 pub mod shares;
+mod small_map;
 #[cfg(test)]
 mod tests;
 mod turn;

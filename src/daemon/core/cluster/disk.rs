@@ -10,10 +10,11 @@
 //! * Short of room is a disk with less than `DISK_SHORT_BYTES` free, until it has `DISK_ROOMY_BYTES`: leaderships leave before
 //!   writes have to be refused.
 //! * A slow node's copies leave elections to others for a while, and the conductor puts no leadership there (`conductor`).
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use super::peers::Peers;
 use crate::event::Event;
+use crate::small_map::SmallMap;
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::id::NodeId;
@@ -46,7 +47,7 @@ pub(crate) struct Disks {
     /// Since when writes are refused for want of room, where they are.
     refusing_since: Option<Time>,
     /// What peers said of theirs.
-    peers: BTreeMap<NodeId, Told>,
+    peers: SmallMap<NodeId, Told>,
     last_look: Time,
     /// When this was last called.
     seen: Time,
@@ -88,7 +89,7 @@ impl Disks {
             rest: REST_MIN,
             is_short: false,
             refusing_since: None,
-            peers: BTreeMap::new(),
+            peers: SmallMap::default(),
             last_look: now,
             seen: now,
             unsettled_since: None,

@@ -5,9 +5,9 @@
 //! 3. Whichever node leads the directory records the level once every member is fenced.
 //! 4. The level spreads with the reports. Each shard's leader appends it to its log. Apply reads only the shard's own level, because
 //!    replicas hear of the cluster's level at different log indexes.
-use std::collections::BTreeMap;
 
 use super::peers::Peers;
+use crate::small_map::SmallMap;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
@@ -27,9 +27,9 @@ pub(crate) struct Levels {
     /// The fence in the latest checkpoint, which may still be running.
     saved: u32,
     /// The highest level of each peer's binary, from its latest hello.
-    binaries: BTreeMap<NodeId, u32>,
+    binaries: SmallMap<NodeId, u32>,
     /// The durable fence of each peer.
-    fences: BTreeMap<NodeId, u32>,
+    fences: SmallMap<NodeId, u32>,
 }
 
 impl Levels {
@@ -46,8 +46,8 @@ impl Levels {
             supported: level::NEWEST,
             own,
             saved: fence,
-            binaries: BTreeMap::new(),
-            fences: BTreeMap::new(),
+            binaries: SmallMap::default(),
+            fences: SmallMap::default(),
         })
     }
 

@@ -1,5 +1,5 @@
 //! Raft's clock, elections, and handing leadership over.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use raft::StateRole;
 use raft::eraftpb::MessageType;
@@ -7,6 +7,7 @@ use raft::eraftpb::MessageType;
 use super::read::{LEASE_RENEW, LEASES_PAY_UP_TO};
 use super::{LOG_BASE, Replica};
 use crate::event::Event;
+use crate::small_map::SmallMap;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole};
 use isx_state::limits::{ELECTION_TICKS, ELECTION_TICKS_MAX, ELECTION_TICKS_MIN};
@@ -254,7 +255,7 @@ impl Replica {
 
     /// The voter best suited to take over: alive and furthest along.
     pub fn successor(&self, alive: &BTreeSet<NodeId>) -> Option<ReplicaDescriptor> {
-        let matched: BTreeMap<NodeId, u64> = self.matched().into_iter().collect();
+        let matched: SmallMap<NodeId, u64> = self.matched().into_iter().collect();
         let candidates = self.shard.replicas.iter().filter(|replica| {
             let stays = matches!(replica.role, ReplicaRole::Voter | ReplicaRole::Incoming);
             let is_sound = !self.shard.is_quarantined(replica.id);

@@ -49,6 +49,7 @@ use raft::eraftpb::HardState;
 use raft::{RawNode, StateRole};
 
 use crate::replica::changes::Changes;
+use crate::small_map::SmallMap;
 use election::Offer;
 use hibernate::Rest;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
@@ -145,7 +146,7 @@ pub struct Replica {
     sending: BTreeMap<ReplicaId, Sending>,
     /// Snapshots under way or sent lately: replica, until when it may take to follow, as of which index. The log behind them is
     /// kept.
-    following: BTreeMap<ReplicaId, (Time, u64)>,
+    following: SmallMap<ReplicaId, (Time, u64)>,
     /// Most entries kept for followers that are behind.
     tail_max: usize,
     /// Who waits for a joint configuration to end.
@@ -195,7 +196,7 @@ pub struct Replica {
     /// Applied index at the last checkpoint, for entries that hold back the log.
     applied_at_checkpoint: u64,
     /// Nodes of replicas that spoke to this one and that its descriptor does not name (yet).
-    correspondents: BTreeMap<ReplicaId, NodeId>,
+    correspondents: SmallMap<ReplicaId, NodeId>,
     standing: Standing,
     rest: Rest,
     pledges: pledge::Pledges,
@@ -207,7 +208,7 @@ pub struct Replica {
     /// Ticks so far.
     beat: u32,
     /// Followers whose answer to a heartbeat has caused an append in this tick, and the index that it follows.
-    probed: BTreeMap<ReplicaId, u64>,
+    probed: SmallMap<ReplicaId, u64>,
     /// The disk is slow: others should lead.
     is_reluctant: bool,
 }
@@ -276,7 +277,7 @@ impl Replica {
             outgoing: Vec::new(),
             attempts: 0,
             sending: BTreeMap::new(),
-            following: BTreeMap::new(),
+            following: SmallMap::default(),
             tail_max: LOG_TAIL_ENTRIES_MAX,
             change_waiters: Vec::new(),
             stalled: false,
@@ -299,14 +300,14 @@ impl Replica {
             leads_since: None,
             samples: Samples::default(),
             applied_at_checkpoint: applied,
-            correspondents: BTreeMap::new(),
+            correspondents: SmallMap::default(),
             standing: Standing::default(),
             rest: Rest::default(),
             pledges: Default::default(),
             cleanup: Default::default(),
             pace: 1,
             way_given: 0,
-            probed: BTreeMap::new(),
+            probed: SmallMap::default(),
             beat: 0,
             is_reluctant: false,
         };

@@ -4,9 +4,9 @@
 //! Every node measures the writes that it leads and tells all others. A node that sends copies looks at the slowest: its own
 //! copies load its disk, its receivers' disks and the network between. Over the limit it halves its rate each second, under
 //! it the rate grows by a sixteenth of the pace (as TCP shares a link). At the floor a copy still gets done.
-use std::collections::BTreeMap;
 
 use crate::latency::Latencies;
+use crate::small_map::SmallMap;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{CopyRules, Report, WriteLatency};
@@ -21,7 +21,7 @@ pub(crate) struct Copies {
     rate: u64,
     writes: Latencies,
     /// What others said of their writes, and how fast their copies may leave.
-    heard: BTreeMap<NodeId, Heard>,
+    heard: SmallMap<NodeId, Heard>,
     /// The p99 of the node with the slowest writes; 0 where no node has enough of them to tell. Unit: us.
     slowest: u64,
     last_look: Time,
@@ -42,7 +42,7 @@ impl Copies {
             rate: rules.pace.bytes_per_second(),
             rules,
             writes: Latencies::new(now),
-            heard: BTreeMap::new(),
+            heard: SmallMap::default(),
             slowest: 0,
             last_look: now,
         }

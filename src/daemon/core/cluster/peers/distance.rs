@@ -4,8 +4,9 @@
 //! by a lost packet or a busy machine says nothing of the distance. Raft's elections and quorum checks are counted in ticks; a
 //! copy whose furthest peer is so far that they would end before an answer can come counts every second, third ... tick only.
 //! Counting fewer ticks is always safe: a replica that counts them refuses its vote for longer, never shorter, than leases assume.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
+use crate::small_map::SmallMap;
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::limits::{ELECTION_TICKS, PEER_SILENT_AFTER, TICK};
@@ -14,7 +15,7 @@ use isx_state::time::{Span, Time};
 /// Round trips to the peers.
 #[derive(Debug, Default)]
 pub(crate) struct Distances {
-    peers: BTreeMap<NodeId, Distance>,
+    peers: SmallMap<NodeId, Distance>,
     /// Some peer is so far that Raft's clock goes slower for it.
     any_is_far: bool,
 }

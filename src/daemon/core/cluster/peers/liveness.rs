@@ -1,6 +1,7 @@
 //! Liveness for each pair of nodes: heartbeats, support and withdrawals. docs/internals/liveness.md has the safety argument.
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
+use crate::small_map::SmallMap;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::liveness::{Heartbeat, Support};
 use isx_protocol::message::Message;
@@ -24,8 +25,8 @@ const PLEDGE_WINDOW: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
     pub(crate) incarnation: u64,
-    followers: BTreeMap<NodeId, FollowerNode>,
-    leaders: BTreeMap<NodeId, LeaderNode>,
+    followers: SmallMap<NodeId, FollowerNode>,
+    leaders: SmallMap<NodeId, LeaderNode>,
     ticks_since_heartbeat: usize,
 }
 

@@ -10,12 +10,13 @@ mod distance;
 pub(crate) mod liveness;
 mod standing;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use self::copies::Copies;
 use self::distance::Distances;
 use self::standing::Standings;
 use crate::event::Event;
+use crate::small_map::SmallMap;
 use crate::turn::Turn;
 use crate::waits::Reasons;
 use isx_protocol::id::{Epoch, NodeId, ShardId};
@@ -28,14 +29,14 @@ use isx_state::time::{Span, Time};
 #[derive(Debug)]
 pub(crate) struct Peers {
     /// When each was last heard from.
-    heard: BTreeMap<NodeId, Time>,
+    heard: SmallMap<NodeId, Time>,
     connected: BTreeSet<NodeId>,
     /// Not heard from for so long that others should lead in their place.
     silent: BTreeSet<NodeId>,
     /// The seals that their replicas have applied.
-    sealed: BTreeMap<NodeId, Vec<(ShardId, Epoch)>>,
+    sealed: SmallMap<NodeId, Vec<(ShardId, Epoch)>>,
     /// The entries that their replicas can't apply.
-    blocked: BTreeMap<NodeId, Vec<BlockedEntry>>,
+    blocked: SmallMap<NodeId, Vec<BlockedEntry>>,
     /// The directory's leader that loads were last told to, and how often.
     load_told: (Option<NodeId>, u32),
     pub(crate) distances: Distances,
@@ -46,11 +47,11 @@ pub(crate) struct Peers {
 impl Peers {
     pub(crate) fn new(now: Time) -> Self {
         Self {
-            heard: BTreeMap::new(),
+            heard: SmallMap::default(),
             connected: BTreeSet::new(),
             silent: BTreeSet::new(),
-            sealed: BTreeMap::new(),
-            blocked: BTreeMap::new(),
+            sealed: SmallMap::default(),
+            blocked: SmallMap::default(),
             load_told: (None, 0),
             distances: Distances::default(),
             standings: Standings::default(),

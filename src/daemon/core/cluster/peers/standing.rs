@@ -13,13 +13,13 @@
 //! Each checkpoint keeps what is known of peers in a row of this node's own, so that it is known after a restart as well: also
 //! who has left the cluster, and who speaks for the directory. What peers acknowledged since the last checkpoint is forgotten
 //! with the process. A peer's restart is not: its Raft messages are dropped until a checkpoint has recorded it.
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::effect::Effect;
 use crate::event::Event;
+use crate::small_map::SmallMap;
 use crate::turn::Turn;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -33,11 +33,11 @@ use isx_state::stored::LogSeq;
 /// What this node remembers of its peers' disks.
 #[derive(Debug, Default)]
 pub(crate) struct Standings {
-    peers: BTreeMap<NodeId, Standing>,
+    peers: SmallMap<NodeId, Standing>,
     /// As the last checkpoint has it.
     kept: Kept,
     /// The latest start of each peer that a finished checkpoint holds.
-    saved_lives: BTreeMap<NodeId, u64>,
+    saved_lives: SmallMap<NodeId, u64>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

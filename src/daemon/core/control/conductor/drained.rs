@@ -1,9 +1,10 @@
 //! Nodes that are drained or leave: leaderships go, and when they are empty.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{
     Asks, Conductor, HAND_OVER_EVERY, HAND_OVER_EVERY_PER_THOUSAND, HAND_OVERS_AT_ONCE, SPLIT_AGAIN_AFTER, Seen,
 };
+use crate::small_map::SmallMap;
 use crate::waiting::Waiter;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::Intent;
@@ -47,7 +48,7 @@ impl Conductor {
         transfers: &mut Vec<(ShardId, NodeId)>,
     ) {
         let now = see.now();
-        let mut leads: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut leads: SmallMap<NodeId, usize> = SmallMap::default();
         for shard in see.map.shards() {
             if let Some((_, leader)) = see.map.leader(shard.id) {
                 *leads.entry(leader).or_default() += 1;

@@ -12,6 +12,7 @@
 //! them out.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::small_map::SmallMap;
 use crate::waiting::Waiting;
 use isx_placement::plan::Blocker;
 use isx_placement::view::RecentMove;
@@ -58,7 +59,7 @@ pub(crate) use seen::Seen;
 #[derive(Debug, Default)]
 pub(crate) struct Conductor {
     /// What nodes last said of their disks: total and free. Unit: bytes.
-    disks: BTreeMap<NodeId, (u64, u64)>,
+    disks: SmallMap<NodeId, (u64, u64)>,
     /// What a shard's leader last said of it, and who that was.
     loads: BTreeMap<ShardId, (NodeId, ShardLoad)>,
     /// Shards that serve requests, or did a while ago.
@@ -89,12 +90,12 @@ pub(crate) struct Conductor {
     last_plan: Time,
     last_measured: Time,
     recent: VecDeque<RecentMove>,
-    meters: BTreeMap<OpId, Meter>,
+    meters: SmallMap<OpId, Meter>,
     /// How far each task's copy has come: what was copied once counts until the task is done. Unit: bytes.
     copied: BTreeMap<(ShardId, NodeId), u64>,
     /// Steps and bytes that each operation had done when it was last measured.
-    measured: BTreeMap<OpId, (u64, u64)>,
-    rebalancings: BTreeMap<OpId, Rebalancing>,
+    measured: SmallMap<OpId, (u64, u64)>,
+    rebalancings: SmallMap<OpId, Rebalancing>,
     /// When an operator requested a rebalancing that has no record yet.
     rebalance_requested: Option<Time>,
     /// Replicas and leaderships that this conductor has moved.
@@ -120,9 +121,9 @@ pub(crate) struct Conductor {
     /// Those who wait to hear what is in the way of a drop.
     drop_checks: Vec<dropping::DropCheck>,
     /// How many shards each node last said that it leads, and the version of the map that it knew then.
-    led: BTreeMap<NodeId, (u64, u64)>,
+    led: SmallMap<NodeId, (u64, u64)>,
     /// The map's version when each drain was first seen: it says that the node drains.
-    drains: BTreeMap<OpId, u64>,
+    drains: SmallMap<OpId, u64>,
     /// Drops under way: since when they are seen, and what a shard has against it.
     drops: BTreeMap<u64, (Time, Option<String>)>,
 }

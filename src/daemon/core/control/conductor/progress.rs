@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Conductor, Seen};
+use crate::small_map::SmallMap;
 use isx_protocol::id::{NodeId, OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpPhase, OpSpeed, OpState, TaskStep};
 use isx_protocol::shard_map::Membership;
@@ -201,7 +202,7 @@ impl Seen<'_> {
 
     /// The node that takes part in most copies, and in how many.
     fn busiest(&self) -> Option<(NodeId, u32)> {
-        let mut busy: BTreeMap<NodeId, u32> = BTreeMap::new();
+        let mut busy: SmallMap<NodeId, u32> = SmallMap::default();
         for step in self.running_steps() {
             let source = self.map.leader(step.shard).map(|(_, node)| node);
             for node in step

@@ -1,11 +1,12 @@
 //! What the conductor may look at.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::cluster::disk::Disks;
 use crate::cluster::peers::Peers;
 use crate::config::NodeConfig;
 use crate::group::shards::Replicas;
 use crate::group::shards::Shards;
+use crate::small_map::SmallMap;
 use isx_placement::plan::{Step, StepKind, Why};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
 use isx_protocol::message::DiskHealth;
@@ -25,7 +26,7 @@ pub(crate) struct Seen<'a> {
     /// The replicas on this node.
     pub(crate) replicas: &'a Replicas,
     /// Every node that is a member or was heard from, this one too.
-    pub(crate) nodes: BTreeMap<NodeId, SeenNode>,
+    pub(crate) nodes: SmallMap<NodeId, SeenNode>,
     /// How many shards this node leads.
     pub(crate) led: u64,
     /// This node's disk: total and free. Unit: bytes.

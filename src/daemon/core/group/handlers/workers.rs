@@ -4,6 +4,7 @@
 //! waiting pull to it. So a worker holds one request at one node, and no shard takes part while there is no work.
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::small_map::SmallMap;
 use isx_protocol::id::NodeId;
 use isx_protocol::inbox::{HandlerName, Pull};
 use isx_protocol::message::Principal;
@@ -43,9 +44,9 @@ struct Demand {
     pullers: BTreeSet<u64>,
     last_pull: Option<Time>,
     /// Peers with workers: when they last announced it, and whether they have had an offer since.
-    peers: BTreeMap<NodeId, (Time, bool)>,
+    peers: SmallMap<NodeId, (Time, bool)>,
     /// Peers with work: when they offered it, and when its oldest message was queued.
-    offers: BTreeMap<NodeId, (Time, u64)>,
+    offers: SmallMap<NodeId, (Time, u64)>,
 }
 
 impl Workers {
@@ -127,11 +128,11 @@ impl Workers {
     }
 
     /// The offers to make, by peer.
-    pub(crate) fn take_offers(&mut self, index: &Index) -> BTreeMap<NodeId, Vec<(HandlerName, u64)>> {
-        let mut offers: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+    pub(crate) fn take_offers(&mut self, index: &Index) -> SmallMap<NodeId, Vec<(HandlerName, u64)>> {
+        let mut offers: SmallMap<NodeId, Vec<_>> = SmallMap::default();
         for (name, demand) in &mut self.demand {
             let Some(queued_ms) = index.oldest(name) else { continue };
-            for (&peer, (_, has_offer)) in &mut demand.peers {
+            for (&peer, (_, has_offer)) in demand.peers.iter_mut() {
                 if !std::mem::replace(has_offer, true) {
                     offers.entry(peer).or_default().push((name.clone(), queued_ms));
                 }

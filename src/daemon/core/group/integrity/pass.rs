@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::small_map::SmallMap;
 use crate::waiting::Waiting;
 use isx_protocol::id::{NodeId, ReplicaId};
 use isx_protocol::message::SliceSum;
@@ -27,7 +28,7 @@ pub(super) struct Pass {
     next_at: Time,
     slices: u64,
     index: u64,
-    totals: BTreeMap<ReplicaId, Total>,
+    totals: SmallMap<ReplicaId, Total>,
     narrowing: Option<Narrowing>,
     difference: Option<Difference>,
     /// A caller asked for it, and may have gone since.
@@ -45,9 +46,9 @@ struct Asked {
     index: u64,
     /// Where the log ended when it was asked. Entries up to there belong to earlier slices.
     after: u64,
-    sums: BTreeMap<ReplicaId, SliceSum>,
+    sums: SmallMap<ReplicaId, SliceSum>,
     /// Each follower's latest answer while `index` is unknown. Followers with faster disks apply the entry first.
-    early: BTreeMap<ReplicaId, (u64, SliceSum)>,
+    early: SmallMap<ReplicaId, (u64, SliceSum)>,
 }
 
 #[derive(Debug, Default)]
@@ -99,7 +100,7 @@ impl Pass {
             next_at,
             slices: 0,
             index: 0,
-            totals: BTreeMap::new(),
+            totals: SmallMap::default(),
             narrowing: None,
             difference: None,
             is_asked_for: false,
@@ -185,8 +186,8 @@ impl Pass {
             since: now,
             index: 0,
             after: last_index,
-            sums: BTreeMap::new(),
-            early: BTreeMap::new(),
+            sums: SmallMap::default(),
+            early: SmallMap::default(),
         });
         Command::Verify {
             by,
@@ -376,7 +377,7 @@ impl SliceVerdict {
 }
 
 /// Who is right about a slice.
-fn judge(shard: &ShardDescriptor, sums: &BTreeMap<ReplicaId, SliceSum>) -> SliceVerdict {
+fn judge(shard: &ShardDescriptor, sums: &SmallMap<ReplicaId, SliceSum>) -> SliceVerdict {
     let read = |sum: &SliceSum| matches!(sum, SliceSum::Rows { .. });
     let voters = shard.replicas.iter().filter(|replica| replica.role.votes());
     let count = voters.clone().count();

@@ -1,10 +1,10 @@
 //! What one replica with a suspect log has learned from the other voters, and which Raft messages it may take as a result.
-use std::collections::BTreeMap;
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::probe::LogSummary;
 use crate::replica::{LogPosition, Replica};
+use crate::small_map::SmallMap;
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::ShardDescriptor;
 
@@ -12,7 +12,7 @@ use isx_protocol::shard_map::ShardDescriptor;
 pub(super) struct Survey {
     /// The newest descriptor seen. The lost record may have changed the voters.
     shard: Option<ShardDescriptor>,
-    answers: BTreeMap<NodeId, LogSummary>,
+    answers: SmallMap<NodeId, LogSummary>,
     /// A log that reaches this position holds every committed entry that the replica may have lost. `None` until enough voters answer.
     pub(super) target: Option<LogPosition>,
     /// The replica has reached the target durably.

@@ -3,6 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Asked, Requests};
 use crate::shares::Held;
+use crate::small_map::SmallMap;
 use crate::turn::Turn;
 use crate::waiting::Waiting;
 use isx_protocol::error::{Code, WireError};
@@ -31,7 +32,7 @@ pub(super) struct Forwards {
     open: BTreeMap<u64, Forwarded>,
     next: u64,
     /// What peers have handed on to this node.
-    seen: BTreeMap<NodeId, Seen>,
+    seen: SmallMap<NodeId, Seen>,
 }
 
 impl Forwards {
