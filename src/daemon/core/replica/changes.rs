@@ -1,7 +1,7 @@
 //! The latest changes of one shard, in memory, for those who follow them.
 //!
 //! Filled as entries are applied, so every replica of the shard has the same, but for how far back it reaches: a restart
-//! or a snapshot begins anew. A watcher that asks for changes from further back gets the rows instead (`news.rs`):
+//! or a snapshot begins anew. A watcher that asks for changes from further back gets the rows instead (`group/changes/news.rs`):
 //! each head row knows the place of its last change.
 use std::collections::VecDeque;
 

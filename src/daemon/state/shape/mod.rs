@@ -1,6 +1,6 @@
 //! The rules for commands that change a shard's descriptor: its range, members, epoch, and whether it serves.
 //!
-//! A leader runs the same checks before it proposes a command. The protocols around them are in the core's `shards/`.
+//! A leader runs the same checks before it proposes a command. The protocols around them are in the core's `group/shards/`.
 pub mod closing;
 pub mod freeze;
 pub mod membership;

@@ -8,7 +8,7 @@
 //! What is decided where: the planner (`placement`) says which copies should be where; the ledger says which shard is at
 //! what for whom; a shard's own leader refuses what is not safe at its place.
 //!
-//! The conductor never touches the rest of the node. A round reads [`Seen`] and fills [`Asks`]; `node/asking.rs` carries
+//! The conductor never touches the rest of the node. A round reads [`Seen`] and fills [`Asks`]; `control/operations.rs` carries
 //! them out.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,8 +1,8 @@
 //! Whether the replicas of a shard hold the same rows, and what happens to one that is damaged or stuck.
 //!
-//! `slice` says what is hashed of the rows. `pass` compares the replicas of one shard, `comparing` decides when. `quarantine` is
+//! [`isx_state::slice`] says what is hashed. `pass` compares the replicas of one shard, `comparing` decides when. `quarantine` is
 //! about replicas whose rows can't be trusted, `blocked` about entries that a replica can't apply. What follows for other
-//! parts of the node is in `node/hearing.rs`.
+//! parts of the node is in `group/damage.rs`.
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::waits::Reasons;
