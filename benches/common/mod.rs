@@ -1,10 +1,10 @@
 //! What the benchmarks of the store share.
 use std::time::Duration;
 
+use isx_durable::first_start::write_mark;
 use isx_protocol::id::{ClusterId, Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor};
-use isx_security::first_start::write_mark;
 use isx_state::stored::ReplicaMeta;
 use isx_store::{Opened, StoreIdentityCheck};
 use raft::eraftpb::HardState;

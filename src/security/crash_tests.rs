@@ -119,7 +119,7 @@ fn enumerate<T: Clone + Default>(
     let mut windows = Vec::new();
     let (mut n, mut m) = (0, 1);
     loop {
-        let (mut disk, mut seen) = (Disk::new(), T::default());
+        let (mut disk, mut seen) = (Disk::default(), T::default());
         disk.run(usize::MAX, |root| seen = prepare(&root.join(HOME)));
         let mut kill_after = |steps| disk.run(steps, |root| attempt(&root.join(HOME), &mut seen));
         if n > 0 && kill_after(n).is_none() {

@@ -12,7 +12,6 @@ mod certificate;
 pub mod constraints;
 #[cfg(test)]
 mod crash_tests;
-mod durable;
 pub mod files;
 pub mod first_start;
 pub mod gateway;
@@ -21,3 +20,5 @@ pub mod lives;
 pub mod overlay;
 pub mod tls;
 pub mod token;
+
+use isx_durable as durable;

@@ -5,9 +5,10 @@ use std::sync::LazyLock;
 use super::release::{read, repository};
 
 /// Each crate's name, and its path below `isx`. An internal crate has none, so its names are not recorded as public.
-pub const CRATES: [(&str, &str); 10] = [
+pub const CRATES: [(&str, &str); 11] = [
     ("isx_protocol", "protocol"),
     ("isx_security", "security"),
+    ("isx_durable", ""),
     ("isx_client", "client"),
     ("isx_client_machine", ""),
     ("isx_state", ""),

@@ -31,8 +31,13 @@ const LAYERS: &[Layer] = &[
         never: &["tokio", "quinn", "quinn-proto", "rustls", "redb", "rustix", "tracing"],
     },
     Layer {
-        folder: "src/security",
+        folder: "crates/isx-durable",
         uses: &["isx-protocol"],
+        never: OUTSIDE,
+    },
+    Layer {
+        folder: "src/security",
+        uses: &["isx-protocol", "isx-durable"],
         never: &["tokio", "redb"],
     },
     Layer {
@@ -77,7 +82,7 @@ const LAYERS: &[Layer] = &[
     },
     Layer {
         folder: "src/daemon/store",
-        uses: &["isx-protocol", "isx-security", "isx-state"],
+        uses: &["isx-protocol", "isx-durable", "isx-state"],
         never: &["tokio", "quinn"],
     },
     Layer {
@@ -259,12 +264,12 @@ fn no_program_is_built_with_test_features() {
         let shared = manifest.get("workspace").and_then(|all| all.get("dependencies"));
         let default = manifest.get("features").and_then(|all| all.get("default"));
         for asked in [manifest.get("dependencies"), shared, default].into_iter().flatten() {
-            let is_asked = ["\"planted\"", "\"test-host\""]
+            let is_asked = ["\"planted\"", "\"test-host\"", "\"test-crashes\""]
                 .iter()
                 .any(|feature| asked.to_string().contains(feature));
             assert!(
                 !is_asked,
-                "{}/Cargo.toml: only tests may have planted bugs or the test host",
+                "{}/Cargo.toml: only tests may have planted bugs, the test host or test crashes",
                 layer.folder
             );
         }

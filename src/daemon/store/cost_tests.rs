@@ -36,7 +36,7 @@ fn refill(opened: &mut Opened) {
 #[test]
 fn a_get_reads_one_row_while_the_store_grows_and_after_a_start() {
     let dir = tempfile::tempdir().unwrap();
-    isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+    isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
     let open = || open_telling(dir.path(), CHECK, Memory::of(Memory::BYTES_MIN), |_, _| {}).unwrap();
     let (mut opened, value) = (open(), Bytes::from(vec![7; 450]));
     // Runs that all reach over the same keys, and overwrite a part of the one before.
@@ -68,7 +68,7 @@ fn memory_that_notes_leave_holds_rows() {
     // The rows take 100 MB, and the cache's own share is 60 MB with either setting.
     for (setting, missed) in [(256 << 20, ROWS / 8..ROWS), (512 << 20, 0..ROWS / 50)] {
         let dir = tempfile::tempdir().unwrap();
-        isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+        isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
         let mut opened = open_telling(dir.path(), CHECK, Memory::of(setting), |_, _| {}).unwrap();
         for run in 0..10 {
             checkpoint(&mut opened, (run..ROWS).step_by(10).map(|n| (n, value.clone())));
@@ -203,7 +203,7 @@ fn a_backward_scan_reverses_a_forward_scan_in_short_steps() {
 fn deleted_rows_leave_the_disk_without_another_write_or_a_restart() {
     use std::os::unix::fs::MetadataExt;
     let dir = tempfile::tempdir().unwrap();
-    isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+    isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
     let open = || open_telling(dir.path(), CHECK, Memory::USUAL, |_, _| {}).unwrap();
     let (mut opened, value) = (open(), Bytes::from(vec![7; 10_000]));
     let mut keep_every = |step: u64| {

@@ -41,7 +41,7 @@ mod tests {
     fn the_format_rises_with_a_fence_or_a_replica_and_never_falls() {
         for (fence, shard, format) in [(None, 1, 5u32), (Some(2), 1, 6), (None, 2, 6)] {
             let dir = tempfile::tempdir().unwrap();
-            isx_security::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
+            isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
             let mut opened = open(dir.path(), CHECK).unwrap();
             if let Some((key, value)) = fence.map(fence_row) {
                 opened.store.put(key, Some(value));

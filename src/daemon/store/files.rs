@@ -15,8 +15,8 @@ use super::snapshot::area::Area;
 use super::wal::log_file::LogFile;
 use super::wal::segments::Segments;
 use super::{FileKind, OpenError, legacy};
+use isx_durable::first_start::{Found, MARK, consume_mark, find_mark};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_security::first_start::{Found, MARK, consume_mark, find_mark};
 use isx_state::memory::Memory;
 
 /// Opens the store in `dir`; makes it where there is none, `expected` says so and the mark of a first start is there, which
@@ -263,8 +263,8 @@ pub(super) const STAGING: &str = "staging";
 #[cfg(test)]
 mod tests {
     use super::*;
+    use isx_durable::first_start::{HOLDS_FOR, write_mark, write_mark_of};
     use isx_protocol::id::{ClusterId, NodeId};
-    use isx_security::first_start::{HOLDS_FOR, write_mark, write_mark_of};
 
     const CHECK: StoreIdentityCheck = StoreIdentityCheck {
         cluster: ClusterId(7),

@@ -5,7 +5,7 @@ use super::layout::{FORMAT, FORMAT_KEY, FORMAT_OLDEST, Table};
 use super::pages::tables::File;
 use super::tests::CHECK;
 use super::{FileKind, OpenError, open};
-use isx_security::first_start::write_mark;
+use isx_durable::first_start::write_mark;
 
 #[test]
 fn each_format_is_taken_over_or_left_as_it_is() {

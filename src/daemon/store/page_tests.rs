@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::tests::{CHECK, batch, meta, row_of, write};
 use super::*;
-use isx_security::first_start::write_mark;
+use isx_durable::first_start::write_mark;
 use isx_state::rows::State;
 
 const PAGE: usize = 4096;

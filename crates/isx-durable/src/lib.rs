@@ -4,14 +4,17 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-#[cfg(test)]
-pub(crate) mod crash;
-#[cfg(test)]
+#[cfg(feature = "test-crashes")]
+pub mod crash;
+pub mod first_start;
+
+#[cfg(feature = "test-crashes")]
 use crash::{after, sync_all};
 
 /// One system call that changes what a crash leaves behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+#[allow(missing_docs)]
+pub enum Step {
     MakeDirectory,
     Remove,
     Create,
@@ -22,7 +25,7 @@ pub(crate) enum Step {
 }
 
 /// Makes a directory and its missing parents. Their names are on disk when this returns.
-pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
+pub fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() || path.parent().is_none() {
         // A killed attempt may have made it without the sync. Otherwise the parent may be unreadable, and needs no sync.
         let _ = sync_directory(parent(path));
@@ -37,7 +40,7 @@ pub(crate) fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Writes or replaces a file: whole or not at all, and on disk when this returns.
-pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let draft = draft_of(path);
     // A crash may have left one.
     match fs::remove_file(&draft) {
@@ -50,12 +53,12 @@ pub(crate) fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 /// Where [`replace`] writes a file before the file gets its name.
-pub(crate) fn draft_of(path: &Path) -> PathBuf {
+pub fn draft_of(path: &Path) -> PathBuf {
     path.with_added_extension("new")
 }
 
 /// Writes a new file and syncs its contents, but not its name. A crash can leave a part of it.
-pub(crate) fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+pub fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
     after(Step::Create, path);
     file.write_all(text.as_bytes())?;
@@ -66,28 +69,29 @@ pub(crate) fn create(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 /// Renames a file within its directory, and syncs the directory.
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     after(Step::Rename, to);
     sync_directory(parent(to))
 }
 
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+/// Syncs the names in a directory.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
     sync_all(&File::open(path)?)?;
     after(Step::SyncDirectory, path);
     Ok(())
 }
 
 /// The directory that holds `path`; `.` for a bare name.
-pub(crate) fn parent(path: &Path) -> &Path {
+pub fn parent(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
 
-#[cfg(not(test))]
+#[cfg(not(feature = "test-crashes"))]
 fn sync_all(file: &File) -> io::Result<()> {
     file.sync_all()
 }
 
-#[cfg(not(test))]
+#[cfg(not(feature = "test-crashes"))]
 fn after(_: Step, _: &Path) {}

@@ -15,26 +15,29 @@ use tempfile::TempDir;
 use super::{Step, parent};
 
 /// The step after which a run was killed, and its path on the disk.
-pub(crate) type Window = (Step, PathBuf);
+pub type Window = (Step, PathBuf);
 
 /// A directory, and the history of what [`Disk::run`] did in it.
-pub(crate) struct Disk {
+pub struct Disk {
     root: TempDir,
     history: History,
 }
 
-impl Disk {
-    pub(crate) fn new() -> Self {
+impl Default for Disk {
+    fn default() -> Self {
         let (root, history) = (temporary(), History::default());
         Self { root, history }
     }
+}
 
-    pub(crate) fn root(&self) -> &Path {
+impl Disk {
+    /// The directory, which is empty at first.
+    pub fn root(&self) -> &Path {
         self.root.path()
     }
 
     /// Runs `work` in the directory, and kills it after `steps` steps. Returns `None` if it ended earlier.
-    pub(crate) fn run(&mut self, steps: usize, work: impl FnOnce(&Path)) -> Option<Window> {
+    pub fn run(&mut self, steps: usize, work: impl FnOnce(&Path)) -> Option<Window> {
         self.history.root = self.root().to_owned();
         self.history.steps_left = steps;
         RUNNING.set(Some(std::mem::take(&mut self.history)));
@@ -44,7 +47,7 @@ impl Disk {
     }
 
     /// A copy of the directory for each state that a power loss can leave now.
-    pub(crate) fn power_losses(&self) -> impl Iterator<Item = TempDir> {
+    pub fn power_losses(&self) -> impl Iterator<Item = TempDir> {
         let unsynced = self.history.changes.iter().filter(|change| !change.is_synced).count();
         (0..1 << unsynced).map(|kept| self.history.restore(kept))
     }
@@ -148,9 +151,13 @@ pub(super) fn after(step: Step, path: &Path) {
     });
 }
 
-/// The history decides what is durable. Real syncs would only make thousands of runs slow.
-pub(super) fn sync_all(_: &File) -> io::Result<()> {
-    Ok(())
+/// Within [`Disk::run`] the history decides what is durable, and real syncs would only make thousands of runs slow.
+/// All other callers get a real sync, because the programs of a test build have this feature too.
+pub(super) fn sync_all(file: &File) -> io::Result<()> {
+    match RUNNING.with_borrow(Option::is_some) {
+        true => Ok(()),
+        false => file.sync_all(),
+    }
 }
 
 /// In memory where possible: on a disk, these tests mostly wait.
