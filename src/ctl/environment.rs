@@ -10,7 +10,7 @@ use crate::args::{Danger, Global, Limit};
 use crate::error::{CtlError, Done};
 use crate::render::json;
 use crate::render::shell::command;
-use crate::render::table::{Format, Listing, Rows, Shape};
+use crate::render::table::{Format, Rows, Shape, Sheet};
 use crate::render::text::{now_ms, span, timestamp};
 use crate::render::{visible, yaml};
 use crate::screen::{self, Progress, Text, pager, tell, waiting};
@@ -372,7 +372,7 @@ impl Environment {
         }
     }
 
-    pub(crate) fn print_listing<T>(&self, listing: &Listing<'_, T>) -> Ended {
+    pub(crate) fn print_listing(&self, listing: &Sheet) -> Ended {
         let wrong = |why: String| CtlError::new(exit::USAGE, why);
         if self.global.watch.is_some() && self.format() == Format::Jsonl {
             // One line for each look, not for each item: otherwise a reader could not tell the looks apart.
@@ -391,14 +391,14 @@ impl Environment {
     }
 
     /// Applies a limit behind `--filter` and `--sort`, and returns how many rows it has dropped.
-    pub(crate) fn keep<T>(&self, listing: &mut Listing<'_, T>, rows: Rows) -> Result<usize, CtlError> {
+    pub(crate) fn keep(&self, listing: &mut Sheet, rows: Rows) -> Result<usize, CtlError> {
         listing
             .keep(rows, &self.shape)
             .map_err(|why| CtlError::new(exit::USAGE, why))
     }
 
     /// Prints one item of a stream: as `line` for people, unless they chose columns or filters. With an empty list it only checks those.
-    pub(crate) fn print_streamed<T>(&self, item: &Listing<'_, T>, line: &str) -> Ended {
+    pub(crate) fn print_streamed(&self, item: &Sheet, line: &str) -> Ended {
         let is_shaped = !(self.shape.columns.is_empty() && self.shape.filters.is_empty());
         let format = if self.format().is_json() {
             Format::Jsonl
@@ -421,17 +421,17 @@ impl Environment {
     }
 
     /// Prints the beginning of a list that may be long. A table gets its summary on standard error.
-    pub(crate) fn print_summed_up<T>(&self, mut listing: Listing<'_, T>, limit: Limit, summary: &str) -> Ended {
+    pub(crate) fn print_summed_up(&self, listing: &mut Sheet, limit: Limit, summary: &str) -> Ended {
         const ROWS_USUAL: u32 = 500;
         let is_table = self.format().is_table();
         let limit = limit.limit.or(is_table.then_some(ROWS_USUAL)).unwrap_or(u32::MAX);
-        let dropped = self.keep(&mut listing, Rows::First(limit))?;
+        let dropped = self.keep(listing, Rows::First(limit))?;
         if dropped > 0 {
             listing
                 .next
                 .push(self.again(&["--limit="], &["--limit", &(limit as usize + dropped).to_string()]));
         }
-        let ended = self.print_listing(&listing)?;
+        let ended = self.print_listing(listing)?;
         let shape = &self.shape;
         if is_table && shape.headers && shape.columns.is_empty() && shape.filters.is_empty() {
             self.say(summary);
@@ -443,7 +443,7 @@ impl Environment {
     }
 
     /// Prints a text for people with a table below it, which keeps to the terminal as a list does.
-    pub(crate) fn print_above<T>(&self, text: &str, listing: &Listing<'_, T>) -> Ended {
+    pub(crate) fn print_above(&self, text: &str, listing: &Sheet) -> Ended {
         let wrong = |why: String| CtlError::new(exit::USAGE, why);
         let (shape, left_out) = self.fitted(listing)?;
         let table = listing.render(self.format(), &shape).map_err(wrong)?;
@@ -453,7 +453,7 @@ impl Environment {
     }
 
     /// What is shown of a list where the terminal is narrow, and which columns are not.
-    fn fitted<T>(&self, listing: &Listing<'_, T>) -> Result<(Shape, Vec<String>), CtlError> {
+    fn fitted(&self, listing: &Sheet) -> Result<(Shape, Vec<String>), CtlError> {
         let is_on_a_screen = self.format() == Format::Table;
         let room = pager::size().filter(|_| is_on_a_screen).map(|(columns, _)| columns);
         let fitted = listing.fitted(&self.shape, room);

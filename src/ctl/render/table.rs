@@ -1,5 +1,6 @@
 //! Lists: rows under headings, and the same rows as JSON.
 use std::borrow::Borrow;
+use std::ops::{Deref, DerefMut};
 use std::str::FromStr;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
@@ -57,6 +58,16 @@ impl Cell {
     pub(crate) fn or_dash(text: &str) -> Self {
         (dash(text), text).into()
     }
+
+    /// A document's field, from its JSON text.
+    fn of_document(json: Option<String>) -> Self {
+        let json = json.unwrap_or_else(|| "null".to_owned());
+        let text = match json.as_str() {
+            "null" => "-".to_owned(),
+            json => text(json).map_or_else(|| json.to_owned(), Into::into),
+        };
+        (text, json).into()
+    }
 }
 
 /// One thing in two forms: as people read it, and as programs do.
@@ -112,7 +123,7 @@ macro_rules! numbers {
 numbers!(u32, u64, usize, i64);
 
 /// A field of the items of a list.
-struct Field<'a, T> {
+struct Field {
     /// In capitals; empty: there is no column, only programs are told.
     heading: String,
     /// Its name in JSON; empty: there is none.
@@ -121,8 +132,10 @@ struct Field<'a, T> {
     is_wide: bool,
     /// Whether a document has it: the value is the JSON text, as the document spells it.
     is_of_document: bool,
-    of: Box<dyn Fn(&T) -> Cell + 'a>,
 }
+
+/// Computes one cell of an item's row.
+type ToCell<'a, T> = Box<dyn Fn(&T) -> Cell + 'a>;
 
 /// Says of an item as JSON what there is to say.
 type ToJson<'a, T> = Box<dyn Fn(&T) -> Value + 'a>;
@@ -130,12 +143,20 @@ type ToJson<'a, T> = Box<dyn Fn(&T) -> Value + 'a>;
 /// A list. Each field of its items is named once, with what it says of an item: it is a column for people and a field of JSON for
 /// programs. The first column is the name.
 pub(crate) struct Listing<'a, T> {
+    sheet: Sheet,
+    /// One function per field of the sheet.
+    cells: Vec<ToCell<'a, T>>,
+    whole: Option<ToJson<'a, T>>,
+}
+
+/// The rows of a [`Listing`] as cells. It is not generic, so filtering, sorting and rendering are compiled once for all types of items.
+#[derive(Default)]
+pub(crate) struct Sheet {
     /// `isx.node.list/1` and the like.
     schema: &'static str,
-    fields: Vec<Field<'a, T>>,
+    fields: Vec<Field>,
     json_order: &'static [&'static str],
     kept: &'static [&'static str],
-    whole: Option<ToJson<'a, T>>,
     /// One cell per field.
     rows: Vec<Vec<Cell>>,
     /// The same as JSON.
@@ -218,17 +239,9 @@ impl<'a, T> Listing<'a, T> {
     /// An empty list without fields.
     pub(crate) fn new(schema: &'static str) -> Self {
         Self {
-            schema,
-            fields: Vec::new(),
-            json_order: &[],
-            kept: &[],
+            sheet: Sheet::new(schema),
+            cells: Vec::new(),
             whole: None,
-            rows: Vec::new(),
-            items: Vec::new(),
-            documents: Vec::new(),
-            about: Vec::new(),
-            next: Vec::new(),
-            is_sorted: false,
         }
     }
 
@@ -239,13 +252,8 @@ impl<'a, T> Listing<'a, T> {
         is_wide: bool,
         of: impl Fn(&T) -> C + 'a,
     ) -> Self {
-        self.fields.push(Field {
-            heading: heading.into(),
-            name: name.into(),
-            is_wide,
-            is_of_document: false,
-            of: Box::new(move |item| of(item).into()),
-        });
+        self.sheet.add_field(heading.into(), name.into(), is_wide);
+        self.cells.push(Box::new(move |item| of(item).into()));
         self
     }
 
@@ -256,26 +264,11 @@ impl<'a, T> Listing<'a, T> {
         paths: &'a [String],
         of: impl Fn(&T, &str) -> Option<String> + Clone + 'a,
     ) -> Self {
-        for path in paths.iter().map(|path| path.strip_prefix('.').unwrap_or(path)) {
-            let name = format!(".{path}");
-            let is_taken = |field: &Field<'a, T>| field.name == path || field.heading.eq_ignore_ascii_case(path);
-            if self.fields.iter().any(|field| field.name == name) {
-                continue;
+        for path in paths {
+            if let Some(path) = self.sheet.add_document_field(path) {
+                let of = of.clone();
+                self.cells.push(Box::new(move |item| Cell::of_document(of(item, path))));
             }
-            let heading = match path.is_empty() || self.fields.iter().any(is_taken) {
-                true => name.clone(),
-                false => path.to_uppercase(),
-            };
-            let of = of.clone();
-            self = self.column(heading, name, move |item| {
-                let json = of(item, path).unwrap_or_else(|| "null".to_owned());
-                let text = match json.as_str() {
-                    "null" => "-".to_owned(),
-                    json => text(json).map_or_else(|| json.to_owned(), Into::into),
-                };
-                (text, json)
-            });
-            self.fields.last_mut().expect("it was just added").is_of_document = true;
         }
         self
     }
@@ -322,13 +315,13 @@ impl<'a, T> Listing<'a, T> {
 
     /// The order of fields in JSON, where it is not that of the columns. New fields need not be named here: they follow.
     pub(crate) fn json_order(mut self, names: &'static [&'static str]) -> Self {
-        self.json_order = names;
+        self.sheet.json_order = names;
         self
     }
 
     /// Headings of columns that a narrow terminal shows, too.
     pub(crate) fn kept(mut self, headings: &'static [&'static str]) -> Self {
-        self.kept = headings;
+        self.sheet.kept = headings;
         self
     }
 
@@ -340,10 +333,8 @@ impl<'a, T> Listing<'a, T> {
 
     /// Adds an item.
     pub(crate) fn push(&mut self, item: &T) {
-        let (row, item, document) = self.read(item);
-        self.rows.push(row);
-        self.items.push(item);
-        self.documents.push(document);
+        let (row, whole) = self.read(item);
+        self.sheet.add_row(row, whole);
     }
 
     /// With these items.
@@ -354,7 +345,80 @@ impl<'a, T> Listing<'a, T> {
 
     /// One item as programs read it.
     pub(crate) fn item(&self, item: &T) -> Value {
-        self.read(item).1
+        let (row, whole) = self.read(item);
+        whole.unwrap_or_else(|| self.sheet.object(&row))
+    }
+
+    fn read(&self, item: &T) -> (Vec<Cell>, Option<Value>) {
+        // A loop, because `collect` would be compiled for each type of item.
+        let mut row = Vec::with_capacity(self.cells.len());
+        for cell in &self.cells {
+            row.push(cell(item));
+        }
+        (row, self.whole.as_ref().map(|whole| whole(item)))
+    }
+}
+
+impl<T> Deref for Listing<'_, T> {
+    type Target = Sheet;
+
+    fn deref(&self) -> &Sheet {
+        &self.sheet
+    }
+}
+
+impl<T> DerefMut for Listing<'_, T> {
+    fn deref_mut(&mut self) -> &mut Sheet {
+        &mut self.sheet
+    }
+}
+
+impl Sheet {
+    fn new(schema: &'static str) -> Self {
+        Self {
+            schema,
+            ..Self::default()
+        }
+    }
+
+    fn add_field(&mut self, heading: String, name: String, is_wide: bool) {
+        self.fields.push(Field {
+            heading,
+            name,
+            is_wide,
+            is_of_document: false,
+        });
+    }
+
+    /// Returns the path without its leading dot, or `None` if the path already has a column.
+    fn add_document_field<'p>(&mut self, path: &'p str) -> Option<&'p str> {
+        let path = path.strip_prefix('.').unwrap_or(path);
+        let name = format!(".{path}");
+        let is_taken = |field: &Field| field.name == path || field.heading.eq_ignore_ascii_case(path);
+        if self.fields.iter().any(|field| field.name == name) {
+            return None;
+        }
+        let heading = match path.is_empty() || self.fields.iter().any(is_taken) {
+            true => name.clone(),
+            false => path.to_uppercase(),
+        };
+        self.fields.push(Field {
+            heading,
+            name,
+            is_wide: false,
+            is_of_document: true,
+        });
+        Some(path)
+    }
+
+    fn add_row(&mut self, row: Vec<Cell>, whole: Option<Value>) {
+        let (item, document) = match whole {
+            Some(whole) => (whole, String::new()),
+            None => (self.object(&row), self.document(&row)),
+        };
+        self.rows.push(row);
+        self.items.push(item);
+        self.documents.push(document);
     }
 
     /// All items as programs read them.
@@ -385,15 +449,17 @@ impl<'a, T> Listing<'a, T> {
         self.rows.is_empty()
     }
 
-    fn read(&self, item: &T) -> (Vec<Cell>, Value, String) {
-        let cells: Vec<Cell> = self.fields.iter().map(|field| (field.of)(item)).collect();
-        if let Some(whole) = &self.whole {
-            return (cells, whole(item), String::new());
-        }
-        let fields = self.fields.iter().zip(&cells).filter(|(field, _)| field.is_of_document);
+    /// The fields of a row's document, as JSON text without the braces.
+    fn document(&self, cells: &[Cell]) -> String {
+        let fields = self.fields.iter().zip(cells).filter(|(field, _)| field.is_of_document);
         let fields: Vec<String> = fields
             .map(|(field, cell)| format!("{}:{}", json!(field.name[1..]), cell.value.as_str().unwrap_or("null")))
             .collect();
+        fields.join(",")
+    }
+
+    /// A row as JSON, without the fields of its document.
+    fn object(&self, cells: &[Cell]) -> Value {
         let place = |name: &str| self.json_order.iter().position(|known| *known == name);
         let mut order: Vec<usize> = (0..cells.len())
             .filter(|&at| !self.fields[at].name.is_empty() && !self.fields[at].is_of_document)
@@ -403,7 +469,7 @@ impl<'a, T> Listing<'a, T> {
         for at in order {
             object.insert(self.fields[at].name.clone(), cells[at].value.clone());
         }
-        (cells, object.into(), fields.join(","))
+        object.into()
     }
 
     /// An item as JSON text: what is its document's is spelt as there.
@@ -459,8 +525,8 @@ impl<'a, T> Listing<'a, T> {
     }
 
     fn find(&self, wanted: &str) -> Result<usize, String> {
-        let is_column = |field: &&Field<'a, T>| !field.heading.is_empty();
-        let find = |is_same: &dyn Fn(&Field<'a, T>) -> bool| {
+        let is_column = |field: &&Field| !field.heading.is_empty();
+        let find = |is_same: &dyn Fn(&Field) -> bool| {
             self.fields
                 .iter()
                 .position(|field| (is_column(&field) || field.is_wide) && is_same(field))
@@ -478,7 +544,7 @@ impl<'a, T> Listing<'a, T> {
         if !shape.columns.is_empty() {
             return shape.columns.iter().map(|name| self.find(name)).collect();
         }
-        let is_shown = |field: &Field<'a, T>| !field.heading.is_empty() && (format == Format::Wide || !field.is_wide);
+        let is_shown = |field: &Field| !field.heading.is_empty() && (format == Format::Wide || !field.is_wide);
         Ok((0..self.fields.len())
             .filter(|&at| is_shown(&self.fields[at]))
             .collect())

@@ -59,7 +59,7 @@ pub(super) async fn run(env: &Environment, client: &Client, target: &Target, pre
     listing.about.push(("service", target.service.clone().into()));
     let parked: u64 = found.iter().map(|inbox| target.parked_in(inbox)).sum();
     env.print_summed_up(
-        listing,
+        &mut listing,
         limit,
         &format!("{target}: {}", counted(parked as usize, "parked message")),
     )

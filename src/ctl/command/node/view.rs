@@ -211,7 +211,7 @@ pub(crate) fn list_nodes(env: &Environment, cluster: &Cluster, wanted: &Wanted) 
     let summary = summary("node", &states.collect::<Vec<_>>());
     let mut listing = listing(cluster).with(nodes);
     listing.about = cluster.envelope();
-    let ended = env.print_summed_up(listing, wanted.limit, &summary)?;
+    let ended = env.print_summed_up(&mut listing, wanted.limit, &summary)?;
     cluster.say_who_is_missing(env);
     Ok(ended)
 }

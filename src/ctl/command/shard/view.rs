@@ -182,7 +182,7 @@ pub(crate) async fn list_shards(
             listing.push(&health);
         }
     }
-    let ended = env.print_summed_up(listing, limit, &summary("shard", &states))?;
+    let ended = env.print_summed_up(&mut listing, limit, &summary("shard", &states))?;
     cluster.say_who_is_missing(env);
     Ok(ended)
 }
