@@ -623,42 +623,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_cluster_has_a_configuration_that_the_daemon_accepts() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let home = dir.path().join("c");
-        let nodes = local_nodes(3).expect("free ports");
-        let made = init(&home, DEV, &nodes, 3).expect("files");
-        assert_eq!(made.endpoints.len(), 3);
-        assert!(matches!(init(&home, DEV, &nodes, 3), Err(DevError::Exists(_))));
-        assert_eq!(context(&home).expect("a cluster"), made, "what its files say");
-        assert_eq!(directory_of(&made), Some(home.clone()));
-        let local = super::nodes(&home).expect("nodes");
-        assert_eq!(
-            local.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(),
-            ["n1", "n2", "n3"]
-        );
-        assert!(
-            local
-                .iter()
-                .zip(&nodes)
-                .all(|(a, b)| a.address == b.address && a.pid.is_none())
-        );
-        let signs = |node: &str| home.join(node).join("ca.key").exists();
-        assert_eq!(["n1", "n2", "n3"].map(signs), [true, true, false]);
-        for node in ["n1", "n2", "n3"] {
-            let config = isx_daemon::config::Config::load(&home.join(node).join("isxd.toml")).expect("valid");
-            assert_eq!(config.ca_key.is_some(), signs(node), "{node}");
-        }
-        let config = isx_daemon::config::Config::load(&home.join("n2/isxd.toml")).expect("valid");
-        assert_eq!(
-            (config.node, config.founders.len(), config.services.len()),
-            (NodeId(2), 3, 2)
-        );
-        wipe(&home).expect("removable");
-        assert!(!home.exists());
-    }
-
-    #[test]
     fn other_clusters_are_left_alone() {
         let dir = tempfile::tempdir().expect("a directory");
         let (own, other) = (dir.path().join("own"), dir.path().join("other"));

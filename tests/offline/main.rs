@@ -3,6 +3,7 @@ mod architecture;
 mod commands;
 #[path = "../compat/mod.rs"]
 mod compat;
+mod founding;
 mod fuzz;
 mod notices;
 #[path = "../support/ports.rs"]
