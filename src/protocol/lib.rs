@@ -2,7 +2,7 @@
 //!
 //! Frames are length-prefixed [postcard](https://docs.rs/postcard) values (`codec`). A connection starts with a
 //! [`hello::Hello`] that settles the protocol version and checks the cluster; after it a client sends
-//! [`request::Request`]s and a node sends batches of [`message::Message`]s. New enum variants are only ever appended.
+//! [`request::Request`]s and a node sends batches of `message::Message`s. New enum variants are only ever appended.
 mod access;
 mod cluster;
 mod encoding;
