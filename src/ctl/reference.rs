@@ -9,7 +9,7 @@ use crate::render::advice;
 use isx_protocol::error::{Class, Code, Proof};
 
 /// The first line of each page.
-const MADE: &str = "<!-- Made from the code: ISX_UPDATE=1 cargo test --test offline reference -->\n";
+const MADE: &str = "<!-- Made from the code: ISX_UPDATE=1 cargo test --workspace --test offline reference -->\n";
 
 /// Every command of `isxctl` with its arguments, as Markdown.
 pub fn commands() -> String {

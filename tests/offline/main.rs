@@ -18,6 +18,6 @@ fn check_generated(file: &str, expected: &str) {
     }
     assert!(
         std::fs::read_to_string(&path).is_ok_and(|found| found == expected),
-        "{file} is out of date: ISX_UPDATE=1 cargo test --test offline"
+        "{file} is out of date: ISX_UPDATE=1 cargo test --workspace --test offline"
     );
 }

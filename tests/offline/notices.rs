@@ -1,5 +1,5 @@
 //! THIRD-PARTY-NOTICES.md names every crate that is built into the two programs, with its version and licence.
-//! `ISX_UPDATE=1 cargo test --test offline` writes it anew.
+//! `ISX_UPDATE=1 cargo test --workspace --test offline` writes it anew.
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
@@ -65,7 +65,7 @@ fn notices() -> String {
     format!(
         "# Third-party notices\n\n\
          The crates that `isxd` and `isxctl` are built with on Linux, their licences, and where their sources and full\n\
-         licence texts are. Made by `ISX_UPDATE=1 cargo test --test offline`; a test compares it with Cargo.lock.\n\n\
+         licence texts are. Made by `ISX_UPDATE=1 cargo test --workspace --test offline`; a test compares it with Cargo.lock.\n\n\
          | crate | version | licence | repository |\n|---|---|---|---|\n{}",
         rows.into_iter().collect::<String>()
     )

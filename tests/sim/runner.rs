@@ -74,7 +74,7 @@ pub fn check(kind: Kind, run: &Options) -> Result<Report, String> {
         let (seed, secs) = (run.seed, run.span.as_millis() / 1_000);
         format!(
             "{kind:?}: {text}\nrepeat it: ISX_KIND={kind:?} ISX_SEED={seed} ISX_SIM_SECS={secs} ISX_SIM_TRACE=1 \
-             cargo test --test sim -- --ignored --nocapture sweep::outcomes\n"
+             cargo test --workspace --test sim -- --ignored --nocapture sweep::outcomes\n"
         )
     })
 }

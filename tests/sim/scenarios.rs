@@ -452,7 +452,7 @@ fn scenarios_go_as_they_are_told() {
     }
     assert!(
         failures.is_empty(),
-        "{}\nreview and accept with: ISX_UPDATE=1 cargo test --test sim scenarios",
+        "{}\nreview and accept with: ISX_UPDATE=1 cargo test --workspace --test sim scenarios",
         failures.join("\n")
     );
 }

@@ -149,7 +149,7 @@ impl Config {
 pub fn reference() -> String {
     let config = least();
     let mut text = format!(
-        "<!-- Made from the code: ISX_UPDATE=1 cargo test --test offline reference -->\n# Configuration of isxd\n\n\
+        "<!-- Made from the code: ISX_UPDATE=1 cargo test --workspace --test offline reference -->\n# Configuration of isxd\n\n\
          isxd reads a TOML file: `isxd run --config /etc/isx/isxd.toml`. Environment variables override keys: \
          `node.listen` is `{}`. `isxd check-config` validates the file and its certificates. `isxd print-config` \
          shows each effective value and its source. Unknown keys are rejected. A duration or size is a number in the \

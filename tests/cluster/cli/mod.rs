@@ -2,7 +2,7 @@
 //!
 //! In a file, `$ ` begins a command for bash; what follows is its standard output, then its standard error with `! ` before
 //! each line, then its exit code unless that is 0. What differs from run to run (ids, times, sizes) is written `<...>`.
-//! `ISX_UPDATE=1 cargo test --test cluster cli::` writes the files anew; the difference is reviewed like code.
+//! `ISX_UPDATE=1 cargo test --workspace --test cluster cli::` writes the files anew; the difference is reviewed like code.
 //! Commands may call the functions of `tests/support/prelude.sh`.
 //! The same commands are run once more for JSON, which docs/reference/schemas describes.
 

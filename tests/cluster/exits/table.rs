@@ -322,7 +322,7 @@ pub fn page(rows: &[Row], found: &Found) -> String {
 }
 
 const HEAD: &str = "\
-<!-- Made by running all commands: ISX_UPDATE=1 cargo test --test cluster -- --ignored exits::sweep -->
+<!-- Made by running all commands: ISX_UPDATE=1 cargo test --workspace --test cluster -- --ignored exits::sweep -->
 # How commands end
 
 [cli.md](../cli.md#exit-codes) says what each exit code of `isxctl` means. This page lists the exit code of every command in every situation,
