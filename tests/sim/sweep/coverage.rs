@@ -1,4 +1,7 @@
 //! Checks that each kind of run reaches the situations that it exists for.
+//!
+//! Where seeds are split into parts, each part must exceed the bounds for its own runs. The total then exceeds them too.
+use super::parts::{Part, in_parts};
 use crate::kinds::Kind;
 use crate::runner::{assert_all_pass, seeds};
 use isx_core::marks::Mark;
@@ -92,11 +95,10 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
     }
 }
 
-#[test]
-#[ignore = "sweep"]
-fn each_kind_reaches_its_subject() {
+in_parts!(each_kind_reaches_its_subject: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn each_kind_reaches_its_subject(part: Part) {
     let mut rare = Vec::new();
-    for &kind in Kind::ALL {
+    for &kind in part.of_slice(Kind::ALL) {
         let reports = assert_all_pass(seeds(3 * kind.seeds()).map(|seed| (kind, kind.of(seed))));
         for (what, count, bound) in counts(kind, &reports) {
             println!(
@@ -109,10 +111,13 @@ fn each_kind_reaches_its_subject() {
     assert!(rare.is_empty(), "too rare: {rare:?}");
 }
 
-#[test]
-#[ignore = "sweep"]
-fn finalizing_overlaps_splits_merges_snapshots_and_crashes() {
-    let reports = assert_all_pass(seeds(1_000).map(|seed| (Kind::Upgrade, Kind::Upgrade.of(seed))));
+fn run_part(part: Part, kind: Kind, count: u64) -> Vec<Report> {
+    assert_all_pass(part.of_range(seeds(count)).map(|seed| (kind, kind.of(seed))))
+}
+
+in_parts!(finalizing_overlaps_splits_merges_snapshots_and_crashes: part_1 part_2 part_3 part_4);
+fn finalizing_overlaps_splits_merges_snapshots_and_crashes(part: Part) {
+    let reports = run_part(part, Kind::Upgrade, 1_000);
     let counts = ["split", "merge", "snapshot", "crash"].map(|what| {
         (
             what,
@@ -123,19 +128,17 @@ fn finalizing_overlaps_splits_merges_snapshots_and_crashes() {
     assert!(counts.iter().all(|&(_, count)| count > reports.len() / 20));
 }
 
-#[test]
-#[ignore = "sweep"]
-fn backups_under_faults_restore_exactly() {
-    let reports = assert_all_pass(seeds(2_000).map(|seed| (Kind::Backups, Kind::Backups.of(seed))));
+in_parts!(backups_under_faults_restore_exactly: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn backups_under_faults_restore_exactly(part: Part) {
+    let reports = run_part(part, Kind::Backups, 2_000);
     let counts = counts(Kind::Backups, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }
 
-#[test]
-#[ignore = "sweep"]
-fn handlers_under_faults_commit_once() {
-    let reports = assert_all_pass(seeds(2_000).map(|seed| (Kind::Handlers, Kind::Handlers.of(seed))));
+in_parts!(handlers_under_faults_commit_once: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn handlers_under_faults_commit_once(part: Part) {
+    let reports = run_part(part, Kind::Handlers, 2_000);
     let counts = counts(Kind::Handlers, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));

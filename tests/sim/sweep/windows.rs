@@ -1,12 +1,12 @@
 //! Searches for a crash in every window.
+use super::parts::{Part, in_parts};
 use crate::runner::{in_parallel, options, outcome};
 use crate::windows::dying_in;
 use isx_sim::{Step, Window};
 
-#[test]
-#[ignore = "sweep"]
-fn every_crash_window_is_met_and_survived() {
-    in_parallel(Step::ALL, |step| {
+in_parts!(every_crash_window_is_met_and_survived: part_1 part_2 part_3 part_4);
+fn every_crash_window_is_met_and_survived(part: Part) {
+    in_parallel(part.of_slice(Step::ALL), |step| {
         let mut left: Vec<Window> = step.windows().collect();
         let mut seeds = 1..=400;
         while !left.is_empty() {
