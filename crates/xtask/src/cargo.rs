@@ -1,13 +1,17 @@
 //! Calls cargo and other programs.
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, mpsc};
+use std::time::Duration;
 
 use crate::Result;
 
 /// Selects the optimized simulator. Every command uses this selection, so all share one build.
 pub const SIM: &str = "--profile sweep --package isx-sim --test sim";
+/// Resolves features as `--workspace` does, whichever packages follow. Add `--lib` or `--test`, or xtask's own tests are built.
+pub const UNIFIED: &str = "--package xtask --features xtask/unify";
 /// Makes the simulator print one line per run: `outcome KIND SEED: RESULT`.
 pub const OUTCOMES: [&str; 3] = ["--ignored", "--nocapture", "sweep::outcomes"];
 
@@ -56,6 +60,31 @@ pub fn execute(command: &mut Command) -> Result {
     output(command.stdout(Stdio::inherit())).map(drop)
 }
 
+/// Runs tests that must succeed, and returns how many passed. Cargo also succeeds if a filter matches no test.
+pub fn run_tests(command: &mut Command) -> Result<u64> {
+    let child = command.stdout(Stdio::piped()).spawn();
+    let mut child = child.map_err(|error| format!("cannot start {:?}: {error}", command.get_program()))?;
+    let printed = BufReader::new(child.stdout.take().expect("the output is piped"));
+    let (sender, counts) = mpsc::channel();
+    std::thread::spawn(move || {
+        for line in printed.split(b'\n').map_while(std::io::Result::ok) {
+            let line = String::from_utf8_lossy(&line);
+            println!("{line}");
+            let summary = line.strip_prefix("test result: ok. ");
+            if let Some(count) = summary.and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok()) {
+                sender.send(count).ok();
+            }
+        }
+    });
+    let status = child.wait()?;
+    // A process that a test left behind can keep the pipe open.
+    let passed = std::iter::from_fn(|| counts.recv_timeout(Duration::from_secs(30)).ok()).sum();
+    match status.success() {
+        true => Ok(passed),
+        false => Err(format!("`{}` failed: {status}", line(command)).into()),
+    }
+}
+
 /// Builds test programs and returns their paths. Each tree has its own target folder, because cargo would confuse their crates.
 pub fn build_tests(tree: &Path, selection: &str) -> Result<Vec<PathBuf>> {
     let mut build = cargo(&format!(
@@ -83,4 +112,31 @@ pub fn export(revision: &str, tree: &Path) -> Result {
     )?;
     // With the commit's timestamps, cargo could take the last build for current.
     execute(command("tar", "-xmf tree.tar").current_dir(tree))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn a_unified_build_has_the_features_of_the_workspace() -> Result {
+        let crates = |selection| -> Result<BTreeSet<String>> {
+            let mut tree = cargo(&format!("tree --locked --prefix none {selection} --format"));
+            let text = output(tree.arg("{p} {f}"))?;
+            let lines = text.lines().filter(|line| !line.starts_with("xtask "));
+            Ok(lines
+                .map(|line| line.trim_end_matches("(*)").trim().to_owned())
+                .collect())
+        };
+        let (unified, all) = (crates(UNIFIED)?, crates("--workspace")?);
+        let different = Vec::from_iter(unified.difference(&all));
+        assert!(
+            different.is_empty(),
+            "`--workspace` gives these crates other features: {different:#?}\n\
+             Add what enables them to `unify` in crates/xtask/Cargo.toml; `cargo tree --workspace -e features -i CRATE` shows it."
+        );
+        Ok(())
+    }
 }
