@@ -87,12 +87,52 @@ pub fn run_tests(command: &mut Command) -> Result<u64> {
 
 /// Builds test programs and returns their paths. Each tree has its own target folder, because cargo would confuse their crates.
 pub fn build_tests(tree: &Path, selection: &str) -> Result<Vec<PathBuf>> {
+    if tree != repository() {
+        copy_dependencies(tree, if selection == SIM { "sweep" } else { "debug" })?;
+    }
     let mut build = cargo(&format!(
         "test --no-run --message-format json-render-diagnostics {selection}"
     ));
     let messages = output(build.current_dir(tree).env("CARGO_TARGET_DIR", tree.join("target")))?;
     let path = |line: &str| Some(line.split_once(r#""executable":""#)?.1.split_once('"')?.0.into());
     Ok(messages.lines().filter_map(path).collect())
+}
+
+/// Starts a tree's first build with the third-party crates that the repository has compiled. Cargo checks which of them fit.
+fn copy_dependencies(tree: &Path, profile: &str) -> Result {
+    let [from, to] = [repository(), tree].map(|root| root.join("target").join(profile));
+    if to.exists() || !from.join("deps").exists() {
+        return Ok(());
+    }
+    let partial = to.with_extension("partial");
+    if partial.exists() {
+        fs::remove_dir_all(&partial)?;
+    }
+    let lock = fs::read_to_string(repository().join("Cargo.lock"))?;
+    let third_party = lock.split("[[package]]").filter(|entry| entry.contains("\nsource = "));
+    let names = Vec::from_iter(third_party.filter_map(|entry| Some(entry.split('"').nth(1)?.replace('-', "_"))));
+    let is_third_party = |path: &PathBuf| {
+        let file = path.file_name().unwrap_or_default().to_string_lossy();
+        let name = file.rsplit_once('-').unwrap_or_default().0.replace('-', "_");
+        names
+            .iter()
+            .any(|known| *known == name || Some(known.as_str()) == name.strip_prefix("lib"))
+    };
+    // A fingerprint is copied before the files that it vouches for, in case a build is running.
+    for folder in [".fingerprint", "build", "deps"] {
+        fs::create_dir_all(partial.join(folder))?;
+        let entries = fs::read_dir(from.join(folder))?.map(|entry| Ok(entry?.path()));
+        let mut paths = entries.collect::<Result<Vec<_>>>()?;
+        paths.retain(is_third_party);
+        for paths in paths.chunks(500) {
+            execute(
+                command("cp", "-a --reflink=auto -t")
+                    .arg(partial.join(folder))
+                    .args(paths),
+            )?;
+        }
+    }
+    Ok(fs::rename(partial, to)?)
 }
 
 /// Checks out a commit in `tree`, replacing everything except its built dependencies.
