@@ -9,6 +9,11 @@ fn paths(arguments: &str) -> Result<BTreeSet<String>> {
     Ok(listing.split_terminator('\0').map(String::from).collect())
 }
 
+/// The files that are tracked or not ignored. A deleted file stays listed until its deletion is staged.
+pub fn files() -> Result<BTreeSet<String>> {
+    paths("ls-files -z --cached --others --exclude-standard")
+}
+
 /// The abbreviated id of a revision's commit.
 pub fn commit(revision: &str) -> Result<String> {
     let mut parse = command("git", "rev-parse --verify --quiet --short=8 --end-of-options");
@@ -23,4 +28,13 @@ pub fn changed(revision: &str) -> Result<BTreeSet<String>> {
     let mut changed = paths(&format!("diff -z --name-only --no-renames {} --", commit(revision)?))?;
     changed.extend(paths("ls-files -z --others --exclude-standard")?);
     Ok(changed)
+}
+
+/// The text of a file in a revision. It is empty if the file did not exist.
+pub fn text(revision: &str, path: &str) -> Result<String> {
+    let commit = commit(revision)?;
+    if output(command("git", "ls-tree").args([&commit, "--", path]))?.is_empty() {
+        return Ok(String::new());
+    }
+    output(command("git", "cat-file blob").arg(format!("{commit}:{path}")))
 }

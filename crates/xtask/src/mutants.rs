@@ -1,81 +1,184 @@
 //! Builds a scratch copy with all mutants, and checks that the tests find each one.
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use crate::Result;
-use crate::cargo::{OUTCOMES, SIM, build_tests, command, output, repository};
-use crate::records::{self, Check, Mutant};
+use crate::areas::DEFAULT_PROFILE;
+use crate::cargo::{OUTCOMES, SIM, UNIFIED, build_tests, command, repository};
+use crate::inputs::{Inputs, Reader, hash};
+use crate::progress::{Hashes, Progress, changes, unusual_variable};
+use crate::records::{self, Check, Mutant, SEEDS_MAX};
+use crate::workspace::Workspace;
+use crate::{Result, git};
 
-/// A search misses a mutant that shows in one run of fifty less than once in 20,000 times.
-const SEEDS_MAX: u64 = 500;
 /// Stops a test program that a mutant has sent into an endless loop.
 const TIMEOUT: &str = "20m";
 
-pub fn run(only: Option<&str>) -> Result {
-    let mutants = records::read()?;
-    let chosen = mutants
-        .iter()
-        .filter(|mutant| only.is_none_or(|name| name == mutant.name));
-    let checks: Vec<(&str, &Check)> = chosen
-        .flat_map(|mutant| mutant.checks.iter().map(|check| (mutant.name.as_str(), check)))
-        .collect();
-    if checks.is_empty() {
+/// Checks the chosen mutants, even those that passed earlier.
+pub fn run(only: Option<&str>, changed: Option<&str>) -> Result {
+    let workspace = Workspace::read()?;
+    let mutants = Mutants::read(&workspace)?;
+    let mut chosen = Vec::from_iter(&mutants.records);
+    chosen.retain(|mutant| only.is_none_or(|name| name == mutant.name));
+    if chosen.is_empty() {
         return Err("tests/mutants has no such mutant".into());
     }
-    let tree = repository().join("target/mutants");
-    write_tree(&tree, &mutants)?;
-    let mut packages: BTreeSet<&str> = checks.iter().map(|(_, check)| package_of(check)).collect();
-    let mut programs = Vec::new();
-    if packages.remove("isx-sim") {
-        programs.extend(build_tests(&tree, SIM)?);
+    if let Some(revision) = changed {
+        chosen = changed_since(revision, chosen)?;
     }
-    if !packages.is_empty() {
-        let selection = format!("--lib -p {}", Vec::from_iter(packages).join(" -p "));
-        programs.extend(build_tests(&tree, &selection)?);
+    if let Some(name) = unusual_variable() {
+        println!("{name} is set, so no result is recorded");
+    }
+    mutants.check(|mutant| chosen.iter().any(|other| other.name == mutant.name), true)?;
+    mutants.check_unchanged()
+}
+
+fn changed_since<'a>(revision: &str, mut mutants: Vec<&'a Mutant>) -> Result<Vec<&'a Mutant>> {
+    let (changes, mut old_records, count) = (changes(revision)?, Vec::new(), mutants.len());
+    for path in changes.iter().filter(|path| path.starts_with(records::FOLDER)) {
+        old_records.extend(records::texts(&git::text(revision, path)?));
+    }
+    mutants.retain(|mutant| {
+        let is_new = changes.contains(&mutant.path) && !old_records.contains(&mutant.text);
+        let file = mutant.files().find(|file| changes.iter().any(|path| path == file));
+        let reason = file.or(is_new.then_some("its record"));
+        reason
+            .inspect(|reason| println!("picked {}: {reason} changed", mutant.name))
+            .is_some()
+    });
+    println!("picked {} of {count} mutants", mutants.len());
+    Ok(mutants)
+}
+
+/// All records, and the inputs of the tests that they name.
+pub struct Mutants<'a> {
+    records: Vec<Mutant>,
+    /// By package.
+    inputs: BTreeMap<String, Inputs<'a>>,
+}
+
+impl<'a> Mutants<'a> {
+    pub fn read(workspace: &'a Workspace) -> Result<Self> {
+        let (records, mut inputs) = (records::read()?, BTreeMap::new());
+        for package in BTreeSet::from_iter(records.iter().flat_map(|mutant| &mutant.checks).map(package_of)) {
+            let reader = if package == "isx-sim" {
+                Reader::Simulator
+            } else {
+                Reader::UnitTests
+            };
+            inputs.insert(package.to_owned(), Inputs::read(workspace, &[package], reader)?);
+        }
+        Ok(Self { records, inputs })
     }
 
-    let (next, failed) = (AtomicUsize::new(0), AtomicUsize::new(0));
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
-            scope.spawn(|| {
-                while let Some((name, check)) = checks.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    match verify(name, check, &programs) {
-                        Ok(how) => println!("ok      {name}: {how}"),
-                        Err(error) => {
-                            println!("FAILED  {name}: {error}");
-                            failed.fetch_add(1, Ordering::Relaxed);
-                        }
-                    }
-                }
-            });
-        }
-    });
-    match failed.into_inner() {
-        0 => println!("all {} checks passed", checks.len()),
-        failed => return Err(format!("{failed} of {} checks failed", checks.len()).into()),
+    pub fn depend_on(&self, path: &str) -> bool {
+        self.inputs.values().any(|inputs| inputs.contains(path))
     }
-    Ok(())
+
+    pub fn check_unchanged(&self) -> Result {
+        let now = records::read()?;
+        if !now
+            .iter()
+            .map(|mutant| &mutant.text)
+            .eq(self.records.iter().map(|mutant| &mutant.text))
+        {
+            return Err("a mutant's record changed during the sweep; run the command again".into());
+        }
+        self.inputs.values().try_for_each(Inputs::check_unchanged)
+    }
+
+    /// Each check is a part of the sweep.
+    fn parts(&self) -> impl Iterator<Item = (String, &Mutant, &Check)> {
+        self.records.iter().flat_map(|mutant| {
+            mutant.checks.iter().map(move |check| {
+                let name = match check {
+                    Check::Run { kind, property, .. } => format!("{} {kind} {property}", mutant.name),
+                    Check::Test { package, test, .. } => format!("{} {package} {test}", mutant.name),
+                };
+                (name, mutant, check)
+            })
+        })
+    }
+
+    pub fn hashes(&self) -> Hashes {
+        let hashed = |(name, mutant, check): (_, &Mutant, _)| {
+            (
+                name,
+                hash(self.inputs[package_of(check)].hash, [mutant.text.as_bytes()]),
+            )
+        };
+        self.parts().map(hashed).collect()
+    }
+
+    pub fn check(&self, is_chosen: impl Fn(&Mutant) -> bool, again: bool) -> Result {
+        let hashes = self.hashes();
+        if hashes.is_empty() || hashes.len() != self.parts().count() {
+            return Err("tests/mutants is empty, or a record has the same check twice".into());
+        }
+        let progress = Progress::start(("mutants", DEFAULT_PROFILE), hashes)?;
+        let mut parts = Vec::from_iter(self.parts().filter(|(_, mutant, _)| is_chosen(mutant)));
+        let count = parts.len();
+        parts.retain(|(name, ..)| again || !progress.has_passed(name));
+        if parts.is_empty() {
+            return progress.finish(0, count);
+        }
+        let tree = repository().join("target/mutants");
+        fs::create_dir_all(&tree)?;
+        // Another run would replace the programs with those of other content.
+        let lock = fs::File::open(&tree)?;
+        lock.try_lock()
+            .map_err(|error| format!("cannot lock target/mutants; is another run using it? {error}"))?;
+        write_tree(&tree, &self.records)?;
+        let programs = build(&tree, parts.iter().map(|(_, _, check)| package_of(check)).collect())?;
+
+        let next = AtomicUsize::new(0);
+        let work = || -> Result {
+            while let Some((name, mutant, check)) = parts.get(next.fetch_add(1, Ordering::Relaxed)) {
+                progress.run(name, &self.inputs[package_of(check)], || {
+                    verify(mutant, check, &programs)
+                })?;
+            }
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let cores = std::thread::available_parallelism().map_or(1, usize::from);
+            let threads = Vec::from_iter((0..cores).map(|_| scope.spawn(work)));
+            threads
+                .into_iter()
+                .try_for_each(|thread| thread.join().expect("no thread panics"))
+        })?;
+        progress.finish(parts.len(), count - parts.len())
+    }
+}
+
+fn build(tree: &Path, mut packages: BTreeSet<&str>) -> Result<Vec<PathBuf>> {
+    let mut programs = Vec::new();
+    if packages.remove("isx-sim") {
+        programs.extend(build_tests(tree, SIM)?);
+    }
+    if !packages.is_empty() {
+        let selection = format!("{UNIFIED} --lib -p {}", Vec::from_iter(packages).join(" -p "));
+        programs.extend(build_tests(tree, &selection)?);
+    }
+    Ok(programs)
 }
 
 /// Writes only the files that differ, so that cargo can reuse its last build.
 fn write_tree(tree: &Path, mutants: &[Mutant]) -> Result {
     let mut mutated = records::apply(mutants)?;
-    let listing = output(&mut command("git", "ls-files -z --cached --others --exclude-standard"))?;
-    let files: BTreeSet<&str> = listing
-        .split('\0')
-        .filter(|file| repository().join(file).is_file())
-        .collect();
+    let mut files = git::files()?;
+    files.retain(|file| repository().join(file).is_file());
     let index = tree.join(".files");
     for file in fs::read_to_string(&index).unwrap_or_default().split('\0') {
         if !files.contains(file) && tree.join(file).is_file() {
             fs::remove_file(tree.join(file))?;
         }
     }
-    for file in files {
-        let content = match mutated.remove(file) {
+    fs::write(index, Vec::from_iter(files.iter().cloned()).join("\0"))?;
+    for file in &files {
+        let content = match mutated.remove(file.as_str()) {
             Some(text) => text.into_bytes(),
             None => fs::read(repository().join(file))?,
         };
@@ -85,7 +188,7 @@ fn write_tree(tree: &Path, mutants: &[Mutant]) -> Result {
             fs::write(path, content)?;
         }
     }
-    Ok(fs::write(index, listing)?)
+    Ok(())
 }
 
 fn package_of(check: &Check) -> &str {
@@ -95,7 +198,8 @@ fn package_of(check: &Check) -> &str {
     }
 }
 
-fn verify(name: &str, check: &Check, programs: &[PathBuf]) -> Result<String> {
+fn verify(mutant: &Mutant, check: &Check, programs: &[PathBuf]) -> Result<String> {
+    let name = mutant.name.as_str();
     let prefix = package_of(check).replace("isx-sim", "sim").replace('-', "_") + "-";
     let is_its = |path: &&PathBuf| {
         path.file_name()
@@ -103,7 +207,13 @@ fn verify(name: &str, check: &Check, programs: &[PathBuf]) -> Result<String> {
     };
     let program = programs.iter().find(is_its).ok_or("cargo built no test program")?;
     match check {
-        Check::Run { kind, property } => search(program, name, kind, property),
+        Check::Run { kind, property, seed } => {
+            let (found, runs) = search(program, name, kind, property, *seed)?;
+            if Some(found) != *seed {
+                mutant.store_seed(kind, property, found)?;
+            }
+            Ok(format!(": found by seed {found} in run {runs}"))
+        }
         Check::Test { test, symptom, .. } => {
             let run = |mutant| capture(with_mutant(program, mutant).args(["--include-ignored", test]));
             let (passed, text) = run("")?;
@@ -111,17 +221,19 @@ fn verify(name: &str, check: &Check, programs: &[PathBuf]) -> Result<String> {
                 return Err(format!("{test} does not pass without the mutant\n{text}").into());
             }
             match (run(name)?, symptom) {
-                ((true, _), None) => Ok(format!("{test} passes")),
-                ((false, text), Some(symptom)) if text.contains(symptom) => Ok(format!("found by {test}")),
+                ((true, _), None) => Ok(": still passes".into()),
+                ((false, text), Some(symptom)) if text.contains(symptom) => Ok(": found".into()),
                 ((_, text), _) => Err(format!("{test} has an unexpected result\n{text}").into()),
             }
         }
     }
 }
 
-fn search(program: &Path, name: &str, kind: &str, property: &str) -> Result<String> {
+/// Tries the `stored` seed first. Returns the seed that finds the mutant, and the number of runs.
+fn search(program: &Path, name: &str, kind: &str, property: &str, stored: Option<u64>) -> Result<(u64, u64)> {
     let mut others = BTreeSet::new();
-    for seed in 1..=SEEDS_MAX {
+    let rest = (1..=SEEDS_MAX).filter(|seed| Some(*seed) != stored);
+    for (seed, runs) in stored.into_iter().chain(rest).zip(1..) {
         let run = |mutant| {
             let variables = [
                 ("ISX_KIND", kind),
@@ -136,7 +248,7 @@ fn search(program: &Path, name: &str, kind: &str, property: &str) -> Result<Stri
         let outcome = outcome.ok_or_else(|| format!("seed {seed} of {kind} did not finish\n{text}"))?;
         if outcome == property {
             return match run("")? {
-                (true, _) => Ok(format!("found by {property} in run {seed} of {kind}")),
+                (true, _) => Ok((seed, runs)),
                 (false, text) => Err(format!("seed {seed} of {kind} also fails without the mutant\n{text}").into()),
             };
         }

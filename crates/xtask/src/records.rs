@@ -3,19 +3,31 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 
-use crate::Result;
 use crate::cargo::repository;
+use crate::{Result, file};
+
+pub const FOLDER: &str = "tests/mutants/";
+/// A search misses a mutant that shows in one run of fifty less than once in 20,000 times.
+pub const SEEDS_MAX: u64 = 500;
 
 #[derive(Default)]
 pub struct Mutant {
     pub name: String,
+    /// The file that holds the record.
+    pub path: String,
+    /// The record without its seeds.
+    pub text: String,
     pub checks: Vec<Check>,
     edits: Vec<Edit>,
 }
 
 pub enum Check {
-    /// Some seed of this kind of run breaks the property.
-    Run { kind: String, property: String },
+    /// Some seed of this kind of run breaks the property. `seed` did so last.
+    Run {
+        kind: String,
+        property: String,
+        seed: Option<u64>,
+    },
     /// The test fails and prints the symptom. Without a symptom, it must pass.
     Test {
         package: String,
@@ -30,16 +42,61 @@ struct Edit {
     replacement: String,
 }
 
+impl Mutant {
+    pub fn files(&self) -> impl Iterator<Item = &str> {
+        self.edits.iter().map(|edit| edit.file.as_str())
+    }
+
+    /// Writes a seed below the record's line `run KIND: PROPERTY`.
+    pub fn store_seed(&self, kind: &str, property: &str, seed: u64) -> Result {
+        file::update(&self.path, |text| {
+            Ok(with_seed(text, &self.name, &format!("run {kind}: {property}"), seed))
+        })
+    }
+}
+
 pub fn read() -> Result<Vec<Mutant>> {
     let mut mutants = Vec::new();
-    for entry in fs::read_dir(repository().join("tests/mutants"))? {
-        let path = entry?.path();
-        for record in fs::read_to_string(&path)?.split("\n\n") {
-            mutants.push(parse(record).ok_or_else(|| format!("malformed record in {}:\n{record}", path.display()))?);
+    for entry in fs::read_dir(repository().join(FOLDER))? {
+        let path = format!("{FOLDER}{}", entry?.file_name().display());
+        if path.ends_with(".partial") {
+            continue;
+        }
+        for record in file::read(&path)?.split("\n\n") {
+            let mutant = parse(record).ok_or_else(|| format!("malformed record in {path}:\n{record}"))?;
+            let (path, text) = (path.clone(), without_seeds(record));
+            mutants.push(Mutant { path, text, ..mutant });
         }
     }
     mutants.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(mutants)
+    match mutants.windows(2).find(|pair| pair[0].name == pair[1].name) {
+        Some(pair) => Err(format!("two mutants have the name {}", pair[0].name).into()),
+        None => Ok(mutants),
+    }
+}
+
+/// The records of a file, without their seeds.
+pub fn texts(file: &str) -> Vec<String> {
+    file.split("\n\n").map(without_seeds).collect()
+}
+
+fn without_seeds(record: &str) -> String {
+    Vec::from_iter(record.lines().filter(|line| !line.starts_with("seed "))).join("\n")
+}
+
+fn with_seed(file: &str, name: &str, check: &str, seed: u64) -> String {
+    let (mut text, mut current) = (String::new(), "");
+    let mut lines = file.lines().peekable();
+    while let Some(line) = lines.next() {
+        text.extend([line, "\n"]);
+        if let Some((other, _)) = line.strip_prefix("mutant ").and_then(|rest| rest.split_once(": ")) {
+            current = other;
+        } else if current == name && line == check {
+            lines.next_if(|next| next.starts_with("seed "));
+            text += &format!("seed {seed}\n");
+        }
+    }
+    text
 }
 
 fn parse(record: &str) -> Option<Mutant> {
@@ -50,8 +107,18 @@ fn parse(record: &str) -> Option<Mutant> {
             ("mutant", rest) if mutant.name.is_empty() => mutant.name = split(rest, ": ")?.0,
             ("run", rest) => {
                 let (kind, property) = split(rest, ": ")?;
-                mutant.checks.push(Check::Run { kind, property });
+                mutant.checks.push(Check::Run {
+                    kind,
+                    property,
+                    seed: None,
+                });
             }
+            ("seed", number) => match mutant.checks.last_mut()? {
+                Check::Run { seed: seed @ None, .. } if mutant.edits.is_empty() => {
+                    *seed = Some(number.parse().ok().filter(|seed| (1..=SEEDS_MAX).contains(seed))?);
+                }
+                _ => return None,
+            },
             (verb @ ("fails" | "passes"), rest) => {
                 let (package, rest) = split(rest, " ")?;
                 let (test, symptom) = match verb {
@@ -120,6 +187,39 @@ mod tests {
     #[test]
     fn each_text_matches_exactly_once() -> Result {
         apply(&read()?).map(drop)
+    }
+
+    const RECORD: &str = "mutant A: a\nrun Faults: S1 LIN\nrun Rot: panic\nfile a.rs\n- a\n+ $on\n";
+
+    #[test]
+    fn a_seed_is_stored_for_one_check_and_replaces_the_last() {
+        let other = RECORD.replace("mutant A", "mutant AB");
+        let file = format!("{other}\n{RECORD}");
+        let stored = with_seed(&with_seed(&file, "A", "run Rot: panic", 3), "A", "run Rot: panic", 41);
+        let record = RECORD.replace("panic\n", "panic\nseed 41\n");
+        assert_eq!(stored, format!("{other}\n{record}"));
+        assert_eq!(texts(&stored), texts(&file));
+        let checks = parse(&record).unwrap().checks;
+        assert!(matches!(
+            checks[..],
+            [Check::Run { seed: None, .. }, Check::Run { seed: Some(41), .. }]
+        ));
+    }
+
+    #[test]
+    fn a_seed_that_no_search_would_try_is_rejected() {
+        for lines in [
+            "seed 0",
+            "seed 501",
+            "seed x",
+            "seed 1\nseed 2",
+            "passes isx-sim a\nseed 1",
+        ] {
+            assert!(
+                parse(&RECORD.replace("file", &format!("{lines}\nfile"))).is_none(),
+                "{lines}"
+            );
+        }
     }
 
     #[test]

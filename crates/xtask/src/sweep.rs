@@ -1,43 +1,61 @@
-//! Runs the tests that are marked `#[ignore = "sweep"]`, and the other long searches.
-use std::process::Command;
-use std::time::{Duration, Instant};
+//! Runs the areas of the sweep, and reports their status.
+use std::collections::BTreeSet;
 
-use crate::cargo::{SIM, cargo, command, execute, output, repository};
-use crate::{Result, dist, mutants, releases};
+use crate::areas::{AREAS, Area, DEFAULT_PROFILE, Settings};
+use crate::inputs::{Inputs, hash};
+use crate::mutants::Mutants;
+use crate::progress::{Hashes, Progress, State, changes, unusual_variable};
+use crate::results::{Results, Suite};
+use crate::workspace::Workspace;
+use crate::{Result, records};
 
-/// A name, and a search that takes the minutes of `--hours`.
-type Area = (&'static str, fn(Option<u64>) -> Result);
+#[derive(Default)]
+pub struct Options<'a> {
+    pub area: Option<&'a str>,
+    pub changed: Option<&'a str>,
+    pub hours: Option<&'a str>,
+    pub profile: Option<&'a str>,
+    pub again: bool,
+    pub status: bool,
+}
 
-const AREAS: [Area; 9] = [
-    ("sim", sim),
-    ("windows", |_| execute(&mut ignored(SIM, "sweep::windows"))),
-    ("mutants", |_| mutants::run(None)),
-    ("cluster", |_| {
-        execute(of_isx("cluster").args(["--skip", UPGRADE_TESTS, "--skip", BACKUP_TESTS]))
-    }),
-    ("backup", |_| {
-        execute(&mut ignored("--profile sweep --workspace --test cluster", BACKUP_TESTS))
-    }),
-    ("upgrade", |_| upgrade()),
-    ("deploy", |_| deploy()),
-    ("fuzz", fuzz),
-    ("http", http),
-];
-
-const UPGRADE_TESTS: &str = "sweep::upgrade::";
-const BACKUP_TESTS: &str = "sweep::backup::";
-const HTTP_SCRIPTS: &str = "tests/cluster/http/outside";
-
-pub fn run(only: Option<&str>, hours: Option<&str>) -> Result {
-    let minutes = hours.map(minutes).transpose()?;
-    let names = AREAS.map(|(name, _)| name);
-    if let Some(area) = only.filter(|area| !names.contains(area)) {
-        return Err(format!("`{area}` is not an area; choose from {}", names.join(", ")).into());
+pub fn run(options: &Options) -> Result {
+    let settings = Settings {
+        minutes: options.hours.map(minutes).transpose()?,
+        profile: options.profile.unwrap_or(DEFAULT_PROFILE),
+    };
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
+    if settings.profile.is_empty() || !settings.profile.chars().all(is_in_name) {
+        return Err(format!("`{}` is not the name of a profile", settings.profile).into());
     }
-    let mut failures = Vec::new();
-    for (name, search) in AREAS.iter().filter(|(name, _)| only.is_none_or(|area| area == *name)) {
-        println!("== {name}");
-        failures.extend(search(minutes).err().map(|error| format!("{name}: {error}")));
+    let workspace = Workspace::read()?;
+    let chosen = choose(&workspace, options)?;
+    let results = Results::read()?;
+    if options.status {
+        return status(&workspace, &chosen, &results, options);
+    }
+    if let Some(name) = unusual_variable() {
+        println!("{name} is set, so every part runs and nothing is recorded");
+    }
+    let (mut failures, mut tested) = (Vec::new(), Vec::new());
+    for area in chosen {
+        let suite = suite(area, settings.profile);
+        println!("== {}", area.name);
+        let outcome = Content::read(&workspace, area).and_then(|content| {
+            match &content {
+                Content::Files(inputs) => run_parts(area, suite, inputs, settings, options.again),
+                Content::Mutants(mutants) => mutants.check(|_| true, options.again),
+            }?;
+            Ok(content)
+        });
+        match outcome {
+            Ok(content) => tested.push((area.name, content)),
+            Err(error) => failures.push(format!("{}: {error}", area.name)),
+        }
+    }
+    // An edit during a later area also leaves an earlier one untested.
+    for (name, content) in tested {
+        failures.extend(content.check_unchanged().err().map(|error| format!("{name}: {error}")));
     }
     match failures.is_empty() {
         true => Ok(()),
@@ -52,75 +70,133 @@ fn minutes(hours: &str) -> Result<u64> {
     }
 }
 
-/// One test runs at a time: each uses all cores, or measures latency.
-fn ignored(selection: &str, filter: &str) -> Command {
-    cargo(&format!(
-        "test {selection} -- --ignored --nocapture --test-threads 1 {filter}"
-    ))
+fn suite<'a>(area: &Area, profile: &'a str) -> Suite<'a> {
+    (area.name, area.fixed_profile.unwrap_or(profile))
 }
 
-fn of_isx(program: &str) -> Command {
-    ignored(&format!("--profile sweep --workspace --test {program}"), "sweep::")
+/// Everything that can change the results of an area.
+enum Content<'a> {
+    Files(Inputs<'a>),
+    Mutants(Mutants<'a>),
 }
 
-fn sim(minutes: Option<u64>) -> Result {
-    let mut store = cargo("test --profile sweep -p isx-store --lib -- --include-ignored");
-    let sizes = [("ISX_FLIPS", "50000"), ("ISX_POWER_CUTS", "5000")];
-    let store = execute(store.envs(sizes.into_iter().filter(|(name, _)| std::env::var_os(name).is_none())));
-    let mut runs = ignored(SIM, "sweep::coverage sweep::search");
-    execute(runs.env("ISX_SWEEP_MINUTES", minutes.unwrap_or(0).to_string())).and(store)
-}
+impl<'a> Content<'a> {
+    fn read(workspace: &'a Workspace, area: &Area) -> Result<Self> {
+        Ok(match area.parts {
+            Some(_) => Self::Files(Inputs::read(workspace, area.packages, area.reader)?),
+            None => Self::Mutants(Mutants::read(workspace)?),
+        })
+    }
 
-fn upgrade() -> Result {
-    let mut tests = ignored("--profile sweep --workspace --test cluster", UPGRADE_TESTS);
-    execute(tests.env("ISX_RELEASES", releases::build_all()?))
-}
-
-fn deploy() -> Result {
-    dist::run(None)?;
-    // The test relabels these programs as the next version.
-    execute(&mut cargo("build --workspace --bins --target-dir target"))?;
-    execute(&mut command("bash", "tests/deploy/run"))
-}
-
-fn fuzz(minutes: Option<u64>) -> Result {
-    let end = Instant::now() + Duration::from_secs(60 * minutes.unwrap_or(0));
-    let mut seed: u64 = std::env::var("ISX_FUZZ_SEED").map_or(Ok(1), |seed| seed.parse())?;
-    loop {
-        execute(of_isx("offline").env("ISX_FUZZ_SEED", seed.to_string()))?;
-        if Instant::now() >= end {
-            return Ok(());
+    fn contains(&self, path: &str) -> bool {
+        match self {
+            Self::Files(inputs) => inputs.contains(path),
+            Self::Mutants(mutants) => path.starts_with(records::FOLDER) || mutants.depend_on(path),
         }
-        seed += 1;
+    }
+
+    fn check_unchanged(&self) -> Result {
+        match self {
+            Self::Files(inputs) => inputs.check_unchanged(),
+            Self::Mutants(mutants) => mutants.check_unchanged(),
+        }
     }
 }
 
-fn http(minutes: Option<u64>) -> Result {
-    let path = format!(
-        "{}/target/clients/bin:{}",
-        repository().display(),
-        std::env::var("PATH")?
-    );
-    let variables = [
-        ("PATH", path.as_str()),
-        ("PYTHONDONTWRITEBYTECODE", "1"),
-        ("PYTHONPATH", "clients/python/src"),
-        ("ISX_BIN", "target/sweep"),
-    ];
-    for tool in ["python3", "pytest", "schemathesis", "playwright", "chromium"] {
-        output(command(tool, "--version").envs(variables))
-            .map_err(|error| format!("{error}; docs/internals/testing.md says how to install {tool}"))?;
+fn choose(workspace: &Workspace, options: &Options) -> Result<Vec<&'static Area>> {
+    let only = options.area.filter(|name| *name != "all");
+    let areas = Vec::from_iter(AREAS.iter().filter(|area| only.is_none_or(|name| name == area.name)));
+    if let (Some(name), []) = (only, &areas[..]) {
+        let names = AREAS.map(|area| area.name).join(", ");
+        return Err(format!("`{name}` is not an area; choose from {names}").into());
     }
-    // The programs of the cluster tests. A plain build has other features, and would compile everything again.
-    execute(&mut cargo(
-        "test --no-run --profile sweep --workspace --test cluster --target-dir target",
-    ))?;
-    let script = |line: &str| execute(command("python3", &format!("{HTTP_SCRIPTS}/{line}")).envs(variables));
-    let files = "-s tests/cluster/http/packages/sweep.py tests/cluster/http/packages/sweep_orders.py";
-    let sums = execute(command("pytest", files).envs(variables));
-    script(&format!("api.py {}", 60 * minutes.unwrap_or(1)))
-        .and(script("console.py"))
-        .and(script("proxy.py"))
-        .and(script("openapi_types.py"))
-        .and(sums)
+    if let ([area], Some(_)) = (&areas[..], options.profile)
+        && area.fixed_profile.is_some()
+    {
+        return Err(format!("--profile does not apply to the area `{}`", area.name).into());
+    }
+    let Some(revision) = options.changed else {
+        return Ok(areas);
+    };
+    let (changes, mut chosen) = (changes(revision)?, Vec::new());
+    for area in areas {
+        let content = Content::read(workspace, area)?;
+        let reasons = Vec::from_iter(changes.iter().filter(|path| content.contains(path)));
+        match reasons[..] {
+            [] => println!("left out {}: none of its inputs changed", area.name),
+            [path] => println!("picked {}: {path} changed", area.name),
+            [path, ..] => println!("picked {}: {path} and {} more changed", area.name, reasons.len() - 1),
+        }
+        chosen.extend((!reasons.is_empty()).then_some(area));
+    }
+    Ok(chosen)
+}
+
+/// The hash covers the list of parts. A record that has lost a line can therefore never pass for complete.
+fn hashes(inputs: &Inputs, parts: impl IntoIterator<Item = String>) -> Hashes {
+    let parts = BTreeSet::from_iter(parts);
+    let hash = hash(inputs.hash, parts.iter().map(String::as_bytes));
+    parts.into_iter().map(|part| (part, hash)).collect()
+}
+
+fn states(results: &Results, suite: Suite, hashes: Hashes) -> Vec<(String, State)> {
+    let state = |(part, hash): (String, u64)| {
+        let state = State::of(results.last_run(suite, &part), hash);
+        (part, state)
+    };
+    hashes.into_iter().map(state).collect()
+}
+
+fn run_parts(area: &Area, suite: Suite, inputs: &Inputs, settings: Settings, again: bool) -> Result {
+    let results = Results::read()?;
+    let known = states(&results, suite, hashes(inputs, results.parts(suite)));
+    let is_complete = !known.is_empty() && known.iter().all(|(_, state)| *state == State::Passed);
+    if is_complete && !again && settings.minutes.is_none() && unusual_variable().is_none() {
+        println!("{}: 0 passed now, {} passed earlier", area.name, known.len());
+        return Ok(());
+    }
+    let mut parts = area.parts.expect("the area lists its parts")(settings)?;
+    let count = parts.len();
+    let progress = Progress::start(suite, hashes(inputs, parts.iter().map(|part| part.name.clone())))?;
+    parts.retain(|part| again || (part.is_timed && settings.minutes.is_some()) || !progress.has_passed(&part.name));
+    // One part runs at a time: each uses all cores, or measures latency.
+    for part in &mut parts {
+        println!("-- {}", part.name);
+        progress.run(&part.name, inputs, || (part.run)().map(|()| String::new()))?;
+    }
+    progress.finish(parts.len(), count - parts.len())
+}
+
+/// Prints a row for each area and profile. For a single area, it also lists the parts.
+fn status(workspace: &Workspace, areas: &[&Area], results: &Results, options: &Options) -> Result {
+    println!("area     profile  passed   stale  failed   never  passed on");
+    for area in areas {
+        let content = Content::read(workspace, area)?;
+        let mut profiles = BTreeSet::from_iter(results.profiles(area.name));
+        if profiles.is_empty() || options.profile.is_some() {
+            profiles = [suite(area, options.profile.unwrap_or(DEFAULT_PROFILE)).1].into();
+        }
+        for profile in profiles {
+            let suite = (area.name, profile);
+            let hashes = match &content {
+                Content::Files(inputs) => hashes(inputs, results.parts(suite)),
+                Content::Mutants(mutants) => mutants.hashes(),
+            };
+            let states = states(results, suite, hashes);
+            let parts = |wanted| states.iter().filter(move |(_, state)| *state == wanted);
+            let counts = [State::Passed, State::Stale, State::Failed, State::Never]
+                .map(|state| format!("{:8}", parts(state).count()));
+            let runs = parts(State::Passed).filter_map(|(part, _)| results.last_run(suite, part));
+            let commits = Vec::from_iter(BTreeSet::from_iter(runs.map(|run| run.commit.as_str())));
+            let row = match states.is_empty() {
+                true => format!("{:>32}", "all"),
+                false => format!("{}  {}", counts.concat(), commits.join(" ")),
+            };
+            println!("{:8} {profile:7}{}", area.name, row.trim_end());
+            for (part, state) in states.iter().filter(|_| areas.len() == 1) {
+                println!("  {:7}{part}", format!("{state:?}").to_lowercase());
+            }
+        }
+    }
+    Ok(())
 }

@@ -1,0 +1,31 @@
+//! Rewrites the tracked files in which xtask keeps results.
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+
+use crate::Result;
+use crate::cargo::repository;
+
+/// A missing file reads as empty.
+pub fn read(path: &str) -> Result<String> {
+    match fs::read_to_string(repository().join(path)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        text => Ok(text.map_err(|error| format!("cannot read {path}: {error}"))?),
+    }
+}
+
+/// Replaces a file's text. A kill leaves the old text or the new one, and concurrent updates take turns.
+pub fn update(path: &str, change: impl FnOnce(&str) -> Result<String>) -> Result {
+    let file = repository().join(path);
+    let folder = File::open(file.parent().expect("a file is in a folder"))?;
+    folder.lock()?;
+    let text = change(&read(path)?)?;
+    let write = || {
+        // Git ignores this extension.
+        let temporary = file.with_extension("partial");
+        let mut new = File::create(&temporary)?;
+        new.write_all(text.as_bytes())?;
+        new.sync_all()?;
+        fs::rename(temporary, &file)
+    };
+    Ok(write().map_err(|error| format!("cannot write {path}: {error}"))?)
+}
