@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn the_format_rises_with_a_fence_or_a_replica_and_never_falls() {
-        for (fence, shard, format) in [(None, 1, 5u32), (Some(2), 1, 6), (None, 2, 6)] {
+        for (fence, shard, format) in [(None, 1, 5u32), (Some(2), 1, 6), (None, 2, 6), (Some(3), 2, 7)] {
             let dir = tempfile::tempdir().unwrap();
             isx_durable::first_start::write_mark(dir.path(), CHECK.cluster, CHECK.node).unwrap();
             let mut opened = open(dir.path(), CHECK).unwrap();

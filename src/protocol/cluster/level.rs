@@ -4,7 +4,8 @@
 //! | level | adds |
 //! |---|---|
 //! | 1 | the formats of release bbddf4b |
-//! | 2 | the changes that the constants of this module name |
+//! | 2 | the changes of release 0.2.0, which the constants of this module name |
+//! | 3 | nothing yet; it is not released, so each new change belongs here |
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
@@ -22,7 +23,7 @@ use crate::trial::{ShardTrial, Trial};
 /// The lowest level.
 pub const BASE: u32 = 1;
 /// The highest level that this build supports.
-pub const NEWEST: u32 = 2;
+pub const NEWEST: u32 = 3;
 
 /// A drop starts a new [generation](crate::generation) of the service's name.
 pub const GENERATIONS: u32 = 2;

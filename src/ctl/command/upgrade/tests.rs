@@ -13,24 +13,29 @@ use crate::exit;
 use crate::link::{Cluster, sample};
 use crate::render::shell::Typed;
 use isx_protocol::id::{NodeId, OpId};
-use isx_protocol::level::{NodeLevels, Progress};
+use isx_protocol::level::{NEWEST, NodeLevels, Progress};
 use isx_protocol::op::{Goal, Intent, Op};
 use isx_protocol::request::NodeStatus;
 
 /// The supported, fenced and active level of a node.
 type Levels = (u32, u32, u32);
 const OLD: Levels = (1, 1, 1);
-const NEW: Levels = (2, 1, 1);
-const FENCED: Levels = (2, 2, 1);
-const FINAL: Levels = (2, 2, 2);
-const FUTURE: Levels = (3, 2, 2);
+const NEW: Levels = (NEWEST, 1, 1);
+const FENCED: Levels = (NEWEST, NEWEST, 1);
+const FINAL: Levels = (NEWEST, NEWEST, NEWEST);
+const FUTURE: Levels = (NEWEST + 1, NEWEST, NEWEST);
 
 /// n1 leads the directory.
 fn cluster(nodes: [Levels; 3]) -> Cluster {
     let mut cluster = sample::cluster();
     for (node, (supported, fenced, active)) in cluster.nodes.iter_mut().zip(nodes) {
         let status = cluster.answered.get_mut(&node.id).expect("it answers");
-        node.version = ["0.1.0", env!("CARGO_PKG_VERSION"), "99.0.0"][supported as usize - 1].to_owned();
+        node.version = match supported {
+            1 => "0.1.0",
+            NEWEST => env!("CARGO_PKG_VERSION"),
+            _ => "99.0.0",
+        }
+        .to_owned();
         status.version.clone_from(&node.version);
         let mut progress = Progress::default();
         (progress.fenced, progress.active) = (fenced, active);

@@ -124,6 +124,27 @@ fn only_an_order_that_every_member_can_follow_raises_the_level() {
 }
 
 #[test]
+fn a_cluster_at_level_two_keeps_its_features_and_finalizes_without_a_recount() {
+    let mut cluster = Cluster::with(3, true);
+    (1..=3).for_each(|node| cluster.install(node, 2));
+    cluster.run(200);
+    cluster.install(1, NEWEST);
+    cluster.install(2, NEWEST);
+    assert!(refusal(cluster.finalize()).contains("n3 runs an older isxd"));
+    cluster.assert_levels(2);
+    assert!(!is_repeat(cluster.put_chosen(1, 1, "a")));
+    cluster.install(3, NEWEST);
+    assert_eq!(cluster.ask(1, finalize()), Response::Asked);
+    for _ in 0..40 {
+        cluster.run(1);
+        let mut replicas = cluster.nodes.values().flat_map(|(node, _)| node.replicas());
+        assert!(replicas.all(|replica| !replica.needs_recount()));
+    }
+    cluster.assert_levels(NEWEST);
+    assert!(is_repeat(cluster.put_chosen(3, 1, "a")));
+}
+
+#[test]
 fn the_level_waits_for_durable_fences() {
     let mut cluster = Cluster::mixed();
     cluster.install(3, NEWEST);

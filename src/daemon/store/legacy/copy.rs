@@ -25,8 +25,8 @@ use isx_state::memory::Memory;
 use isx_state::rows::State;
 use isx_state::stored::{LogSeq, StagedCopy};
 
-/// No isxd below this feature level can decode a marked entry.
-const FENCE_LEVEL: u32 = 2;
+/// No isxd of level 1 can decode a marked entry. The newest level leaves a converted cluster nothing to finalize.
+const FENCE_LEVEL: u32 = isx_protocol::level::NEWEST;
 /// The directory's table of nodes.
 const NODE_PREFIX: &[u8] = b"\0n";
 /// The size of one log record, and of one read of a staged snapshot.

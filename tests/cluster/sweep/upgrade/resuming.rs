@@ -1,4 +1,6 @@
 //! `upgrade run` on nodes of bbddf4b, with failures, interruptions and small clusters.
+use isx::protocol::level::NEWEST;
+
 use super::hosts::{Hosts, RUN};
 
 #[test]
@@ -62,7 +64,7 @@ fn a_run_resumes_after_a_signal_at_each_step() {
         hosts.fails(&run, 4, "still running");
         hosts.sh(&format!(
             "touch go; {command_ends}; rm go
-             await '[ $(isxctl upgrade status -o name --filter SUPPORTS=2 | wc -l) = {upgraded} ]'"
+             await '[ $(isxctl upgrade status -o name --filter SUPPORTS={NEWEST} | wc -l) = {upgraded} ]'"
         ));
     }
     hosts.sh("touch go");

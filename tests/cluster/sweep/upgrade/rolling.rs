@@ -78,11 +78,11 @@ fn the_old_release_is_refused(hosts: &Hosts) {
     hosts.sh("isxctl token create --name n4 --zone z1 --no-approval --out token");
     let address = hosts.cluster.home.address();
     let join = format!("join --token-file token --name n4 --zone z1 --listen {address} --dir c/n4");
-    hosts.fails(&format!("./isxd-old {join}"), 78, "feature level 2");
+    hosts.fails(&format!("./isxd-old {join}"), 78, "feature level 3");
     assert_eq!(hosts.sh("isxctl node list -o name"), "n1\nn2\nn3\n");
     for node in ["n1", "n2", "n3"] {
         hosts.sh(&format!("NODE_NAME={node} sh restart.sh stop"));
-        hosts.fails(&format!("./isxd-old run --config c/{node}/isxd.toml"), 80, "format 6");
+        hosts.fails(&format!("./isxd-old run --config c/{node}/isxd.toml"), 80, "format 7");
         hosts.sh(&format!("NODE_NAME={node} sh restart.sh new; await serving"));
     }
     hosts.sh(VERIFY);
