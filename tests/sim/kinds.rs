@@ -367,7 +367,8 @@ fn upgrading(usual: Options) -> Options {
     plan.kinds.retain(|kind| !matches!(kind, Fault::Wipe | Fault::Rot));
     plan.kinds.push(Fault::Crash);
     Options {
-        upgrades: true,
+        // Level 1 differs most from the newest, so it gets four seeds in five.
+        upgrades_from: Some(if usual.seed % 5 == 4 { 2 } else { 1 }),
         hurries: true,
         families: usual.seed.is_multiple_of(4),
         plan: Some(plan),

@@ -234,7 +234,7 @@ impl World {
             counts: Counts::default(),
             losing: false,
             tails: Default::default(),
-            upgrade: options.upgrades.then(Default::default),
+            upgrade: options.upgrades_from.map(super::upgrade::Upgrade::from_level),
             backs_up: options.backs_up,
             retention_orders: 0,
             backups: Default::default(),

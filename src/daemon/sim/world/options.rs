@@ -52,8 +52,8 @@ pub struct Options {
     pub hurries: bool,
     /// The services that the cluster begins with are hashed.
     pub hashed: bool,
-    /// The cluster starts at feature level 1 and is upgraded.
-    pub upgrades: bool,
+    /// The cluster starts at this feature level and is upgraded.
+    pub upgrades_from: Option<u32>,
     /// Backups are taken during the run, and the last one is restored into another cluster.
     pub backs_up: bool,
     /// Services reclaim their deleted entities after a second.
@@ -85,7 +85,7 @@ impl Options {
             orders: false,
             hurries: false,
             hashed: false,
-            upgrades: false,
+            upgrades_from: None,
             backs_up: false,
             reclaims: false,
             print: false,

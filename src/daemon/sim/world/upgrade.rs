@@ -1,8 +1,8 @@
-//! A rolling upgrade among the other faults: nodes start as level 1 binaries, are upgraded and sometimes rolled back, and an operator
-//! finalizes while a split, a merge or a snapshot is running.
+//! A rolling upgrade among the other faults: nodes start as binaries of a released level, are upgraded and sometimes rolled back, and an
+//! operator finalizes while a split, a merge or a snapshot is running.
 //!
-//! S23 LEVEL: a node sends and stores nothing of level 2 before the order to finalize, and no log gets such an entry before every store is
-//! durably fenced.
+//! S23 LEVEL: a node sends and stores nothing of a higher level before the order to finalize, and no log gets such an entry before every
+//! store is durably fenced.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::access::AccessHistory;
@@ -20,7 +20,7 @@ use isx_core::time::Span;
 use isx_protocol::extension::ShardExtension;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{HandlerName, InboxWrite, Pull};
-use isx_protocol::level::{BASE, NEWEST};
+use isx_protocol::level::{BASE, HANDLERS, NEWEST};
 use isx_protocol::message::{Message, Principal, Role};
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Change, Condition, Request, Write};
@@ -28,6 +28,8 @@ use isx_protocol::request::{Change, Condition, Request, Write};
 /// The state of an upgrade.
 #[derive(Default)]
 pub(super) struct Upgrade {
+    /// The highest level of the old binary.
+    old_level: u32,
     /// Machines on which the new binary is installed.
     installed: BTreeSet<usize>,
     /// Machines whose latest process had the new binary.
@@ -48,30 +50,58 @@ fn broken(text: String) -> Result<(), Violation> {
     Err(Violation::new(Property::Level, text))
 }
 
-fn is_level_two(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::Level(_)
-            | Command::ChosenIdWrite(..)
-            | Command::Reclaim { .. }
-            | Command::Close { .. }
-            | Command::Tick(_)
-            | Command::Write(Write {
-                change: Change::Inbox(_),
-                ..
-            })
-            | Command::Directory(DirectoryCommand::Level { .. } | DirectoryCommand::Rebuilt { .. })
-    )
+/// The level that every node must support before a log may get this command.
+fn level_of_command(command: &Command) -> u32 {
+    match command {
+        Command::Level(level) | Command::Directory(DirectoryCommand::Level { level, .. }) => (*level).max(2),
+        Command::ChosenIdWrite(..)
+        | Command::Reclaim { .. }
+        | Command::Close { .. }
+        | Command::Tick(_)
+        | Command::Write(Write {
+            change: Change::Inbox(_),
+            ..
+        })
+        | Command::Directory(DirectoryCommand::Rebuilt { .. }) => 2,
+        _ => BASE,
+    }
+}
+
+/// The level that every node must support before one may send this message.
+fn level_of_message(message: &Message) -> u32 {
+    match message {
+        Message::MapWithAccess(_)
+        | Message::Heartbeat(_)
+        | Message::Support(_)
+        | Message::Pledge(..)
+        | Message::WorkWanted(_)
+        | Message::WorkOffered(_) => 2,
+        _ => BASE,
+    }
+}
+
+fn level_of_extension(extension: &ShardExtension) -> u32 {
+    match *extension == ShardExtension::default() {
+        true => BASE,
+        false => extension.level.max(2),
+    }
 }
 
 impl Upgrade {
+    pub(super) fn from_level(old_level: u32) -> Self {
+        Self {
+            old_level,
+            ..Self::default()
+        }
+    }
+
     /// Gives a starting node its binary.
     pub(super) fn start(&mut self, machine: usize, node: &mut Node) -> Result<(), Violation> {
         if self.installed.contains(&machine) {
             self.started.insert(machine);
         } else {
             self.started.remove(&machine);
-            node.limit_level(BASE);
+            node.limit_level(self.old_level);
         }
         match self.fenced.contains(&machine) && node.levels().fenced < NEWEST {
             true => broken(format!("machine {machine} has lost the fence that it reported")),
@@ -120,7 +150,9 @@ impl World {
                 old
             }
         };
-        self.try_handlers((machine + 1) % self.machines.len());
+        if upgrade.old_level < HANDLERS {
+            self.try_handlers((machine + 1) % self.machines.len());
+        }
         self.crash(machine, false);
         let down = Span::millis(self.fault_rng.u64(10..400));
         self.troubled_until
@@ -199,35 +231,28 @@ impl World {
             self.schedule.after(pause, Event::Forsake);
         }
         let is_fenced = upgrade.fenced.len() == self.machines.len();
-        let mut is_moment = false;
+        let (old_level, mut is_moment) = (upgrade.old_level, false);
         for effect in effects {
             let is_early = match effect {
                 Effect::Send {
-                    message: Message::Level(_),
+                    message: Message::Level(progress),
                     ..
-                } => upgrade.orders == 0,
-                Effect::Send {
-                    message:
-                        Message::MapWithAccess(_)
-                        | Message::Heartbeat(_)
-                        | Message::Support(_)
-                        | Message::Pledge(..)
-                        | Message::WorkWanted(_)
-                        | Message::WorkOffered(_),
-                    ..
-                } => !is_fenced,
+                } => upgrade.orders == 0 && progress.target.max(2) > old_level,
+                Effect::Send { message, .. } => !is_fenced && level_of_message(message) > old_level,
                 Effect::Persist { batch, .. } if !is_fenced => {
                     let entries = batch.shards.iter().flat_map(|write| &write.entries);
                     let mut payloads = entries.filter_map(|entry| Payload::decode(&entry.data).ok());
-                    payloads.any(|payload| payload.commands.iter().any(is_level_two))
+                    payloads.any(|payload| payload.commands.iter().map(level_of_command).max() > Some(old_level))
                 }
                 Effect::Checkpoint { replicas } if !is_fenced => replicas
                     .iter()
-                    .any(|meta| meta.clients.extension != ShardExtension::default()),
+                    .any(|meta| level_of_extension(&meta.clients.extension) > old_level),
                 _ => false,
             };
             if is_early {
-                return broken(format!("machine {machine} uses level 2 too early: {effect:?}"));
+                return broken(format!(
+                    "machine {machine} leaves level {old_level} too early: {effect:?}"
+                ));
             }
             let what = match effect {
                 Effect::Event(CoreEvent::Split { .. }) => "split",
