@@ -6,10 +6,13 @@ use crate::Result;
 use crate::cargo::{cargo, execute, export, repository};
 
 /// The commit of each release.
-const RELEASES: [&str; 2] = ["be0e491", "bbddf4b"];
+const RELEASES: [&str; 3] = ["be0e491", "bbddf4b", "6edffc8"];
+
+/// The examples that the tests run, in each release that has them.
+const EXAMPLES: [&str; 3] = ["examples/quickstart", "examples/typed", "examples/worker"];
 
 /// `isxd` is installed last, so its presence marks a complete release.
-const PROGRAMS: [&str; 4] = ["examples/quickstart", "examples/typed", "isxctl", "isxd"];
+const PROGRAMS: [&str; 2] = ["isxctl", "isxd"];
 
 /// Builds the releases that are missing, and returns the folder that holds them all.
 pub fn build_all() -> Result<PathBuf> {
@@ -35,7 +38,8 @@ fn build(name: &str, folder: &Path) -> Result {
     ];
     execute(build.current_dir(&source).envs(faster))?;
     fs::create_dir_all(folder.join("examples"))?;
-    for program in PROGRAMS {
+    let is_released = |example: &&str| source.join(example).with_extension("rs").exists();
+    for program in EXAMPLES.into_iter().filter(is_released).chain(PROGRAMS) {
         fs::rename(source.join("target/release").join(program), folder.join(program))?;
     }
     Ok(fs::remove_dir_all(source.join("target"))?)

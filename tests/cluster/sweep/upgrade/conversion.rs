@@ -72,7 +72,7 @@ fn survives_a_kill(name: &str) -> Cluster {
 fn a_killed_cluster_of_be0e491_opens_whole() {
     let mut cluster = survives_a_kill("be0e491");
     cluster.kill(0);
-    for name in ["be0e491", "bbddf4b"] {
+    for name in ["be0e491", "bbddf4b", "6edffc8"] {
         let script = Release::named(name).script("isxd run --config c/n1/isxd.toml");
         let (code, text) = cluster.home.run(&script).merged();
         assert!(code != 0 && text.contains("has format"), "{name}: {code}: {text}");
@@ -86,6 +86,12 @@ fn a_killed_cluster_of_be0e491_opens_whole() {
 #[ignore = "sweep"]
 fn a_killed_cluster_of_bbddf4b_opens_whole() {
     survives_a_kill("bbddf4b");
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_killed_cluster_of_6edffc8_opens_whole() {
+    survives_a_kill("6edffc8");
 }
 
 #[test]
@@ -116,7 +122,7 @@ fn converted_logs_give_the_rows_that_be0e491_computes() {
 #[test]
 #[ignore = "sweep"]
 fn dev_up_starts_the_local_cluster_of_each_release() {
-    for name in ["be0e491", "bbddf4b"] {
+    for name in ["be0e491", "bbddf4b", "6edffc8"] {
         let home = Sandbox::empty();
         home.sh(&Release::named(name)
             .script(r#"isxctl dev up; isxctl campaign put c-1 --data '{"name":"spring"}'; isxctl dev down"#));

@@ -1,4 +1,4 @@
-//! A cluster of release bbddf4b whose nodes a shell command can restart on either version.
+//! A cluster of an earlier release whose nodes a shell command can restart on either version.
 use std::os::unix::fs::symlink;
 
 use serde_json::Value;
@@ -14,8 +14,8 @@ pub struct Hosts {
 }
 
 impl Hosts {
-    pub fn start(count: usize) -> Self {
-        let old = Release::named("bbddf4b");
+    pub fn start(release: &str, count: usize) -> Self {
+        let old = Release::named(release);
         let hosts = Self {
             cluster: Cluster::prepare_release(&old, count),
             old,
@@ -50,7 +50,11 @@ impl Hosts {
     /// Waits until `upgrade status` shows this phase, and each node as in `new drained`, `old` or `old down`.
     pub fn expect(&self, phase: &str, nodes: &[&str]) {
         let describe = |node: &Value| {
-            let age = if node["version"] == "0.1.0" { "old" } else { "new" };
+            let age = if node["version"] == env!("CARGO_PKG_VERSION") {
+                "new"
+            } else {
+                "old"
+            };
             let drained = if node["membership"] == "active" { "" } else { " drained" };
             let down = if node["health"] == "up" { "" } else { " down" };
             format!("{age}{drained}{down}")

@@ -1,7 +1,9 @@
 //! Upgrades from the real programs of earlier releases: `cargo xtask sweep upgrade`.
 mod conversion;
+mod counters;
 mod hosts;
 mod load;
+mod packages;
 mod programs;
 mod resuming;
 mod rolling;

@@ -22,7 +22,10 @@ pending() { for at in $(grep -oE '127.0.0.1:[0-9]+' contexts.toml); do ISX_ENDPO
 join() { isxd join "$(grep -om1 "isx-join:[^'\" ]*" line)" --name $1 --listen $SPARE --dir $1; }
 if [ $RELEASE = be0e491 ]; then APPROVE=--approve; confirm() { :; }; else confirm() { echo --confirm $1; }; fi"#;
 
-/// Three nodes that bbddf4b founded and that now run this build.
+/// The releases, oldest first.
+const RELEASES: [&str; 3] = ["be0e491", "bbddf4b", "6edffc8"];
+
+/// Three nodes that an earlier release founded and that now run this build.
 struct Finalized {
     home: Sandbox,
     gateway: SocketAddr,
@@ -31,7 +34,8 @@ struct Finalized {
 
 impl Finalized {
     fn for_programs_of(name: &str) -> Self {
-        let (home, founder) = (Sandbox::empty(), Release::named("bbddf4b"));
+        let founder = Release::named(if name == "be0e491" { "bbddf4b" } else { name });
+        let home = Sandbox::empty();
         let [a, b, c, spare] = [(); 4].map(|()| home.address());
         home.sh(&founder.script(&format!(
             "isxctl cluster init --name dev --nodes n1={a}@a,n2={b}@b,n3={c}@c --out dev"
@@ -81,9 +85,10 @@ async fn finalize(home: &Sandbox) {
 
 fn script_lines(release: &str) -> Vec<String> {
     let script = fs::read_to_string(repository("tests/cluster/sweep/upgrade/programs.sh")).expect("the script");
-    let lines = script.lines().filter_map(|line| match line.strip_prefix("bbddf4b: ") {
-        Some(line) => (release == "bbddf4b").then_some(line),
-        None => (!line.is_empty() && !line.starts_with('#')).then_some(line),
+    let age = |name: &str| RELEASES.iter().position(|&known| known == name);
+    let lines = script.lines().filter_map(|line| match line.split_once(": ") {
+        Some((first, line)) if age(first).is_some() => (age(first) <= age(release)).then_some(line),
+        _ => (!line.is_empty() && !line.starts_with('#')).then_some(line),
     });
     lines.map(str::to_owned).collect()
 }
@@ -123,20 +128,40 @@ fn every_command_of_bbddf4b_works() {
 
 #[test]
 #[ignore = "sweep"]
-fn the_compiled_examples_work() {
+fn every_command_of_6edffc8_works() {
+    runs_every_command("6edffc8");
+}
+
+fn runs_the_examples(release: &str) -> Finalized {
+    let cluster = Finalized::for_programs_of(release);
+    // The quick tests compile a copy of each example against this build. Comments and texts may differ.
+    cluster.sh(r#"code() { sed 's|//.*||; s|"[^"]*"||g' "$1" | cksum; }
+        for name in $(ls "$OLD"/examples); do
+            for copy in "$REPO"/tests/compat/examples/*/$name.rs; do code "$copy"; done | has "$(code "$OLD"/source/examples/$name.rs)"
+        done"#);
+    cluster.sh(r#""$OLD"/examples/quickstart | has 'campaign/c-1001 is at version 1'"#);
+    cluster.sh(
+        r#"for service in campaign profile; do "$OLD"/examples/typed schema $service > $service.toml; done
+           isxctl schema apply -f campaign.toml -f profile.toml --allow-breaking --yes; "$OLD"/examples/typed"#,
+    );
+    cluster
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_compiled_examples_of_the_first_releases_work() {
     for release in ["be0e491", "bbddf4b"] {
-        let cluster = Finalized::for_programs_of(release);
-        // The quick tests compile a copy of each example against this build. Comments and texts may differ.
-        cluster.sh(r#"code() { sed 's|//.*||; s|"[^"]*"||g' "$1" | cksum; }
-            for name in $(ls "$OLD"/examples); do
-                for copy in "$REPO"/tests/compat/examples/*/$name.rs; do code "$copy"; done | has "$(code "$OLD"/source/examples/$name.rs)"
-            done"#);
-        cluster.sh(r#""$OLD"/examples/quickstart | has 'campaign/c-1001 is at version 1'"#);
-        cluster.sh(
-            r#"for service in campaign profile; do "$OLD"/examples/typed schema $service > $service.toml; done
-               isxctl schema apply -f campaign.toml -f profile.toml --allow-breaking --yes; "$OLD"/examples/typed"#,
-        );
+        runs_the_examples(release);
     }
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_compiled_examples_of_6edffc8_work() {
+    runs_the_examples("6edffc8").sh(
+        r#"isxctl service create account --schema "$OLD"/source/examples/worker.toml
+        "$OLD"/examples/worker | has 'ada cannot send 100: insufficient funds'"#,
+    );
 }
 
 /// Runs bbddf4b's own test of a generated client, which loses the answer to a write and resolves it.

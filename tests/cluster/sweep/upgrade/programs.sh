@@ -1,5 +1,5 @@
 # Every command of the released isxctl programs. Each line runs in its own shell, and must succeed.
-# `exits CODE COMMAND` expects a failure. `has TEXT` searches its input. `bbddf4b: ` marks commands that be0e491 lacks.
+# `exits CODE COMMAND` expects a failure. `has TEXT` searches its input. `bbddf4b: ` marks commands that begin with that release.
 isxctl status; isxctl health; isxctl version --all
 isxctl explain ISX-1201; isxctl completion bash; isxctl simulate --nodes 4 --shards 20
 isxctl context list; isxctl context show; isxctl context use dev
@@ -92,5 +92,22 @@ bbddf4b: isxctl context add second --endpoint $FIRST --ca dev/ca.pem --certifica
 bbddf4b: isxctl context use dev; isxctl context refresh; isxctl context rm second --yes
 bbddf4b: isxctl dev chaos heal; isxctl dev time
 
+6edffc8: echo '[handler.ship]' >> profile.toml; isxctl schema apply -f profile.toml --yes
+6edffc8: isxctl profile commit o-1 --data '{"put":{},"timers":[{"name":"ship","afterSeconds":3600}]}'; isxctl profile timers o-1 | has ship
+6edffc8: isxctl profile call o-1 ship --no-wait --request-id r-0000000000000000000000000g; isxctl profile inbox o-1 | has ship
+6edffc8: isxctl handler list; isxctl handler parked profile; isxctl handler retry profile.ship
+6edffc8: isxctl handler skip profile --key o-1 --all --yes; exits 5 isxctl profile reply o-1 r-0000000000000000000000000g
+6edffc8: isxctl backup create --to backups; isxctl backup list --from backups; isxctl backup show --from backups
+6edffc8: isxctl backup verify --from backups; isxctl backup prune --from backups --keep 1 --yes
+6edffc8: isxctl profile delete o-1 --yes; isxctl restore plan --from backups --service profile
+6edffc8: isxctl restore run --from backups --service profile --yes; isxctl profile get o-1
+6edffc8: isxctl user create bob --role writer; isxctl user set bob --scope profile; isxctl cert issue bob --out bob
+6edffc8: isxctl cert revoke bob/bob.pem --yes; isxctl cert rotate-ca --out new-ca --dry-run
+# A release cannot upgrade the nodes of a later one.
+6edffc8: isxctl upgrade status; exits 14 isxctl upgrade plan; exits 14 isxctl upgrade run --restart-with false --yes
+6edffc8: exits 14 isxctl upgrade finalize --confirm dev
+
 isxctl dev down; rm -r dev/n3; isxctl dev up; isxctl campaign get c-1 | has spring; isxctl dev down
+6edffc8: isxctl recover plan dev/n1/isxd.toml; mv dev damaged; rm contexts.toml; isxctl dev up; await serving
+6edffc8: isxctl recover run damaged/n1/data --to salvaged --yes --timeout 60s; isxctl campaign get c-1 | has spring; isxctl dev down
 bbddf4b: isxctl demo

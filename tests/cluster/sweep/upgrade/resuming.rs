@@ -6,7 +6,7 @@ use super::hosts::{Hosts, RUN};
 #[test]
 #[ignore = "sweep"]
 fn a_run_stops_at_a_failure_and_resumes() {
-    let hosts = Hosts::start(3);
+    let hosts = Hosts::start("bbddf4b", 3);
     let upgrade = format!("{RUN} 'sh restart.sh new'");
     hosts.sh("NODE_NAME=n3 sh restart.sh stop; await idle");
     hosts.fails(&upgrade, 5, "n3 does not answer");
@@ -42,7 +42,7 @@ fn a_run_stops_at_a_failure_and_resumes() {
 #[test]
 #[ignore = "sweep"]
 fn a_run_resumes_after_a_signal_at_each_step() {
-    let hosts = Hosts::start(4);
+    let hosts = Hosts::start("bbddf4b", 4);
     // The directory starts on all four founders, and drops one replica by itself.
     hosts.sh("await 'idle && isxctl shard list -o plain --filter SHARD=s-0 --columns REPLICAS | grep -qx n.,n.,n.'");
     let placement = "isxctl shard list -o plain --columns SHARD,REPLICAS,EPOCH";
@@ -82,7 +82,7 @@ fn a_run_resumes_after_a_signal_at_each_step() {
 #[ignore = "sweep"]
 fn one_or_two_nodes_are_upgraded_with_downtime() {
     for count in [1, 2] {
-        let hosts = Hosts::start(count);
+        let hosts = Hosts::start("bbddf4b", count);
         hosts.sh("isxctl campaign put c-1 --data '{}'");
         hosts.fails(&format!("{RUN} 'sh restart.sh new'"), 5, "--allow-downtime");
         hosts.sh(&format!("{RUN} 'sh restart.sh new' --allow-downtime"));

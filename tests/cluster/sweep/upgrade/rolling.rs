@@ -1,4 +1,5 @@
-//! A rolling upgrade from bbddf4b under load.
+//! Rolling upgrades under load.
+use super::counters::{Counters, SCHEMA};
 use super::hosts::{Hosts, RUN};
 use super::load::Load;
 use crate::support::items;
@@ -31,7 +32,7 @@ fn split_and_merge(hosts: &Hosts, load: &Load, leader: &str) {
 #[test]
 #[ignore = "sweep"]
 fn a_cluster_of_bbddf4b_is_upgraded_under_load() {
-    let hosts = Hosts::start(3);
+    let hosts = Hosts::start("bbddf4b", 3);
     let home = &hosts.cluster.home;
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let load = runtime.block_on(async { Load::start(hosts.cluster.client().await).await });
@@ -70,11 +71,86 @@ fn a_cluster_of_bbddf4b_is_upgraded_under_load() {
         let counts = items(list).iter().map(|shard| shard["entities"].as_u64());
         counts.eq([4, 8, 4, 0].map(Some)) && items(list).iter().all(|shard| shard["estimated"] == false)
     });
-    the_old_release_is_refused(&hosts);
+    the_old_release_is_refused(&hosts, "0.1.0");
 }
 
-fn the_old_release_is_refused(hosts: &Hosts) {
-    hosts.fails(&format!("{RUN} 'sh restart.sh old' --to 0.1.0"), 14, "cannot go back");
+/// What the old `isxctl` grants and revokes before the upgrade.
+const GRANT: &str = "isxctl user create shop --role writer --scope counter/busy; isxctl token create --http --user shop --out shop.token
+    for name in valid revoked; do
+        isxctl cert issue shop --out $name; sed \"s|c/admin|$name/shop|\" contexts.toml > $name.toml
+    done
+    isxctl cert revoke revoked/shop.pem --yes";
+
+/// Checks the scope and the revocation at each node, and that the token is still known.
+fn check_access(hosts: &Hosts) {
+    for endpoint in &hosts.cluster.context.endpoints {
+        hosts.sh(&format!(
+            "get() {{ ISX_CONFIG=$1.toml isxctl --endpoint {endpoint} --timeout 60s entity counter get $2; }}
+             get valid busy; fails 6 scope get valid held; fails 6 revoked get revoked busy"
+        ));
+    }
+    hosts.sh("isxctl token list | grep 'for shop'");
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_cluster_of_6edffc8_is_upgraded_under_load() {
+    let hosts = Hosts::start("6edffc8", 3);
+    std::fs::write(hosts.cluster.home.path("counter.toml"), SCHEMA).expect("written");
+    let create = "isxctl service create counter --schema counter.toml --timeout 60s";
+    hosts.sh(&hosts.old.script(&format!("{create}; {GRANT}")));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let load = runtime.block_on(async { Load::start(hosts.cluster.client().await).await });
+    let counters = runtime.block_on(async { Counters::start(hosts.cluster.client().await).await });
+    let advance = |stage: &str| {
+        load.advance(stage);
+        runtime.block_on(counters.advance(stage));
+    };
+    let lead_counters = |node: &str| {
+        hosts.sh(&format!(
+            "for shard in $(isxctl shard list --service counter -o name); do isxctl shard lead $shard --on {node} --timeout 60s; done"
+        ));
+        advance(&format!("{node} leads the counters"));
+    };
+    advance("old");
+    hosts.expect("not-started", &["old"; 3]);
+    hosts.fails(FINALIZE, 14, "n1 runs 0.2.0");
+
+    hosts.sh(&format!("{RUN} 'sh restart.sh new' --node n1"));
+    hosts.expect("mixed", &["new", "old", "old"]);
+    lead_counters("n1");
+    split_and_merge(&hosts, &load, "n1");
+    hosts.sh(&format!("{RUN} 'sh restart.sh new' --node n2"));
+    lead_counters("n3");
+    split_and_merge(&hosts, &load, "n3");
+    hosts.fails(FINALIZE, 14, "n3 runs 0.2.0");
+
+    hosts.sh(&format!("{RUN} 'sh restart.sh old' --node n1 --to 0.2.0"));
+    hosts.expect("mixed", &["old", "new", "old"]);
+    lead_counters("n1");
+    check_access(&hosts);
+
+    hosts.sh(&format!(
+        "{RUN} 'sh restart.sh new'; await 'finding UPGRADE_NOT_FINALIZED'"
+    ));
+    advance("new");
+    hosts.expect("not-finalized", &["new"; 3]);
+    hosts.sh(&format!("{FINALIZE}; ! finding 'UPGRADE|VERSION'"));
+    hosts.expect("complete", &["new"; 3]);
+    advance("finalized");
+    check_access(&hosts);
+    runtime.block_on(load.finish());
+    runtime.block_on(counters.finish());
+    hosts.sh(&format!("await delivered; {VERIFY}"));
+    the_old_release_is_refused(&hosts, "0.2.0");
+}
+
+fn the_old_release_is_refused(hosts: &Hosts, version: &str) {
+    hosts.fails(
+        &format!("{RUN} 'sh restart.sh old' --to {version}"),
+        14,
+        "cannot go back",
+    );
     hosts.sh("isxctl token create --name n4 --zone z1 --no-approval --out token");
     let address = hosts.cluster.home.address();
     let join = format!("join --token-file token --name n4 --zone z1 --listen {address} --dir c/n4");

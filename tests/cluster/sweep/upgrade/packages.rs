@@ -1,0 +1,49 @@
+//! The released Python and TypeScript packages pass their own release's tests against this build.
+use crate::support::{Release, Sandbox, repository};
+
+/// Runs a script in a copy of the release's source, with the tools that `.ci/clients build` installs.
+fn with_source_of(name: &str, script: &str) {
+    assert!(
+        repository("target/clients/node_modules").exists(),
+        "run .ci/clients to install the tools"
+    );
+    let source = Release::named(name).path("source");
+    Sandbox::empty().sh(&format!(
+        r#"old={source:?} tools=$REPO/target/clients; PATH=$PATH:$tools/node_modules/.bin; {script}"#
+    ));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_python_package_of_6edffc8_works() {
+    with_source_of(
+        "6edffc8",
+        r#"export PYTHONPATH=$old/clients/python/src PYTHONDONTWRITEBYTECODE=1 ISX_BIN=$(dirname "$(command -v isxd)")
+           "$tools"/bin/python -c 'import isx; print(isx.__file__)' | grep -F "$old"
+           "$tools"/bin/pytest -p no:cacheprovider "$old"/tests/cluster/http/packages/test_{python,handlers}.py"#,
+    );
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_typescript_package_of_6edffc8_works() {
+    let release = Release::named("6edffc8");
+    let generate = |flags: &str| format!("{:?} client generate --lang typescript {flags}", release.path("isxctl"));
+    with_source_of(
+        "6edffc8",
+        &format!(
+            r#"trap 'isxctl dev down' EXIT; isxctl dev up --presplit 3; tests=$old/tests/cluster/http/packages
+               for service in advertiser free; do isxctl service create $service; done
+               for service in batch tally; do isxctl service create $service --schema "$tests"/$service.toml; done
+               isxctl schema apply --yes -f"$old"/examples/schemas/{{advertiser,campaign,profile}}.toml
+               mkdir node_modules; ln -s "$tools"/node_modules/{{@types,smol-toml,undici-types}} node_modules
+               cp -r "$old"/clients/typescript node_modules/isx-client; tsc --project node_modules/isx-client
+               cp "$tests"/typed.ts .; echo '{{"type":"module"}}' > package.json
+               {} > schema.ts; {} > standalone.ts
+               tsc --strict --skipLibCheck --module nodenext --target es2022 --lib es2023 --types node typed.ts
+               node typed.js '[]'"#,
+            generate("--package"),
+            generate(""),
+        ),
+    );
+}
