@@ -54,6 +54,12 @@ impl Engine for Node {
             (0..payload(write).commands.len() as u64).map(waiting).collect(),
         );
         let effects = settle(&mut node, rows);
+        let is_hashed = effects.iter().any(|effect| matches!(effect, Effect::HashSlice { .. }));
+        assert_eq!(
+            is_hashed,
+            rows.verified.is_some(),
+            "the driver must hash each slice that is kept"
+        );
         *metas = node.replicas().map(Replica::meta).collect();
         let outcome = |effect| match effect {
             Effect::Reply { response, .. } => Some(response),
