@@ -139,7 +139,7 @@ impl ShardGroup {
     ) {
         // Each would be answered with the outcome of another one's command.
         assert!(
-            waiters.is_empty() || waiters.len() == answers.len(),
+            waiters.is_empty() || answers.is_empty() || waiters.len() == answers.len(),
             "{}: {} wait for the {} commands of entry {}",
             replica.shard.id,
             waiters.len(),

@@ -212,7 +212,9 @@ impl Replica {
             .mut_store()
             .reset((index, term), snapshot.get_metadata().get_conf_state().clone());
         self.log_from = incoming.log_from;
+        let rules = self.rules.take().filter(|_| self.schema == incoming.manifest.schema);
         self.state = ShardState::from_manifest(incoming.manifest);
+        self.rules = rules;
         self.changes = Changes::behind(self.history);
         // The snapshot may hold what they asked for. Entries behind it are judged when their places in the log are filled.
         let behind = self.proposed.split_off(&(index + 1));
