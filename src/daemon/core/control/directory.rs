@@ -9,7 +9,7 @@ use isx_state::directory::DirectoryCommand;
 use super::Control;
 use crate::group::ShardGroup;
 
-/// The registry's topic for proposals of a level.
+/// The registrar's topic for proposals of a level.
 const TOPIC: u64 = u64::MAX;
 
 impl Control {

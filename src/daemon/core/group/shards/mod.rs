@@ -14,6 +14,9 @@
 //! * [`closing`]: a shard stands still because its service is dropped.
 //! * [`freeze`]: an operator has writes refused for a while.
 //! * [`membership`]: which nodes have replicas.
+//! * [`inbound`]: Raft's messages, also for replicas that do not exist yet.
+//! * [`ticks`]: the replicas' clocks and deadlines.
+//! * [`levels`]: proposals of the cluster's feature level.
 //! * [`check`]: whether all these lists agree.
 mod births;
 mod check;
