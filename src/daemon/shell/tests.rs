@@ -1121,7 +1121,9 @@ fn requests_that_wait_count_with_all_their_bytes() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         drop((send, recv));
-        let asked = share * 3 / 4;
+        // Less than a share, so none is refused unless the first stream still counts. Requests that are read together are admitted
+        // together, and can exceed the share by their number.
+        let asked = share * 19 / 20;
         flood(&mut greedy.wire.send, asked, |_| watch.clone()).await;
         let is_busy = |response: &Response| matches!(response, Response::Error(error) if error.code == Code::Busy);
         for n in 0..share / 5 {
