@@ -38,6 +38,10 @@ usage: cargo xtask COMMAND
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().skip(1).collect();
+    if words.iter().any(|word| ["--help", "-h"].contains(&word.as_str())) {
+        println!("{USAGE}");
+        return ExitCode::SUCCESS;
+    }
     match run(&words.iter().map(String::as_str).collect::<Vec<_>>()) {
         Some(Ok(())) => ExitCode::SUCCESS,
         Some(Err(error)) => {
@@ -45,7 +49,10 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         None => {
-            eprintln!("{USAGE}");
+            eprintln!(
+                "error: `cargo xtask {}` is not a valid command\n\n{USAGE}",
+                words.join(" ")
+            );
             ExitCode::from(2)
         }
     }

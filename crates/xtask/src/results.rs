@@ -45,6 +45,9 @@ impl Results {
             .zip(1..)
             .filter(|(line, _)| !line.is_empty() && !line.starts_with('#'))
         {
+            if line.starts_with("<<<<<<<") {
+                return Err(format!("{FILE}:{number}: a merge conflict; keep either side of it").into());
+            }
             let damaged = |why| format!("{FILE}:{number}: {why}; delete the line, or the file to start over");
             let (key, run) = parse_line(line).ok_or_else(|| damaged("malformed line"))?;
             if results.0.insert(key, run).is_some() {

@@ -7,7 +7,7 @@ use crate::mutants::Mutants;
 use crate::progress::{Hashes, Progress, State, changes, unusual_variable};
 use crate::results::{Results, Suite};
 use crate::workspace::Workspace;
-use crate::{Result, records};
+use crate::{Result, file, records};
 
 #[derive(Default)]
 pub struct Options<'a> {
@@ -24,8 +24,8 @@ pub fn run(options: &Options) -> Result {
         minutes: options.hours.map(minutes).transpose()?,
         profile: options.profile.unwrap_or(DEFAULT_PROFILE),
     };
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || "-_".contains(c);
-    if settings.profile.is_empty() || !settings.profile.chars().all(is_in_name) {
+    let is_defined = file::read("Cargo.toml")?.contains(&format!("\n[profile.{}]", settings.profile));
+    if !is_defined && !["test", "bench"].contains(&settings.profile) {
         return Err(format!("`{}` is not the name of a profile", settings.profile).into());
     }
     let workspace = Workspace::read()?;
