@@ -108,6 +108,19 @@ pub struct Config {
     pub effective: Vec<Effective>,
 }
 
+/// [`Config`] can get no new field, so this setting is read from [`Config::effective`].
+const LEASES: &str = "runtime.leases";
+
+impl Config {
+    /// Whether leaders on this node answer reads under a lease, instead of asking a majority each time.
+    pub fn uses_leases(&self) -> bool {
+        !self
+            .effective
+            .iter()
+            .any(|setting| setting.key == LEASES && setting.value == "false")
+    }
+}
+
 /// What log lines look like.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
@@ -267,6 +280,7 @@ impl Config {
             Duration::from_secs(30),
             STOP_TIMEOUT,
         )?;
+        r.switch(LEASES, raw.runtime.leases, true)?;
         let mtu_default = if listen.ip().is_loopback() {
             MTU_LOOPBACK
         } else {

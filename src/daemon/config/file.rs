@@ -75,6 +75,7 @@ pub(super) struct RawRuntime {
     pub(super) io_threads: Option<u64>,
     pub(super) memory: Option<Quantity>,
     pub(super) stop_timeout_s: Option<Quantity>,
+    pub(super) leases: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -73,6 +73,10 @@ pub(super) const KEYS: [(&str, &str); 30] = [
         "Time allowed for transferring leaders during shutdown, in seconds.",
     ),
     (
+        "runtime.leases",
+        "Answer reads under a lease. Set it to `false` on a host whose clock can stand still, such as a virtual machine that is paused or migrated. Each read then takes a round trip to a majority.",
+    ),
+    (
         "network.mtu_max",
         "Upper bound for path MTU discovery, in bytes. Defaults to 8,192 if `node.listen` is a loopback address.",
     ),

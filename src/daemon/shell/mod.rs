@@ -450,7 +450,7 @@ fn start(
     let started_at = opened.recovered.last_seq.0;
     let mut store = opened.store;
     let mut effects = Vec::new();
-    let node = Node::new(
+    let mut node = Node::new(
         NodeConfig {
             cluster: config.cluster,
             node: config.node,
@@ -488,6 +488,9 @@ fn start(
         path: config.data_dir.clone(),
         source,
     })?;
+    if !config.uses_leases() {
+        node.disable_leases();
+    }
 
     let system = |what| move |source| StartError::System { what, source };
     let inbox = Arc::new(Inbox::default());

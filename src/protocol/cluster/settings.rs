@@ -22,6 +22,7 @@ pub const DAEMON_KEYS: [&str; 28] = [
     "runtime.io_threads",
     "runtime.memory",
     "runtime.stop_timeout_s",
+    "runtime.leases",
     "network.mtu_max",
     "network.idle_timeout_ms",
     "network.caller_rate",

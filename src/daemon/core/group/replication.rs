@@ -35,7 +35,7 @@ impl ShardGroup {
             let may_send = self.shards.may_send_snapshots();
             let heard = self
                 .shards
-                .raft_received(from, raft, self.cluster.peers.silent(), may_send);
+                .raft_received(from, raft, self.cluster.peers.silent(), may_send, self.clock.now);
             if let Err(why) = heard {
                 self.drop_message(from, why, effects);
             }

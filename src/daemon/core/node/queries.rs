@@ -111,6 +111,11 @@ impl Node {
         self.group.cluster.levels.progress().target
     }
 
+    /// Confirms every read with a majority from now on, for a host whose clock can stand still.
+    pub fn disable_leases(&mut self) {
+        self.group.shards.disable_leases();
+    }
+
     /// Makes this node stand in for an older binary in a simulation.
     #[doc(hidden)]
     pub fn limit_level(&mut self, level: u32) {

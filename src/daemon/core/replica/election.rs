@@ -46,7 +46,7 @@ impl Replica {
         if self.installing.is_some() || alone_and_unsynced || self.stalled {
             return;
         }
-        self.tick_raft();
+        self.tick_raft(now);
         self.draw_election_timeout();
         // Renew the lease ahead of time while there are readers, so that they never wait for a round. Raft drops the question
         // of a leader that has committed nothing in its term yet, and all reads would wait until that round is given up.
@@ -74,7 +74,7 @@ impl Replica {
         self.is_reluctant = is_reluctant;
     }
 
-    fn tick_raft(&mut self) {
+    fn tick_raft(&mut self, now: Time) {
         self.beat = self.beat.wrapping_add(1);
         let counts = self.beat.is_multiple_of(self.pace);
         if self.is_leader() {
@@ -92,6 +92,9 @@ impl Replica {
                 return;
             }
             self.hold_back();
+            if self.is_promised(now) {
+                self.postpone_election();
+            }
             self.raft.tick();
         }
     }

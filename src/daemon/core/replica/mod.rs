@@ -30,6 +30,7 @@ mod message;
 mod meta;
 pub(crate) mod pledge;
 mod position;
+mod promise;
 mod propose;
 mod read;
 mod ready;
@@ -121,6 +122,10 @@ pub struct Replica {
     next_context: u64,
     /// Until when reads need no round.
     lease_until: Time,
+    /// If false, every read asks a majority.
+    uses_leases: bool,
+    /// Until when this replica helps no election.
+    promised_until: Time,
     /// A term in which leadership was offered to another replica has no leases: the offer may be taken up late.
     leaseless_term: u64,
     /// The latest such offer. It counts while Raft has it, too.
@@ -263,6 +268,8 @@ impl Replica {
             round: None,
             next_context: 1,
             lease_until: Time(0),
+            uses_leases: true,
+            promised_until: Time(0),
             leaseless_term: 0,
             offer: None,
             last_read: Time(0),

@@ -74,21 +74,25 @@ impl Replica {
         self.pledges.given = Some(Pledge::with(leader, offer));
     }
 
-    /// Withdraws a pledge before the follower can help to elect another leader.
+    /// While a pledge is open, the node's support is a promise of this replica.
+    pub(crate) fn inherit_promise(&mut self, liveness: &Liveness) {
+        if let Some(pledge) = self.pledges.given {
+            self.promise_until(liveness.promised_until(pledge.node));
+        }
+    }
+
+    /// Withdraws a pledge if the follower has lost its leader, so that the node's support no longer binds it.
     pub(crate) fn review_pledge(&mut self, liveness: &mut Liveness) {
-        let raft = &mut self.raft.raft;
+        let raft = &self.raft.raft;
         let Some(pledge) = self.pledges.given else { return };
         let follows = (raft.term, raft.leader_id) == (pledge.term, pledge.replica.0);
         if follows && raft.election_elapsed < WITHDRAW_TICKS {
             return;
         }
         reached(Mark::PledgeWithdrawn);
+        self.inherit_promise(liveness);
         self.pledges.given = None;
         liveness.withdraw(pledge.node, self.state.shard.id);
-        if follows {
-            // The last support counts as a heartbeat of this shard.
-            raft.election_elapsed = raft.election_elapsed.min(liveness.silent_ticks(pledge.node));
-        }
     }
 
     /// Wakes the follower of a busy shard whose leader's node has been silent for so many ticks. Returns whether it did.

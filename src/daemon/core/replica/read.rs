@@ -174,7 +174,11 @@ impl Replica {
     }
 
     pub(super) fn leases(&self) -> bool {
-        self.is_leader() && self.leaseless_term != self.term()
+        self.uses_leases && self.is_leader() && self.leaseless_term != self.term()
+    }
+
+    pub(crate) fn disable_leases(&mut self) {
+        self.uses_leases = false;
     }
 }
 

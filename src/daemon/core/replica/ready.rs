@@ -205,6 +205,7 @@ impl Replica {
     /// written again. If it followed a leader, a lease may rest on it: no other gets a vote before an election timeout.
     pub(crate) fn keep_promises_of(&mut self, empty: &Self) {
         self.must_sync_first = !empty.is_idle();
+        self.promise_until(empty.promised_until);
         if empty.term() == self.term() {
             self.raft.raft.leader_id = empty.raft.raft.leader_id;
         }

@@ -63,6 +63,8 @@ pub fn judge_answer(id: NodeId, valid_until: Option<Time>, now: Time) -> Result<
 pub struct Promises {
     /// Shards whose heartbeats have arrived in this round.
     heard: Vec<ShardId>,
+    /// Vote requests of this round, hand-overs excepted: the shard, the candidate and the term.
+    asked: Vec<(ShardId, u64, u64)>,
     /// A write has ended in this round.
     is_synced: bool,
     /// Term and time of each replica's last promise.
@@ -81,10 +83,14 @@ impl Promises {
             return;
         };
         for message in messages {
-            if let Message::Raft(raft) = message
-                && raft.message.msg_type == MessageType::MsgHeartbeat
-            {
-                self.heard.push(raft.shard);
+            let Message::Raft(raft) = message else { continue };
+            match raft.message.msg_type {
+                MessageType::MsgHeartbeat => self.heard.push(raft.shard),
+                // A leader that hands over has given up its lease, which `judge_leases` checks.
+                MessageType::MsgRequestVote if raft.message.context != raft::CAMPAIGN_TRANSFER => {
+                    self.asked.push((raft.shard, raft.message.from, raft.message.term));
+                }
+                _ => {}
             }
         }
     }
@@ -98,23 +104,19 @@ impl Promises {
             } => Some(raft),
             _ => None,
         });
+        self.judge_votes(node, now)?;
         // What else a round says may come from before its heartbeats.
         for raft in sent.clone() {
             let helps = matches!(
                 raft.message.msg_type,
                 MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse
             ) && !raft.message.reject;
-            // What waited for a disk may be older than the promise.
-            let is_bound = |term| {
-                node.replicas()
-                    .any(|replica| replica.shard.id == raft.shard && replica.term() == term)
-                    && !self.is_synced
-            };
+            // A message that waited for the disk may be older than the promise. Votes always wait, so `judge_votes` checks them.
             if helps
                 && let Some(&(term, at)) = self.made.get(&(raft.shard, raft.from))
                 && now < at + LEASE
                 && raft.message.term > term
-                && is_bound(term)
+                && !self.is_synced
             {
                 let text = format!(
                     "{} of {} sends {:?} {} after it answered its leader of term {term}",
@@ -140,6 +142,28 @@ impl Promises {
         }
         self.heard.clear();
         self.is_synced = false;
+        Ok(())
+    }
+
+    /// Checks each vote in the round in which it is cast.
+    fn judge_votes(&mut self, node: &Node, now: Time) -> Result<(), Violation> {
+        for (shard, candidate, term) in self.asked.drain(..) {
+            let mut replicas = node.replicas();
+            let voter =
+                replicas.find(|replica| (replica.shard.id, replica.term(), replica.vote()) == (shard, term, candidate));
+            if let Some(voter) = voter
+                && let Some(&(promised, at)) = self.made.get(&(shard, voter.id))
+                && now < at + LEASE
+                && term > promised
+            {
+                let text = format!(
+                    "{} of {shard} votes in term {term}, {} after it answered its leader of term {promised}",
+                    voter.id,
+                    now.since(at)
+                );
+                return Err(Violation::new(Property::Lease, text));
+            }
+        }
         Ok(())
     }
 

@@ -9,9 +9,13 @@ use isx_protocol::shard_map::ShardDescriptor;
 
 use crate::turn::Turn;
 use isx_state::knobs;
-use isx_state::limits::{ELECTION_TICKS, HEARTBEAT_TICKS, LEASE};
+use isx_state::limits::{ELECTION_TICKS, HEARTBEAT_TICKS, LEASE, TICK};
 use isx_state::time::{Span, Time};
 
+/// After an answer to a leader, a follower helps no election for this long.
+pub(crate) const PROMISE: Span = Span(TICK.0 * ELECTION_TICKS as u64);
+// The follower's clock may run a tenth faster than the leader's.
+const _: () = assert!(PROMISE.0 / 10 * 9 >= LEASE.0);
 /// A leader announces a shard with requests this often.
 pub(crate) const ANNOUNCE_EVERY: Span = Span::secs(1);
 /// A follower treats its shard as busy for this long after an announcement.
@@ -48,6 +52,8 @@ struct LeaderNode {
     incarnation: Option<u64>,
     /// Ticks since its last heartbeat.
     silent_ticks: usize,
+    /// Until when the last support binds the pledged replicas.
+    promised_until: Time,
     first_withdrawal: u64,
     withdrawn: VecDeque<ShardId>,
 }
@@ -137,10 +143,11 @@ impl Liveness {
     }
 
     /// Answers a heartbeat. Every pledge that no longer holds must be withdrawn first.
-    pub(crate) fn support(&mut self, from: NodeId, heartbeat: &Heartbeat) -> Support {
+    pub(crate) fn support(&mut self, from: NodeId, heartbeat: &Heartbeat, now: Time) -> Support {
         let peer = self.leader(from);
         peer.incarnation = Some(heartbeat.incarnation);
         peer.silent_ticks = 0;
+        peer.promised_until = now + PROMISE;
         let processed = heartbeat.next_withdrawal.wrapping_sub(peer.first_withdrawal);
         if processed <= peer.withdrawn.len() as u64 {
             peer.drop_oldest(processed as usize);
@@ -172,10 +179,15 @@ impl Liveness {
             .map_or(ELECTION_TICKS, |peer| peer.silent_ticks)
     }
 
+    pub(crate) fn promised_until(&self, leader: NodeId) -> Time {
+        self.leaders.get(&leader).map_or(Time(0), |peer| peer.promised_until)
+    }
+
     fn leader(&mut self, node: NodeId) -> &mut LeaderNode {
         self.leaders.entry(node).or_insert_with(|| LeaderNode {
             incarnation: None,
             silent_ticks: ELECTION_TICKS,
+            promised_until: Time(0),
             // A restart forgets all pledges. The jump in the numbers tells the leader.
             first_withdrawal: self.incarnation,
             withdrawn: VecDeque::new(),

@@ -118,7 +118,7 @@ impl Shards {
                 let goes_first = !is_leader && (led || replica.goes_first(|node| alive.contains(&node)));
                 woken += 1;
                 self.sleep_queue.roused.push_back((now, shard));
-                self.rouse(shard, goes_first, peers);
+                self.rouse(shard, goes_first, peers, now);
                 if let Some(replica) = self.replicas.get_mut(&shard) {
                     replica.hurry();
                 }
@@ -130,17 +130,18 @@ impl Shards {
     }
 
     /// Wakes a replica; where it has no leader in sight it asks for votes, or leaves that to the one whose turn it is.
-    fn rouse(&mut self, shard: ShardId, calls_election: bool, peers: &Peers) {
+    fn rouse(&mut self, shard: ShardId, calls_election: bool, peers: &Peers, now: Time) {
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
         };
         let leader_is_gone = replica.leader().is_some_and(|leader| peers.silent().contains(&leader));
         replica.wake(leader_is_gone);
+        replica.inherit_promise(&self.liveness);
         if !replica.is_leader() {
-            if calls_election {
-                replica.campaign();
-            } else {
+            if !calls_election {
                 replica.be_patient();
+            } else if !replica.is_promised(now) {
+                replica.campaign();
             }
         }
         self.touched.insert(shard);
@@ -162,7 +163,7 @@ impl Shards {
             replica.wake(false);
             self.touched.insert(shard);
         } else {
-            self.rouse(shard, true, peers);
+            self.rouse(shard, true, peers, now);
         }
     }
 

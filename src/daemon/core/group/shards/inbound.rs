@@ -28,6 +28,7 @@ impl Shards {
         raft: RaftMessage,
         silent: &BTreeSet<NodeId>,
         may_send_snapshots: bool,
+        now: Time,
     ) -> Result<(), &'static str> {
         let shard = raft.shard;
         let Some(replica) = self.replicas.get_mut(&shard) else {
@@ -47,7 +48,8 @@ impl Shards {
         }
         // Also where it is dropped: it may have woken the replica.
         self.touched.insert(shard);
-        replica.receive(from, raft.message)
+        replica.inherit_promise(&self.liveness);
+        replica.receive_at(now, from, raft.message)
     }
 
     /// How it stands with the replica that a message is for, where it is not here.

@@ -79,6 +79,7 @@ pub(crate) struct Shards {
     pub(crate) watch: Watch,
     sleep_queue: SleepQueue,
     pub(crate) liveness: crate::cluster::peers::liveness::Liveness,
+    lacks_leases: bool,
     /// Shards led here that may be below the cluster's level, and when it was last proposed to them.
     below_level: BTreeMap<ShardId, Option<Time>>,
     /// Replicas whose totals are to be recounted.

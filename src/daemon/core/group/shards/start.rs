@@ -149,6 +149,9 @@ impl Shards {
         );
         let mut replica = Box::new(Replica::new(meta, log, id, config.node, seed));
         replica.set_tail(config.log_tail_entries);
+        if self.lacks_leases {
+            replica.disable_leases();
+        }
         replica.begin_replay();
         self.replays.all += usize::from(replica.is_replaying());
         if replica.is_initialized() {

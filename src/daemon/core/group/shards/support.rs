@@ -10,6 +10,12 @@ use isx_state::limits::TICK;
 use isx_state::time::Time;
 
 impl Shards {
+    /// Makes all present and future replicas confirm each read with a majority.
+    pub(crate) fn disable_leases(&mut self) {
+        self.lacks_leases = true;
+        self.replicas.values_mut().for_each(|replica| replica.disable_leases());
+    }
+
     /// A shard that this node leads has a request.
     pub(crate) fn note_request(&mut self, shard: ShardId, turn: &mut Turn) {
         let Some(replica) = self.replicas.get_mut(&shard) else {
@@ -52,7 +58,8 @@ impl Shards {
                 replica.announced(from, turn.now());
             }
         }
-        turn.send(from, Message::Support(self.liveness.support(from, heartbeat)));
+        let support = self.liveness.support(from, heartbeat, turn.now());
+        turn.send(from, Message::Support(support));
     }
 
     pub(crate) fn take_support(&mut self, from: NodeId, support: &Support, now: Time) {

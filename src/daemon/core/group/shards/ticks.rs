@@ -26,6 +26,7 @@ impl Shards {
             replica.set_pace(peers.distances.pace(&replica.shard, peers.silent(), sync));
             replica.set_reluctant(is_reluctant);
             replica.renew_lease(&self.liveness, now);
+            replica.inherit_promise(&self.liveness);
             replica.tick_times(ticks, now);
             replica.review_pledge(&mut self.liveness);
             if replica.has_work() {
@@ -67,6 +68,6 @@ impl Shards {
     }
 }
 
-// A pledged follower withdraws before it would vote.
+// A pledged follower withdraws before its election timeout ends.
 const _: () =
     assert!(TICKS_AT_ONCE as usize + crate::replica::pledge::WITHDRAW_TICKS <= isx_state::limits::ELECTION_TICKS);
