@@ -66,6 +66,8 @@ kinds! {
     Visits: 20, 30;
     /// A machine is lost for good.
     Loss: 24, 20;
+    /// One machine is lost for good, and rows go bad on another or the same one.
+    LossAndRot: 12, 20;
     /// Leaders of the directory are left behind while operators order and ask, and requests are forged.
     Laggards: 6, 20;
     /// The conductor dies behind a seal.
@@ -111,6 +113,25 @@ impl Kind {
             Kind::Loss => Options {
                 nodes: 4 + (seed % 2) as usize,
                 plan: Some(with_a_loss(seed)),
+                ..usual
+            },
+            Kind::LossAndRot => Options {
+                nodes: 4 + (seed % 2) as usize,
+                engine: Some(Engine::Model),
+                plan: Some(Plan {
+                    aimed: 300,
+                    checkpoint_every: Span::secs(1),
+                    // Short tails fill the backlog of a quarantined replica.
+                    log_tail: [20, 60, 20_000][seed as usize % 3],
+                    ..Plan::only(&[
+                        Fault::Rot,
+                        Fault::Rot,
+                        Fault::Rot,
+                        Fault::Wipe,
+                        Fault::Wipe,
+                        Fault::Crash,
+                    ])
+                }),
                 ..usual
             },
             Kind::Sleepers => {

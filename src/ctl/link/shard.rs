@@ -18,6 +18,8 @@ pub(crate) struct ShardHealth<'a> {
     pub(crate) voters: usize,
     /// Voters that answered and are sound.
     pub(crate) up: usize,
+    /// Quarantined voters that answered. They still vote and store entries.
+    quarantined: usize,
     /// Voters on nodes that answered and have no such copy: it is being made or taken away.
     absent: usize,
     /// Voters on nodes whose answer had no room for all of their copies.
@@ -47,7 +49,14 @@ impl ShardHealth<'_> {
 
     /// Voters that may still go before the shard refuses writes; negative: it does already.
     pub(crate) fn tolerance(&self) -> i64 {
-        (self.up + self.absent + self.untold) as i64 - self.majority() as i64
+        let spare = (self.up + self.absent + self.untold) as i64 - self.majority() as i64;
+        if self.needs_quarantined() { spare.max(0) } else { spare }
+    }
+
+    /// Whether the shard has a sound voter, but a majority only with quarantined ones.
+    pub(crate) fn needs_quarantined(&self) -> bool {
+        let sound = self.up + self.untold;
+        (1..self.majority()).contains(&sound) && sound + self.quarantined >= self.majority()
     }
 
     pub(crate) fn state(&self) -> &'static str {
@@ -57,7 +66,7 @@ impl ShardHealth<'_> {
             "no quorum"
         } else if self.leader.is_none() && self.untold > 0 {
             "unknown"
-        } else if self.up + self.untold < self.majority() {
+        } else if self.up + self.untold < self.majority() && !self.needs_quarantined() {
             "starting"
         } else if self.leader.is_none() {
             "electing"
@@ -125,9 +134,7 @@ impl Cluster {
     /// Whether a majority of a shard's voters is on nodes that answered. Without it a copy that says that it leads may only remember.
     fn can_be_led(&self, shard: &ShardDescriptor) -> bool {
         let voters = || shard.replicas.iter().filter(|replica| replica.role.votes());
-        let is_there = |replica: &&ReplicaDescriptor| {
-            self.answered.contains_key(&replica.node) && !shard.is_quarantined(replica.id)
-        };
+        let is_there = |replica: &&ReplicaDescriptor| self.answered.contains_key(&replica.node);
         voters().filter(is_there).count() > voters().count() / 2
     }
 
@@ -151,12 +158,13 @@ impl Cluster {
 
     pub(crate) fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
         let of = |replica: &ReplicaDescriptor| said(self.answered.get(&replica.node), shard.id);
-        let (mut up, mut absent, mut untold, mut voters) = (0, 0, 0, 0);
+        let (mut up, mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0, 0);
         for replica in shard.replicas.iter().filter(|replica| replica.role.votes()) {
             voters += 1;
             match of(replica) {
                 Said::Copy(copy) if matches!(copy.state.as_str(), "recovering" | "diverged") => {}
-                Said::Copy(_) => up += usize::from(!shard.is_quarantined(replica.id)),
+                Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
+                Said::Copy(_) => up += 1,
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,
                 Said::Nothing => {}
@@ -189,6 +197,7 @@ impl Cluster {
             leader,
             voters,
             up,
+            quarantined,
             absent,
             untold,
             furthest: furthest.map(|(_, status)| status),

@@ -34,8 +34,8 @@ pub(crate) const CODES: [(&str, &str); 48] = [
     ),
     (
         "REPLICA_QUARANTINED",
-        "A replica is damaged or differs from the majority, and serves nothing. isx verifies the other replicas, then \
-         rebuilds this one automatically. If the finding recurs, check the node's disk and memory, and replace it \
+        "A replica is damaged or differs from the majority, and serves nothing. isx replaces it automatically, and \
+         deletes it once the other replicas are verified. If the finding recurs, check the node's disk and memory, and replace it \
          with `isxctl node replace`.",
     ),
     (
@@ -164,6 +164,13 @@ pub(crate) const CODES: [(&str, &str); 48] = [
         "RULE_UNMET",
         "A placement rule needs more nodes or zones than the cluster has, so its shards are less protected than it states. Add \
          nodes with `isxctl node add`, or change the rule with `isxctl rule set` or `isxctl rule rm`.",
+    ),
+    (
+        "SHARD_AT_RISK",
+        "A replica is quarantined and another is down, so the shard commits only with the quarantined one. That replica stores \
+         up to 20,000 entries or 64 MiB; REPLICA_QUARANTINED shows how full it is. Then writes are refused, and reads \
+         continue. isx replaces the replica at once if a node is free. Otherwise start the missing node or add one, or the \
+         repair waits for `heal-after`.",
     ),
     (
         "SHARD_ONE_COPY",

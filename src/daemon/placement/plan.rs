@@ -119,6 +119,19 @@ pub fn next_steps_for(
     limits: &Limits,
     requested_ms: Option<u64>,
 ) -> Vec<Step> {
+    next_repairs_and_steps(view, goals, running, limits, requested_ms, &BTreeMap::new())
+}
+
+/// [`next_steps_for`], where each shard in `quarantined` has a replica on that node to be replaced first.
+#[doc(hidden)]
+pub fn next_repairs_and_steps(
+    view: &ClusterView,
+    goals: &Goals,
+    running: &[Step],
+    limits: &Limits,
+    requested_ms: Option<u64>,
+    quarantined: &BTreeMap<ShardId, NodeId>,
+) -> Vec<Step> {
     let room = (limits.total as usize).saturating_sub(running.len());
     if room == 0 {
         return Vec::new();
@@ -128,7 +141,9 @@ pub fn next_steps_for(
         steps_max: Some(goals.steps_max.unwrap_or(usize::MAX).min(room * 8 + 64)),
         ..goals.clone()
     };
-    let plan = run_passes(draft(view, &goals, running, requested_ms), &goals).finish();
+    let mut draft = draft(view, &goals, running, requested_ms);
+    draft.replace_quarantined(quarantined);
+    let plan = run_passes(draft, &goals).finish();
     let leaders: BTreeMap<ShardId, NodeId> = if plan.steps.is_empty() {
         BTreeMap::new()
     } else {

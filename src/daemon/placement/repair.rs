@@ -1,10 +1,47 @@
 //! What must be: lost copies made again, nodes emptied, zones not shared without need.
+use std::collections::BTreeMap;
+
 use super::draft::{Draft, NONE};
 use super::quorum::majority;
 use super::steps::Why;
 use super::view::Intent;
+use isx_protocol::id::{NodeId, ShardId};
 
 impl Draft<'_> {
+    /// Replaces one quarantined replica of each of these shards, and plans nothing else for them.
+    pub fn replace_quarantined(&mut self, quarantined: &BTreeMap<ShardId, NodeId>) {
+        let view = self.view;
+        for (shard, seen) in view.shards.iter().enumerate() {
+            let Some(&node) = quarantined.get(&seen.id) else {
+                continue;
+            };
+            let copies = self.copies[shard];
+            let damaged = copies.nodes().iter().find(|&&at| self.node[at as usize].id == node);
+            if let Some(&damaged) = damaged.filter(|_| !self.locked[shard] && !self.is_full()) {
+                self.replace_damaged(shard, damaged);
+            }
+            self.locked[shard] = true;
+        }
+    }
+
+    /// A voter gets a successor first, if a node can take one. Until then its log helps the shard to commit.
+    fn replace_damaged(&mut self, shard: usize, damaged: u32) {
+        let copies = self.copies[shard];
+        if copies.good() < majority(copies.voters()) {
+            return self.refuse_quorum(shard);
+        }
+        if copies.is_voter(damaged) && copies.voters() as usize <= self.wanted(shard) {
+            let is_spare = |&&at: &&u32| !copies.is_voter(at) && self.node[at as usize].is_target;
+            if let Some(&learner) = copies.nodes().iter().find(is_spare) {
+                return self.add(shard, learner, Why::Heal);
+            }
+            if let Ok(to) = self.choose(shard, damaged, 0) {
+                return self.swap(shard, damaged, to, None, Why::Heal);
+            }
+        }
+        self.remove(shard, damaged, Why::Heal);
+    }
+
     /// Makes lost and missing copies again, those shards first that can lose the fewest more.
     pub fn heal(&mut self) {
         let mut needy: Vec<(u32, usize)> = Vec::new();

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | 1 | the formats of release bbddf4b |
 //! | 2 | the changes of release 0.2.0, which the constants of this module name |
-//! | 3 | nothing yet; it is not released, so each new change belongs here |
+//! | 3 | the changes that the other constants name; it is not released, so each new change belongs here |
 use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,9 @@ pub const RECLAIMING: u32 = 2;
 pub const BROADCASTS: u32 = 2;
 /// Inboxes, workers and named timers.
 pub const HANDLERS: u32 = 2;
+
+/// A quarantined replica reports a full backlog, and still stores the entries that repair its shard.
+pub const BACKLOG_REPORTS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

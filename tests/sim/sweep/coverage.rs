@@ -76,6 +76,10 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("lost machines", sum(|run| run.lost.into()), runs / 2),
             ("rejected empty disks", sum(|run| run.turned_away), 0),
         ],
+        Kind::LossAndRot => {
+            let both = sum(|run| u64::from(run.lost && run.quarantined > 0));
+            vec![("runs with a lost machine and a quarantined replica", both, runs / 4)]
+        }
         Kind::Families => vec![("combined objects", sum(|run| run.combined), 20 * runs)],
         Kind::Parking => vec![
             ("parked messages", sum(|run| run.parked[0]), 5 * runs),

@@ -15,6 +15,7 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
     states(cluster, &in_state, found);
     leaderless(&in_state("electing"), found);
     few_copies(cluster, &shards, found);
+    at_risk(&shards, found);
     for shard in cluster.shards.values() {
         frozen(cluster, shard, found);
     }
@@ -81,6 +82,23 @@ fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<
             let words = format!("{}: {what}", some(&ill));
             found.add(code, severity, since, words, "isxctl shard list --problem");
         }
+    }
+}
+
+fn at_risk(shards: &[ShardHealth<'_>], found: &mut Found) {
+    let at_risk = Vec::from_iter(shards.iter().filter(|shard| shard.needs_quarantined()));
+    if !at_risk.is_empty() {
+        let what = format!(
+            "{}: the majority includes a quarantined replica: writes stop when its backlog is full",
+            some(&at_risk)
+        );
+        found.add(
+            "SHARD_AT_RISK",
+            Severity::Critical,
+            None,
+            what,
+            "isxctl health SHARD_AT_RISK",
+        );
     }
 }
 

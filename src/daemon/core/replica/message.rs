@@ -22,11 +22,7 @@ impl Replica {
             return Err("the replica can't go on");
         }
         match message.msg_type {
-            MessageType::MsgAppend
-                if self.written_off
-                    && self.last_index() - self.applied() > self.tail_max as u64
-                    && !self.is_needed_for_replacement() =>
-            {
+            MessageType::MsgAppend if self.lacks_room_for(&message) => {
                 return Err("a replica that applies nothing holds as much of the log as it may");
             }
             MessageType::MsgAppend => {
@@ -51,7 +47,7 @@ impl Replica {
         match message.msg_type {
             MessageType::MsgHeartbeat => self.wake(false),
             // It may be as late as it likes.
-            MessageType::MsgHeartbeatResponse => {}
+            MessageType::MsgHeartbeatResponse => self.note_backlog(&message),
             _ => self.stir(),
         }
         if matches!(message.msg_type, MessageType::MsgHeartbeat | MessageType::MsgAppend) {
@@ -72,19 +68,6 @@ impl Replica {
         result.map_err(|_| "raft refused it")
     }
 
-    /// Whether a new voter is being added, and the others cannot commit that without this replica.
-    fn is_needed_for_replacement(&self) -> bool {
-        let progress = self.raft.raft.prs();
-        let members = progress.conf().to_conf_state();
-        let others = progress
-            .iter()
-            .map(|(&id, _)| id)
-            .filter(|&id| id != self.id.0)
-            .collect();
-        let is_changing = !members.learners.is_empty() || !members.voters_outgoing.is_empty();
-        is_changing && !progress.has_quorum(&others)
-    }
-
     /// Raft sends a follower that it probes the same entries again for each answer to a heartbeat. After a stall a hundred answers come at
     /// once, and each costs up to a MiB. `at`: the place among Raft's messages of what the answer has caused.
     fn drop_repeated_probe(&mut self, at: usize) {
@@ -99,7 +82,8 @@ impl Replica {
     }
 
     pub(super) fn send(&mut self, messages: Vec<raft::eraftpb::Message>, out: &mut Effects) {
-        for message in messages {
+        for mut message in messages {
+            self.report_backlog(&mut message);
             if message.msg_type == MessageType::MsgSnapshot {
                 self.outgoing.push(message);
                 continue;

@@ -14,6 +14,7 @@
 //! One exception: while a change of term or vote is unsynced nothing leaves at all. A single voter becomes leader without
 //! a synced term; its appends could reach a learner, a crash could forget the term, and the same term be used again.
 mod apply;
+pub(crate) mod backlog;
 pub(crate) mod changes;
 mod check;
 pub(crate) mod cleanup;
@@ -205,6 +206,7 @@ pub struct Replica {
     standing: Standing,
     rest: Rest,
     pledges: pledge::Pledges,
+    backlogs: backlog::Backlogs,
     cleanup: cleanup::Cleanup,
     /// Raft's clock moves every so many ticks.
     pace: u32,
@@ -311,6 +313,7 @@ impl Replica {
             standing: Standing::default(),
             rest: Rest::default(),
             pledges: Default::default(),
+            backlogs: Default::default(),
             cleanup: Default::default(),
             pace: 1,
             way_given: 0,

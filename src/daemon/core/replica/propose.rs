@@ -147,7 +147,12 @@ impl Replica {
     }
 
     fn propose_commands(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
-        let mut queue = std::mem::take(&mut self.queue).into_iter().peekable();
+        let mut queue = std::mem::take(&mut self.queue);
+        queue.retain(|queued| {
+            let refusal = self.refusal_while_paused(&queued.command);
+            refusal.map(|refusal| failed.push((queued.waiting, refusal))).is_none()
+        });
+        let mut queue = queue.into_iter().peekable();
         if !self.is_leader() {
             failed.extend(queue.map(|queued| (queued.waiting, not_leader())));
             return;

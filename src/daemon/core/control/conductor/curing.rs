@@ -1,46 +1,51 @@
-//! Quarantined copies are given up; the planner then sees a shard with too few, and makes another one.
-use super::{AskedKind, Asks, CURE_EVERY_PER_THOUSAND, Conductor, Seen};
-use crate::waiting::step_id;
-use isx_protocol::id::OpId;
-use isx_protocol::request::{ReplicaChange, Request};
-use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
-use isx_state::time::Span;
+//! Replaces quarantined replicas. The planner chooses a successor, and a task carries out the change like any other.
+use std::collections::BTreeMap;
 
-impl Conductor {
-    pub(super) fn give_up_quarantined(&mut self, see: &Seen<'_>, out: &mut Asks) {
-        let now = see.now();
-        if now.since(self.last_cure) < see.pause(CURE_EVERY_PER_THOUSAND) {
-            return;
-        }
-        self.last_cure = now;
-        let quarantined = see.map.shards().filter(|shard| !shard.quarantined.is_empty());
-        let is_due = |shard: &&ShardDescriptor| {
-            let is_busy = shard.is_joint() || shard.sealed.is_some();
-            !is_busy && !self.had_trouble(shard.id, CURE_AGAIN_AFTER, now) && !self.is_asked(shard.id)
+use super::{Conductor, Seen};
+use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::request::ReplicaChange;
+use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
+
+impl Seen<'_> {
+    /// The quarantined replica that each shard replaces next. Learners come first.
+    pub(super) fn quarantined(&self) -> BTreeMap<ShardId, NodeId> {
+        let next = |shard: &ShardDescriptor| {
+            let quarantined = shard.quarantined.iter().filter_map(|&id| shard.replica(id));
+            Some((shard.id, quarantined.min_by_key(|replica| replica.role.votes())?.node))
         };
-        let due: Vec<&ShardDescriptor> = quarantined.filter(is_due).collect();
-        for shard in due {
-            // Learners go one at a time; voters all at once, or those that are left may be too few to agree.
-            let bad = shard.replicas.iter().filter(|replica| shard.is_quarantined(replica.id));
-            let (voters, mut gone): (Vec<&ReplicaDescriptor>, Vec<&ReplicaDescriptor>) =
-                bad.partition(|replica| replica.role.votes());
-            gone.truncate(1);
-            if !voters.is_empty() {
-                gone = voters;
-            }
-            let request = Request::ChangeReplicas {
-                shard: shard.id,
-                epoch: shard.epoch,
-                changes: gone
-                    .into_iter()
-                    .map(|replica| ReplicaChange::Remove { replica: replica.id })
-                    .collect(),
-                id: step_id(OpId(0), shard.id, shard.epoch),
-            };
-            self.ask(now, shard.id, AskedKind::Task, request, out);
-        }
+        self.map.shards().filter_map(next).collect()
+    }
+
+    /// Whether a shard's sound voters that are up are no majority.
+    pub(super) fn needs_quarantined(&self, shard: &ShardDescriptor) -> bool {
+        let voters = shard.replicas.iter().filter(|replica| replica.role.votes());
+        let sound = voters
+            .clone()
+            .filter(|voter| self.is_up(voter.node) && !shard.is_quarantined(voter.id));
+        2 * sound.count() <= voters.count()
     }
 }
 
-/// The shard's leader first reads the other copies, which takes its time.
-const CURE_AGAIN_AFTER: Span = Span::millis(500);
+impl Conductor {
+    /// Removes a quarantined voter that has no successor. The remaining voters must be a majority, so the other quarantined
+    /// voters go too, and the lost ones if necessary.
+    pub(super) fn removal_of_quarantined(&self, see: &Seen<'_>, shard: &ShardDescriptor) -> Vec<ReplicaChange> {
+        let voters = shard.replicas.iter().filter(|replica| replica.role.votes());
+        let (mut removed, sound): (Vec<&ReplicaDescriptor>, Vec<_>) =
+            voters.partition(|voter| shard.is_quarantined(voter.id));
+        let (lost, kept): (Vec<&ReplicaDescriptor>, Vec<_>) =
+            sound.into_iter().partition(|voter| self.is_lost(see, voter.node));
+        if kept.iter().filter(|voter| see.is_up(voter.node)).count() * 2 <= kept.len() + lost.len() {
+            removed.extend(lost);
+        }
+        removed
+            .into_iter()
+            .map(|voter| ReplicaChange::Remove { replica: voter.id })
+            .collect()
+    }
+
+    /// Whether a shard has a replica that is quarantined or on a lost node.
+    pub(super) fn needs_repair(&self, see: &Seen<'_>, shard: &ShardDescriptor) -> bool {
+        !shard.quarantined.is_empty() || self.has_lost_copy(see, shard)
+    }
+}

@@ -79,7 +79,8 @@ impl Conductor {
                 });
             }
         }
-        let mut steps = plan::next_steps_for(&view, &goals, &running, &Limits::of(&view), requested_ms);
+        let (limits, quarantined) = (Limits::of(&view), see.quarantined());
+        let mut steps = plan::next_repairs_and_steps(&view, &goals, &running, &limits, requested_ms, &quarantined);
         // What an operation names is its own: a shard that it has moved would come back before it is seen to be done, and
         // then it never would be.
         let named: BTreeSet<ShardId> = ledger
@@ -166,8 +167,8 @@ impl Conductor {
                             || ledger.tasks.contains_key(&r.id)
                             || l.settled_nodes().is_none()
                             || r.settled_nodes().is_none()
-                            || self.has_lost_copy(see, l)
-                            || self.has_lost_copy(see, r)
+                            || self.needs_repair(see, l)
+                            || self.needs_repair(see, r)
                             || l.is_frozen(see.clock.wall_ms)
                             || r.is_frozen(see.clock.wall_ms) => {}
                     (Some(l), Some(r)) => match align(l, r) {

@@ -150,10 +150,6 @@ impl Conductor {
         if shard.is_joint() || shard.sealed.is_some() {
             return Next::Wait;
         }
-        if !shard.quarantined.is_empty() {
-            // Damaged copies go first. What was one copy too many may not be any more.
-            return if add.is_some() { Next::Wait } else { Next::End };
-        }
         let change = |changes: Vec<ReplicaChange>| {
             Next::Ask(Box::new(Request::ChangeReplicas {
                 shard: shard.id,
@@ -167,6 +163,10 @@ impl Conductor {
         let left_there = add.and_then(|(node, _)| shard.replica_on(node));
         let added = by_id.or_else(|| left_there.filter(|there| there.role == ReplicaRole::Learner));
         let removed = remove.and_then(|node| shard.replica_on(node));
+        // A repair must not wait for a new replica that cannot catch up.
+        let is_stuck =
+            add.is_some_and(|(node, _)| !see.is_up(node)) || added.is_some_and(|added| shard.is_quarantined(added.id));
+        let is_off = is_off || (is_stuck && !shard.quarantined.is_empty());
         // A swap's votes change hands in one step: once the new copy votes, the old one does not, and only goes.
         let is_swapped = added.is_some_and(|added| added.role == ReplicaRole::Voter);
         if is_off && !is_swapped {
@@ -200,6 +200,9 @@ impl Conductor {
                 change(changes)
             }
             _ => match removed {
+                Some(removed) if removed.role.votes() && shard.is_quarantined(removed.id) && !is_off => {
+                    change(self.removal_of_quarantined(see, shard))
+                }
                 // A voter too many when this was planned, and needed since another one is lost: that one goes first.
                 Some(removed)
                     if removed.role == ReplicaRole::Voter && self.outlives_another(see, shard, removed.node) =>
@@ -279,7 +282,7 @@ impl Conductor {
             }),
             None if is_off => Next::End,
             // What is lost is made again first: a merge is never urgent.
-            None if self.has_lost_copy(see, left) || self.has_lost_copy(see, right) => Next::End,
+            None if self.needs_repair(see, left) || self.needs_repair(see, right) => Next::End,
             None if left.is_frozen(see.clock.wall_ms) || right.is_frozen(see.clock.wall_ms) => Next::End,
             None if left.range.end != right.range.start || left.settled_nodes() != right.settled_nodes() => Next::End,
             None => {

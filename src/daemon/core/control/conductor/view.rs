@@ -148,7 +148,7 @@ impl Conductor {
                         role: replica.role,
                         is_caught_up: see.is_up(replica.node)
                             && !behind(&replica.id)
-                            && !shard.is_quarantined(replica.id),
+                            && (!shard.is_quarantined(replica.id) || see.needs_quarantined(shard)),
                     })
                     .collect(),
                 leader,

@@ -33,6 +33,8 @@ pub(super) struct Compared {
     epoch: Epoch,
     /// All replicas that are not quarantined were read, and are the same.
     is_clean: bool,
+    /// No replica that answered is damaged or differs.
+    is_same: bool,
     /// They differ, and no majority agrees.
     is_undecided: bool,
     /// Nodes whose replica did not answer for all rows, silent nodes excepted.
@@ -175,10 +177,10 @@ impl Integrity {
     }
 
     /// Whether this leader has read all replicas that are not quarantined from end to end since the shard last changed, and
-    /// found them whole and equal.
+    /// found them whole and equal. Replicas on silent nodes are left out, so that a lost node holds up no repair.
     pub(crate) fn is_sound(&self, shard: &ShardDescriptor) -> bool {
         let last = self.compared.get(&shard.id);
-        last.is_some_and(|last| last.is_clean && last.epoch == shard.epoch)
+        last.is_some_and(|last| last.is_same && last.unheard.is_empty() && last.epoch == shard.epoch)
     }
 
     /// Shards whose replicas differ without a majority.
@@ -268,6 +270,7 @@ impl Integrity {
             applied: replica.applied(),
             epoch: verified.epoch,
             is_clean: verified.is_same() && verified.copies.iter().all(is_good),
+            is_same: verified.is_same(),
             is_undecided,
         };
         self.compared.insert(shard, compared);

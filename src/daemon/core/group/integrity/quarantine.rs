@@ -2,8 +2,8 @@
 //!
 //! A copy finds by itself that a row fails its checksum, or the leader finds that it differs from most others. Either way
 //! the shard's log says so (`Command::Quarantine`), so that all know: clients' routes, the next leader, the directory
-//! and its conductor, which removes the copy and makes another one with a fresh id. The leader lets the copy go only when
-//! it has read the others from end to end since, and found them whole: a copy with a damaged row may be the only one
+//! and its conductor, which replaces the replica. The leader lets the copy go only when
+//! it has read the others that it reaches from end to end since, and found them whole: a copy with a damaged row may be the only one
 //! that has another row undamaged.
 //!
 //! Of a quarantined copy only the rows are in doubt. Its log has checksums of its own and was checked when it was read,
@@ -167,8 +167,12 @@ pub(crate) fn findings(shards: &Shards) -> Vec<String> {
                 true => "it is damaged, or differs from the other copies",
                 false => WRITTEN_OFF,
             });
+            let backlog = match replica.backlog_percent() {
+                0 => String::new(),
+                percent => format!(", and its backlog is {} % full", percent.min(100)),
+            };
             found.push(format!(
-                "REPLICA_QUARANTINED {id} of {shard}: {why}; it is to be replaced"
+                "REPLICA_QUARANTINED {id} of {shard}: {why}; it is to be replaced{backlog}"
             ));
         } else if let Some(why) = why {
             found.push(format!("REPLICA_DAMAGED {id} of {shard}: {why}"));

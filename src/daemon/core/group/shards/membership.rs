@@ -97,10 +97,7 @@ impl Seen<'_> {
         let voters_after = well_formed(shard, changes)?;
 
         let alive = self.peers.alive(self.now);
-        let health = |id: ReplicaId, node: NodeId| -> Result<(), String> {
-            if shard.is_quarantined(id) {
-                return Err(format!("{id} on {node} is quarantined"));
-            }
+        let follows = |id: ReplicaId, node: NodeId| -> Result<(), String> {
             if node != self.config.node && !alive.contains(&node) {
                 return Err(format!("{node} is not heard from"));
             }
@@ -109,6 +106,10 @@ impl Seen<'_> {
                 Some(lag) => Err(format!("{id} on {node} is {lag} entries behind")),
                 None => Err(format!("{id} on {node} does not follow yet")),
             }
+        };
+        let health = |id: ReplicaId, node: NodeId| match shard.is_quarantined(id) {
+            true => Err(format!("{id} on {node} is quarantined")),
+            false => follows(id, node),
         };
         let is_healthy = |replica: &&ReplicaDescriptor| health(replica.id, replica.node).is_ok();
         for change in changes {
@@ -121,11 +122,8 @@ impl Seen<'_> {
                 return Err(error);
             }
         }
-        let mut gives_up = changes
-            .iter()
-            .filter_map(loses_vote)
-            .filter(|&id| shard.is_quarantined(id));
-        if gives_up.next().is_some() && !(self.is_sound)(shard) {
+        let gives_up = |change: &ReplicaChange| matches!(*change, ReplicaChange::Remove { replica } if shard.is_quarantined(replica));
+        if changes.iter().any(gives_up) && !(self.is_sound)(shard) {
             // What is damaged here may be whole there.
             let text = format!(
                 "the other copies of {} have not been read from end to end since; nothing was changed",
@@ -145,7 +143,13 @@ impl Seen<'_> {
         let after = shard.replicas.iter().filter(stays).filter(is_healthy).count();
         let majority = voters_after.len() / 2 + 1;
         let wanted = self.wanted(shard);
-        if after < majority || (after < before && after < wanted) {
+        // A quarantined voter still stores entries, so it counts for the majority of a change that keeps all healthy voters.
+        let following = shard.replicas.iter().filter(stays);
+        let following = following
+            .filter(|replica| follows(replica.id, replica.node).is_ok())
+            .count();
+        let has_majority = after >= majority || (after >= before.max(1) && following >= majority);
+        if !has_majority || (after < before && after < wanted) {
             reached(Mark::ChangeWouldLoseQuorum);
             let text = format!(
                 "{after} of {} voters of {} would be healthy, {before} are now and {wanted} are wanted; nothing was changed",
