@@ -113,8 +113,8 @@ pub(crate) struct Conductor {
     leaders_told: Time,
     /// Learners without a task, and since when.
     strays: BTreeMap<(ShardId, ReplicaId), Time>,
-    /// Since when a merge's right shard is seen sealed, by the left one.
-    sealed_since: BTreeMap<ShardId, Time>,
+    /// By the left shard of a merge: when the right one was sealed, and why the merge is being given up.
+    sealed_since: BTreeMap<ShardId, (Time, Option<String>)>,
     /// Tasks that were taken back because their shards refuse them.
     laid_by: BTreeMap<ShardId, LaidBy>,
     /// Those who wait to hear what is in the way of a drop.

@@ -24,9 +24,10 @@ impl Conductor {
                 _ => false,
             };
             let is_off = aims_at_lost || op.is_none_or(|op| op.state.is_over());
-            if let TaskStep::Merge { right } = task.step {
-                self.watch_sealed(see, task, right, is_off, out);
-            }
+            let is_off = match task.step {
+                TaskStep::Merge { right } => self.watch_sealed(see, task, right, is_off, out) || is_off,
+                TaskStep::Swap { .. } => is_off,
+            };
             if self.had_trouble(task.shard, RETRY_AFTER, now) || self.is_asked(task.shard) {
                 continue;
             }
@@ -43,20 +44,32 @@ impl Conductor {
         }
     }
 
-    /// A sealed shard serves no requests: a merge that does not come about at once is given up.
-    fn watch_sealed(&mut self, see: &Seen<'_>, task: &Task, right: ShardId, is_off: bool, out: &mut Asks) {
-        if see.map.shard(right).is_none_or(|right| right.sealed.is_none()) {
-            return;
+    /// A sealed shard serves no requests, so a merge that does not come about at once is given up. Returns whether it is.
+    ///
+    /// The merge's entry can still commit until the right shard is unsealed. Only then has the operation failed.
+    fn watch_sealed(&mut self, see: &Seen<'_>, task: &Task, right: ShardId, is_off: bool, out: &mut Asks) -> bool {
+        let Some(is_sealed) = see.map.shard(right).map(|right| right.sealed.is_some()) else {
+            return false;
+        };
+        if is_sealed {
+            self.sealed_since.entry(task.shard).or_insert((see.now(), None));
         }
-        let since = *self.sealed_since.entry(task.shard).or_insert(see.now());
-        if is_off || see.now().since(since) <= SEALED_FOR {
-            return;
+        let seal = self.sealed_since.get_mut(&task.shard);
+        let Some((_, why)) = seal.filter(|(since, _)| !is_off && see.now().since(*since) > SEALED_FOR) else {
+            return false;
+        };
+        let why = why.get_or_insert_with(|| {
+            reached(Mark::MergeGivenUp);
+            let trouble = self.trouble.get(&task.shard);
+            trouble
+                .map_or("the left shard did not answer", |trouble| &trouble.text)
+                .to_owned()
+        });
+        if !is_sealed {
+            let result = format!("given up, {right} serves again: {why}");
+            out.turn(see.clock.wall_ms, task.op, OpState::Failed, result);
         }
-        reached(Mark::MergeGivenUp);
-        let trouble = self.trouble.get(&task.shard);
-        let why = trouble.map_or("the left shard did not answer", |trouble| &trouble.text);
-        let result = format!("given up, {right} serves again: {why}");
-        out.turn(see.clock.wall_ms, task.op, OpState::Failed, result);
+        true
     }
 
     /// Nothing is left to do for a task.
