@@ -1,6 +1,8 @@
 //! Follows connections to peers, and takes the requests and answers that they forward.
 
 use crate::effect::Effects;
+use crate::group::request::forward::Forwarded;
+use crate::group::request::route::Router;
 use crate::turn::turn;
 use crate::waiting::Waiter;
 use isx_protocol::calls::Kind;
@@ -32,15 +34,33 @@ impl ShardGroup {
         for replica in self.shards.replicas.values_mut() {
             replica.unreachable(peer);
         }
-        for forwarded in self.requests.lost_with(peer) {
+        for forwarded in self.requests.abandon(|forwarded| forwarded.to == peer) {
             reached(Mark::ForwardLostWithPeer);
-            let response = if forwarded.may_change {
-                outcome_unknown(forwarded.waiting.id)
-            } else {
-                Response::Error(WireError::new(Code::NoLeader, format!("{peer} went away")))
-            };
-            self.reply(forwarded.waiting, response, None, None, effects);
+            self.end_forward(&forwarded, format!("{peer} went away"), effects);
         }
+    }
+
+    /// Ends forwarded requests that wait for a former or unreachable leader. Their callers repeat them under the same id.
+    pub(super) fn fail_over_forwards(&mut self, effects: &mut Effects) {
+        let router = Router {
+            me: self.config.node,
+            map: &self.cluster.map,
+            shards: &self.shards,
+            peers: &self.cluster.peers,
+        };
+        for forwarded in self.requests.abandon(|forwarded| router.is_overtaken(forwarded)) {
+            let why = format!("{} no longer leads the shard, or does not answer", forwarded.to);
+            self.end_forward(&forwarded, why, effects);
+        }
+    }
+
+    fn end_forward(&mut self, forwarded: &Forwarded, why: String, effects: &mut Effects) {
+        let response = if forwarded.may_change {
+            outcome_unknown(forwarded.waiting.id)
+        } else {
+            Response::Error(WireError::new(Code::NoLeader, why))
+        };
+        self.reply(forwarded.waiting, response, None, None, effects);
     }
 
     /// A peer has forwarded a request, under its own `id`.

@@ -63,6 +63,7 @@ impl ShardGroup {
         self.integrity
             .tend_passes(self.cluster.peers.silent(), shards, requests, &mut turn!(self, effects));
         self.requests.tick();
+        self.fail_over_forwards(effects);
         if is_due(&mut self.cluster.clockwork.last_expiry, EXPIRE_EVERY, now) {
             self.expire(effects);
             self.watchers

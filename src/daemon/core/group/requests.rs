@@ -154,12 +154,13 @@ impl ShardGroup {
             },
             Route::There(node) => {
                 let router = self.cluster.map.policy.router;
+                let hop = self.router().next_hop(&asked.request, asked.hops, node);
                 asked
                     .request
-                    .for_level(self.cluster.levels.of_peer(node))
+                    .for_level(self.cluster.levels.of_peer(hop.0))
                     .and_then(|request| {
                         let asked = Asked { request, ..asked };
-                        self.requests.hand_on(node, asked, router, &mut turn!(self, effects))
+                        self.requests.hand_on(hop, asked, router, &mut turn!(self, effects))
                     })
             }
             Route::Nowhere(error) => {

@@ -255,10 +255,12 @@ impl ShardGroup {
                     request: Request::Pull(pull),
                     hops: 0,
                 };
-                if let Err(error) =
-                    self.requests
-                        .hand_on(peer, asked, self.cluster.map.policy.router, &mut turn!(self, effects))
-                {
+                if let Err(error) = self.requests.hand_on(
+                    (peer, None),
+                    asked,
+                    self.cluster.map.policy.router,
+                    &mut turn!(self, effects),
+                ) {
                     self.reply(waiting, Response::Error(error), None, None, effects);
                 }
             } else {

@@ -39,10 +39,10 @@ fn a_forwarded_request_that_may_change_something_is_never_told_as_not_done() {
                 hops: 0,
             };
             let router = node.group.cluster.map.policy.router;
-            let handed_on = node
-                .group
-                .requests
-                .hand_on(NodeId(2), asked, router, &mut turn!(node.group, &mut effects));
+            let handed_on =
+                node.group
+                    .requests
+                    .hand_on((NodeId(2), None), asked, router, &mut turn!(node.group, &mut effects));
             assert_eq!(handed_on, Ok(()));
             let sent = |effect: &Effect| matches!(effect, Effect::Send { to: NodeId(2), .. });
             assert!(effects.iter().any(sent), "{} was not handed on", sample.variant);

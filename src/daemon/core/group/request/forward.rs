@@ -1,6 +1,7 @@
 //! Requests that were handed from one node to another: those of this node's callers, and which of other nodes' have come.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::failover::Course;
 use super::{Asked, Requests};
 use crate::shares::Held;
 use crate::small_map::SmallMap;
@@ -21,6 +22,8 @@ pub(crate) struct Forwarded {
     pub(crate) to: NodeId,
     /// It may have happened although no answer came.
     pub(crate) may_change: bool,
+    /// `None` if the request waits for its answer whatever happens to the shard.
+    pub(super) course: Option<Course>,
     /// Watches and verifications have reasons of their own, because they are never overdue.
     reason: WaitCode,
 }
@@ -67,7 +70,7 @@ impl Requests {
     /// Hands a request on to the node that leads its shard, or knows better.
     pub(crate) fn hand_on(
         &mut self,
-        to: NodeId,
+        (to, course): (NodeId, Option<Course>),
         asked: Asked,
         router: RouterSettings,
         turn: &mut Turn,
@@ -92,6 +95,7 @@ impl Requests {
         let forwarded = Forwarded {
             waiting: asked.waiting,
             to,
+            course,
             may_change: asked.request.may_change(),
             reason: match asked.request {
                 Request::Changes { .. } => WaitCode::Watch,
@@ -126,9 +130,9 @@ impl Requests {
         self.forwards.open.remove(&id).map(|forwarded| forwarded.waiting)
     }
 
-    /// Takes out what a node was asked that went away.
-    pub(crate) fn lost_with(&mut self, peer: NodeId) -> Vec<Forwarded> {
-        self.forwards.take_if(|forwarded| forwarded.to == peer)
+    /// Takes out the forwarded requests that are not worth waiting for.
+    pub(crate) fn abandon(&mut self, is_hopeless: impl Fn(&Forwarded) -> bool) -> Vec<Forwarded> {
+        self.forwards.take_if(is_hopeless)
     }
 
     /// Takes out what was not answered in time.

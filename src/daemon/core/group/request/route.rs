@@ -65,7 +65,7 @@ impl Router<'_> {
     }
 
     /// The shard that holds a position.
-    fn shard_of(&self, position: &Position) -> Option<ShardId> {
+    pub(super) fn shard_of(&self, position: &Position) -> Option<ShardId> {
         let here = self.shards.holder_of(position);
         here.or_else(|| self.map.find(position).map(|shard| shard.id))
     }
