@@ -557,7 +557,7 @@ const MTU_LOOPBACK: u16 = 8192;
 /// Shards of one service at the beginning. All first shards together are one entry of the directory's log.
 const PRESPLIT_MAX: u32 = 8_192;
 /// Shards of all services at the beginning.
-const FIRST_SHARDS_MAX: usize = 16_384;
+const FIRST_SHARDS_MAX: usize = isx_core::limits::FOUNDING_SHARDS_MAX;
 
 #[cfg(test)]
 mod tests {

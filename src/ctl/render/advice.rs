@@ -166,6 +166,12 @@ pub(crate) const CODES: [(&str, &str); 48] = [
          nodes with `isxctl node add`, or change the rule with `isxctl rule set` or `isxctl rule rm`.",
     ),
     (
+        "KEYS_WITHOUT_SHARD",
+        "A range of keys belongs to no shard. Versions up to 0.2.0 could give a new shard the id of another one, in a cluster that \
+         began with 1,000 shards or more. After such a split the entities are still on the disks of the nodes that held the \
+         left half, so keep those nodes and their data. To serve the keys again, restore a backup from before the split into a new cluster.",
+    ),
+    (
         "SHARD_AT_RISK",
         "A replica is quarantined and another is down, so the shard commits only with the quarantined one. That replica stores \
          up to 20,000 entries or 64 MiB; REPLICA_QUARANTINED shows how full it is. Then writes are refused, and reads \

@@ -43,6 +43,9 @@ pub const TURN_BYTES_MAX: usize = 96 << 10;
 pub const LOG_TAIL_BYTES_MAX: usize = 16 << 20;
 /// Log kept in memory per replica for a follower that is getting a snapshot, which may take minutes. Unit: bytes.
 pub const FOLLOWED_LOG_BYTES_MAX: usize = 256 << 20;
+/// The shards of all services of a new cluster. Unit: shards.
+#[doc(hidden)]
+pub const FOUNDING_SHARDS_MAX: usize = 16_384;
 /// Log kept in memory per replica. Unit: entries.
 pub const LOG_TAIL_ENTRIES_MAX: usize = 20_000;
 /// A replica this far behind the commit counts as caught up. Unit: entries.

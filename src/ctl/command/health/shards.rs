@@ -6,6 +6,7 @@ use crate::link::{Cluster, ShardHealth};
 use crate::render::shell::command;
 use crate::render::text::{span, timestamp};
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::schema::rebuild;
 use isx_protocol::shard_map::{Membership, ShardDescriptor};
 
@@ -16,6 +17,7 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
     leaderless(&in_state("electing"), found);
     few_copies(cluster, &shards, found);
     at_risk(&shards, found);
+    uncovered(cluster, found);
     for shard in cluster.shards.values() {
         frozen(cluster, shard, found);
     }
@@ -81,6 +83,38 @@ fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<
             let since = copies.filter_map(|replica| cluster.silent_for_ms(replica.node)).max();
             let words = format!("{}: {what}", some(&ill));
             found.add(code, severity, since, words, "isxctl shard list --problem");
+        }
+    }
+}
+
+/// Reports keys that no shard holds. A silent node may know a shard that the others have not heard of yet.
+fn uncovered(cluster: &Cluster, found: &mut Found) {
+    if !cluster.silent.is_empty() {
+        return;
+    }
+    let mut ranges = Vec::from_iter(cluster.shards.values().map(|shard| &shard.range));
+    ranges.sort_by_key(|range| &range.start);
+    for service in cluster.services.iter().filter(|service| service.dropping.is_none()) {
+        let (mut start, mut end) = (Position::new(&service.name, ""), Position::end_of(&service.name));
+        for range in &ranges[ranges.partition_point(|range| range.start < start)..] {
+            if range.start > start {
+                end = end.min(range.start.clone());
+                break;
+            }
+            start = start.max(range.end.clone());
+        }
+        if start < end {
+            let what = format!(
+                "no shard holds {}: reads and writes of these keys fail",
+                KeyRange { start, end }
+            );
+            found.add(
+                "KEYS_WITHOUT_SHARD",
+                Severity::Critical,
+                None,
+                what,
+                "isxctl health KEYS_WITHOUT_SHARD",
+            );
         }
     }
 }

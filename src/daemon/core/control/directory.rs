@@ -11,6 +11,8 @@ use crate::group::ShardGroup;
 
 /// The registrar's topic for proposals of a level.
 const TOPIC: u64 = u64::MAX;
+/// The registrar's topic for skipping the ids of founding shards.
+const SKIP_TOPIC: u64 = u64::MAX - 1;
 
 impl Control {
     /// What the directory's leader does by itself: founds the cluster, and says how this node is.
@@ -23,7 +25,20 @@ impl Control {
         else {
             return;
         };
+        let founded = group
+            .config
+            .services
+            .iter()
+            .map(|service| service.cuts.len() as u64 + 1)
+            .sum();
+        let count = directory.ids_to_skip(founded);
+        // Every feature level has this command, so a cluster is safe as soon as its directory's leader is upgraded.
+        let skip = (count > 0).then_some(DirectoryCommand::AllocateIds { count });
         if !directory.map.nodes.is_empty() {
+            if let Some(skip) = skip {
+                self.registrar
+                    .propose(SKIP_TOPIC, skip, &mut group.shards, group.clock.now);
+            }
             let news = group.shards.news(&group.cluster.registry, group.checkpoint.persisted());
             return self
                 .registrar
@@ -40,6 +55,10 @@ impl Control {
             shards,
         };
         self.registrar.propose(0, found, &mut group.shards, group.clock.now);
+        if let Some(skip) = skip {
+            self.registrar
+                .propose(SKIP_TOPIC, skip, &mut group.shards, group.clock.now);
+        }
         self.propose_first_level(group);
     }
 

@@ -357,7 +357,8 @@ impl ShardGroup {
                 if let Some(done) = split::done(shard, &at, child, &self.cluster.map) {
                     return Err(done);
                 }
-                let checked = split::check(shard, epoch, &at, child).map(drop);
+                let checked = split::check(shard, epoch, &at, child)
+                    .and_then(|_| split::check_id(shard, child, &self.cluster.map));
                 (checked, Command::Split { epoch, at, child, id })
             }
             Request::HoldShard { for_ms, id, .. } => (

@@ -60,7 +60,7 @@ use isx_protocol::text;
 use isx_protocol::token::{TokenHash, TokenView};
 use isx_protocol::user::User;
 
-/// First id that the directory gives out; below lie the founders' shards.
+/// First id that the directory gives out, unless there are more founding shards: see [`Directory::ids_to_skip`].
 pub const FIRST_ALLOCATED_ID: u64 = 1_000;
 
 /// The first moments of a new cluster.

@@ -1,8 +1,9 @@
 //! Shards in the directory: what their leaders report of them.
-use super::Directory;
 use super::legacy::describe_change;
 use super::past::{News, planned};
 use super::rows::{put, remove};
+use super::{Directory, FIRST_ALLOCATED_ID};
+use crate::limits::FOUNDING_SHARDS_MAX;
 use crate::rows::State;
 use isx_protocol::id::Epoch;
 use isx_protocol::legacy;
@@ -15,6 +16,26 @@ impl Directory {
         self.map.absorber(shard.id).is_some()
             || self.map.is_dropped(shard)
             || self.map.shard(shard.id).map_or(Epoch(0), |known| known.epoch) >= shard.epoch
+    }
+
+    /// How many ids to allocate so that no later one is the id of a founding shard.
+    ///
+    /// Founding shards are numbered from 1, and can reach past the first allocated id. Merges and drops hide how many there were,
+    /// so this uses all evidence. `founded` is their number according to this node's configuration.
+    #[doc(hidden)]
+    pub fn ids_to_skip(&self, founded: u64) -> u32 {
+        let next_id = self.next_id.max(FIRST_ALLOCATED_ID);
+        if next_id > FOUNDING_SHARDS_MAX as u64 {
+            return 0;
+        }
+        let founding = self.map.services.values().filter(|service| service.number == 0);
+        let presplit = founding.map(|service| u64::from(service.presplit)).sum();
+        let known = self
+            .map
+            .shards()
+            .flat_map(|shard| shard.absorbed.iter().chain([&shard.id]));
+        let highest = known.map(|id| id.0).fold(founded.max(presplit), u64::max);
+        (highest.min(FOUNDING_SHARDS_MAX as u64) + 1).saturating_sub(next_id) as u32
     }
 
     pub(super) fn learn_shards(&mut self, shards: &[ShardDescriptor], state: &mut dyn State) -> bool {

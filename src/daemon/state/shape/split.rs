@@ -1,6 +1,6 @@
 //! Decides whether a shard may be split.
 use super::refusals::{bad_split, busy, old_child, stale_epoch};
-use isx_protocol::error::WireError;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::Response;
@@ -13,6 +13,18 @@ pub fn done(left: &ShardDescriptor, at: &Position, child: ShardId, map: &ShardMa
         left: Box::new(left.clone()),
         right: Box::new(right.clone()),
     })
+}
+
+/// Refuses a child whose id belongs to other keys, or to a shard that was absorbed. Only the leader asks, because maps differ.
+pub fn check_id(parent: &ShardDescriptor, child: ShardId, map: &ShardMap) -> Result<(), WireError> {
+    let has_other_keys = map
+        .shard(child)
+        .is_some_and(|other| !other.range.overlaps(&parent.range));
+    if has_other_keys || map.absorber(child).is_some() {
+        let text = format!("{child} is the id of another shard; nothing was changed");
+        return Err(WireError::new(Code::BadSplit, text));
+    }
+    Ok(())
 }
 
 /// The two halves, if the shard may be split there. The leader asks before it proposes, and every replica when it applies.
