@@ -47,6 +47,9 @@ pub(crate) struct Environment {
     changes_here: Cell<bool>,
 }
 
+/// Shows a line of progress or a warning.
+pub(crate) type Notify = fn(&str);
+
 impl Environment {
     pub(crate) fn new(mut global: Global, format: Format) -> Self {
         global.output = format;
@@ -487,6 +490,15 @@ impl Environment {
                 self.global.typed.json_here(json::message(&self.here(text)))
             )),
             _ => tell(&format!("{}\n", self.here(text))),
+        }
+    }
+
+    /// Like [`Self::say_even_if_quiet`], for code that has no environment.
+    pub(crate) fn notifier(&self) -> Notify {
+        match self.format() {
+            Format::Json | Format::Yaml => |_| (),
+            Format::Jsonl => |text| tell(&format!("{}\n", json::message(text))),
+            _ => |text| tell(&format!("{text}\n")),
         }
     }
 

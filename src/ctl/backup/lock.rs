@@ -40,15 +40,15 @@ fn host() -> Option<String> {
 }
 
 impl<'a> Lock<'a> {
-    /// Runs `work` under a lock. Locks of the same purpose do not exclude each other.
+    /// Runs `work` under a lock. Backups can run together. A prune runs alone, because it relies on what it keeps.
     pub(crate) async fn during<T>(
         repository: &'a Repository,
         purpose: Purpose,
         work: impl AsyncFnOnce(&Self) -> Result<T, CtlError>,
     ) -> Result<T, CtlError> {
-        let (own, other) = match purpose {
-            Purpose::Backup => ("backup", "prune"),
-            Purpose::Prune => ("prune", "backup"),
+        let own = match purpose {
+            Purpose::Backup => "backup",
+            Purpose::Prune => "prune",
         };
         let name = format!(
             "{own}_{}_{}_{:x}",
@@ -70,7 +70,7 @@ impl<'a> Lock<'a> {
             }
         };
         let result = tokio::select! {
-            result = async { lock.exclude(other).await?; work(&lock).await } => result,
+            result = async { lock.exclude(own).await?; work(&lock).await } => result,
             never = renewing => never,
         };
         _ = repository.delete(&path(&lock.name)).await;
@@ -99,7 +99,7 @@ impl<'a> Lock<'a> {
         Ok(())
     }
 
-    async fn exclude(&self, other: &str) -> Result<(), CtlError> {
+    async fn exclude(&self, own: &str) -> Result<(), CtlError> {
         let locks = self
             .repository
             .list("locks", |name, object| {
@@ -128,9 +128,9 @@ impl<'a> Lock<'a> {
                 .filter(|_| host().as_deref() == Some(owner));
             if now - modified > STALE_MS as i64 || pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH)) {
                 _ = self.repository.delete(&path(name)).await;
-            } else if purpose == other {
+            } else if *name != self.name && [own, purpose].contains(&"prune") {
                 let text = format!(
-                    "a {other} is running on {}; if it was killed on another machine, its lock expires within ten minutes",
+                    "a {purpose} is running on {}; if it was killed on another machine, its lock expires within ten minutes",
                     self.repository.name
                 );
                 return Err(CtlError::new(exit::CONFLICT, text));

@@ -3,16 +3,20 @@ mod chunker;
 mod destination;
 mod link;
 mod lock;
+pub(crate) mod prune;
 mod repository;
+mod retries;
+mod s3;
 mod seal;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 pub(crate) use self::chunker::Chunker;
 pub(crate) use self::destination::{Access, Origin};
 pub(crate) use self::link::Link;
 pub(crate) use self::lock::{Lock, Purpose};
-pub(crate) use self::repository::{Repository, Upload, new_id};
+pub(crate) use self::repository::{Repository, Upload, misdated, new_id};
 
 use crate::error::CtlError;
 use crate::exit;

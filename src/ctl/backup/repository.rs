@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use serde::{Deserialize, Serialize};
 
+use super::retries::Retries;
+use crate::environment::Notify;
 use isx_protocol::level::BACKUP_FORMAT;
 use isx_state::backup::json;
 use isx_state::backup::manifest::{Chunk, Manifest, Shard};
@@ -23,11 +25,14 @@ use crate::render::text::rfc3339;
 const HEADER: &str = "repository.json";
 const CHUNK_BYTES_MAX: u64 = 16 << 20;
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+/// A backup may be dated this far ahead without a warning.
+const CLOCK_SKEW_MS: u64 = 3_600_000;
 
 pub(crate) struct Repository {
     pub(crate) name: String,
-    store: Box<dyn ObjectStore>,
-    dir: Option<PathBuf>,
+    pub(super) store: Box<dyn ObjectStore>,
+    retries: Retries,
+    pub(super) dir: Option<PathBuf>,
     seal: Seal,
 }
 
@@ -37,13 +42,31 @@ struct Header {
     key_id: Option<String>,
 }
 
-/// Ids sort by time.
-pub(crate) fn new_id(cut_ms: u64, tag: u32) -> String {
-    format!(
-        "{}{:03}-{tag:08x}",
-        rfc3339(cut_ms).replace(['-', ':', 'Z'], "").replace('T', "-"),
-        cut_ms % 1_000
-    )
+/// Ids sort in the order in which backups were written, whatever the clocks did. The digits of an id are the time of its cut, or
+/// those of the `previous` id plus one if that is more.
+pub(crate) fn new_id(cut_ms: u64, tag: u32, previous: Option<&str>) -> String {
+    let digits = |text: &str| {
+        String::from_iter(text.chars().filter(char::is_ascii_digit))
+            .parse()
+            .unwrap_or(0_u64)
+    };
+    let time = digits(&rfc3339(cut_ms)) * 1_000 + cut_ms % 1_000;
+    let next = previous
+        .and_then(|id| id.rsplit_once('-'))
+        .map_or(0, |(number, _)| digits(number) + 1);
+    let number = time.max(next).min(10_u64.pow(17) - 1);
+    format!("{:08}-{:09}-{tag:08x}", number / 1_000_000_000, number % 1_000_000_000)
+}
+
+/// A warning if the backup is dated after the present.
+pub(crate) fn misdated(manifest: &Manifest, now_ms: u64) -> Option<String> {
+    (manifest.cut_ms > now_ms.saturating_add(CLOCK_SKEW_MS)).then(|| {
+        format!(
+            "warning: backup {} is dated {}, in the future: check the clocks of the nodes and of this machine",
+            manifest.id,
+            rfc3339(manifest.cut_ms)
+        )
+    })
 }
 
 fn is_id(name: &str) -> bool {
@@ -63,7 +86,7 @@ fn manifest_path(id: &str) -> String {
 }
 
 impl Repository {
-    pub(crate) async fn open(name: &str, access: &Access, create: bool) -> Result<Self, CtlError> {
+    pub(crate) async fn open(name: &str, access: &Access, create: bool, notify: Notify) -> Result<Self, CtlError> {
         let seal = Seal::new(access.key_file.as_deref())?;
         let (store, dir) = destination::open(name, access, create)?;
         let (key_id, this) = (
@@ -71,6 +94,7 @@ impl Repository {
             Self {
                 name: name.to_owned(),
                 store,
+                retries: Retries::new(dir.is_none(), notify),
                 dir,
                 seal,
             },
@@ -125,7 +149,8 @@ impl Repository {
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Option<Bytes>, CtlError> {
-        match async { self.store.get(&path.into()).await?.bytes().await }.await {
+        let get = async || self.store.get(&path.into()).await?.bytes().await;
+        match self.retries.run(&self.name, get).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             other => other
                 .map(Some)
@@ -135,15 +160,18 @@ impl Repository {
 
     /// The object appears whole and durable, or not at all.
     pub(super) async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), CtlError> {
-        self.store
-            .put(&path.into(), bytes.into())
+        let payload = PutPayload::from(bytes);
+        let put = async || self.store.put(&path.into(), payload.clone()).await;
+        self.retries
+            .run(&self.name, put)
             .await
             .map(drop)
             .map_err(|error| failure("write", &self.url(path), &error))
     }
 
     pub(super) async fn delete(&self, path: &str) -> Result<(), CtlError> {
-        match self.store.delete(&path.into()).await {
+        let delete = async || self.store.delete(&path.into()).await;
+        match self.retries.run(&self.name, delete).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             other => other.map_err(|error| failure("delete", &self.url(path), &error)),
         }
@@ -158,14 +186,20 @@ impl Repository {
         let select = |object: ObjectMeta| {
             std::future::ready(Ok(object.location.filename().and_then(|name| select(name, &object))))
         };
-        let objects = self.store.list(Some(&folder.into())).try_filter_map(select);
-        objects
-            .try_collect()
+        let list = async || {
+            self.store
+                .list(Some(&folder.into()))
+                .try_filter_map(&select)
+                .try_collect()
+                .await
+        };
+        self.retries
+            .run(&self.name, list)
             .await
             .map_err(|error| failure("list", &self.url(folder), &error))
     }
 
-    /// Oldest first.
+    /// In the order in which they were written.
     pub(crate) async fn ids(&self) -> Result<Vec<String>, CtlError> {
         let own = |id: &str, object: &ObjectMeta| {
             (is_id(id) && object.location.as_ref() == manifest_path(id)).then(|| id.to_owned())
@@ -173,6 +207,11 @@ impl Repository {
         let mut ids = self.list("backups", own).await?;
         ids.sort();
         Ok(ids)
+    }
+
+    /// An id that sorts after all others.
+    pub(crate) async fn next_id(&self, cut_ms: u64, tag: u32) -> Result<String, CtlError> {
+        Ok(new_id(cut_ms, tag, self.ids().await?.last().map(String::as_str)))
     }
 
     /// The stored chunks, with their sizes.

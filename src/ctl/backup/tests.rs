@@ -3,12 +3,14 @@ use tempfile::TempDir;
 
 use super::*;
 
+mod pruning;
+
 async fn open(dir: &TempDir, key: Option<&str>) -> Result<Repository, CtlError> {
     let mut access = Access::default();
     if let Some(key) = key {
         std::fs::write(access.key_file.insert(dir.path().join("key")), key).unwrap();
     }
-    Repository::open(dir.path().join("b").to_str().unwrap(), &access, true).await
+    Repository::open(dir.path().join("b").to_str().unwrap(), &access, true, |_| ()).await
 }
 
 async fn store(repository: &Repository, numbers: impl Iterator<Item = u32>) -> (Vec<Chunk>, u64) {
@@ -70,7 +72,7 @@ async fn a_newer_format_asks_for_an_upgrade() {
         open(&dir, None).await.unwrap(),
         Manifest {
             format: 99,
-            id: new_id(0, 0),
+            id: new_id(0, 0, None),
             ..Manifest::default()
         },
     );
@@ -90,7 +92,12 @@ async fn backups_and_pruning_exclude_each_other_until_a_lock_is_stale() {
     let dir = TempDir::new().unwrap();
     let repository = &open(&dir, None).await.unwrap();
     let take = async |purpose| Lock::during(repository, purpose, async |_| Ok(())).await;
-    for (first, second, is_free) in [(Backup, Prune, false), (Prune, Backup, false), (Backup, Backup, true)] {
+    for (first, second, is_free) in [
+        (Backup, Prune, false),
+        (Prune, Backup, false),
+        (Prune, Prune, false),
+        (Backup, Backup, true),
+    ] {
         assert_eq!(
             Lock::during(repository, first, async |_| take(second).await)
                 .await

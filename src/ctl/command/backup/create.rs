@@ -15,9 +15,9 @@ use isx_protocol::units::{millis, parse_span};
 use isx_state::backup::manifest::{Manifest, Shard};
 use isx_state::backup::{Cluster, answer, cut, directory_step, interrupted};
 
-use super::view::{heading, summary};
+use super::view::{heading, summary, warn_if_misdated};
 use crate::args::size_within;
-use crate::backup::{Access, Chunker, Link, Lock, PARALLEL, Purpose, Repository, Upload, new_id};
+use crate::backup::{Access, Chunker, Link, Lock, PARALLEL, Purpose, Repository, Upload};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::link::unexpected;
@@ -73,19 +73,20 @@ pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
         step: NodeStep::Release,
     })
     .await?;
-    let repository = Repository::open(&args.to, &args.access, true).await?;
+    let repository = Repository::open(&args.to, &args.access, true, env.notifier()).await?;
     let (manifest, written) = Lock::during(&repository, Purpose::Backup, async |lock| {
         env.changes_here();
         let upload = Upload::begin(&repository).await?;
         let mut manifest = copy_a_cut(env, &link, &upload, args.rate).await?;
         (manifest.id, manifest.cluster) = (
-            new_id(manifest.cut_ms, fastrand::u32(..)),
+            repository.next_id(manifest.cut_ms, fastrand::u32(..)).await?,
             link.client.cluster().to_string(),
         );
         upload.finish(&manifest, lock).await?;
         Ok((manifest, upload.written_bytes.get()))
     })
     .await?;
+    warn_if_misdated(env, &manifest);
     let record = DirectoryStep::Record {
         backup: manifest.id.clone(),
         cut_ms: manifest.cut_ms,

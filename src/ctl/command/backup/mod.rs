@@ -42,15 +42,15 @@ pub enum BackupCommand {
 pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
     match command {
         BackupCommand::Create(args) => create::run(env, &args).await,
-        BackupCommand::List(origin) => view::list(env, &origin.open().await?).await,
+        BackupCommand::List(origin) => view::list(env, &origin.open(env).await?).await,
         BackupCommand::Show { id, origin, schema } => {
-            let manifest = origin.open().await?.choose(id.as_deref(), |_| true).await?;
+            let manifest = origin.open(env).await?.choose(id.as_deref(), |_| true).await?;
             match schema {
                 Some(service) => view::schema(env, &manifest, &service),
                 None => view::show(env, &manifest),
             }
         }
-        BackupCommand::Verify { id, origin } => verify::run(env, &origin.open().await?, id.as_deref()).await,
+        BackupCommand::Verify { id, origin } => verify::run(env, &origin.open(env).await?, id.as_deref()).await,
         BackupCommand::Prune(args) => prune::run(env, &args).await,
     }
 }

@@ -1,17 +1,15 @@
-//! `isxctl backup prune`. Manifests go before chunks, so an interrupted run leaves only whole backups.
-use std::collections::BTreeMap;
+//! `isxctl backup prune`.
 use std::time::Duration;
 
 use clap::Args;
-use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
 use isx_protocol::units::{millis, parse_span};
 
-use crate::backup::{Lock, Origin, PARALLEL, Purpose, Repository};
+use crate::backup::Origin;
+use crate::backup::prune::{Plan, Retention};
 use crate::environment::{Ended, Environment};
-use crate::error::CtlError;
-use crate::render::text::{counted, size};
+use crate::render::text::{counted, now_ms, size};
 
 #[derive(Debug, Clone, Args)]
 pub struct PruneArgs {
@@ -26,47 +24,21 @@ pub struct PruneArgs {
     /// Delete exactly this backup, even if it is damaged; can be repeated
     #[arg(long, value_name = "ID", conflicts_with_all = ["keep", "keep_within"])]
     backup: Vec<String>,
-}
-
-#[derive(Default)]
-struct Plan {
-    kept: Vec<String>,
-    deleted: Vec<String>,
-    unused: BTreeMap<String, u64>,
-}
-
-/// Fails if a manifest cannot be read, because its chunks would look unused.
-async fn plan(repository: &Repository, args: &PruneArgs) -> Result<Plan, CtlError> {
-    let mut plan = Plan {
-        unused: repository.chunks().await?,
-        ..Plan::default()
-    };
-    // Retention is per cluster, so that the backups of a new, empty cluster cannot displace those of a lost one.
-    let mut clusters: BTreeMap<String, (u32, u64)> = BTreeMap::new();
-    for id in repository.ids().await?.into_iter().rev() {
-        if args.backup.contains(&id) {
-            plan.deleted.push(id);
-            continue;
-        }
-        let manifest = repository.manifest(&id).await?;
-        let (count, newest_ms) = clusters.entry(manifest.cluster.clone()).or_insert((0, manifest.cut_ms));
-        *count += 1;
-        let is_recent = args
-            .keep_within
-            .is_some_and(|span| newest_ms.saturating_sub(manifest.cut_ms) <= millis(span));
-        if is_recent || Some(*count) <= args.keep || !args.backup.is_empty() {
-            manifest.chunks().for_each(|chunk| _ = plan.unused.remove(&chunk.name));
-            plan.kept.push(id);
-        } else {
-            plan.deleted.push(id);
-        }
-    }
-    Ok(plan)
+    /// Delete even if no backup that can be restored remains, for example what a failed first backup left
+    #[arg(long)]
+    allow_empty: bool,
 }
 
 pub(super) async fn run(env: &Environment, args: &PruneArgs) -> Ended {
-    let repository = &args.origin.open().await?;
-    let mut shown = plan(repository, args).await?;
+    let repository = &args.origin.open(env).await?;
+    let retention = &Retention {
+        count: args.keep,
+        within_ms: args.keep_within.map(millis),
+        named: args.backup.clone(),
+        allows_empty: args.allow_empty,
+        now_ms: now_ms(),
+    };
+    let mut shown = Plan::new(repository, retention).await?;
     // With unused chunks, this may be the second run of an interrupted command.
     if let Some(id) = args.backup.iter().find(|id| !shown.deleted.contains(id)) {
         if shown.unused.is_empty() {
@@ -74,36 +46,23 @@ pub(super) async fn run(env: &Environment, args: &PruneArgs) -> Ended {
         }
         env.say(&repository.no_such_backup(id).message);
     }
-    if !shown.deleted.is_empty() {
+    if !shown.deleted.is_empty() || (args.allow_empty && !shown.is_empty()) {
+        let what = match shown.deleted.len() {
+            0 => counted(shown.unused.len(), "unused chunk"),
+            count => counted(count, "backup"),
+        };
         env.consent_here(&format!(
-            "delete {} from {}, and keep {}",
-            counted(shown.deleted.len(), "backup"),
+            "delete {what} from {}, and keep {}",
             repository.name,
             shown.kept.len()
         ))?;
     }
-    if !env.global.dry_run {
-        let agreed = PruneArgs {
-            keep: Some(u32::MAX),
-            backup: shown.deleted,
-            ..args.clone()
-        };
-        shown = Lock::during(repository, Purpose::Prune, async |lock| {
-            // A backup may have ended since the first look.
-            let plan = plan(repository, &agreed).await?;
-            env.changes_here();
-            for id in plan.deleted.iter().rev() {
-                repository.delete_backup(id).await?;
-            }
-            repository.delete_partial_files();
-            let unused = stream::iter(plan.unused.keys()).map(|name| lock.check().map(|()| name));
-            unused
-                .try_for_each_concurrent(4 * PARALLEL, |name| repository.delete_chunk(name))
-                .await?;
-            Ok(plan)
-        })
-        .await?;
+    if env.global.dry_run {
+        shown.prove(repository, retention).await?;
+    } else {
+        shown = shown.carry_out(repository, retention, || env.changes_here()).await?;
     }
+    shown.warnings.iter().for_each(|warning| env.say_even_if_quiet(warning));
     let (freed, verb) = (
         shown.unused.values().sum(),
         if env.global.dry_run { "to delete" } else { "deleted" },

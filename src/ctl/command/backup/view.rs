@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 use isx_protocol::shard_map::ServiceInfo;
 use isx_state::backup::manifest::Manifest;
 
-use crate::backup::Repository;
+use crate::backup::{Repository, misdated};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::table::Listing;
-use crate::render::text::{counted, size, timestamp};
+use crate::render::text::{counted, now_ms, size, timestamp};
 
 fn bytes(manifest: &Manifest) -> u64 {
     manifest.chunks().map(|chunk| chunk.bytes).sum()
@@ -27,6 +27,12 @@ pub(crate) fn heading(manifest: &Manifest) -> String {
         counted(manifest.shards.len(), "shard"),
         size(bytes(manifest))
     )
+}
+
+pub(super) fn warn_if_misdated(env: &Environment, manifest: &Manifest) {
+    if let Some(warning) = misdated(manifest, now_ms()) {
+        env.say_even_if_quiet(&warning);
+    }
 }
 
 pub(super) fn summary(schema: &str, manifest: &Manifest) -> Value {
@@ -49,7 +55,10 @@ pub(super) async fn list(env: &Environment, repository: &Repository) -> Ended {
     let mut code = exit::OK;
     for id in repository.ids().await? {
         match repository.manifest(&id).await {
-            Ok(manifest) => listing.push(&manifest),
+            Ok(manifest) => {
+                warn_if_misdated(env, &manifest);
+                listing.push(&manifest);
+            }
             // One bad manifest must not hide the good ones.
             Err(error) => {
                 env.say_even_if_quiet(&format!("warning: {}", error.message));

@@ -119,7 +119,7 @@ pub(crate) async fn run(env: &Environment, command: RecoverCommand) -> Ended {
     }
     env.say(report.text.trim_end());
     env.consent("restore this into the new cluster; the old nodes must never start again")?;
-    let repository = Repository::open(&to, &inputs.access, true).await?;
+    let repository = Repository::open(&to, &inputs.access, true, env.notifier()).await?;
     env.changes_here();
     Lock::during(&repository, Purpose::Backup, async |lock| {
         let upload = Upload::begin(&repository).await?;
@@ -137,7 +137,7 @@ impl Sources {
         let (files, survivors) = survivors::open_all(&inputs.survivors).await?;
         let mut backup = None;
         if let Some(from) = &inputs.from {
-            let repository = Repository::open(from, &inputs.access, false).await?;
+            let repository = Repository::open(from, &inputs.access, false, env.notifier()).await?;
             let is_own = |manifest: &Manifest| manifest.cluster == survivors[0].cluster && !manifest.is_recovery;
             let manifest = repository.choose(inputs.backup.as_deref(), is_own).await?;
             if !is_own(&manifest) {
@@ -170,7 +170,11 @@ impl Sources {
         };
         Ok(Manifest {
             format: BACKUP_FORMAT,
-            id: new_id(cut_ms + 1, crc32c::crc32c(&json::line(&(&self.survivors, backup)))),
+            id: new_id(
+                cut_ms + 1,
+                crc32c::crc32c(&json::line(&(&self.survivors, backup))),
+                backup.map(|backup| backup.id.as_str()),
+            ),
             cluster: self.survivors[0].cluster.clone(),
             cut_ms,
             is_recovery: true,

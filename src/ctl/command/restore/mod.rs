@@ -55,7 +55,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         RestoreCommand::Run(args) => (args, env.global.dry_run),
     };
     let (link, target) = Link::connect(env).await?;
-    let (repository, cluster) = (args.origin.open().await?, link.client.cluster().to_string());
+    let (repository, cluster) = (args.origin.open(env).await?, link.client.cluster().to_string());
     let ended = if args.selection.only_missing || !args.selection.service.is_empty() {
         let manifest = repository
             .choose(args.backup.as_deref(), |manifest| manifest.cluster == cluster)

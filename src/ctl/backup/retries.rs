@@ -1,0 +1,90 @@
+//! Repeats requests to an object store that is overloaded or briefly unreachable.
+use std::cell::Cell;
+use std::error::Error;
+use std::time::Duration;
+
+use object_store::client::HttpError;
+use tokio::time::{Instant, sleep};
+
+use crate::environment::Notify;
+
+const RETRY_FOR: Duration = Duration::from_secs(240);
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+const REPORT_EVERY: Duration = Duration::from_secs(15);
+/// A store that has never answered probably has a wrong address, so it gets less time.
+const CONNECT_FOR: Duration = Duration::from_secs(2);
+
+pub(super) struct Retries {
+    is_remote: bool,
+    notify: Notify,
+    has_answered: Cell<bool>,
+    reported: Cell<Option<Instant>>,
+}
+
+impl Retries {
+    pub(super) fn new(is_remote: bool, notify: Notify) -> Self {
+        Self {
+            is_remote,
+            notify,
+            has_answered: Cell::new(false),
+            reported: Cell::new(None),
+        }
+    }
+
+    /// The request must be safe to repeat.
+    pub(super) async fn run<T>(
+        &self,
+        name: &str,
+        request: impl AsyncFn() -> object_store::Result<T>,
+    ) -> object_store::Result<T> {
+        let (began, mut pause) = (Instant::now(), FIRST_PAUSE);
+        loop {
+            let result = request().await;
+            let failure = result.as_ref().err().filter(|_| self.is_remote);
+            let is_unanswered = failure.is_some_and(|error| chain(error).any(|cause| cause.is::<HttpError>()));
+            self.has_answered.update(|earlier| earlier || !is_unanswered);
+            let limit = if self.has_answered.get() {
+                RETRY_FOR
+            } else {
+                CONNECT_FOR
+            };
+            let Some(error) =
+                failure.filter(|error| (is_unanswered || is_overloaded(error)) && began.elapsed() < limit)
+            else {
+                return result;
+            };
+            if began.elapsed() > CONNECT_FOR && self.reported.get().is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
+                self.reported.set(Some(Instant::now()));
+                let left = limit.saturating_sub(began.elapsed()).as_secs();
+                (self.notify)(&format!(
+                    "warning: {name} fails, retrying for up to {left} s: {:.200}",
+                    root_cause(error)
+                ));
+            }
+            sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+}
+
+pub(super) fn chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
+}
+
+/// The innermost error, on one line.
+pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    chain(error)
+        .last()
+        .unwrap_or(error)
+        .to_string()
+        .replace(char::is_control, " ")
+}
+
+/// The library keeps the status private, and shows it only in the text.
+fn is_overloaded(error: &object_store::Error) -> bool {
+    let text = root_cause(error);
+    let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3));
+    matches!(status, Some("408" | "429" | "500" | "502" | "503" | "504"))
+        || text.contains("<Code>RequestTimeout</Code>")
+}
