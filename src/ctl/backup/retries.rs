@@ -88,3 +88,68 @@ fn is_overloaded(error: &object_store::Error) -> bool {
     matches!(status, Some("408" | "429" | "500" | "502" | "503" | "504"))
         || text.contains("<Code>RequestTimeout</Code>")
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+
+    use object_store::aws::AmazonS3Builder;
+    use object_store::{ClientConfigKey, ObjectStoreExt, RetryConfig};
+
+    use super::*;
+
+    /// Deletes an object at a server that answers with these statuses. Returns whether that worked, and the number of requests.
+    async fn delete(statuses: &'static [u16]) -> (bool, usize) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for (status, stream) in statuses.iter().zip(listener.incoming().flatten()) {
+                BufReader::new(&stream)
+                    .lines()
+                    .find(|line| line.as_ref().unwrap().is_empty());
+                // Status 0 stands for a connection that breaks.
+                if *status > 0 {
+                    write!(
+                        &stream,
+                        "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                    )
+                    .unwrap();
+                }
+            }
+        });
+        _ = rustls::crypto::ring::default_provider().install_default();
+        let store = AmazonS3Builder::new()
+            .with_bucket_name("b")
+            .with_endpoint(endpoint)
+            .with_allow_http(true)
+            .with_skip_signature(true)
+            .with_access_key_id("test")
+            .with_secret_access_key("test")
+            .with_disable_bulk_delete(true)
+            .with_config(
+                object_store::aws::AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates),
+                "true",
+            )
+            .with_retry(RetryConfig {
+                max_retries: 0,
+                ..RetryConfig::default()
+            })
+            .build()
+            .unwrap();
+        let requests = Cell::new(0);
+        let request = async || {
+            requests.update(|count| count + 1);
+            store.delete(&"x".into()).await
+        };
+        (
+            Retries::new(true, |_| ()).run("b", request).await.is_ok(),
+            requests.get(),
+        )
+    }
+
+    #[tokio::test]
+    async fn overload_is_retried_and_a_refusal_is_not() {
+        assert_eq!(delete(&[503, 0, 429, 204]).await, (true, 4));
+        assert_eq!(delete(&[403, 204]).await, (false, 1));
+    }
+}

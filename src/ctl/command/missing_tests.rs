@@ -344,3 +344,20 @@ fn totals_are_marked_as_estimates_until_the_recount_ends() {
         assert_eq!(status.0["data"]["complete"], true);
     }
 }
+
+#[test]
+fn keys_without_a_shard_are_critical() {
+    let gaps = |cluster: &_| {
+        let found = findings(&Typed::default(), cluster, Some(&[]));
+        found
+            .iter()
+            .filter(|finding| finding.code == "KEYS_WITHOUT_SHARD")
+            .count()
+    };
+    assert_eq!(gaps(&sample::cluster()), 0);
+    for id in sample::cluster().shards.into_keys().filter(|id| id.0 > 0) {
+        let mut cluster = sample::cluster();
+        cluster.shards.remove(&id);
+        assert_eq!(gaps(&cluster), 1, "without {id}");
+    }
+}

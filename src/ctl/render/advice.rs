@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 48] = [
+pub(crate) const CODES: [(&str, &str); 50] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \

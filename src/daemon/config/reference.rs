@@ -7,7 +7,7 @@ use isx_protocol::inspection::Setting;
 use isx_protocol::settings::{daemon_keys, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 30] = [
+pub(super) const KEYS: [(&str, &str); 31] = [
     (
         "cluster.id",
         "Cluster id: 26 characters, the same on every node. `isxctl cluster init` generates it.",

@@ -121,6 +121,7 @@ struct Cluster {
 mod absorbed;
 mod answers;
 mod audit;
+mod backlog;
 mod blocked;
 mod client_records;
 mod clocks;
@@ -129,7 +130,9 @@ mod costs;
 mod damage;
 mod dropping;
 mod dry_runs;
+mod failover;
 mod forgetting;
+mod founding;
 mod handing;
 mod handlers;
 mod histories;
@@ -335,6 +338,20 @@ impl Cluster {
             }
             self.forwarded_most = self.forwarded_most.max(forwarded);
         }
+    }
+
+    /// The node that leads a shard.
+    fn leader_node(&self, shard: ShardId) -> NodeId {
+        let leads = |node: &Node| {
+            node.replicas()
+                .any(|replica| replica.shard.id == shard && replica.is_leader())
+        };
+        *self
+            .nodes
+            .iter()
+            .find(|(_, (node, _))| leads(node))
+            .expect("a leader")
+            .0
     }
 
     /// Asks as an operator, or as the conductor where the request is a step of an operation.

@@ -22,7 +22,6 @@ pub const DAEMON_KEYS: [&str; 28] = [
     "runtime.io_threads",
     "runtime.memory",
     "runtime.stop_timeout_s",
-    "runtime.leases",
     "network.mtu_max",
     "network.idle_timeout_ms",
     "network.caller_rate",
@@ -36,7 +35,9 @@ pub const DAEMON_KEYS: [&str; 28] = [
 
 /// All keys of isxd's configuration that a variable can override.
 pub fn daemon_keys() -> impl Iterator<Item = &'static &'static str> {
-    DAEMON_KEYS.iter().chain(&["http.certificate", "http.key"])
+    DAEMON_KEYS
+        .iter()
+        .chain(&["http.certificate", "http.key", "runtime.leases"])
 }
 
 /// Variables that `isxctl` reads.

@@ -91,7 +91,7 @@ damaged_copy() {
 
 no_signer() {
     for node in n1 n2; do sed -i /^ca_key/d dev/$node/isxd.toml; restart $node; done
-    diagnosed '' SIGNERS_FEW 'ca.key'
+    diagnosed '' 'SIGNERS_FEW.*no node holds' 'ca.key'
     says 'warning: no node with the CA key' isxctl node add --name n4 --timeout 60s
     for node in n1 n2; do configure $node tls ca_key ca.key; restart $node; done
     resolved

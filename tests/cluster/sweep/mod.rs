@@ -6,4 +6,5 @@ mod fuzz_live;
 mod kills;
 mod queries;
 mod truth;
+mod two_faults;
 mod upgrade;

@@ -60,7 +60,9 @@ pub(super) async fn run(env: &Environment, args: &PruneArgs) -> Ended {
     if env.global.dry_run {
         shown.prove(repository, retention).await?;
     } else {
-        shown = shown.carry_out(repository, retention, || env.changes_here()).await?;
+        shown = shown
+            .carry_out(repository, retention, || _ = env.changes_here())
+            .await?;
     }
     shown.warnings.iter().for_each(|warning| env.say_even_if_quiet(warning));
     let (freed, verb) = (

@@ -73,7 +73,7 @@ pub(crate) async fn run(env: &Environment, command: RecoverCommand) -> Ended {
         None => None,
     };
     let bar = env.progress(None, "{spinner} reading the survivors: {pos} ranges");
-    let sources = Sources::open(&inputs).await?;
+    let sources = Sources::open(env, &inputs).await?;
     let mut plan = Plan::new(
         &sources.survivors,
         sources.backup.as_ref().map(|(_, manifest)| manifest),
@@ -133,7 +133,7 @@ pub(crate) async fn run(env: &Environment, command: RecoverCommand) -> Ended {
 }
 
 impl Sources {
-    async fn open(inputs: &Inputs) -> Result<Self, CtlError> {
+    async fn open(env: &Environment, inputs: &Inputs) -> Result<Self, CtlError> {
         let (files, survivors) = survivors::open_all(&inputs.survivors).await?;
         let mut backup = None;
         if let Some(from) = &inputs.from {

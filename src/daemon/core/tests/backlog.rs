@@ -1,0 +1,71 @@
+//! A shard that commits only with a quarantined replica, because its third node is lost.
+use super::*;
+use crate::replica::backlog::BACKLOG_BYTES_MAX;
+use isx_protocol::id::ReplicaId;
+
+const SHARD: ShardId = ShardId(1);
+
+/// Writes until the shard refuses. Returns the leader and the node of the quarantined replica.
+fn fill(cluster: &mut Cluster, document: &str) -> (NodeId, NodeId) {
+    cluster.run(100);
+    let leader = cluster.leader_node(SHARD);
+    let mut followers = (1..=3).map(NodeId).filter(|&node| node != leader);
+    let (lost, damaged) = (followers.next().unwrap(), followers.next().unwrap());
+    cluster.nodes.remove(&lost);
+    cluster.nodes.get_mut(&damaged).unwrap().1.1 = Some("broken");
+    assert!(matches!(cluster.put(leader.0, 1, "broken"), Response::Written(_)));
+    cluster.run(100);
+    for id in 2..1_000 {
+        let write = Write {
+            service: "campaign".into(),
+            key: "k".into(),
+            id: RequestId(id),
+            condition: Condition::Always,
+            change: Change::Put(Bytes::from(document.to_owned())),
+        };
+        match cluster.ask(leader.0, Request::Write(write)) {
+            Response::Written(_) => {}
+            Response::Error(error) if error.text.contains("takes no writes") => return (leader, damaged),
+            other => panic!("{other:?}"),
+        }
+    }
+    panic!("the backlog has no bound");
+}
+
+#[test]
+fn a_full_backlog_stops_writes_but_not_reads_or_the_repair() {
+    let mut cluster = Cluster::configured(4, |config| config.log_tail_entries = 30);
+    let (leader, _) = fill(&mut cluster, "{}");
+    let (service, key) = ("campaign".to_owned(), "k".to_owned());
+    let read = cluster.ask(leader.0, Request::Get { service, key });
+    assert!(!matches!(read, Response::Error(_)), "{read:?}");
+    let (node, replica) = (NodeId(4), ReplicaId(2_000));
+    let add = Request::ChangeReplicas {
+        shard: SHARD,
+        epoch: cluster.nodes[&leader].0.map().shard(SHARD).unwrap().epoch,
+        changes: vec![ReplicaChange::AddLearner { node, replica }],
+        id: RequestId(5_000),
+    };
+    let added = cluster.ask(leader.0, add);
+    assert!(
+        matches!(&added, Response::Shard(shard) if shard.replica(replica).is_some()),
+        "{added:?}"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backlog_is_bounded_in_bytes() {
+    let mut cluster = Cluster::new(3);
+    let (_, damaged) = fill(&mut cluster, &format!(r#"{{"text":"{}"}}"#, "x".repeat(1_000_000)));
+    let mut replicas = cluster.nodes[&damaged].0.replicas();
+    let bytes = replicas
+        .find(|replica| replica.shard.id == SHARD)
+        .unwrap()
+        .log()
+        .bytes();
+    assert!(
+        (BACKLOG_BYTES_MAX..BACKLOG_BYTES_MAX + (8 << 20)).contains(&bytes),
+        "{bytes}"
+    );
+}

@@ -1,0 +1,58 @@
+//! Pairs of faults, and limits, on real processes.
+use crate::support::Sandbox;
+
+/// Damages one follower of a shard, after another is lost.
+const LOSE_AND_DAMAGE: &str = r#"settle; isxctl cluster set --heal-after 10s --yes
+    isxctl service create job; isxctl entity job put k --data '{"n":1}'
+    shard=$(isxctl shard list --service job -o name)
+    nodes() { isxctl shard show $shard -o json | grep -oE '"node": *"n[0-9]"' | grep -oE 'n[0-9]' | sort -u; }
+    set -- $(nodes | grep -v "$(leader $shard)")
+    isxctl dev kill $1; isxctl dev chaos damage $2 --shard $shard
+    # The repair can be over before health is asked.
+    await "! nodes | grep $1 && [ \$(nodes | wc -l) = $VOTERS ] && ! finding 'SHARD_AT_RISK|REPLICA_' && idle"
+    says '"n": ?1' isxctl entity job get k -o json
+    isxctl entity job put k --data '{"n":2}'
+    isxctl shard verify $shard --timeout 60s"#;
+
+fn run(options: &str, script: &str) {
+    Sandbox::empty().sh(&format!(
+        "isxctl dev up {options} || [ $? = 7 ]; await serving\n{script}"
+    ));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_shard_with_a_lost_node_and_a_damaged_row_heals_onto_a_free_node() {
+    run("--nodes 4 --presplit 1", &format!("VOTERS=3; {LOSE_AND_DAMAGE}"));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_shard_with_a_lost_node_and_a_damaged_row_heals_without_a_free_node() {
+    run("--nodes 3 --presplit 1", &format!("VOTERS=2; {LOSE_AND_DAMAGE}"));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_merge_on_slow_disks_reports_what_happened() {
+    run(
+        "",
+        r#"settle; for node in n1 n2 n3; do isxctl dev chaos slow-disk $node --delay 700ms; done
+        await 'finding DISK_SLOW'
+        code=0; isxctl shard merge s-1 s-2 --yes --timeout 60s || code=$?
+        isxctl dev chaos heal; await 'idle && serving'
+        if isxctl shard list -o name | grep -x s-2; then [ $code = 5 ]; else [ $code = 0 ]; fi"#,
+    );
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_cluster_with_1200_initial_shards_splits_and_creates_services() {
+    run(
+        "--nodes 1 --presplit 600",
+        r#"isxctl campaign put zzzzz --data '{"a":1}'
+        isxctl shard split s-600 --at zzzz --yes --timeout 60s; isxctl campaign get zzzzz
+        isxctl service create q --replicas 1; isxctl entity q put k --data '{}'
+        [ $(isxctl shard list -o name | wc -l) = 1203 ]; ! finding KEYS_WITHOUT_SHARD"#,
+    );
+}
