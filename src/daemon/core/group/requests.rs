@@ -310,6 +310,7 @@ impl ShardGroup {
                     peers: &self.cluster.peers,
                     disks: &self.cluster.disks,
                     is_sound: &|shard| self.integrity.is_sound(shard),
+                    voters_agree: &|shard| self.integrity.voters_agree(shard),
                     config: &self.config,
                     now: self.clock.now,
                 };

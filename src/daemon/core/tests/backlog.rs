@@ -1,7 +1,6 @@
 //! A shard that commits only with a quarantined replica, because its third node is lost.
 use super::*;
 use crate::replica::backlog::BACKLOG_BYTES_MAX;
-use isx_protocol::id::ReplicaId;
 
 const SHARD: ShardId = ShardId(1);
 
@@ -33,23 +32,24 @@ fn fill(cluster: &mut Cluster, document: &str) -> (NodeId, NodeId) {
 }
 
 #[test]
-fn a_full_backlog_stops_writes_but_not_reads_or_the_repair() {
-    let mut cluster = Cluster::configured(4, |config| config.log_tail_entries = 30);
+fn a_full_backlog_stops_writes_but_not_reads_or_changes_of_the_shard() {
+    let mut cluster = Cluster::configured(3, |config| config.log_tail_entries = 30);
     let (leader, _) = fill(&mut cluster, "{}");
     let (service, key) = ("campaign".to_owned(), "k".to_owned());
     let read = cluster.ask(leader.0, Request::Get { service, key });
     assert!(!matches!(read, Response::Error(_)), "{read:?}");
-    let (node, replica) = (NodeId(4), ReplicaId(2_000));
-    let add = Request::ChangeReplicas {
-        shard: SHARD,
-        epoch: cluster.nodes[&leader].0.map().shard(SHARD).unwrap().epoch,
-        changes: vec![ReplicaChange::AddLearner { node, replica }],
-        id: RequestId(5_000),
-    };
-    let added = cluster.ask(leader.0, add);
+    let epoch = cluster.nodes[&leader].0.map().shard(SHARD).unwrap().epoch;
+    let bumped = cluster.ask(
+        leader.0,
+        Request::BumpEpoch {
+            shard: SHARD,
+            epoch,
+            id: RequestId(5_000),
+        },
+    );
     assert!(
-        matches!(&added, Response::Shard(shard) if shard.replica(replica).is_some()),
-        "{added:?}"
+        matches!(&bumped, Response::Shard(shard) if shard.epoch > epoch),
+        "{bumped:?}"
     );
 }
 

@@ -2,9 +2,14 @@
 use std::collections::BTreeMap;
 
 use super::{Conductor, Seen};
+use crate::group::shards::membership::NOT_COMPARED;
 use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::op::{Task, TaskStep};
 use isx_protocol::request::ReplicaChange;
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
+use isx_state::time::{Span, Time};
+
+const STUCK_AFTER: Span = Span::secs(30);
 
 impl Seen<'_> {
     /// The quarantined replica that each shard replaces next. Learners come first.
@@ -14,6 +19,15 @@ impl Seen<'_> {
             Some((shard.id, quarantined.min_by_key(|replica| replica.role.votes())?.node))
         };
         self.map.shards().filter_map(next).collect()
+    }
+
+    /// Whether a task would occupy a shard that needs a repair, to wait for a node that is down.
+    pub(super) fn would_delay_repair(&self, task: &Task) -> bool {
+        let is_damaged = self
+            .map
+            .shard(task.shard)
+            .is_some_and(|shard| !shard.quarantined.is_empty());
+        is_damaged && matches!(task.step, TaskStep::Swap { add: Some((node, _)), .. } if !self.is_up(node))
     }
 
     /// Whether a shard's sound voters that are up are no majority.
@@ -27,6 +41,12 @@ impl Seen<'_> {
 }
 
 impl Conductor {
+    /// Whether a shard's task has waited long for a comparison, which may never succeed. It then no longer counts against the pace.
+    pub(super) fn is_repair_stuck(&self, now: Time, shard: ShardId) -> bool {
+        let trouble = self.trouble.get(&shard);
+        trouble.is_some_and(|trouble| trouble.text.contains(NOT_COMPARED) && now.since(trouble.first) > STUCK_AFTER)
+    }
+
     /// Removes a quarantined voter that has no successor. The remaining voters must be a majority, so the other quarantined
     /// voters go too, and the lost ones if necessary.
     pub(super) fn removal_of_quarantined(&self, see: &Seen<'_>, shard: &ShardDescriptor) -> Vec<ReplicaChange> {

@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::manual::keep_added_replicas;
-use super::view::scattered;
+use super::view::{Assumed, scattered};
 use super::{
     Asks, BECAUSE_MAX, Conductor, OWN, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, PlannedFrom,
     SETTLE_FIRST, Seen, align,
@@ -45,7 +45,11 @@ impl Conductor {
             }
         }
         self.begin_named(see, out);
-        let mut view = self.cluster_view(see, None);
+        let assumed = Assumed {
+            plans_repairs: true,
+            ..Assumed::default()
+        };
+        let mut view = self.view_assuming(see, &assumed);
         keep_added_replicas(see, &mut view);
         let rebalancing = ledger
             .open()
@@ -60,6 +64,7 @@ impl Conductor {
         let are_well = view.nodes.iter().all(|node| !node.disk.is_slow);
         (goals.split, goals.merge) = (ledger.settings.auto_split, ledger.settings.auto_split && are_well);
         let mut running = see.running_steps();
+        running.retain(|step| !self.is_repair_stuck(now, step.shard));
         let within = see.hands_over_within();
         // As long as they count, there may be steps for which the planner has no room.
         let mut under_way = 0;
@@ -190,7 +195,7 @@ impl Conductor {
             self.begin_cut(see, shard, at);
         }
         for task in begins {
-            let rests = self.rests(see.now(), task.shard, &task.step);
+            let rests = self.rests(see.now(), task.shard, &task.step) || see.would_delay_repair(&task);
             if !rests && !ledger.tasks.contains_key(&task.shard) && !self.is_reached(see, &ledger.ops[&task.op].goal) {
                 out.ledger(LedgerCommand::Begin(task));
             }
@@ -261,10 +266,14 @@ impl Conductor {
             return true;
         };
         let is_rebalance = op.goal == Goal::Rebalance;
-        // Pausing a rebalance does not pause the healing of lost replicas.
+        // Pausing a rebalance does not pause the healing of lost replicas, and no pause holds up the repair of a quarantined one.
+        let is_repair = see
+            .map
+            .shard(step.shard)
+            .is_some_and(|shard| !shard.quarantined.is_empty());
         let (op, is_running) = (
             op.id,
-            op.state == OpState::Running || is_rebalance && step.why == Why::Heal,
+            op.state == OpState::Running || (is_rebalance || is_repair) && step.why == Why::Heal,
         );
         let task = Task {
             shard: step.shard,

@@ -177,9 +177,8 @@ impl Conductor {
         let added = by_id.or_else(|| left_there.filter(|there| there.role == ReplicaRole::Learner));
         let removed = remove.and_then(|node| shard.replica_on(node));
         // A repair must not wait for a new replica that cannot catch up.
-        let is_stuck =
-            add.is_some_and(|(node, _)| !see.is_up(node)) || added.is_some_and(|added| shard.is_quarantined(added.id));
-        let is_off = is_off || (is_stuck && !shard.quarantined.is_empty());
+        let is_damaged = added.is_some_and(|added| shard.is_quarantined(added.id));
+        let is_off = is_off || is_damaged || see.would_delay_repair(task);
         // A swap's votes change hands in one step: once the new copy votes, the old one does not, and only goes.
         let is_swapped = added.is_some_and(|added| added.role == ReplicaRole::Voter);
         if is_off && !is_swapped {

@@ -20,6 +20,8 @@ pub(super) struct Assumed<'a> {
     pub policy: Option<&'a Policy>,
     /// A service and the copies of its shards.
     pub replicas: Option<(&'a str, u32)>,
+    /// Quarantined voters count where a majority needs them. That holds for a repair, but not for stopping a node.
+    pub plans_repairs: bool,
 }
 
 impl Conductor {
@@ -148,7 +150,8 @@ impl Conductor {
                         role: replica.role,
                         is_caught_up: see.is_up(replica.node)
                             && !behind(&replica.id)
-                            && (!shard.is_quarantined(replica.id) || see.needs_quarantined(shard)),
+                            && (!shard.is_quarantined(replica.id)
+                                || assumed.plans_repairs && see.needs_quarantined(shard)),
                     })
                     .collect(),
                 leader,

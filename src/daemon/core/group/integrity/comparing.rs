@@ -33,6 +33,8 @@ pub(super) struct Compared {
     epoch: Epoch,
     /// All replicas that are not quarantined were read, and are the same.
     is_clean: bool,
+    /// The replicas that were quarantined at its end.
+    quarantined: Vec<ReplicaId>,
     /// No replica that answered is damaged or differs.
     is_same: bool,
     /// They differ, and no majority agrees.
@@ -183,6 +185,16 @@ impl Integrity {
         last.is_some_and(|last| last.is_same && last.unheard.is_empty() && last.epoch == shard.epoch)
     }
 
+    /// Whether the sound voters that this leader reaches were found equal since the last quarantine. Until then a new voter, which
+    /// gets the leader's rows, could outvote a replica that is right.
+    pub(crate) fn voters_agree(&self, shard: &ShardDescriptor) -> bool {
+        let votes = |&node: &NodeId| shard.replica_on(node).is_some_and(|replica| replica.role.votes());
+        self.compared.get(&shard.id).is_some_and(|last| {
+            let is_since = shard.quarantined.iter().all(|id| last.quarantined.contains(id));
+            is_since && last.is_same && !last.unheard.iter().any(votes)
+        })
+    }
+
     /// Shards whose replicas differ without a majority.
     pub(super) fn undecided(&self) -> impl Iterator<Item = ShardId> {
         let undecided = self.compared.iter().filter(|(_, compared)| compared.is_undecided);
@@ -270,6 +282,7 @@ impl Integrity {
             applied: replica.applied(),
             epoch: verified.epoch,
             is_clean: verified.is_same() && verified.copies.iter().all(is_good),
+            quarantined: replica.shard.quarantined.clone(),
             is_same: verified.is_same(),
             is_undecided,
         };

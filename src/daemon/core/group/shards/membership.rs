@@ -30,6 +30,8 @@ pub(crate) struct Seen<'a> {
     pub(crate) disks: &'a Disks,
     /// Whether the shard's sound replicas have been read in full since one was quarantined.
     pub(crate) is_sound: &'a dyn Fn(&ShardDescriptor) -> bool,
+    /// Whether its sound voters have been found equal since then.
+    pub(crate) voters_agree: &'a dyn Fn(&ShardDescriptor) -> bool,
     pub(crate) config: &'a NodeConfig,
     pub(crate) now: Time,
 }
@@ -123,12 +125,12 @@ impl Seen<'_> {
             }
         }
         let gives_up = |change: &ReplicaChange| matches!(*change, ReplicaChange::Remove { replica } if shard.is_quarantined(replica));
-        if changes.iter().any(gives_up) && !(self.is_sound)(shard) {
-            // What is damaged here may be whole there.
-            let text = format!(
-                "the other copies of {} have not been read from end to end since; nothing was changed",
-                shard.id
-            );
+        let adds = |change: &ReplicaChange| loses_vote(change).is_none();
+        let adds_to_damaged = !shard.quarantined.is_empty() && changes.iter().any(adds);
+        // What is damaged here may be whole there.
+        if (changes.iter().any(gives_up) && !(self.is_sound)(shard)) || (adds_to_damaged && !(self.voters_agree)(shard))
+        {
+            let text = format!("the other copies of {} {NOT_COMPARED}; nothing was changed", shard.id);
             let mut error = WireError::new(Code::NotCaughtUp, text);
             error.retry_after_ms = 500;
             return Err(error);
@@ -198,3 +200,6 @@ fn loses_vote(change: &ReplicaChange) -> Option<ReplicaId> {
 
 /// The directory never goes below so many voters by itself.
 const DIRECTORY_VOTERS_MIN: usize = 3;
+
+/// Part of the refusal of a repair that waits for a comparison.
+pub(crate) const NOT_COMPARED: &str = "have not been read from end to end since";
