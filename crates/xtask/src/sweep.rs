@@ -25,7 +25,7 @@ pub fn run(options: &Options) -> Result {
         profile: options.profile.unwrap_or(DEFAULT_PROFILE),
     };
     let is_defined = file::read("Cargo.toml")?.contains(&format!("\n[profile.{}]", settings.profile));
-    if !is_defined && !["test", "bench"].contains(&settings.profile) {
+    if !is_defined && !["dev", "test", "release", "bench"].contains(&settings.profile) {
         return Err(format!("`{}` is not the name of a profile", settings.profile).into());
     }
     let workspace = Workspace::read()?;

@@ -219,6 +219,11 @@ fn mistakes_are_explained_and_run_nothing() {
     rejects("mutants --changed --output=x", 1, "cannot find the commit");
     rejects("sweep --hours 0", 1, "--hours takes a positive number");
     rejects("sweep sim --profile fast", 1, "does not apply");
+    rejects(
+        "sweep --status --profile swep",
+        1,
+        "`swep` is not the name of a profile",
+    );
     rejects("mutants C", 1, "no such mutant");
     rejects("quick -p state", 1, "`state` is not a package");
     rejects("quick apply", 1, "no package with unit tests is edited");
@@ -232,8 +237,8 @@ fn mistakes_are_explained_and_run_nothing() {
         rejects(arguments, 2, "usage:");
     }
     project.write(RECORD, "<<<<<<< HEAD\n");
-    rejects("sweep", 1, "tests/sweep.txt:1: malformed line");
-    rejects("mutants", 1, "tests/sweep.txt:1: malformed line");
+    rejects("sweep", 1, "tests/sweep.txt:1: a merge conflict");
+    rejects("mutants", 1, "tests/sweep.txt:1: a merge conflict");
     project.write(RECORD, "");
     std::fs::remove_dir_all(project.path(".git")).unwrap();
     rejects("sweep windows", 1, "not a git repository");

@@ -26,7 +26,8 @@ impl Project {
         let project = Self(tempfile::tempdir().unwrap());
         for (name, folder, dependency) in PACKAGES {
             let rest = if folder.is_empty() {
-                "[workspace]\nmembers = ['src/*']\nexclude = ['src/src']"
+                "[workspace]\nmembers = ['src/*']\nexclude = ['src/src']\n\
+                 [profile.fast]\ninherits = 'release'\n[profile.sweep]\ninherits = 'fast'"
             } else {
                 ""
             };
