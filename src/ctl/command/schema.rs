@@ -345,8 +345,7 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
         dry_run: args.dry_run,
         id: RequestId::random(),
     };
-    let done = client
-        .request(request)
+    let done = set_schemas(&client, request)
         .await
         .map_err(|error| unknown_service(error, &read))?;
     let Response::Schemas(done) = done else {
@@ -432,6 +431,23 @@ pub(crate) async fn check_text(client: &Client, service: &str, text: &str) -> Re
     Ok(differences(&known, &read)?[0].version)
 }
 
+/// Sends `Request::SetSchemas`. The directory refuses it if any schema changes between its check and its commit. That is no conflict
+/// with this change, whose own versions are checked again, so it is repeated.
+pub(crate) async fn set_schemas(client: &Client, request: Request) -> Result<Response, ClientError> {
+    let began = Instant::now();
+    loop {
+        match client.request(request.clone()).await {
+            Err(ClientError::Refused(error))
+                if error.text.starts_with("the schemas were changed by somebody else")
+                    && began.elapsed() < client.timeout() =>
+            {
+                tokio::time::sleep(Duration::from_millis(fastrand::u64(1..50))).await;
+            }
+            answer => return answer,
+        }
+    }
+}
+
 /// Puts one schema into effect, if its service's is still at the `expected` version.
 pub(crate) async fn apply_text(
     env: &Environment,
@@ -441,15 +457,17 @@ pub(crate) async fn apply_text(
 ) -> Result<(), CtlError> {
     let (dry_run, id) = (env.global.dry_run, RequestId::random());
     let service = new.service.clone();
-    client
-        .request(Request::SetSchemas {
+    set_schemas(
+        client,
+        Request::SetSchemas {
             schemas: vec![new],
             allow_breaking: false,
             because,
             dry_run,
             id,
-        })
-        .await?;
+        },
+    )
+    .await?;
     match dry_run {
         true => Ok(()),
         false => all_judge_by_it(client, &service, env.global.timeout).await,

@@ -47,6 +47,18 @@ fn a_merge_on_slow_disks_reports_what_happened() {
 
 #[test]
 #[ignore = "sweep"]
+fn services_with_schemas_are_created_in_parallel() {
+    run(
+        "",
+        r#"for node in n1 n2 n3; do isxctl dev chaos slow-disk $node --delay 20ms; done
+        for name in s{a..h}; do printf 'service = "%s"\n' $name > $name.toml; done
+        printf '%s\n' s{a..h} | xargs -P 8 -I NAME isxctl service create NAME --schema NAME.toml --timeout 60s
+        for name in s{a..h}; do isxctl schema show $name; done"#,
+    );
+}
+
+#[test]
+#[ignore = "sweep"]
 fn a_cluster_with_1200_initial_shards_splits_and_creates_services() {
     run(
         "--nodes 1 --presplit 600",

@@ -181,15 +181,17 @@ async fn clear_schema(client: &Client, name: &str) -> Result<(), CtlError> {
         text: format!("service = \"{name}\"\n"),
         expected,
     }];
-    client
-        .request(Request::SetSchemas {
+    crate::command::schema::set_schemas(
+        client,
+        Request::SetSchemas {
             schemas,
             allow_breaking: true,
             because: "service drop --with-data".to_owned(),
             dry_run: false,
             id: RequestId::random(),
-        })
-        .await?;
+        },
+    )
+    .await?;
     Ok(())
 }
 
