@@ -6,7 +6,7 @@ use super::{Event, World};
 use crate::check::{Property, Violation, replicas};
 use crate::fault::Fault;
 use crate::machine::Machine;
-use isx_core::replica::LOG_BASE;
+use isx_core::replica::{LOG_BASE, Replica};
 use isx_core::time::Span;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
 use isx_protocol::op::{Goal, NodeChange, Settings};
@@ -46,7 +46,10 @@ impl World {
         let pause = Span::millis(self.fault_rng.u64(10..4_000));
         let (comes_back, leaves) = (self.fault_rng.u32(..3) > 0, self.fault_rng.u32(..3) == 0);
         self.losing = false;
-        let can_go = !self.is_healed && self.can_be_lost(machine) && self.recovering().is_empty();
+        let can_go = !self.is_healed
+            && self.can_be_lost(machine)
+            && self.leaves_sound_copies(machine)
+            && self.recovering().is_empty();
         let store_id = self.fault_rng.u128(1..);
         let owner = &mut self.machines[machine];
         owner.held_down = owner.held_down.saturating_sub(1);
@@ -83,6 +86,33 @@ impl World {
             .cover
             .shards()
             .all(|shard| has_majority_without(shard, &[id]))
+    }
+
+    /// Whether each shard keeps its committed entries on a disk that does not rot. Otherwise they may be only in damaged rows, from
+    /// which no snapshot can be made. docs/guarantees.md states that this needs an operator.
+    fn leaves_sound_copies(&self, lost: usize) -> bool {
+        let victim = self.rot_victim();
+        if victim == lost || !self.plan.kinds.contains(&Fault::Rot) {
+            return true;
+        }
+        let replicas_on = |machine: usize| {
+            self.machines[machine]
+                .process
+                .iter()
+                .flat_map(|process| process.node.replicas())
+        };
+        let is_at_stake = |replica: &&Replica| replica.shard.replica_on(self.machines[lost].id).is_some();
+        replicas_on(victim).filter(is_at_stake).all(|rotting| {
+            let (shard, committed) = (&rotting.shard, rotting.committed());
+            let others = (0..self.machines.len()).filter(|&machine| machine != victim);
+            others.flat_map(replicas_on).any(|other| {
+                let has_entries = other.committed() >= committed
+                    || other
+                        .term_at(committed)
+                        .is_some_and(|term| rotting.term_at(committed) == Some(term));
+                other.shard.id == shard.id && other.is_initialized() && other.descriptor().role.votes() && has_entries
+            })
+        })
     }
 
     /// Whether a machine is the lost one.

@@ -82,6 +82,11 @@ impl World {
         }
     }
 
+    /// The one machine whose rows go bad.
+    pub(super) fn rot_victim(&self) -> usize {
+        self.seed as usize % self.machines.len()
+    }
+
     fn directory_leader(&self) -> Option<usize> {
         self.machines.iter().position(|machine| {
             let mut replicas = machine.process.iter().flat_map(|process| process.node.replicas());
@@ -224,7 +229,7 @@ impl World {
                 });
             }
             Fault::Rot => {
-                let victim = self.seed as usize % nodes;
+                let victim = self.rot_victim();
                 let chance = self.fault_rng.u64(..);
                 let told = self.machines[victim].media.rot(chance);
                 if told.is_some() {
