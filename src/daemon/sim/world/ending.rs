@@ -151,6 +151,7 @@ impl World {
             self.run_until(Property::Drain, HEALED, |world| settled(world).err())?;
             self.stage.schemas = settled(self).unwrap_or_default();
         }
+        self.await_upgrade_rebuilds()?;
         self.mend_parked(prober)?;
         if !self.workers.is_empty() {
             self.judge_handler_stats()?;
@@ -169,6 +170,21 @@ impl World {
             (!world.recovering().is_empty()).then(|| world.recovery_findings().join("\n"))
         })?;
         Ok(())
+    }
+
+    /// Finalizing starts a check of all derived data. It sends messages, so it must end before they are drained.
+    fn await_upgrade_rebuilds(&mut self) -> Result<(), Violation> {
+        if self.upgrade.is_none() {
+            return Ok(());
+        }
+        self.run_until(Property::Drain, HEALED, |world| {
+            let leader = world
+                .directory_leader()
+                .and_then(|machine| world.machines[machine].process.as_ref());
+            let catalog = leader.and_then(|process| process.node.backup_catalog());
+            let is_checking = catalog.is_none_or(|catalog| catalog.recheck);
+            is_checking.then(|| String::from("the derived data is still being checked"))
+        })
     }
 
     /// Those who follow changes come to the end of them, and every entity that any client spoke of is read once more.

@@ -87,7 +87,7 @@ impl World {
         self.seed as usize % self.machines.len()
     }
 
-    fn directory_leader(&self) -> Option<usize> {
+    pub(super) fn directory_leader(&self) -> Option<usize> {
         self.machines.iter().position(|machine| {
             let mut replicas = machine.process.iter().flat_map(|process| process.node.replicas());
             replicas.any(|replica| replica.is_leader() && replica.shard.id == DIRECTORY_SHARD)
