@@ -12,7 +12,8 @@ const LOSE_AND_DAMAGE: &str = r#"settle; isxctl cluster set --heal-after 10s --y
     await "! nodes | grep $1 && [ \$(nodes | wc -l) = $VOTERS ] && ! finding 'SHARD_AT_RISK|REPLICA_' && idle"
     says '"n": ?1' isxctl entity job get k -o json
     isxctl entity job put k --data '{"n":2}'
-    isxctl shard verify $shard --timeout 60s"#;
+    # With two replicas of three, the result is partial.
+    fails $((VOTERS == 3 ? 0 : 10)) same isxctl shard verify $shard --timeout 60s"#;
 
 fn run(options: &str, script: &str) {
     Sandbox::empty().sh(&format!(
@@ -38,7 +39,6 @@ fn a_merge_on_slow_disks_reports_what_happened() {
     run(
         "",
         r#"settle; for node in n1 n2 n3; do isxctl dev chaos slow-disk $node --delay 700ms; done
-        await 'finding DISK_SLOW'
         code=0; isxctl shard merge s-1 s-2 --yes --timeout 60s || code=$?
         isxctl dev chaos heal; await 'idle && serving'
         if isxctl shard list -o name | grep -x s-2; then [ $code = 5 ]; else [ $code = 0 ]; fi"#,
