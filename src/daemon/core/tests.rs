@@ -140,6 +140,7 @@ mod indexes;
 mod joining;
 mod levels;
 mod liveness;
+mod missed_merge;
 mod operator;
 mod queries;
 mod reads;

@@ -11,7 +11,7 @@ use super::{Shards, closing};
 use crate::effect::Effect;
 use crate::replica::{self, Replica};
 use crate::turn::Turn;
-use isx_protocol::id::{Epoch, ReplicaId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ReplicaId, ShardId};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_state::stored::{Install, LogSeq, ReplicaMeta};
 
@@ -96,9 +96,11 @@ impl Shards {
             .any(|left| {
                 // The copy itself may have forgotten its seal in a restart.
                 let is_past = left.absorbed.contains(&shard.id)
-                    || shard
-                        .sealed
-                        .is_some_and(|sealed| sealed.into == left.id && left.epoch > sealed.left_epoch);
+                    || shard.sealed.is_some_and(|sealed| {
+                        // Merges and splits may have put another shard in the absorber's place. Epochs grow at every key, so that one is later than both.
+                        let is_successor = sealed.into != DIRECTORY_SHARD && left.epoch > shard.epoch;
+                        (sealed.into == left.id || is_successor) && left.epoch > sealed.left_epoch
+                    });
                 left.range.end == shard.range.start && !is_past && !leaps(left)
             })
     }
