@@ -103,7 +103,9 @@ in_parts!(each_kind_reaches_its_subject: part_1 part_2 part_3 part_4 part_5 part
 fn each_kind_reaches_its_subject(part: Part) {
     let mut rare = Vec::new();
     for &kind in part.of_slice(Kind::ALL) {
-        let reports = assert_all_pass(seeds(3 * kind.seeds()).map(|seed| (kind, kind.of(seed))));
+        // A write yields to a handler in only one run of thirty.
+        let runs = if kind == Kind::Handlers { 250 } else { 3 * kind.seeds() };
+        let reports = assert_all_pass(seeds(runs).map(|seed| (kind, kind.of(seed))));
         for (what, count, bound) in counts(kind, &reports) {
             println!(
                 "{kind:?}: {count} {what} in {} runs (must exceed {bound})",
