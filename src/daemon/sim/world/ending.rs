@@ -172,7 +172,7 @@ impl World {
         Ok(())
     }
 
-    /// Finalizing starts a check of all derived data. It sends messages, so it must end before they are drained.
+    /// Rebuilds of derived data can outlast an upgrade. They send messages, so they must end before those are drained.
     fn await_upgrade_rebuilds(&mut self) -> Result<(), Violation> {
         if self.upgrade.is_none() {
             return Ok(());
@@ -182,7 +182,7 @@ impl World {
                 .directory_leader()
                 .and_then(|machine| world.machines[machine].process.as_ref());
             let catalog = leader.and_then(|process| process.node.backup_catalog());
-            let is_checking = catalog.is_none_or(|catalog| catalog.recheck);
+            let is_checking = catalog.is_none_or(|catalog| catalog.recheck || !catalog.unbuilt.is_empty());
             is_checking.then(|| String::from("the derived data is still being checked"))
         })
     }
