@@ -34,7 +34,7 @@ pub(super) fn open(name: &str, rest: &str, instance_credentials: bool) -> Result
         let text = "an S3 URL is s3://BUCKET/PREFIX; the endpoint and the credentials come from AWS_ variables";
         return Err(CtlError::new(exit::USAGE, text));
     }
-    let builder = configured()?.with_bucket_name(bucket);
+    let builder = configured(instance_credentials)?.with_bucket_name(bucket);
     let value = |key| builder.get_config_value(&key);
     if value(AmazonS3ConfigKey::AccessKeyId).is_none() && !instance_credentials {
         let text = format!(
@@ -90,12 +90,16 @@ pub(super) fn open(name: &str, rest: &str, instance_credentials: bool) -> Result
     Ok(Box::new(PrefixStore::new(store, prefix)))
 }
 
-fn configured() -> Result<AmazonS3Builder, CtlError> {
+fn configured(instance_credentials: bool) -> Result<AmazonS3Builder, CtlError> {
     let variables = std::env::vars_os().filter_map(|(name, value)| {
         let name = name.to_str()?.strip_prefix("AWS_")?.to_ascii_lowercase();
         Some((name, value.into_string().ok().filter(|value| !value.is_empty())?))
     });
-    let settings = with_profile(variables.collect())?;
+    // A profile's keys would take the place of the role that the caller asked for.
+    let settings = match instance_credentials {
+        true => variables.collect(),
+        false => with_profile(variables.collect())?,
+    };
     let mut options = ClientOptions::new();
     if let Some(path) = settings.get("ca_bundle") {
         let unusable = |why: String| invalid(format!("cannot use the CA bundle {path}: {why}"));
