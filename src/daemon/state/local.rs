@@ -46,7 +46,7 @@ impl Suspicion {
     pub fn describe(self) -> &'static str {
         match self {
             Self::Unreadable => "the record of whether its log is complete is damaged",
-            Self::DiscardedTail => "the last record of its log was torn or damaged, and was discarded",
+            Self::DiscardedTail => "the last record of its log was torn, damaged or erased, and was discarded",
             Self::Refused => "a peer refused its data directory at an earlier start",
         }
     }

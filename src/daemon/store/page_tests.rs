@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::tests::{CHECK, batch, meta, row_of, write};
+use super::wal::segments::FILLER;
 use super::*;
 use isx_durable::first_start::write_mark;
 use isx_state::rows::State;
@@ -110,7 +111,12 @@ fn no_damaged_page_panics_past_the_store() {
             let mut tried = [0, 0, 0];
             for (name, content) in names.iter().zip(&whole) {
                 // Pages that were never written say nothing.
-                let written = |page: &usize| content[page * PAGE..].iter().take(PAGE).any(|&byte| byte != 0);
+                let written = |page: &usize| {
+                    content[page * PAGE..]
+                        .iter()
+                        .take(PAGE)
+                        .any(|byte| ![0, FILLER].contains(byte))
+                };
                 let pages = (0..content.len() / PAGE).filter(written);
                 for page in pages {
                     for how in [

@@ -76,6 +76,11 @@ impl LogWriter {
         self.is_tail_open
     }
 
+    /// Whether the log ended with a torn, damaged or erased record when it was opened.
+    pub fn has_discarded_tail(&self) -> bool {
+        self.segments.has_discarded_tail()
+    }
+
     /// Appends an empty record, which proves that the one before it was synced. Damage to that one is then never taken for a torn write.
     pub fn close_tail(&mut self) -> Result<(), WriteError> {
         if self.is_tail_open {

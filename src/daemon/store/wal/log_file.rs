@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use super::segments::Medium;
+use super::segments::{FILLER, Medium};
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 
 /// The file, open for one process.
@@ -106,11 +106,11 @@ impl Drop for LogFile {
     }
 }
 
-/// Writes a place full of zeros: room that was only reserved would cost each later write an update of the file system's own records.
+/// Writes a whole place: room that was only reserved would cost each later write an update of the file system's own records.
 fn fill(file: &File, from: u64) -> io::Result<()> {
-    let zeros = vec![0; FILLED_AT_ONCE];
+    let filler = vec![FILLER; FILLED_AT_ONCE];
     for at in (from..from + PLACE_BYTES).step_by(FILLED_AT_ONCE) {
-        file.write_all_at(&zeros, at)?;
+        file.write_all_at(&filler, at)?;
     }
     file.sync_all()
 }

@@ -1,7 +1,7 @@
 //! The file of the write-ahead log: records that are appended and synced one by one, in segments whose room is used again.
 //!
 //! ```text
-//! file     | place 0 | place 1 | place 2 | ...       all of one length, filled with zeros before their first use
+//! file     | place 0 | place 1 | place 2 | ...       all of one length, filled with `FILLER` before their first use
 //! place    | begin | record | record | ... | next |  a segment is one place, or several where a record is that large
 //! record   | crc32c | length | segment | content | zeros to the end of the block
 //! ```
@@ -10,6 +10,8 @@
 //! * **A checksum covers the place.** What a segment held before in the same room never counts: another number, another position.
 //! * **A torn tail ends the log, a hole is damage.** Each segment but the last ends with a record that names the next one, written before
 //!   anything is written there. A bad record that has a good one or a later segment behind it was not torn by a crash.
+//! * **An erased end differs from an unwritten one.** The block after the last record holds `FILLER` or an old record, and never starts with an
+//!   erased sector. Earlier releases filled places with zeros, so this holds only for the places of a segment that is marked as filled.
 //! * **Segments go in any order.** A record says which are gone before their room is used again, and each segment begins with the list of
 //!   those that still count: one that is missing is damage.
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +35,7 @@ pub(crate) trait Medium: Send {
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()>;
     /// Writes and syncs. `blocks` begins at an address that is a multiple of a block.
     fn write(&mut self, at: u64, blocks: &[u8]) -> io::Result<()>;
-    /// Adds a place full of zeros, durably.
+    /// Adds a place, durably. Filling it with [`FILLER`] saves a write later.
     fn add_place(&mut self) -> io::Result<()>;
     /// Begins to add a place, where that can go on beside other work: `add_place` ends it.
     fn prepare_place(&mut self) {}
@@ -100,6 +102,8 @@ pub(crate) struct Segments {
     /// Those that count, and where they lie.
     live: BTreeMap<u64, Vec<u32>>,
     free: BTreeSet<u32>,
+    /// Places in which no block looks erased unless it is damaged.
+    filled: BTreeSet<u32>,
     newest: u64,
     /// The last log write.
     last: LogSeq,
@@ -137,6 +141,7 @@ impl Segments {
             medium,
             owner,
             live: BTreeMap::new(),
+            filled: BTreeSet::new(),
             newest: 0,
             last: LogSeq(0),
             at: None,
@@ -158,13 +163,14 @@ impl Segments {
         let mut this = Self::unread(medium, nobody);
         let mut found: BTreeMap<u64, (Begin, Vec<u64>)> = BTreeMap::new();
         for place in 0..this.medium.places() {
-            let Some((segment, begin)) = this.begin_of(place)? else {
+            let Some((segment, begin, is_filled)) = this.begin_of(place)? else {
                 continue;
             };
             if begin.format != FORMAT {
                 return Err(Fault::Format(begin.format));
             }
             this.owner = begin.owner;
+            this.filled.extend(begin.places.iter().filter(|_| is_filled));
             // One whose first record is not there was never used.
             if let Some((_, Record::Base { segments, .. })) = this.record::<()>(segment, &begin.places, 0)? {
                 found.insert(segment, (begin, segments));
@@ -265,6 +271,9 @@ impl Segments {
             }
             places.extend(self.free.pop_first());
         }
+        for &place in &places {
+            self.fill(place)?;
+        }
         let position = u64::from(places[0]) * self.medium.place_bytes();
         self.live.insert(number, places.clone());
         self.put(number, 0, &content)?;
@@ -273,7 +282,8 @@ impl Segments {
             owner: self.owner,
             places,
         };
-        let content = postcard::to_stdvec(&begin)?;
+        // Earlier releases ignore the mark behind `begin`.
+        let content = postcard::to_stdvec(&(begin, FILLER))?;
         if blocks(content.len()) > BLOCK {
             return Err("a record is too large for the log".into());
         }
@@ -289,6 +299,26 @@ impl Segments {
         self.newest = number;
         self.at = Some(first);
         Ok(first)
+    }
+
+    /// Overwrites the parts of a free place that look erased.
+    fn fill(&mut self, place: u32) -> Result<(), Cause> {
+        if !self.filled.insert(place) {
+            return Ok(());
+        }
+        let length = self.medium.place_bytes();
+        let mut buffer = vec![0; BYTES_KEPT.min(length as usize) + BLOCK as usize];
+        let start = buffer.as_ptr().align_offset(BLOCK as usize);
+        for offset in (0..length).step_by(BYTES_KEPT) {
+            let piece = &mut buffer[start..start + BYTES_KEPT.min((length - offset) as usize)];
+            let position = u64::from(place) * length + offset;
+            self.medium.read(position, piece)?;
+            if piece.chunks(BLOCK as usize).any(is_erased) {
+                piece.fill(FILLER);
+                self.medium.write(position, piece)?;
+            }
+        }
+        Ok(())
     }
 
     /// Reads the records of a segment in order; notes where it ends.
@@ -353,16 +383,20 @@ impl Segments {
         Ok(())
     }
 
-    /// Whether [`Segments::read_all`] found the remains of a record behind the last whole one.
+    /// Whether [`Segments::read_all`] found the remains of a record, or an erased block, behind the last whole one.
     pub(crate) fn has_discarded_tail(&self) -> bool {
         self.has_discarded_tail
     }
 
-    /// Whether the block begins like the record that follows log write `last`. Either its header or its content may be the damaged part.
+    /// Whether the block is erased, or begins like the record that follows log write `last`. Its header or its content may be the damaged part.
     fn has_record_start(&self, segment: u64, at: u64, last: LogSeq) -> Result<bool, Cause> {
         let mut block = vec![0; BLOCK as usize];
         if at + BLOCK <= self.room_of(segment) {
-            self.medium.read(self.position(&self.live[&segment], at), &mut block)?;
+            let places = &self.live[&segment];
+            self.medium.read(self.position(places, at), &mut block)?;
+            if is_erased(&block) && self.filled.contains(&places[(at / self.room()) as usize]) {
+                return Ok(true);
+            }
         }
         let follows = |next: LogSeq| next > last && next.0 - last.0 <= WRITES_PER_RECORD_MAX;
         let content = postcard::from_bytes::<Record<()>>(&block[HEAD..]);
@@ -430,8 +464,8 @@ impl Segments {
         Ok((head.checksum == checksum(salt, position, segment, &frame)).then_some(frame))
     }
 
-    /// The segment that begins in a place, if one does.
-    fn begin_of(&self, place: u32) -> Result<Option<(u64, Begin)>, Cause> {
+    /// The segment that begins in a place, if one does, and whether its places are filled.
+    fn begin_of(&self, place: u32) -> Result<Option<(u64, Begin, bool)>, Cause> {
         let position = u64::from(place) * self.medium.place_bytes();
         let mut block = vec![0; BLOCK as usize];
         self.medium.read(position, &mut block)?;
@@ -442,10 +476,10 @@ impl Segments {
         }) else {
             return Ok(None);
         };
-        let (begin, _) = postcard::take_from_bytes::<Begin>(content)?;
+        let (begin, mark) = postcard::take_from_bytes::<Begin>(content)?;
         let is_there =
             begin.places.first() == Some(&place) && begin.places.iter().all(|&place| place < self.medium.places());
-        Ok(is_there.then_some((segment, begin)))
+        Ok(is_there.then_some((segment, begin, mark == [FILLER])))
     }
 
     /// Writes a record, piece by piece where it does not fit into one place.
@@ -519,6 +553,11 @@ impl Head {
     }
 }
 
+/// Whether a block's first sector is all zeros, or all ones as in erased flash memory.
+fn is_erased(block: &[u8]) -> bool {
+    matches!(block[0], 0x00 | 0xff) && block[..SECTOR].iter().all(|&byte| byte == block[0])
+}
+
 fn segment_in(block: &[u8]) -> u64 {
     u64::from_le_bytes(block[8..HEAD].try_into().expect("eight bytes"))
 }
@@ -572,6 +611,10 @@ impl postcard::ser_flavors::Flavor for Buffer<'_> {
 
 /// What is written at a time is a number of these. Disks write at least half a kilobyte at once, many of them this. Unit: bytes.
 pub(crate) const BLOCK: u64 = 4_096;
+/// The least that a disk writes whole. Unit: bytes.
+const SECTOR: usize = 512;
+/// The byte that unused blocks hold.
+pub(crate) const FILLER: u8 = 0xa5;
 /// Checksum, length and segment. Unit: bytes.
 const HEAD: usize = 16;
 /// The format that is written and read.

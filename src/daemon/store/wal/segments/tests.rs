@@ -119,3 +119,31 @@ fn a_damaged_block_never_hides_what_was_synced() {
     }
     assert!(told > 20 && whole > 5 && torn == 1, "{told} {whole} {torn}");
 }
+
+fn has_discarded_tail(memory: &Memory) -> Result<bool, Fault> {
+    let mut log = Segments::open(Box::new(memory.clone()))?;
+    log.read_all(|_, _: Record<Vec<u8>>| Ok(()))?;
+    Ok(log.has_discarded_tail())
+}
+
+#[test]
+fn an_erased_end_is_reported() {
+    let (sound, records) = written();
+    assert!(!has_discarded_tail(&sound).unwrap());
+    let bytes = sound.0.lock().unwrap().clone();
+    let mut shortened = 0;
+    for (start, value) in (0..bytes.len())
+        .step_by(BLOCK as usize)
+        .flat_map(|at| [(at, 0x00), (at, 0xff)])
+    {
+        let mut erased = bytes.clone();
+        let place = sound.place_bytes() as usize;
+        erased[start..(start / place + 1) * place].fill(value);
+        let memory = Memory(Arc::new(Mutex::new(erased)));
+        if found(&memory).is_ok_and(|found| found != records) {
+            assert!(has_discarded_tail(&memory).unwrap(), "from byte {start}");
+            shortened += 1;
+        }
+    }
+    assert!(shortened > 0);
+}
