@@ -46,6 +46,7 @@ impl ShardGroup {
             clock,
             counters: Counters::default(),
             shards: Shards::default(),
+            commit_indexes: Default::default(),
             requests: Requests::new(next_forward),
             integrity: Integrity::new(now),
             recovery: Recovery::load(names.u64(..), state)?,

@@ -6,6 +6,7 @@
 // The parts.
 pub(crate) mod changes;
 pub(crate) mod checkpoint;
+mod commit_indexes;
 pub(crate) mod handlers;
 pub(crate) mod integrity;
 pub(crate) mod messages;
@@ -57,6 +58,7 @@ pub(crate) struct ShardGroup {
     pub(crate) counters: Counters,
     pub(crate) cluster: Cluster,
     pub(crate) shards: Shards,
+    commit_indexes: commit_indexes::CommitIndexes,
     pub(crate) requests: Requests,
     pub(crate) integrity: Integrity,
     pub(crate) recovery: Recovery,

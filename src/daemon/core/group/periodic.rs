@@ -87,6 +87,7 @@ impl ShardGroup {
         self.shards.find_condemned(told, &self.cluster.map);
         self.shards.unload_abandoned(told);
         self.bury_condemned(effects);
+        self.save_commit_indexes(effects);
         self.integrity
             .begin_passes(self.cluster.peers.silent(), &self.shards, &turn!(self, effects));
         self.tend_ailing(effects);

@@ -82,6 +82,9 @@ impl ShardGroup {
         let mut write = None;
         let result = self.settle_rounds(replica, seq, &mut write, batch, state, effects);
         replica.keep_commit(seq, &mut write);
+        if replica.has_unsaved_commit() {
+            self.commit_indexes.unsaved.insert(replica.shard.id);
+        }
         batch.shards.extend(write);
         result
     }

@@ -233,6 +233,20 @@ impl Replica {
         }
     }
 
+    /// Whether the commit index has risen since the last log write.
+    pub(crate) fn has_unsaved_commit(&self) -> bool {
+        self.unsaved_commit.is_some()
+    }
+
+    /// The log write that stores the commit index, if it has risen.
+    pub(crate) fn save_commit(&mut self) -> Option<ShardWrite> {
+        let hard_state = Some(self.unsaved_commit.take()?);
+        Some(ShardWrite {
+            hard_state,
+            ..nothing_yet(self.shard.id)
+        })
+    }
+
     /// Entries that are in the log and not applied, for a shard that holds back the trimming of the log.
     pub fn unapplied(&self) -> Option<ShardWrite> {
         let entries = self.log().entries_behind(self.applied());

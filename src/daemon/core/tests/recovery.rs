@@ -39,7 +39,10 @@ fn stop(cluster: &mut Cluster, node: u64) -> Image {
     image
 }
 
-fn start(cluster: &mut Cluster, Image(config, log, mut rows): Image) -> Result<(), StateError> {
+fn start(cluster: &mut Cluster, Image(config, mut log, mut rows): Image) -> Result<(), StateError> {
+    // These repeat the entries behind a checkpoint. An image has no checkpoint, and its log has those entries already.
+    log.iter_mut()
+        .for_each(|(_, batch)| batch.shards.retain(|write| !write.complete));
     let (id, last_seq) = (config.node, log.last().unwrap().0);
     cluster.logs.insert(id, log.clone());
     let recovered = Recovered {
