@@ -138,8 +138,8 @@ Example:
 
 A node that discards the last record of its log waits for the other voters of its shards (`isxctl health \
 LOG_RECOVERING`). Use this command only if one of them will never return. Stop the node first, and start it \
-afterwards. Acknowledged writes that only the missing voter holds are lost. Never start that voter again: \
-replace it with `isxctl node replace`.")]
+afterwards. Acknowledged writes that only the missing voter holds are lost. The cluster then refuses that voter, \
+so that `isxd inspect` can still export them. Replace it with `isxctl node replace`.")]
     AcceptLoss {
         #[command(flatten)]
         file: ConfigFile,
@@ -306,7 +306,7 @@ fn run(command: Command) -> Result<(), RunError> {
             let config = load(&file.config)?;
             let outcome = match act_as(Account::owner(&config.data_dir), || isx::daemon::accept_loss(&config))? {
                 true => {
-                    "will vote with its log as it is. Never start the missing voter again: replace it with `isxctl node replace`"
+                    "will vote with its log as it is. Keep the missing voter stopped: `isxctl health` reports when the cluster refuses it"
                 }
                 false => "was not waiting for other voters: there is no loss to accept",
             };
@@ -408,6 +408,9 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
         (None, None) => unreachable!("one of the two is required by the command line"),
     };
     let inspection = Inspection::open(&dir, config.as_ref(), tail)?;
+    if let Some(warning) = inspection.log_warning() {
+        tell!("warning: {warning}");
+    }
     if wanted.salvage {
         return write_to(wanted.out.as_deref(), |out| inspection.salvage(out));
     }
@@ -415,8 +418,11 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
         let found = inspection.found()?;
         return answer(&match wanted.json {
             true => {
-                let json = serde_json::to_string_pretty(&found).map_err(|error| InspectError::Write(error.into()))?;
-                format!("{json}\n")
+                let mut json = serde_json::to_value(&found).map_err(|error| InspectError::Write(error.into()))?;
+                if let Some(warning) = inspection.log_warning() {
+                    json["warning"] = warning.into();
+                }
+                format!("{json:#}\n")
             }
             false => found.text().to_string(),
         });

@@ -89,6 +89,7 @@ pub struct Inspection {
     /// Shards of which only log entries are here: no checkpoint was written since they came.
     unreadable: Vec<ShardId>,
     log_times: std::collections::BTreeMap<ShardId, salvage::LogTimes>,
+    log_warning: Option<String>,
 }
 
 /// One shard's copy in a data directory.
@@ -152,6 +153,9 @@ impl Inspection {
             path: dir.to_owned(),
             source: Box::new(source),
         })?;
+        let log_warning = opened
+            .doubt_about_log()
+            .map(|cause| format!("this node may lack its latest acknowledged writes: {cause}"));
         let mut recovered = opened.recovered;
         let known: std::collections::BTreeSet<ShardId> = recovered.replicas.iter().map(|meta| meta.shard.id).collect();
         let mut unreadable: Vec<ShardId> = Vec::new();
@@ -204,7 +208,13 @@ impl Inspection {
             store,
             unreadable,
             log_times,
+            log_warning,
         })
+    }
+
+    /// Why the log may lack writes that the node acknowledged, if it may.
+    pub fn log_warning(&self) -> Option<&str> {
+        self.log_warning.as_deref()
     }
 
     /// What it holds. Reads every row once to count the entities.

@@ -1,8 +1,13 @@
 //! Rows that belong to one node. They lie outside every shard's range and are never replicated.
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::rows::{State, StateError};
 use isx_protocol::codec;
+use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::key::{Position, RowKind, row_key};
 
 /// Why a node's log may lack writes that the node acknowledged. The numbers are stored.
@@ -49,6 +54,73 @@ impl Suspicion {
             Self::DiscardedTail => "the last record of its log was torn, damaged or erased, and was discarded",
             Self::Refused => "a peer refused its data directory at an earlier start",
         }
+    }
+}
+
+/// The voters that a recovery waits for, and the shards that wait.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingVoters {
+    /// The nodes that have not answered.
+    pub nodes: BTreeSet<NodeId>,
+    /// The shards of this node that have a voter on one of them.
+    pub shards: BTreeSet<ShardId>,
+}
+
+/// An operator's decision to end a recovery without the missing voters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcceptedLoss {
+    /// `None` if the node has not run long enough to find them.
+    pub missing: Option<MissingVoters>,
+    /// Whether the node has recorded the decision as an event.
+    pub is_announced: bool,
+}
+
+/// A value with its own node-local row.
+pub trait LocalRow: Serialize + DeserializeOwned {
+    /// The name of the row.
+    const NAME: &'static [u8];
+
+    /// Reads the value. A damaged row counts as missing.
+    fn load(state: &dyn State) -> Result<Option<Self>, StateError> {
+        let malformed = |error| StateError::Malformed(format!("row {}: {error}", Self::NAME.escape_ascii()));
+        match state.get(&local_row(Self::NAME)) {
+            Ok(row) => row.map(|row| codec::decode(&row).map_err(malformed)).transpose(),
+            Err(StateError::Checksum { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Sets or removes the value. The next checkpoint makes that durable.
+    fn store(value: Option<&Self>, state: &mut dyn State) {
+        state.put(local_row(Self::NAME), value.map(codec::encode));
+    }
+}
+
+impl LocalRow for MissingVoters {
+    const NAME: &'static [u8] = b"\x03\0missing";
+}
+
+impl LocalRow for AcceptedLoss {
+    const NAME: &'static [u8] = b"\x03\0accepted";
+}
+
+impl AcceptedLoss {
+    /// Turns the wait of a recovery into a decision, and keeps the voters of an earlier decision.
+    pub fn record(state: &mut dyn State) {
+        let earlier = Self::load(state).ok().flatten().and_then(|earlier| earlier.missing);
+        let mut missing = MissingVoters::load(state).ok().flatten();
+        if let (Some(missing), Some(earlier)) = (&mut missing, earlier) {
+            missing.nodes.extend(earlier.nodes);
+            missing.shards.extend(earlier.shards);
+        }
+        MissingVoters::store(None, state);
+        Self::store(
+            Some(&Self {
+                missing,
+                is_announced: false,
+            }),
+            state,
+        );
     }
 }
 

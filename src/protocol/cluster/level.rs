@@ -65,6 +65,12 @@ pub const HANDLERS: u32 = 2;
 
 /// A quarantined replica reports a full backlog, and still stores the entries that repair its shard.
 pub const BACKLOG_REPORTS: u32 = 3;
+/// The directory records the voters that `isxd accept-loss` gave up, and all nodes refuse them.
+pub const GIVEN_UP_VOTERS: u32 = 3;
+/// A late copy of a client library's request changes nothing, even if a caller sends its id as a chosen one.
+pub const MARKED_CLIENTS: u32 = 3;
+/// The directory records failed backups, and since when it expects one.
+pub const BACKUP_REPORTS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

@@ -127,6 +127,9 @@ pub enum Message {
     /// The sender has work for these handlers, each with the time at which the oldest was queued.
     #[doc(hidden)]
     WorkOffered(Vec<(crate::inbox::HandlerName, u64)>),
+    /// To the directory's leader: an operator has let the sender vote without these nodes.
+    #[doc(hidden)]
+    GiveUp(Vec<NodeId>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

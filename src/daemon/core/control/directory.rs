@@ -2,7 +2,7 @@
 
 use crate::effect::Effects;
 use crate::turn::turn;
-use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::level;
 use isx_state::directory::DirectoryCommand;
 
@@ -13,6 +13,8 @@ use crate::group::ShardGroup;
 const TOPIC: u64 = u64::MAX;
 /// The registrar's topic for skipping the ids of founding shards.
 const SKIP_TOPIC: u64 = u64::MAX - 1;
+/// The registrar's topic for giving up voters.
+const GIVE_UP_TOPIC: u64 = u64::MAX - 2;
 
 impl Control {
     /// What the directory's leader does by itself: founds the cluster, and says how this node is.
@@ -60,6 +62,25 @@ impl Control {
                 .propose(SKIP_TOPIC, skip, &mut group.shards, group.clock.now);
         }
         self.propose_first_level(group);
+    }
+
+    /// Has the directory refuse the nodes that an operator gave up, if this node leads it and none of them has returned.
+    pub(crate) fn give_up(&mut self, group: &mut ShardGroup, nodes: &[NodeId]) {
+        let mut alive = group.cluster.peers.alive(group.clock.now);
+        alive.insert(group.config.node);
+        let led = group
+            .cluster
+            .directory
+            .as_ref()
+            .filter(|_| group.shards.lead_directory());
+        let is_due = !nodes.is_empty()
+            && !nodes.iter().any(|node| alive.contains(node))
+            && led.is_some_and(|directory| directory.level() >= level::GIVEN_UP_VOTERS && directory.can_give_up(nodes));
+        if is_due {
+            let command = DirectoryCommand::GiveUp(nodes.to_vec());
+            self.registrar
+                .propose(GIVE_UP_TOPIC, command, &mut group.shards, group.clock.now);
+        }
     }
 
     /// Proposes the level of a new cluster, right after its founders. Nothing exists yet that anyone could roll back to.

@@ -25,6 +25,13 @@ impl Control {
         let report = self.own_report(group, &named);
         let directory = group.shards.replicas.get(&DIRECTORY_SHARD).and_then(Replica::leader);
         let directory = directory.or_else(|| group.cluster.map.leader(DIRECTORY_SHARD).map(|(_, node)| node));
+        match (directory, group.voters_to_give_up()) {
+            (_, nodes) if nodes.is_empty() => {}
+            (Some(leader), nodes) if leader != group.config.node => {
+                turn!(group, effects).send(leader, Message::GiveUp(nodes))
+            }
+            (_, nodes) => self.give_up(group, &nodes),
+        }
         let tells_all = group.cluster.peers.tells_all_loads(directory);
         let (now, peers) = (group.clock.now, &group.cluster.peers);
         let voucher = group

@@ -88,6 +88,7 @@ impl ShardGroup {
         self.shards.unload_abandoned(told);
         self.bury_condemned(effects);
         self.save_commit_indexes(effects);
+        self.tend_accepted_loss(effects);
         self.integrity
             .begin_passes(self.cluster.peers.silent(), &self.shards, &turn!(self, effects));
         self.tend_ailing(effects);

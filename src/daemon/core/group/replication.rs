@@ -27,6 +27,10 @@ impl ShardGroup {
         }
         if let Some(why) = self
             .turns_down(from, &raft)
+            .or_else(|| {
+                self.awaits_refusal(shard)
+                    .then_some("the voters that were given up are not refused yet")
+            })
             .or_else(|| self.screen(from, &raft, effects).err())
         {
             return self.drop_message(from, why, effects);

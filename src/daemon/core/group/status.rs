@@ -65,6 +65,7 @@ impl ShardGroup {
         ailments.extend(self.shards.seal_findings(self.clock.now));
         ailments.extend(self.integrity.incomplete_finding());
         ailments.extend(self.recovery.findings(&self.shards, self.config.node, self.clock.now));
+        ailments.extend(self.accepted_loss_finding());
         let led = self.cluster.directory.as_ref().filter(|_| self.shards.lead_directory());
         ailments.extend(led.and_then(|directory| directory.backup_finding(self.clock.wall_ms)));
         let overview = status::Overview {

@@ -74,6 +74,7 @@ impl Node {
                 group.handlers.workers.offered(from, &work, group.clock.now);
                 group.handlers.has_changed = true;
             }
+            Message::GiveUp(nodes) => self.control.give_up(group, &nodes),
             Message::Ping { at } => turn!(group, effects).send(from, Message::Pong { at }),
             Message::Pong { at } => {
                 let (started, now) = (group.cluster.life.started(), group.clock.now);

@@ -10,12 +10,17 @@ use isx_core::input::Input;
 use isx_core::node::Node;
 use isx_core::time::{Span, Time};
 use isx_protocol::hello::NodeHello;
+use isx_state::local::{LocalRow, MissingVoters, Suspicion};
 use isx_store::Merged;
 
 /// Starting, stopping, looking at nodes.
 impl World {
     pub(super) fn start(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.schedule.now();
+        let given_up = MissingVoters {
+            nodes: self.lost.iter().map(|loss| self.machines[loss.machine].id).collect(),
+            ..MissingVoters::default()
+        };
         let owner = &mut self.machines[machine];
         let is_gone = self
             .lost
@@ -32,6 +37,10 @@ impl World {
         let mut opened = owner.media.open().map_err(|error| bad("its store", &error))?;
         // The operator knows that a voter will not return.
         if self.lost.is_some() || self.tails.is_loss_accepted {
+            if Suspicion::load(&opened.store) != Ok(None) {
+                // Other nodes that are down will return, and a real operator would wait for them.
+                MissingVoters::store(Some(&given_up), &mut opened.store);
+            }
             opened.accept_loss().map_err(|error| bad("its marker", &error))?;
         }
         let clock = owner.clock.read(now);

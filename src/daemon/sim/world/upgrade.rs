@@ -76,6 +76,7 @@ fn level_of_message(message: &Message) -> u32 {
         | Message::Pledge(..)
         | Message::WorkWanted(_)
         | Message::WorkOffered(_) => 2,
+        Message::GiveUp(_) => 3,
         _ => BASE,
     }
 }

@@ -144,6 +144,8 @@ pub enum DirectoryCommand {
         /// The service as the backup has it.
         service: Box<ServiceInfo>,
     },
+    /// Makes all nodes refuse these nodes, unless a shard needs one of them for its majority.
+    GiveUp(Vec<NodeId>),
 }
 
 impl DirectoryCommand {
@@ -180,6 +182,7 @@ impl DirectoryCommand {
             | DirectoryCommand::ExpireMarks
             | DirectoryCommand::Level { .. }
             | DirectoryCommand::Rebuilt { .. }
+            | DirectoryCommand::GiveUp(_)
             | DirectoryCommand::LearnLeaders(_) => false,
         }
     }

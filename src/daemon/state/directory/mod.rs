@@ -10,6 +10,7 @@ pub mod catalog;
 mod check;
 mod command;
 pub mod dropping;
+pub mod given_up;
 pub mod history;
 mod http_tokens;
 mod journal;
@@ -366,6 +367,7 @@ impl Directory {
                 self.advance_rebuild(name, *number, cursor.as_ref(), state);
                 Response::Asked
             }
+            DirectoryCommand::GiveUp(nodes) => self.give_up(nodes, state),
             DirectoryCommand::Level { level, fenced } => self.raise_level(*level, fenced, state),
             DirectoryCommand::Register(node) if is_legacy && node.id.0 == 0 => {
                 self.legacy_join(node, state);

@@ -1,5 +1,6 @@
 //! Nodes in the directory: they register, are changed by operators, and are sent away.
 use super::Directory;
+use super::given_up::GIVEN_UP_STORE;
 use super::history::told_of_node;
 use super::ledger::LedgerCommand;
 use super::rows::put;
@@ -187,7 +188,7 @@ impl Directory {
             );
             // Another disk would speak for what this one has acknowledged.
             assert!(
-                before.store_id == 0 || before.store_id == node.store_id,
+                before.store_id == 0 || [before.store_id, GIVEN_UP_STORE].contains(&node.store_id),
                 "{id} would get another store: {:x} for {:x}",
                 node.store_id,
                 before.store_id

@@ -77,7 +77,7 @@ impl LogWriter {
     }
 
     /// Whether the log ended with a torn, damaged or erased record when it was opened.
-    pub fn has_discarded_tail(&self) -> bool {
+    pub(crate) fn has_discarded_tail(&self) -> bool {
         self.segments.has_discarded_tail()
     }
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use crate::open::Opened;
 use crate::paths::{exists, remove_leftover, sync_dir, told};
 use crate::{OpenError, WriteError};
-use isx_state::local::Suspicion;
+use isx_state::local::{AcceptedLoss, LocalRow, Suspicion};
 
 /// An empty file that the next start turns into the marker.
 const REFUSED: &str = "refused";
@@ -24,7 +24,18 @@ impl Opened {
         }
         // This overwrites the discarded record, which would set the marker again.
         self.log.write_record(&[])?;
+        AcceptedLoss::record(&mut self.store);
         self.write_marker(None).map(|()| true)
+    }
+
+    /// Why the log may lack acknowledged writes, as part of a sentence about the node.
+    #[doc(hidden)]
+    pub fn doubt_about_log(&self) -> Option<&'static str> {
+        let discarded = self.log.has_discarded_tail().then_some(Suspicion::DiscardedTail);
+        let marked = Suspicion::load(&self.store).unwrap_or(Some(Suspicion::Unreadable));
+        let was_accepted = matches!(AcceptedLoss::load(&self.store), Ok(Some(_)));
+        let accepted = was_accepted.then_some("`isxd accept-loss` was run for it");
+        discarded.or(marked).map(Suspicion::describe).or(accepted)
     }
 
     pub(crate) fn load_refusal(&mut self, dir: &Path) -> Result<(), OpenError> {

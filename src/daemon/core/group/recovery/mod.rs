@@ -12,11 +12,12 @@
 //!
 //! If a loss went undetected, two replicas can disagree about committed entries. The one that notices is *diverged*: it stops, keeps its
 //! rows for an export, and reports `WRITES_LOST`.
+mod accepted;
 mod marker;
 mod probe;
 mod survey;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use self::marker::Diverged;
 use self::probe::LogSummary;
@@ -31,7 +32,7 @@ use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::RaftMessage;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::waits::some_of;
-use isx_state::local::Suspicion;
+use isx_state::local::{AcceptedLoss, LocalRow, MissingVoters, Suspicion};
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Span, Time};
 
@@ -54,6 +55,9 @@ pub(crate) struct Recovery {
     /// When the recovery finished, and the finding that says so.
     outcome: Option<(Time, String)>,
     diverged: Diverged,
+    /// Stored, so that `isxd accept-loss` gives up the voters that the operator saw in the finding.
+    missing: Option<MissingVoters>,
+    accepted: Option<AcceptedLoss>,
     is_unsaved: bool,
 }
 
@@ -66,6 +70,8 @@ impl Recovery {
             next: (Time(0), ShardId(0)),
             outcome: None,
             diverged: marker::load_diverged(state)?,
+            missing: MissingVoters::load(state)?,
+            accepted: AcceptedLoss::load(state)?,
             is_unsaved: false,
         })
     }
@@ -80,6 +86,8 @@ impl Recovery {
         if self.is_unsaved {
             Suspicion::store(self.suspicion, state);
             marker::store_diverged(&self.diverged, state);
+            MissingVoters::store(self.missing.as_ref(), state);
+            AcceptedLoss::store(self.accepted.as_ref(), state);
         }
         std::mem::take(&mut self.is_unsaved)
     }
@@ -180,9 +188,28 @@ impl Recovery {
             return;
         }
         self.next = (now + ROUND_PAUSE, ShardId(0));
+        let missing = Some(self.missing_voters(shards, own)).filter(|missing| !missing.nodes.is_empty());
+        self.is_unsaved |= missing != self.missing;
+        self.missing = missing;
         if self.pending(shards).next().is_none() {
             self.finish(suspicion, own, now);
         }
+    }
+
+    fn missing_voters(&self, shards: &Shards, own: NodeId) -> MissingVoters {
+        let mut missing = MissingVoters::default();
+        for shard in self.pending(shards) {
+            for node in self
+                .surveys
+                .get(&shard)
+                .into_iter()
+                .flat_map(|survey| survey.missing(own))
+            {
+                missing.nodes.insert(node);
+                missing.shards.insert(shard);
+            }
+        }
+        missing
     }
 
     fn pending(&self, shards: &Shards) -> impl Iterator<Item = ShardId> {
@@ -213,8 +240,7 @@ impl Recovery {
             .map(|(&shard, &index)| writes_lost(shard, index))
             .collect();
         if let Some(suspicion) = self.suspicion {
-            let surveys = self.pending(shards).filter_map(|shard| self.surveys.get(&shard));
-            let missing: BTreeSet<NodeId> = surveys.flat_map(|survey| survey.missing(own)).collect();
+            let missing = self.missing_voters(shards, own).nodes;
             let wait = match missing.is_empty() {
                 true => "must catch up with the other voters".to_owned(),
                 false => format!("must hear from {} before they vote", some_of(missing)),

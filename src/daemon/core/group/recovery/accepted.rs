@@ -1,0 +1,109 @@
+//! Follows up on `isxd accept-loss`: records the decision, reports it, and has the cluster refuse the voters that it gave up.
+use crate::effect::Effects;
+use crate::group::ShardGroup;
+use crate::turn::turn;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::level;
+use isx_protocol::message::Principal;
+use isx_protocol::shard_map::Membership;
+use isx_protocol::waits::some_of;
+use isx_state::directory::given_up::GIVEN_UP_STORE;
+use isx_state::local::MissingVoters;
+use isx_state::time::Span;
+
+/// How long after its start a node waits for the directory to refuse the voters, before its other shards continue anyway.
+const WAIT_FOR_REFUSAL: Span = Span::secs(5);
+/// A node that has not recorded the missing voters takes those that are silent for this long after its start.
+const WAIT_FOR_VOTERS: Span = Span::secs(10);
+
+impl ShardGroup {
+    fn uptime(&self) -> Span {
+        self.clock.now.since(self.cluster.life.started())
+    }
+
+    fn accepted_missing(&self) -> Option<&MissingVoters> {
+        self.recovery.accepted.as_ref()?.missing.as_ref()
+    }
+
+    /// The voters that were given up and are still members, each with whether the cluster refuses it.
+    fn given_up_members(&self) -> impl Iterator<Item = (NodeId, bool)> {
+        let nodes = self.accepted_missing().into_iter().flat_map(|missing| &missing.nodes);
+        nodes.filter_map(|&node| match self.cluster.map.nodes.get(&node) {
+            Some(info) if info.membership == Membership::Gone => None,
+            info => Some((node, info.is_some_and(|info| info.store_id == GIVEN_UP_STORE))),
+        })
+    }
+
+    /// The voters that the directory has yet to refuse.
+    pub(crate) fn voters_to_give_up(&self) -> Vec<NodeId> {
+        let can_refuse = self.cluster.levels.progress().active >= level::GIVEN_UP_VOTERS;
+        let admitted = self
+            .given_up_members()
+            .filter(|&(_, is_refused)| can_refuse && !is_refused);
+        admitted.map(|(node, _)| node).collect()
+    }
+
+    /// Whether a shard must not elect a leader yet, because that leader would still admit a voter that was given up.
+    pub(crate) fn awaits_refusal(&self, shard: ShardId) -> bool {
+        self.recovery.accepted.is_some()
+            && shard != DIRECTORY_SHARD
+            && self.uptime() < WAIT_FOR_REFUSAL
+            && !self.voters_to_give_up().is_empty()
+    }
+
+    pub(crate) fn tend_accepted_loss(&mut self, effects: &mut Effects) {
+        let Some(mut accepted) = self.recovery.accepted.clone() else {
+            return;
+        };
+        let is_silent = |node: NodeId| node != self.config.node && self.cluster.peers.heard_at(node).is_none();
+        if accepted.missing.is_none() && self.uptime() >= WAIT_FOR_VOTERS {
+            let missing = accepted.missing.insert(MissingVoters::default());
+            for shard in self.shards.replicas.values().map(|replica| &replica.shard) {
+                for voter in shard
+                    .replicas
+                    .iter()
+                    .filter(|voter| voter.role.votes() && is_silent(voter.node))
+                {
+                    missing.nodes.insert(voter.node);
+                    missing.shards.insert(shard.id);
+                }
+            }
+        }
+        let Some(missing) = &mut accepted.missing else { return };
+        // A voter that was admitted has nothing left to protect.
+        missing.nodes.retain(|&node| is_silent(node));
+        if !std::mem::replace(&mut accepted.is_announced, true) {
+            let about = format!("{} {}", self.config.name, decision(missing));
+            self.requests
+                .trail
+                .note(&Principal::isx(), "AcceptLoss", about, None, &mut turn!(self, effects));
+        }
+        let is_over = self.uptime() >= super::REPORTED_FOR && self.given_up_members().next().is_none();
+        let accepted = (!is_over).then_some(accepted);
+        self.recovery.is_unsaved |= accepted != self.recovery.accepted;
+        self.recovery.accepted = accepted;
+    }
+
+    pub(crate) fn accepted_loss_finding(&self) -> Option<String> {
+        let decision = decision(self.accepted_missing()?);
+        let (refused, admitted): (Vec<_>, Vec<_>) = self.given_up_members().partition(|&(_, is_refused)| is_refused);
+        let names = |nodes: Vec<(NodeId, bool)>| some_of(nodes.into_iter().map(|(node, _)| node));
+        let voters = match (admitted.is_empty(), refused.is_empty()) {
+            (false, _) => format!(
+                "; {} may hold them and is not refused yet: keep it stopped",
+                names(admitted)
+            ),
+            (true, false) => format!("; the cluster refuses {}, which may hold them", names(refused)),
+            (true, true) => String::new(),
+        };
+        Some(format!("LOSS_ACCEPTED {decision}{voters}"))
+    }
+}
+
+fn decision(missing: &MissingVoters) -> String {
+    let shards = match missing.shards.is_empty() {
+        true => "its shards".to_owned(),
+        false => some_of(&missing.shards),
+    };
+    format!("was told to vote with a log that may lack acknowledged writes to {shards}")
+}

@@ -1,0 +1,52 @@
+//! Voters that `isxd accept-loss` gave up. One may hold the only copy of an acknowledged write, which a leader would overwrite.
+use super::Directory;
+use crate::rows::State;
+use isx_protocol::events::{ClusterEvent, EventKind};
+use isx_protocol::id::NodeId;
+use isx_protocol::request::Response;
+use isx_protocol::shard_map::{NodeInfo, ReplicaRole, ShardDescriptor};
+
+/// Replaces the store id of a node that was given up. No store has it, so every peer refuses the node.
+pub const GIVEN_UP_STORE: u128 = u128::MAX;
+
+impl Directory {
+    /// Whether every shard keeps its majorities without these nodes and those that were given up.
+    pub fn can_give_up(&self, nodes: &[NodeId]) -> bool {
+        let stays = |node: NodeId| {
+            let info = self.map.nodes.get(&node);
+            !nodes.contains(&node) && info.is_some_and(|info| info.store_id != GIVEN_UP_STORE)
+        };
+        let has_majority = |shard: &ShardDescriptor, side| {
+            let voters = shard
+                .replicas
+                .iter()
+                .filter(|replica| [ReplicaRole::Voter, side].contains(&replica.role));
+            2 * voters.clone().filter(|voter| stays(voter.node)).count() > voters.count()
+        };
+        self.map
+            .shards()
+            .all(|shard| has_majority(shard, ReplicaRole::Incoming) && has_majority(shard, ReplicaRole::Outgoing))
+    }
+
+    pub(super) fn give_up(&mut self, nodes: &[NodeId], state: &mut dyn State) -> Response {
+        if !self.can_give_up(nodes) {
+            return Response::Asked;
+        }
+        let named = self
+            .members()
+            .filter(|info| nodes.contains(&info.id) && info.store_id != GIVEN_UP_STORE);
+        for info in Vec::from_iter(named.cloned()) {
+            let what = format!("{} was given up by `isxd accept-loss`, and is refused", info.name);
+            self.journal
+                .note_own(ClusterEvent::new(self.wall_ms, EventKind::Node, info.id, what), state);
+            self.update_node(
+                NodeInfo {
+                    store_id: GIVEN_UP_STORE,
+                    ..info
+                },
+                state,
+            );
+        }
+        Response::Asked
+    }
+}
