@@ -139,7 +139,7 @@ impl Drop for Asked<'_> {
 
 /// A client number.
 fn random() -> u64 {
-    RequestId::random().0 as u64
+    isx_protocol::client_record::marked_client(RequestId::random().0 as u64)
 }
 
 impl Client {

@@ -71,6 +71,19 @@ pub fn looks_numbered(id: RequestId) -> bool {
     Numbered::of(id).is_some()
 }
 
+/// Makes a client number of 48 random bits and their checksum, by which a shard recognizes the ids of the client library.
+#[doc(hidden)]
+pub fn marked_client(random: u64) -> u64 {
+    let random = random >> 16;
+    random << 16 | (random ^ 0x0069_7378).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48
+}
+
+/// Whether the id is numbered, and its client number comes from [`marked_client`].
+#[doc(hidden)]
+pub fn has_marked_client(id: RequestId) -> bool {
+    Numbered::of(id).is_some_and(|id| marked_client(id.client) == id.client)
+}
+
 /// What an id says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Numbered {

@@ -7,10 +7,12 @@ use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
 use crate::shape::{freeze, refusals, seal};
 use crate::shard::ShardState;
+use isx_protocol::client_record::has_marked_client;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{InboxResponse, InboxWrite};
 use isx_protocol::key::Position;
+use isx_protocol::level;
 use isx_protocol::request::{Change, Response, Write};
 use isx_protocol::trace::TraceParent;
 
@@ -49,7 +51,8 @@ impl Applier<'_, '_, '_> {
             self.record(delta);
             return Ok(InboxResponse::Receipt(receipt).into());
         }
-        if !has_chosen_id && self.shard.clients.has_answer(write.id) {
+        let is_numbered = !has_chosen_id || self.shard.level() >= level::MARKED_CLIENTS && has_marked_client(write.id);
+        if is_numbered && self.shard.clients.has_answer(write.id) {
             reached(Mark::LateCopy);
             // A late copy. The caller has the answer, and the entity may have forgotten the request.
             let Response::Error(late) = outcome_unknown(write.id) else {
