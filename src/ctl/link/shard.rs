@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use super::Cluster;
 use super::amount::Part;
 use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::inspection::DATA_DELETED;
 use isx_protocol::level::is_estimate;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
@@ -20,6 +21,8 @@ pub(crate) struct ShardHealth<'a> {
     pub(crate) up: usize,
     /// Quarantined voters that answered. They still vote and store entries.
     quarantined: usize,
+    /// Voters whose files were deleted. They serve until their node stops.
+    without_files: usize,
     /// Voters on nodes that answered and have no such copy: it is being made or taken away.
     absent: usize,
     /// Voters on nodes whose answer had no room for all of their copies.
@@ -50,7 +53,8 @@ impl ShardHealth<'_> {
     /// Voters that may still go before the shard refuses writes; negative: it does already.
     pub(crate) fn tolerance(&self) -> i64 {
         let spare = (self.up + self.absent + self.untold) as i64 - self.majority() as i64;
-        if self.needs_quarantined() { spare.max(0) } else { spare }
+        let serves = self.needs_quarantined() || spare + self.without_files as i64 >= 0;
+        if serves { spare.max(0) } else { spare }
     }
 
     /// Whether the shard has a sound voter, but a majority only with quarantined ones.
@@ -66,7 +70,7 @@ impl ShardHealth<'_> {
             "no quorum"
         } else if self.leader.is_none() && self.untold > 0 {
             "unknown"
-        } else if self.up + self.untold < self.majority() && !self.needs_quarantined() {
+        } else if self.up + self.untold + self.without_files < self.majority() && !self.needs_quarantined() {
             "starting"
         } else if self.leader.is_none() {
             "electing"
@@ -159,11 +163,19 @@ impl Cluster {
     pub(crate) fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
         let of = |replica: &ReplicaDescriptor| said(self.answered.get(&replica.node), shard.id);
         let (mut up, mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0, 0);
+        let mut without_files = 0;
+        let has_lost_files = |node| {
+            self.answered[&node]
+                .findings
+                .iter()
+                .any(|text| text.starts_with(DATA_DELETED))
+        };
         for replica in shard.replicas.iter().filter(|replica| replica.role.votes()) {
             voters += 1;
             match of(replica) {
                 Said::Copy(copy) if matches!(copy.state.as_str(), "recovering" | "diverged") => {}
                 Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
+                Said::Copy(_) if has_lost_files(replica.node) => without_files += 1,
                 Said::Copy(_) => up += 1,
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,
@@ -198,6 +210,7 @@ impl Cluster {
             voters,
             up,
             quarantined,
+            without_files,
             absent,
             untold,
             furthest: furthest.map(|(_, status)| status),

@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 50] = [
+pub(crate) const CODES: [(&str, &str); 53] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -53,6 +53,20 @@ pub(crate) const CODES: [(&str, &str); 50] = [
          those shards. The finding expires after an hour, or with a restart.",
     ),
     (
+        "DATA_DELETED",
+        "The files of a running node were deleted, moved or replaced. The node still has them open, and loses its replicas when it stops. \
+         It hands over its leaderships, its replicas move if another node is free, and a shard refuses writes if all its voters are \
+         affected. If the files were only moved, move them back. Otherwise take a backup now, before any node stops. Then replace the \
+         affected nodes one by one. If a shard has no other replicas, restore the backup into a new cluster.",
+    ),
+    (
+        "LOSS_ACCEPTED",
+        "An operator ran `isxd accept-loss`, so the named shards may lack their latest acknowledged writes. The cluster refuses the \
+         voters that were missing, unless it is below feature level 3 or another shard needs them for its majority. Export their \
+         entities with `isxd inspect --export SERVICE --assume-committed`, and write again what the cluster lacks. Then run `isxctl \
+         node replace OLD --with NEW`. The finding ends when those voters have left and the node has run for an hour.",
+    ),
+    (
         "LOG_RECOVERED",
         "A node started with a log that may have lacked its last writes, and has caught up with the other voters. After a power cut this \
          needs no action; otherwise check the node's disk. This is a note. It expires after an hour, or with a restart.",
@@ -77,8 +91,15 @@ pub(crate) const CODES: [(&str, &str); 50] = [
     ),
     (
         "BACKUP_OVERDUE",
-        "The last complete backup is older than its `--max-age`, which is 26 hours by default. Check the timer that takes \
-         backups, and the log of its service. The next backup clears this finding.",
+        "The last complete backup is older than its `--max-age`, which is 26 hours by default, or the cluster is that old and has no \
+         backup. Check the timer that takes backups, and the log of its service. The next backup clears this finding. For a cluster \
+         that needs no backups, run `isxctl backup set --max-age off`.",
+    ),
+    (
+        "BACKUP_FAILED",
+        "The latest `backup create`, or the latest `backup verify` or `backup prune` at the destination of the last backup, has failed. \
+         The finding quotes the error. Correct its cause and run the same command again: its success clears the finding. So does \
+         `isxctl backup set --max-age off`.",
     ),
     (
         "SHARD_NO_LEADER",
@@ -297,7 +318,14 @@ pub(crate) const CODES: [(&str, &str); 50] = [
 ];
 
 /// Findings of a node about lost or unverified data. Their explanation is the next step.
-pub(crate) const OF_RECOVERY: [&str; 4] = ["WRITES_LOST", "LOG_RECOVERING", "LOG_UNVERIFIED", "VERIFY_INCOMPLETE"];
+pub(crate) const OF_RECOVERY: [&str; 6] = [
+    "WRITES_LOST",
+    "DATA_DELETED",
+    "LOSS_ACCEPTED",
+    "LOG_RECOVERING",
+    "LOG_UNVERIFIED",
+    "VERIFY_INCOMPLETE",
+];
 
 /// Findings that nodes report as waits under another word.
 pub(crate) const AS_WAITS: [(&str, WaitCode); 7] = [

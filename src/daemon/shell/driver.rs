@@ -23,6 +23,7 @@ use super::disk::Disk;
 use super::faults::FaultFile;
 use super::inbox::{DiskReport, Report};
 use super::os::clock;
+use super::os::data_files::DataFiles;
 use super::os::notify::Notifier;
 use super::peers::link::Link;
 use super::peers::snapshots;
@@ -97,6 +98,7 @@ pub(super) struct Driver {
     node: Node,
     store: Store,
     spool: super::spool::Spool,
+    data_files: DataFiles,
     disk: Disk,
     notifier: Arc<Notifier>,
     joins: Joins,
@@ -144,6 +146,7 @@ impl Driver {
             joins: Joins::new(shared.clone()),
             measured: Measured::new(&shared.config, clock::monotonic()),
             watched: Default::default(),
+            data_files: DataFiles::open(&shared.config.data_dir),
             spool: super::spool::Spool::new(shared.config.data_dir.clone()),
             faults,
             shared,

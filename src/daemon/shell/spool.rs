@@ -124,7 +124,13 @@ fn keep<'a>(cuts: &'a mut BTreeMap<u64, Cut>, id: u64, dir: &Path) -> Result<&'a
             .min()
             .filter(|_| cuts.len() >= CUTS_MAX);
         cuts.retain(|_, cut| Some(cut.used) != oldest);
-        let file = tempfile::tempfile_in(dir).map_err(disk_error)?;
+        // A backup is the only rescue if the data directory was deleted under the node.
+        let file = if dir.is_dir() {
+            tempfile::tempfile_in(dir)
+        } else {
+            tempfile::tempfile()
+        };
+        let file = file.map_err(disk_error)?;
         cuts.insert(
             id,
             Cut {

@@ -86,6 +86,12 @@ enum FileKind {
     State,
 }
 
+/// The paths of the log and of the state file in a data directory.
+#[doc(hidden)]
+pub fn files_in(dir: &std::path::Path) -> [PathBuf; 2] {
+    [FileKind::Log, FileKind::State].map(|kind| dir.join(kind.name()))
+}
+
 impl FileKind {
     fn name(self) -> &'static str {
         match self {

@@ -196,3 +196,7 @@ pub struct NodeLoad {
     /// The same of their writes. Unit: us.
     pub write_p99_us: Option<u64>,
 }
+
+/// Starts the finding of a node whose open files are no longer in its data directory.
+#[doc(hidden)]
+pub const DATA_DELETED: &str = "DATA_DELETED";

@@ -154,7 +154,7 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
     let begins = |code: &&&str| text.starts_with(**code);
     if let Some(code) = OF_RECOVERY.iter().chain(&["LOG_RECOVERED"]).find(begins) {
         let severity = match *code {
-            "WRITES_LOST" => Severity::Critical,
+            "WRITES_LOST" | "DATA_DELETED" => Severity::Critical,
             "LOG_RECOVERED" => Severity::Note,
             _ => Severity::Warn,
         };

@@ -54,6 +54,8 @@ pub(crate) struct Disks {
     /// Since when it has been too early to say which disks are slow.
     unsettled_since: Option<Time>,
     room: Room,
+    /// The store's open files are no longer in the data directory, so a restart would lose them.
+    pub(crate) has_lost_files: bool,
 }
 
 /// How large this node's disk is and what is left of it. Unit: bytes.
@@ -98,6 +100,7 @@ impl Disks {
                 free: u64::MAX,
                 store: 0,
             },
+            has_lost_files: false,
         }
     }
 
@@ -293,6 +296,11 @@ impl Disks {
 
     /// The driver has looked how much room there is. True where this node's disk has become short of it, or is so no more.
     pub(crate) fn room_told(&mut self, room: Room, turn: &mut Turn) -> bool {
+        // Without free space, leaderships and replicas leave the node, and it refuses writes that no other voter can lead.
+        let room = Room {
+            free: if self.has_lost_files { 0 } else { room.free },
+            ..room
+        };
         self.room = room;
         // Hysteresis: writes come back with half as much again as the reserve.
         let reserve = match self.is_refusing() {
@@ -302,7 +310,9 @@ impl Disks {
         let refusing = room.free < reserve;
         if refusing != self.is_refusing() {
             self.refusing_since = refusing.then_some(turn.now());
-            turn.tell(Event::DiskPressure { refusing });
+            if !self.has_lost_files {
+                turn.tell(Event::DiskPressure { refusing });
+            }
         }
         let limit = match self.is_short {
             true => DISK_ROOMY_BYTES,
@@ -361,6 +371,9 @@ impl Disks {
     /// Lists what is wrong with this node's disk.
     pub(crate) fn list_waits(&self, reasons: &mut Reasons) {
         let free = || format!("{} MiB are free", self.room.free >> 20);
+        if self.has_lost_files {
+            return;
+        }
         if self.is_refusing() {
             reasons
                 .add_own(WaitCode::DiskFull)

@@ -42,6 +42,12 @@ impl Node {
         })
     }
 
+    /// Records whether the store's open files have left the data directory. It takes effect with the next `Input::DiskSpace`.
+    #[doc(hidden)]
+    pub fn set_files_lost(&mut self, are_lost: bool) {
+        self.group.cluster.disks.has_lost_files = are_lost;
+    }
+
     /// Takes in one thing that happened. Follow one or more steps with one `settle`.
     pub fn step(&mut self, clock: Clock, input: Input, state: &mut dyn State, effects: &mut Effects) {
         let group = &mut self.group;

@@ -22,7 +22,8 @@ impl Driver {
     pub(super) fn tell_disk_space(&mut self, clock: Clock) {
         let staging = self.shared.staging.clone();
         tokio::task::spawn_blocking(move || staging.sweep(snapshots::STAGED_FOR));
-        match rustix::fs::statvfs(&self.shared.config.data_dir) {
+        self.node.set_files_lost(self.data_files.are_lost());
+        match self.data_files.file_system(&self.shared.config.data_dir) {
             // ramfs and some FUSE file systems report no size.
             Ok(stat) if stat.f_blocks == 0 => {}
             Ok(stat) => {

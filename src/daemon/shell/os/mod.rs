@@ -1,5 +1,6 @@
 //! The operating system: clocks, signals, systemd, standard error and resource limits.
 pub(super) mod clock;
+pub(super) mod data_files;
 pub(super) mod memory;
 pub(super) mod notify;
 pub(crate) mod open_files;

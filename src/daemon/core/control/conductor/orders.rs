@@ -43,7 +43,7 @@ impl Conductor {
                 rules,
                 blockers: blockers.iter().map(told).collect(),
             }),
-            Question::RestartOrder { max_parallel } => restart::order(&self.cluster_view(see, None), max_parallel)
+            Question::RestartOrder { max_parallel } => restart::order(&self.view_for_stopping(see), max_parallel)
                 .map(Told::Batches)
                 .map_err(|blockers| refused("the nodes can't be restarted one after another now", &blockers)),
             Question::ShardHistory(shard) => see.directory.past.of_shard(shard, see.map),

@@ -139,7 +139,7 @@ impl Conductor {
                 return Ok(Verdict::Answer(Response::Settings(settings)));
             }
             Request::MayStop { nodes } => {
-                return match check::ok_to_stop(&self.cluster_view(see, None), &nodes) {
+                return match check::ok_to_stop(&self.view_for_stopping(see), &nodes) {
                     Ok(()) => Ok(Verdict::Answer(Response::Asked)),
                     Err(blockers) => Err(refused("these nodes can't be stopped now", &blockers)),
                 };

@@ -47,6 +47,20 @@ impl Conductor {
         self.view_assuming(see, &assumed)
     }
 
+    /// The cluster for the question which nodes may stop. A node without any free space, or without its files, stores nothing durably.
+    pub(super) fn view_for_stopping(&self, see: &Seen<'_>) -> ClusterView {
+        let mut view = self.cluster_view(see, None);
+        let unable = view
+            .nodes
+            .iter()
+            .filter(|node| node.disk_total > 0 && node.disk_used == node.disk_total);
+        let unable: BTreeSet<NodeId> = unable.map(|node| node.id).collect();
+        for replica in view.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
+            replica.is_caught_up &= !unable.contains(&replica.node);
+        }
+        view
+    }
+
     /// The cluster as this node sees it, but for what is assumed.
     pub(super) fn view_assuming(&self, see: &Seen<'_>, assumed: &Assumed<'_>) -> ClusterView {
         let directory = see.directory;

@@ -50,8 +50,16 @@ pub(crate) fn takes_no(
         let text = format!("{shard} has over {OUTBOX_SHARD_MAX} messages outstanding, or {kept} bytes of them");
         return Some(WireError::new(Code::ShardOutboxFull, text));
     }
-    (disks.has_no_room_for(|well| replica.successor(well).is_some(), peers, now) && (sends || !write.change.deletes()))
-        .then(|| WireError::new(Code::DiskFull, "the leader's disk is nearly full"))
+    if !disks.has_no_room_for(|well| replica.successor(well).is_some(), peers, now) {
+        return None;
+    }
+    if disks.has_lost_files {
+        return Some(WireError::new(
+            Code::DiskFull,
+            "the leader's data files were deleted or moved",
+        ));
+    }
+    (sends || !write.change.deletes()).then(|| WireError::new(Code::DiskFull, "the leader's disk is nearly full"))
 }
 
 /// Notes which keys of a shard are asked for, now and then.

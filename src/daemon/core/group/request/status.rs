@@ -8,6 +8,7 @@ use crate::replica::{Replica, role_name};
 use crate::turn::Counters;
 use isx_protocol::codec;
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::inspection::DATA_DELETED;
 use isx_protocol::request::{NodeStatus, PeerStatus, ReplicaStatus, STATUS_BYTES_MAX};
 use isx_protocol::shard_map::{ReplicaRole, ShardMap};
 use isx_state::time::{Clock, Span, Time};
@@ -71,7 +72,11 @@ impl Overview<'_> {
         if missing > 0 {
             findings.push(format!("this status has no room for {missing} of the node's copies"));
         }
-        if self.disks.is_refusing() {
+        if self.disks.has_lost_files {
+            findings.push(format!(
+                "{DATA_DELETED} its data files were deleted or moved; its replicas are lost when it stops"
+            ));
+        } else if self.disks.is_refusing() {
             let free = self.disks.room().free >> 20;
             findings.push(format!(
                 "disk nearly full, {free} MiB free: writes other than deletes are refused"
