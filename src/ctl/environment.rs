@@ -133,6 +133,15 @@ impl Environment {
         Ok(client)
     }
 
+    /// Sends one request on the side. Its outcome is no part of what the command says that it changed.
+    pub(crate) async fn notify_cluster(&self, request: isx_protocol::request::Request) -> Option<()> {
+        let (_, context) = self.context(None).ok()?;
+        let client = Client::connect(context.into()).await.ok()?;
+        let answer = client.request(request).await;
+        client.close().await;
+        answer.ok().map(drop)
+    }
+
     /// Writes into the context where the nodes of its cluster are now. It is no reason to fail that this can't be done: the
     /// command has its connection.
     fn refresh_context(&self, client: &Client) {

@@ -14,7 +14,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("activity show", Read, true), ("activity skip", Severe, true), ("activity unpark", Mild, true),
     ("audit", Read, true),
     ("backup create", Mild, false), ("backup list", Read, true), ("backup prune", Moderate, true),
-    ("backup show", Read, true), ("backup verify", Read, true),
+    ("backup set", Mild, false), ("backup show", Read, true), ("backup verify", Read, true),
     ("batch", Mild, true),
     ("bench", Mild, false),
     ("cert issue", Mild, false), ("cert issue-admin", Mild, true), ("cert issue-node", Mild, true),
@@ -140,8 +140,9 @@ mod tests {
     }
 
     /// Commands that change something and can't be tried, each with its reason.
-    const WITHOUT_DRY_RUN: [(&str, &str); 10] = [
+    const WITHOUT_DRY_RUN: [(&str, &str); 11] = [
         ("backup create", "it only adds a backup"),
+        ("backup set", "it only sets when a finding begins"),
         ("bench", "what it measures is what real writes cost"),
         (
             "cert issue",

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use super::text::{Format, Text, seconds};
 use super::{Histogram, OUTCOMES, Requests, handlers, process};
-use isx_protocol::backup::LAST_BACKUP_COUNTER;
+use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
 use isx_protocol::hello::PROTOCOL_NEWEST;
 use isx_protocol::inbox::HandlerStats;
 use isx_protocol::level::NodeLevels;
@@ -74,12 +74,15 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
         "Shards of the cluster of which this node hears no majority of voters.",
         sources.shards_without_quorum,
     );
-    let last_backup = status.counters.iter().find(|(name, _)| name == LAST_BACKUP_COUNTER);
+    let last_backup = status
+        .counters
+        .iter()
+        .find(|(name, _)| name == LAST_BACKUP_COUNTER || name == BACKUP_EXPECTED_COUNTER);
     let name = "isx_backup_age_seconds";
     text.family(
         name,
         "gauge",
-        "Age of the last complete backup, on the nodes that hold the directory.",
+        "Age of the last complete backup, or of a cluster that has none, on the nodes that hold the directory.",
     );
     if let Some(&(_, cut_ms)) = last_backup {
         text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
@@ -287,6 +290,7 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && !MESSAGES.iter().any(|row| row.0 == event)
             && event != "messages_per_s"
             && event != LAST_BACKUP_COUNTER
+            && event != BACKUP_EXPECTED_COUNTER
             && !NodeLevels::owns_counter(event)
     };
     for (event, count) in status.counts().filter(|(event, _)| counts(event)) {

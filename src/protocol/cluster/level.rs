@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
+use crate::backup::DirectoryStep;
 use crate::error::{Code, WireError};
 use crate::hello::PROTOCOL_NEWEST;
 use crate::id::{DIRECTORY_SHARD, Epoch, ShardId};
@@ -112,6 +113,11 @@ impl Request {
             Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
             Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
+            Request::BackupDirectory(step)
+                if matches!(**step, DirectoryStep::Report { .. } | DirectoryStep::SetMaxAge { .. }) =>
+            {
+                BACKUP_REPORTS
+            }
             Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
             Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
                 Order::Finalize { .. } => BASE + 1,
@@ -150,6 +156,13 @@ impl Request {
                 documents: false,
             }),
             Request::ChosenIdWrite(write, trace) => Ok(Request::write(write, trace)),
+            // A backup belongs before the finalize, which cannot be undone.
+            Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. }
+                if self.level() == BACKUPS =>
+            {
+                let text = "backups need release 0.2.0 or newer on every node: upgrade the remaining nodes";
+                Err(WireError::new(Code::ProtocolVersion, text))
+            }
             _ => Err(refusal(Code::ProtocolVersion, "this request", self.level())),
         }
     }

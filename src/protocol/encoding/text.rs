@@ -124,6 +124,7 @@ rules! {
     "DirectoryCommand::SetSettings" "by": 0, REASON_BYTES_MAX, Line;
     "DirectoryStep::Begin" "backup": 1, WORD_BYTES_MAX, Word;
     "DirectoryStep::Record" "backup": 1, WORD_BYTES_MAX, Word;
+    "DirectoryStep::Report" "error": 0, crate::backup::REPORT_BYTES_MAX, Line;
     "DirectoryStep::SetSchemas" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Edit" "value": 1, DOCUMENT_BYTES_MAX, Any;
     "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;

@@ -21,6 +21,10 @@ pub const HOLD_MS_MAX: u64 = 30_000;
 pub const RECORDS_BYTES_MAX: usize = 7 << 20;
 /// The counter in a node's status that gives the time of the last backup, in ms since 1970.
 pub const LAST_BACKUP_COUNTER: &str = "backup.last_ms";
+/// In a cluster without a backup, the counter that gives the time since which one is expected, in ms since 1970.
+pub const BACKUP_EXPECTED_COUNTER: &str = "backup.expected_ms";
+/// The most bytes of the error in a [`DirectoryStep::Report`].
+pub const REPORT_BYTES_MAX: usize = 400;
 
 /// Names one uninterrupted hold: the leader's term, and its clock when the hold began.
 pub type HoldToken = (u64, u64);
@@ -82,6 +86,33 @@ pub enum DirectoryStep {
     },
     /// Moves the restore to a later phase.
     Advance { restore: u64, phase: RestorePhase },
+    /// Records how a command ended. `destination` is a hash of the destination's name.
+    Report {
+        command: BackupCommand,
+        destination: u64,
+        error: Option<String>,
+    },
+    /// Sets the age at which a backup is overdue. 0 turns that finding off, and forgets the failures.
+    SetMaxAge { max_age_ms: u64 },
+}
+
+/// A command whose failure is a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum BackupCommand {
+    Create,
+    Verify,
+    Prune,
+}
+
+impl std::fmt::Display for BackupCommand {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Create => "backup create",
+            Self::Verify => "backup verify",
+            Self::Prune => "backup prune",
+        })
+    }
 }
 
 /// A step at the node that keeps views of a cut.
@@ -161,10 +192,20 @@ impl From<BackupResponse> for Response {
     }
 }
 
+impl ShardStep {
+    /// A viewer can read everything that a backup holds, so it may take one.
+    pub(crate) fn role(&self) -> Role {
+        match self {
+            Self::Probe | Self::Hold { .. } | Self::Cut { .. } => Role::Viewer,
+            Self::Load { .. } | Self::Open { .. } => Role::Admin,
+        }
+    }
+}
+
 impl DirectoryStep {
     pub(crate) fn role(&self) -> Role {
         match self {
-            Self::Catalog => Role::Viewer,
+            Self::Catalog | Self::Record { .. } | Self::Report { .. } => Role::Viewer,
             _ => Role::Admin,
         }
     }
@@ -173,7 +214,18 @@ impl DirectoryStep {
     pub(crate) fn about(&self) -> String {
         match self {
             Self::Catalog => "read the catalog".to_owned(),
+            Self::Record {
+                backup,
+                max_age_ms: Some(0),
+                ..
+            } => format!("backup {backup} is complete; max-age is off"),
             Self::Record { backup, .. } => format!("backup {backup} is complete"),
+            Self::Report {
+                command, error: None, ..
+            } => format!("{command} succeeded"),
+            Self::Report { command, .. } => format!("{command} failed"),
+            Self::SetMaxAge { max_age_ms: 0 } => "max-age is off".to_owned(),
+            Self::SetMaxAge { max_age_ms } => format!("max-age is {}", crate::units::span_text(*max_age_ms)),
             Self::Begin { backup, .. } => format!("restore backup {backup}"),
             Self::AddService { service, .. } => format!("restore service {}", service.name),
             Self::SetSchemas { schemas, .. } => format!("restore {} schemas", schemas.len()),

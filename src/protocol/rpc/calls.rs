@@ -146,9 +146,9 @@ calls! {
     Scan { from, to, backward, .. }: Read, Viewer, scan_start(from, to, *backward), None, "list";
     ShowIndexes { .. }: Operator, Viewer, DIRECTORY, None, "admin";
     Rebuild(step): Read, Node, Target::Position(step.position()), None, "admin";
-    BackupShard { at, .. }: Shard, Admin, Target::Position(at.clone()), None, "admin";
+    BackupShard { at, step, .. }: Shard, step.role(), Target::Position(at.clone()), None, "admin";
     BackupDirectory(step): Operator, step.role(), DIRECTORY, None, "admin";
-    BackupNode { .. }: Local, Admin, Target::Any, None, "admin";
+    BackupNode { .. }: Local, Viewer, Target::Any, None, "admin";
     Trust(step): Local, step.role(), Target::Any, None, "certificates";
     Pull(_): Local, Role::Writer, Target::Any, None, "pull";
     Inbox { service, key, query }: Read, inbox_role(query), at(service, key), None, "inbox";

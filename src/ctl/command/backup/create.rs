@@ -32,7 +32,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(20);
 pub struct CreateArgs {
     /// Destination: a directory on this machine, or s3://BUCKET/PREFIX
     #[arg(long, value_name = "DEST")]
-    to: String,
+    pub(super) to: String,
     #[command(flatten)]
     access: Access,
     /// Most uncompressed data to read from the cluster per second
@@ -43,7 +43,7 @@ pub struct CreateArgs {
     max_age: Option<u64>,
 }
 
-fn max_age(text: &str) -> Result<u64, String> {
+pub(super) fn max_age(text: &str) -> Result<u64, String> {
     if text == "off" {
         Ok(0)
     } else {

@@ -1,13 +1,17 @@
 //! `isxctl backup`.
 mod create;
 mod prune;
+mod report;
+mod set;
 mod verify;
 mod view;
 
 use clap::Subcommand;
 
+use self::report::report;
 use crate::backup::Origin;
 use crate::environment::{Ended, Environment};
+use isx_protocol::backup::BackupCommand as Reported;
 
 pub(super) use self::view::heading;
 
@@ -37,11 +41,17 @@ pub enum BackupCommand {
     },
     /// Delete old backups, and the chunks that no backup uses
     Prune(prune::PruneArgs),
+    /// Set the age at which the cluster reports that its backup is overdue
+    Set(set::SetArgs),
 }
 
 pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
     match command {
-        BackupCommand::Create(args) => create::run(env, &args).await,
+        BackupCommand::Create(args) => {
+            let ended = create::run(env, &args).await;
+            report(env, Reported::Create, &args.to, &ended).await;
+            ended
+        }
         BackupCommand::List(origin) => view::list(env, &origin.open(env).await?).await,
         BackupCommand::Show { id, origin, schema } => {
             let manifest = origin.open(env).await?.choose(id.as_deref(), |_| true).await?;
@@ -50,7 +60,21 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
                 None => view::show(env, &manifest),
             }
         }
-        BackupCommand::Verify { id, origin } => verify::run(env, &origin.open(env).await?, id.as_deref()).await,
-        BackupCommand::Prune(args) => prune::run(env, &args).await,
+        BackupCommand::Verify { id, origin } => {
+            let ended = async { verify::run(env, &origin.open(env).await?, id.as_deref()).await }.await;
+            // An older backup that is damaged, or a mistyped id, says nothing about the newest.
+            if id.is_none() {
+                report(env, Reported::Verify, &origin.from, &ended).await;
+            }
+            ended
+        }
+        BackupCommand::Prune(args) => {
+            let ended = prune::run(env, &args).await;
+            if args.backup.is_empty() {
+                report(env, Reported::Prune, &args.origin.from, &ended).await;
+            }
+            ended
+        }
+        BackupCommand::Set(args) => set::run(env, &args).await,
     }
 }

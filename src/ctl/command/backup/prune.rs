@@ -14,7 +14,7 @@ use crate::render::text::{counted, now_ms, size};
 #[derive(Debug, Clone, Args)]
 pub struct PruneArgs {
     #[command(flatten)]
-    origin: Origin,
+    pub(super) origin: Origin,
     /// Keep the newest COUNT backups of each cluster
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), required_unless_present_any = ["keep_within", "backup"])]
     keep: Option<u32>,
@@ -23,7 +23,7 @@ pub struct PruneArgs {
     keep_within: Option<Duration>,
     /// Delete exactly this backup, even if it is damaged; can be repeated
     #[arg(long, value_name = "ID", conflicts_with_all = ["keep", "keep_within"])]
-    backup: Vec<String>,
+    pub(super) backup: Vec<String>,
     /// Delete even if no backup that can be restored remains, for example what a failed first backup left
     #[arg(long)]
     allow_empty: bool,

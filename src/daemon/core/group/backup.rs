@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, ShardStep};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
+use isx_protocol::message::Role;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::{generation, level};
 
@@ -15,13 +16,39 @@ use crate::waiting::Waiting;
 use isx_state::backup::interrupted;
 use isx_state::backup::load;
 use isx_state::command::Command;
-use isx_state::time::Span;
+use isx_state::time::{Span, Time};
 
 #[derive(Default)]
 pub(crate) struct Backups {
     held: BTreeSet<ShardId>,
     /// Probes and cuts for which a majority has confirmed the leader.
     pub(crate) confirmed: Vec<(ShardId, Read)>,
+    /// Each pause of messages moves this into the future, by [`PAUSE_COST`] times its length.
+    paid_off: Time,
+    last_look: Time,
+}
+
+/// Callers below an admin can pause a node's messages for one part in this many, on average.
+const PAUSE_COST: u64 = 10;
+/// They can exceed that average by a minute of pauses, which covers the attempts of a backup under faults.
+const PAUSE_CREDIT: Span = Span::secs(60 * PAUSE_COST);
+
+impl Backups {
+    /// Refuses a hold if backups have used up their time, unless an admin asks.
+    pub(super) fn admit(&self, role: Role, request: &Request, now: Time) -> Result<(), WireError> {
+        let is_hold = matches!(
+            request,
+            Request::BackupShard {
+                step: ShardStep::Hold { .. },
+                ..
+            }
+        );
+        if is_hold && role < Role::Admin && self.paid_off > now + PAUSE_CREDIT {
+            let text = "backups have paused messages for too long; wait some minutes, or take this backup as an admin";
+            return Err(WireError::new(Code::UnsafeOp, text));
+        }
+        Ok(())
+    }
 }
 
 fn later(code: Code, text: String) -> WireError {
@@ -185,6 +212,16 @@ impl ShardGroup {
 
     /// Ends the holds that have expired, and those of the `released` cut.
     pub(super) fn end_holds(&mut self, released: Option<u64>) {
+        let now = self.clock.now;
+        let elapsed = now.since(std::mem::replace(&mut self.backups.last_look, now));
+        let mut held = self
+            .backups
+            .held
+            .iter()
+            .filter_map(|shard| self.shards.replicas.get(shard));
+        if held.any(Replica::pauses_messages) {
+            self.backups.paid_off = self.backups.paid_off.max(now) + Span(elapsed.0.saturating_mul(PAUSE_COST));
+        }
         self.backups.held.retain(|&shard| {
             let Some(replica) = self.shards.replicas.get_mut(&shard) else {
                 return false;

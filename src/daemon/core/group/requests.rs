@@ -121,6 +121,7 @@ impl ShardGroup {
     /// Checks the caller's role and the access list.
     pub(crate) fn authorize(&mut self, principal: &Principal, request: &Request) -> Result<(), WireError> {
         admit::allowed(principal, request)?;
+        self.backups.admit(principal.role, request, self.clock.now)?;
         self.cluster.access.check(principal, request, &self.cluster.map)
     }
 

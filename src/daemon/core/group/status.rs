@@ -4,7 +4,7 @@ use crate::group::integrity::{blocked, quarantine};
 use crate::group::request::status;
 use crate::replica::Replica;
 use crate::waits::Reasons;
-use isx_protocol::backup::LAST_BACKUP_COUNTER;
+use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::NodeStatus;
 use isx_protocol::waits::WaitCode;
@@ -68,6 +68,7 @@ impl ShardGroup {
         ailments.extend(self.accepted_loss_finding());
         let led = self.cluster.directory.as_ref().filter(|_| self.shards.lead_directory());
         ailments.extend(led.and_then(|directory| directory.backup_finding(self.clock.wall_ms)));
+        ailments.extend(led.into_iter().flat_map(|directory| directory.backup_failures()));
         let overview = status::Overview {
             clock: self.clock,
             started: self.cluster.life.started(),
@@ -88,6 +89,14 @@ impl ShardGroup {
         status
             .counters
             .extend(last_backup.map(|cut_ms| (LAST_BACKUP_COUNTER.to_owned(), cut_ms)));
+        let expected = self
+            .cluster
+            .directory
+            .as_ref()
+            .and_then(|directory| directory.backup_expected_ms());
+        status
+            .counters
+            .extend(expected.map(|since_ms| (BACKUP_EXPECTED_COUNTER.to_owned(), since_ms)));
         let recounting = self.shards.replicas.values().filter(|replica| replica.needs_recount());
         self.levels()
             .add_to(&mut status, recounting.map(|replica| replica.shard.id));

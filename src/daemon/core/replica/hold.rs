@@ -48,6 +48,10 @@ impl Replica {
         token
     }
 
+    pub(crate) fn pauses_messages(&self) -> bool {
+        self.backup_hold.as_ref().is_some_and(|hold| hold.taken.is_none())
+    }
+
     /// The queue in which a command waits for its proposal.
     pub(super) fn queue_for(&mut self, command: &Command) -> &mut Vec<Queued> {
         let is_foreign = matches!(command, Command::Deliver(_) | Command::Acknowledge(_));

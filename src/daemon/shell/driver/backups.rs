@@ -4,7 +4,6 @@ use isx_core::state::StateError;
 use isx_protocol::backup::NodeStep;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
-use isx_protocol::message::Role;
 use isx_protocol::request::Request;
 
 use super::{Driver, Report, Session};
@@ -28,11 +27,14 @@ impl Driver {
         self.spool.send(cut, Job::Keep(shard, rows));
     }
 
-    /// Returns false if the core is to answer: it refuses other roles, and ends the holds of a released cut.
+    /// Returns false if the core is to answer: it refuses callers without the right, and ends the holds of a released cut.
     pub(super) fn spool_answers(&mut self, session: &Session, (tag, bytes): (u64, u32), request: &Request) -> bool {
-        let (&Request::BackupNode { cut, step }, Role::Admin) = (request, session.principal.role) else {
+        let &Request::BackupNode { cut, step } = request else {
             return false;
         };
+        if self.node.authorize(&session.principal, request).is_err() {
+            return false;
+        }
         let (shared, session, answers) = (self.shared.clone(), session.id, step != NodeStep::Release);
         let answer = move |response| {
             if answers {

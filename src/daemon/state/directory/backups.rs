@@ -6,7 +6,6 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Dropped, MAP_PART_BYTES, ServiceInfo, restored_copies};
-use isx_protocol::units::{instant_text, span_text};
 use isx_protocol::{generation, level};
 
 use super::birth::{NewService, are_cuts_of, copies_by_node};
@@ -18,14 +17,12 @@ use crate::backup::manifest::Catalog;
 use crate::rows::State;
 
 pub(super) const TABLE: u8 = b'z';
-/// A daily backup may take two hours.
-const MAX_AGE_MS: u64 = 26 * 3_600_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Backups {
     /// The time of its cut, and its id.
     last: Option<(u64, String)>,
-    max_age_ms: Option<u64>,
+    pub(super) max_age_ms: Option<u64>,
     restore: Option<RestoreState>,
 }
 
@@ -89,23 +86,6 @@ impl Directory {
         self.backups.last.as_ref().map(|&(cut_ms, _)| cut_ms)
     }
 
-    pub fn backup_finding(&self, wall_ms: u64) -> Option<String> {
-        if let Some(restore) = self.unfinished_restore() {
-            return Some(format!(
-                "RESTORE_UNFINISHED the restore of backup {} has not finished",
-                restore.backup
-            ));
-        }
-        let (cut_ms, max_age_ms) = (self.last_backup_ms()?, self.backups.max_age_ms.unwrap_or(MAX_AGE_MS));
-        (max_age_ms > 0 && wall_ms.saturating_sub(cut_ms) > max_age_ms).then(|| {
-            format!(
-                "BACKUP_OVERDUE the last backup, from {}, is older than {}",
-                instant_text(cut_ms),
-                span_text(max_age_ms)
-            )
-        })
-    }
-
     pub(super) fn unfinished_restore(&self) -> Option<&RestoreState> {
         self.backups
             .restore
@@ -138,6 +118,13 @@ impl Directory {
                     new,
                     service: Box::new(service),
                 });
+            }
+            DirectoryStep::Report { .. } | DirectoryStep::SetMaxAge { .. } if self.level() < level::BACKUP_REPORTS => {
+                return Err(level::refusal(
+                    Code::ProtocolVersion,
+                    "this setting",
+                    level::BACKUP_REPORTS,
+                ));
             }
             DirectoryStep::SetSchemas { ref schemas, .. } => {
                 for record in schemas {
@@ -172,6 +159,20 @@ impl Directory {
                     .filter(|&(known_ms, _)| known_ms <= self.wall_ms);
                 self.backups.last = known.max(Some((*cut_ms, backup.clone())));
                 self.backups.max_age_ms = max_age_ms.or(self.backups.max_age_ms);
+            }
+            DirectoryStep::Report {
+                command,
+                destination,
+                error,
+            } => {
+                self.backup_health
+                    .report(*command, *destination, error.as_deref(), self.wall_ms, state);
+            }
+            DirectoryStep::SetMaxAge { max_age_ms } => {
+                self.backups.max_age_ms = Some(*max_age_ms);
+                if *max_age_ms == 0 {
+                    self.backup_health.forget_failures(state);
+                }
             }
             DirectoryStep::Begin {
                 backup,

@@ -31,6 +31,9 @@ impl Directory {
             self.level = Some(level);
             put(state, b'f', b"", &level);
             self.bar_removed_users(state);
+            if level >= level::BACKUP_REPORTS {
+                self.backup_health.begin(self.wall_ms, state);
+            }
             if lacked_rebuilds {
                 self.begin_upgrade_rebuilds(state);
             }

@@ -4,6 +4,7 @@
 //! its range and members. The directory gives out ids, remembers nodes, and is where one asks first.
 mod access;
 pub mod audit;
+mod backup_health;
 mod backups;
 pub mod birth;
 pub mod catalog;
@@ -92,6 +93,7 @@ pub struct Directory {
     /// The feature level, once one was recorded.
     level: Option<u32>,
     backups: backups::Backups,
+    backup_health: backup_health::BackupHealth,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
     replacements: replacements::Replacements,
@@ -134,7 +136,7 @@ impl Directory {
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
         let mut level = None;
-        let (mut backups, mut access, mut retention, mut replacements) = Default::default();
+        let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
         let mut rebuilds = BTreeMap::new();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
@@ -161,6 +163,7 @@ impl Directory {
                     rebuilds.insert(name, rebuild);
                 }),
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
+                Some(&backup_health::TABLE) => codec::decode(value).map(|stored| backup_health = stored),
                 Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
                 Some(&replacements::TABLE) => codec::decode(value).map(|stored| replacements = stored),
@@ -221,6 +224,7 @@ impl Directory {
             retention,
             replacements,
             backups,
+            backup_health,
             wall_ms: 0,
             learnt: BTreeMap::new(),
         })

@@ -9,6 +9,7 @@ use crate::waiting::Waiter;
 use isx_protocol::about::about;
 use isx_protocol::audit::DELETES;
 use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, Repeated};
+use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::Code;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
@@ -72,7 +73,8 @@ impl Trail {
         }
         // Reads and writes of entities have their own history, and what only looks changes nothing: both take less than an admin.
         // Nor does a dry run, which comes before many a change.
-        if request.role() < Role::Admin || request.is_dry_run() {
+        let is_about_backups = matches!(request, Request::BackupDirectory(step) if **step != DirectoryStep::Catalog);
+        if request.role() < Role::Admin && !is_about_backups || request.is_dry_run() {
             return;
         }
         let mut entry = entry_of(turn, principal, request.call().name, about(request));

@@ -1,0 +1,44 @@
+//! Tells the cluster how a backup command ended, so that a failure in a timer becomes a finding.
+use std::time::Duration;
+
+use isx_protocol::backup::{BackupCommand, DirectoryStep, REPORT_BYTES_MAX};
+use isx_state::backup::directory_step;
+
+use crate::environment::{Ended, Environment};
+use crate::exit;
+
+/// Verifying and pruning need no cluster, so they do not wait long for one.
+const REPORT_WITHIN: Duration = Duration::from_secs(2);
+
+/// Does nothing if no cluster answers, or if the command did not get as far as the destination.
+pub(super) async fn report(env: &Environment, command: BackupCommand, destination: &str, ended: &Ended) {
+    let error = ended.as_ref().err();
+    let was_tried = error.is_none_or(|error| ![exit::USAGE, exit::CONSENT, exit::INTERRUPTED].contains(&error.exit));
+    if env.global.dry_run || !was_tried {
+        return;
+    }
+    let step = DirectoryStep::Report {
+        command,
+        destination: hash(destination),
+        error: error.map(|error| one_line(&error.message)),
+    };
+    _ = tokio::time::timeout(REPORT_WITHIN, env.notify_cluster(directory_step(step))).await;
+}
+
+/// Equal for all spellings of one directory.
+fn hash(destination: &str) -> u64 {
+    let absolute = std::path::absolute(destination)
+        .ok()
+        .filter(|_| !destination.contains("://"));
+    let name = match absolute {
+        Some(path) => path.canonicalize().unwrap_or(path).display().to_string(),
+        None => destination.to_owned(),
+    };
+    crc32c::crc32c(name.trim_end_matches('/').as_bytes()).into()
+}
+
+fn one_line(message: &str) -> String {
+    let mut line = message.replace(|c: char| !c.is_ascii_graphic() && !c.is_alphanumeric(), " ");
+    line.truncate(line.floor_char_boundary(REPORT_BYTES_MAX));
+    line
+}
