@@ -110,9 +110,15 @@ async fn undo(env: &Environment, client: &Client, op: OpId, start: &OpStart) -> 
         Goal::Split { shard, at } if at.len() == 1 => {
             let map = client.map().await?;
             let whole = map.shards.iter().find(|known| known.id == *shard);
-            let right = whole.and_then(|left| map.shards.iter().find(|right| right.range.start == left.range.end));
-            right.map(|right| Goal::Merge {
-                left: *shard,
+            let cut = whole.map(|whole| whole.range.cut(&at[0]));
+            let left = map.shards.iter().find(|left| Some(&left.range.end) == cut.as_ref());
+            let right = map.shards.iter().find(|right| Some(&right.range.start) == cut.as_ref());
+            let Some((left, right)) = left.zip(right) else {
+                let text = format!("{op} ({}) cannot be undone: no shard begins at that key", shown.op.goal);
+                return Err(CtlError::new(exit::REFUSED, text).next("isxctl shard list"));
+            };
+            Some(Goal::Merge {
+                left: left.id,
                 right: right.id,
             })
         }

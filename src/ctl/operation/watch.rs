@@ -41,9 +41,32 @@ pub(crate) async fn find_op(client: &Client, op: OpId) -> Result<OpView, CtlErro
 pub(crate) async fn control(env: &Environment, client: &Client, op: OpId, action: OpAction) -> Ended {
     let id = RequestId::random();
     match ask(client, Request::ControlOp { op, action, id }).await? {
+        Response::Op(op) if op.state == OpState::Cancelled => {
+            let shown = settled(client, op.id, env.global.timeout).await?;
+            let op = &shown.op;
+            env.print_either(
+                &view_json(&shown),
+                &format!(
+                    "{}  {}  {}  pace {}\n{}\n",
+                    op.id, op.goal, op.state, op.pace, op.result
+                ),
+            )
+        }
         Response::Op(op) if env.wants_document() => env.print_json(&view_json(&find_op(client, op.id).await?)),
         Response::Op(op) => env.print(&format!("{}  {}  {}  pace {}\n", op.id, op.goal, op.state, op.pace)),
         _ => Err(unexpected()),
+    }
+}
+
+/// A cancelled operation, once its last steps on single shards have ended or the time is up. Only then is its effect known.
+async fn settled(client: &Client, op: OpId, limit: Duration) -> Result<OpView, CtlError> {
+    let deadline = Instant::now() + limit;
+    loop {
+        let shown = find_op(client, op).await?;
+        if shown.steps.is_empty() || shown.op.goal.shards().is_empty() || Instant::now() >= deadline {
+            return Ok(shown);
+        }
+        tokio::time::sleep(LOOK_EVERY / 4).await;
     }
 }
 
@@ -115,6 +138,10 @@ pub(crate) async fn watch(
         told = news;
         bar.set_message(message);
         if shown.op.state.is_over() {
+            let shown = match shown.op.state {
+                OpState::Cancelled => settled(client, op, env.global.timeout).await?,
+                _ => shown,
+            };
             bar.finish_and_clear();
             if env.wants_document() {
                 // A command that does more after the operation prints its own document.
@@ -143,6 +170,11 @@ pub(crate) async fn watch(
                     let undo = if undo.starts_with("isxctl ") { undo } else { &by_id };
                     env.say(&format!("undo  {undo}"));
                 }
+            } else if shown.op.state != OpState::Done {
+                env.say(&format!(
+                    "{op}  {}  {}: {}",
+                    shown.op.goal, shown.op.state, shown.op.result
+                ));
             }
             return Ok(match shown.op.state {
                 OpState::Done => exit::OK,

@@ -3,6 +3,8 @@ use clap::Args;
 
 use super::retention::ReclaimAfter;
 use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
 use crate::link::{Services, ask};
 use crate::operation::begin::loss;
 use crate::operation::plan;
@@ -133,7 +135,10 @@ pub(crate) async fn change_service(env: &Environment, name: &str, args: &Service
         ask(&client, request).await?;
     }
     for (shard, at) in &cuts {
-        watch(env, &client, start(*shard, at).await?, None, false, None).await?;
+        if watch(env, &client, start(*shard, at).await?, None, false, None).await? != exit::OK {
+            let text = format!("the split of {shard} has not finished, so {name} has fewer shards than asked for");
+            return Err(CtlError::new(exit::PARTLY, text).next(env.again(&[], &[])));
+        }
     }
     env.print(&text)
 }

@@ -69,7 +69,9 @@ fn told(before: &ShardDescriptor, is_frozen: bool, dry_run: bool) -> String {
         (Some(into), true) => format!(
             "{shard} stands still for a merge into {into}: {into} would be asked to give the merge up, then {shard} would serve again\n"
         ),
-        (Some(into), false) => format!("{shard} serves again; its merge into {into} was given up\n"),
+        (Some(into), false) => format!(
+            "{shard} serves again; this attempt to merge it into {into} was given up\nan operation that is still running tries again: isxctl op list\n"
+        ),
         (None, true) if is_frozen => format!("{shard} takes no writes, as an operator wants it: that would end\n"),
         (None, _) => format!("{shard} takes writes\n"),
     }

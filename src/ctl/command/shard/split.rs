@@ -198,6 +198,11 @@ pub(crate) async fn split(env: &Environment, args: SplitArgs) -> Ended {
         planned => return run_begun(env, &client, planned, &args.start, None).await,
     };
     if args.start.no_wait {
+        if args.sticky.is_some() {
+            env.say_even_if_quiet(
+                "warning: --sticky has no effect with --no-wait, because the new shards do not exist yet",
+            );
+        }
         if env.wants_document() {
             return env.print_json(&view_json(&find_op(&client, op).await?));
         }

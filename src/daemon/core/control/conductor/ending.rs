@@ -83,6 +83,38 @@ impl Conductor {
         remark.unwrap_or_else(|| "as asked".to_owned())
     }
 
+    /// What a cancelled operation has done all the same. A step that was already in a shard's log cannot be taken back.
+    pub(super) fn effect_of_cancelled(&self, see: &Seen<'_>, op: &Op, has_steps: bool) -> Option<String> {
+        let shards = op.goal.shards();
+        // A later operation may be the cause of what the map shows.
+        let is_superseded =
+            see.directory
+                .ledger
+                .ops
+                .range(op.id..)
+                .skip(1)
+                .any(|(_, later)| match (&op.goal, &later.goal) {
+                    (Goal::SetReplicas { of, .. }, Goal::SetReplicas { of: same, .. }) => of == same,
+                    _ => later.goal.shards().iter().any(|shard| shards.contains(shard)),
+                });
+        match &op.goal {
+            _ if is_superseded => None,
+            Goal::SetReplicas { .. } => Some(format!(
+                "the new number stays set, and isx still works towards it: `isxctl op undo {}` sets the old one",
+                op.id
+            )),
+            _ if has_steps => Some("a step is still being completed or rolled back".to_owned()),
+            Goal::Split { shard, at } if see.map.shard(*shard).is_some() => {
+                let made = at.len() as u64 - self.left_of(see, &op.goal).0;
+                (made > 0).then(|| format!("{made} of its {} cuts had been made", at.len()))
+            }
+            Goal::Move { .. } | Goal::AddReplica { .. } | Goal::RemoveReplica { .. } | Goal::Merge { .. } => self
+                .is_reached(see, &op.goal)
+                .then(|| "it was too late: the change has happened".to_owned()),
+            _ => None,
+        }
+    }
+
     pub(super) fn is_reached(&self, see: &Seen<'_>, goal: &Goal) -> bool {
         let shard_is = |shard: ShardId, test: &dyn Fn(&ShardDescriptor) -> bool| {
             see.map

@@ -180,6 +180,8 @@ struct PlannedFrom {
 /// A shard whose middle is looked for.
 #[derive(Debug)]
 struct Splitting {
+    /// The operation that asked for the cut; `None` for the planner's own.
+    op: Option<OpId>,
     epoch: Epoch,
     entities: u64,
     counted: u64,

@@ -187,12 +187,14 @@ impl Conductor {
                     },
                     _ => {}
                 },
-                Goal::Split { ref at, .. } => cuts.extend(see.next_cut(&op.goal, at)),
+                Goal::Split { ref at, .. } => {
+                    cuts.extend(see.next_cut(&op.goal, at).into_iter().map(|cut| (op.id, cut)))
+                }
                 _ => {}
             }
         }
-        for (shard, at) in cuts {
-            self.begin_cut(see, shard, at);
+        for (op, (shard, at)) in cuts {
+            self.begin_cut(see, op, shard, at);
         }
         for task in begins {
             let rests = self.rests(see.now(), task.shard, &task.step) || see.would_delay_repair(&task);

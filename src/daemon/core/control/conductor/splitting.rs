@@ -2,8 +2,9 @@
 use super::{AskedKind, Asks, Conductor, RETRY_AFTER, SAMPLES_MIN, SPLIT_AGAIN_AFTER, SPLIT_PAGE, Seen, Splitting};
 use isx_placement::plan::SplitBy;
 use isx_placement::view::ClusterView;
-use isx_protocol::id::{RequestId, ShardId};
+use isx_protocol::id::{OpId, RequestId, ShardId};
 use isx_protocol::key::Position;
+use isx_protocol::op::OpState;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardMap;
 use isx_state::time::Time;
@@ -11,9 +12,24 @@ use isx_state::time::Time;
 impl Conductor {
     pub(super) fn tend_splits(&mut self, see: &Seen<'_>, out: &mut Asks) {
         let shards: Vec<ShardId> = self.splitting.keys().copied().collect();
+        let is_stopped = |op: OpId| {
+            see.directory
+                .ledger
+                .ops
+                .get(&op)
+                .is_none_or(|op| op.state != OpState::Running)
+        };
         for shard in shards {
             if self.is_asked(shard) {
                 continue;
+            }
+            if self
+                .splitting
+                .get(&shard)
+                .and_then(|splitting| splitting.op)
+                .is_some_and(is_stopped)
+            {
+                self.splitting.remove(&shard);
             }
             let now_epoch = see.map.shard(shard).map(|known| (known.epoch, known.range.clone()));
             let Some(splitting) = self.splitting.get(&shard) else {
@@ -58,6 +74,7 @@ impl Conductor {
         self.split_tried.insert(shard, now);
         let seen = view.shards.iter().find(|seen| seen.id == shard);
         let splitting = Splitting {
+            op: None,
             epoch: known.epoch,
             entities: seen.map_or(0, |seen| seen.entities),
             counted: 0,
@@ -70,13 +87,14 @@ impl Conductor {
     }
 
     /// A shard is to be cut at a key that is known.
-    pub(super) fn begin_cut(&mut self, see: &Seen<'_>, shard: ShardId, at: Position) {
+    pub(super) fn begin_cut(&mut self, see: &Seen<'_>, op: OpId, shard: ShardId, at: Position) {
         let rests = self.had_trouble(shard, RETRY_AFTER, see.now());
         let Some(known) = see.map.shard(shard).filter(|_| !rests) else {
             return;
         };
         let (epoch, from) = (known.epoch, known.range.start.clone());
         self.splitting.entry(shard).or_insert(Splitting {
+            op: Some(op),
             epoch,
             entities: 0,
             counted: 0,

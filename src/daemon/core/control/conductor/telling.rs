@@ -104,11 +104,22 @@ impl Conductor {
             // Nothing is under way: what the planner has to say is what stands in the way.
             blocked.extend(obstacles(view, &op.goal).iter().map(told));
         }
+        let mut shown = op.clone();
+        if op.state == OpState::Cancelled {
+            let cuts = self
+                .splitting
+                .iter()
+                .filter(|(_, splitting)| splitting.op == Some(op.id));
+            steps.extend(cuts.map(|(shard, _)| format!("{shard} is being split")));
+            if let Some(effect) = self.effect_of_cancelled(see, op, !steps.is_empty()) {
+                shown.result += &format!("; {effect}");
+            }
+        }
         let speed = self.speed_of(op);
         // Beyond its first plan, a rebalancing knows only its next steps.
         let is_open_ended = self.rebalancings.contains_key(&op.id) && total > op.total;
         OpView {
-            op: op.clone(),
+            op: shown,
             done: total - left,
             total,
             done_bytes: total_bytes - left_bytes.min(total_bytes),
