@@ -534,6 +534,10 @@ pub fn wipe(directory: &Path) -> Result<(), DevError> {
     // Only what `init` made: never a user's directory that was named by mistake.
     if directory.join("ca.pem").exists() && directory.join("admin.key").exists() {
         std::fs::remove_dir_all(directory).map_err(|source| file("remove", directory, source))?;
+    } else if directory.join("n1/isxd.toml").exists() {
+        let why =
+            std::io::Error::other("it lacks ca.pem or admin.key, so it may not be a local cluster; remove it by hand");
+        return Err(file("remove", directory, why));
     }
     Ok(())
 }

@@ -24,6 +24,13 @@ pub(crate) struct Selection<'a> {
     pub(crate) prefix: &'a str,
 }
 
+#[derive(Default)]
+pub(crate) struct Count {
+    pub(crate) entities: u64,
+    /// How many of those that were tried refuse their delete, and the first refusal.
+    refusing: Option<(u64, ClientError)>,
+}
+
 pub(crate) fn entities(count: u64) -> String {
     format!("{count} {}", if count == 1 { "entity" } else { "entities" })
 }
@@ -38,7 +45,23 @@ pub(super) async fn run(env: &Environment, service: &str, prefix: &str) -> Ended
     let deleted = async {
         selection.check_direct_writes().await?;
         selection.check_inboxes().await?;
-        let count = selection.count(env).await?;
+        let schema = schema_of(&client, service).await?;
+        let may_refuse = schema.is_some_and(|schema| !schema.pools.is_empty() || !schema.children.is_empty());
+        let Count {
+            entities: count,
+            refusing,
+        } = selection.count(env, may_refuse).await?;
+        if let Some((refusing, first)) = refusing {
+            let text = format!("{refusing} of {} would refuse the delete", entities(count));
+            let mut error = CtlError::new(exit::PARTLY, text);
+            error
+                .causes
+                .push(first.wire().map_or_else(|| first.to_string(), ToString::to_string));
+            if env.global.dry_run {
+                return Err(error);
+            }
+            env.say_even_if_quiet(&format!("warning: {}: {}", error.message, error.causes[0]));
+        }
         if count == 0 && prefix.ends_with('*') {
             env.say("--prefix takes plain text: leave out the `*`");
         }
@@ -123,21 +146,44 @@ impl Selection<'_> {
         Ok(took_any)
     }
 
-    /// Counts the entities. Before consent it also tries one delete, which shows a missing right.
-    pub(crate) async fn count(&self, env: &Environment) -> Result<u64, CtlError> {
-        let (bar, mut count) = (env.progress(None, "counting {spinner} {pos} entities"), 0);
+    /// Counts the entities. Before consent it also tries to delete one, which shows a missing right, or with `tries_all` each of them.
+    pub(crate) async fn count(&self, env: &Environment, tries_all: bool) -> Result<Count, CtlError> {
+        let (bar, mut count) = (
+            env.progress(None, "counting {spinner} {pos} entities"),
+            Count::default(),
+        );
         let counted = self
             .each_page(async |keys| {
-                if let Some(first) = keys.first().filter(|_| count == 0 && env.only_tries()) {
-                    self.delete_one(first).await?;
+                let tried = match (env.only_tries(), tries_all) {
+                    (false, _) => 0,
+                    (true, false) => usize::from(count.entities == 0),
+                    (true, true) => keys.len(),
+                };
+                let mut outcomes = stream::iter(keys.iter().take(tried))
+                    .map(|key| self.delete_one(key))
+                    .buffered(DELETES_IN_FLIGHT);
+                while let Some(outcome) = outcomes.next().await {
+                    if let Outcome::Refused(error) = outcome? {
+                        count.refusing.get_or_insert((0, error)).0 += 1;
+                    }
                 }
-                count += keys.len() as u64;
-                bar.set_position(count);
+                count.entities += keys.len() as u64;
+                bar.set_position(count.entities);
                 Ok(())
             })
             .await;
         bar.finish_and_clear();
         Ok(counted.map(|()| count)?)
+    }
+
+    pub(crate) async fn count_inbox_messages(&self) -> Result<usize, CtlError> {
+        let mut messages = 0;
+        let add = |inbox: InboxSummary| {
+            messages += inbox.messages as usize;
+            true
+        };
+        each_inbox(self.client, (self.service, self.prefix), false, add).await?;
+        Ok(messages)
     }
 
     async fn warn_of_cascades(&self, env: &Environment) -> Result<(), CtlError> {

@@ -292,6 +292,9 @@ async fn compare_with(
         _ => {}
     }
     if wish == Wish::Drop {
+        if let Some(known) = client.map().await?.services.iter().find(|known| known.name == name) {
+            drop::check_other_blockers(client, known).await?;
+        }
         env.consent(&format!("all entries of {name} go"))?;
     }
     let work = Arc::new(Work {

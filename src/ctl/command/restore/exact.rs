@@ -35,6 +35,20 @@ pub(super) async fn run(
             _ => error.into(),
         })?;
     repository.check_presence(manifest).await?;
+    // Reading the backup twice lengthens an outage, so it is done only if the restore replaces something of value.
+    let is_unfinished = target
+        .restore
+        .as_ref()
+        .is_some_and(|other| other.phase != RestorePhase::Done);
+    if earlier.is_none() && (is_unfinished || !target.catalog.schemas.is_empty()) {
+        let bar = env.progress(
+            Some(manifest.chunks().count() as u64),
+            "verifying {bar:30} {pos} of {len} chunks",
+        );
+        let verified = repository.verify(manifest, || bar.inc(1)).await;
+        bar.finish_and_clear();
+        verified?;
+    }
     let is_done = earlier
         .as_ref()
         .is_some_and(|earlier| earlier.phase == RestorePhase::Done);

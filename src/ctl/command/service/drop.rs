@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::command::activity::ledger;
+use crate::command::activity::{ledger, list};
 use crate::command::entity::purge::{Selection, entities};
 use crate::command::schema::records;
 use crate::environment::{Ended, Environment};
@@ -11,9 +11,10 @@ use crate::error::{Committed, CtlError};
 use crate::exit;
 use crate::link::Services;
 use crate::render::shell::command;
-use crate::render::text::named;
+use crate::render::text::{counted, named};
 use crate::screen::waiting;
 use isx_client::{Client, ClientError, ListQuery};
+use isx_protocol::activity::{ActivityFilter, ActivityItem};
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
@@ -67,18 +68,28 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
     let map = client.map().await?;
     let services = Services::of(&map);
     let service = services.find(name)?;
-    check_other_blockers(client, service).await?;
+    for dropped in indexes_of(&map, name).chain([service]) {
+        check_other_blockers(client, dropped).await?;
+    }
+    if indexes_of(&map, name).next().is_some() {
+        clear_schema(client, name, true).await?;
+    }
     check_reservations(client, name).await?;
+    check_parked(client, name).await?;
     let selection = Selection {
         client,
         service: name,
         prefix: "",
     };
     selection.check_direct_writes().await?;
-    let mut count = selection.count(env).await?;
+    let mut count = selection.count(env, false).await?.entities;
+    let messages = match selection.count_inbox_messages().await? {
+        0 => String::new(),
+        messages => format!(" and {} in their inboxes", counted(messages, "message")),
+    };
     if !dry_run {
         env.type_name(
-            &format!("drop service {name} and its {} for good", entities(count)),
+            &format!("drop service {name} and its {}{messages} for good", entities(count)),
             name,
         )?;
         count = selection.delete(env, count).await?;
@@ -91,7 +102,16 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
             dropped = dropping => dropped,
             _ = tokio::signal::ctrl_c() => Err(CtlError::new(exit::INTERRUPTED, "interrupted after deleting the entities")),
         };
-        dropped.map_err(|error| error.with_committed(Committed::Yes).next(env.again(&[], &[])))?;
+        dropped.map_err(|mut error| {
+            if error.exit != exit::INTERRUPTED {
+                error.exit = exit::PARTLY;
+            }
+            error.causes.push(format!(
+                "{} of {name} were deleted, and the drop has not finished",
+                entities(count)
+            ));
+            error.with_committed(Committed::Yes).next(env.again(&[], &[]))
+        })?;
     }
     if env.wants_document() {
         return env.print_json(
@@ -99,16 +119,38 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
         );
     }
     let verb = if dry_run { "can be dropped" } else { "dropped" };
-    env.print(&format!("{name}   {verb}, with {}\n", entities(count)))
+    env.print(&format!("{name}   {verb}, with {}{messages}\n", entities(count)))
 }
 
-/// Fails for what would prevent the drop even after the entities and indexes are gone.
-async fn check_other_blockers(client: &Client, service: &ServiceInfo) -> Result<(), CtlError> {
+fn indexes_of<'a>(map: &'a MapView, name: &'a str) -> impl Iterator<Item = &'a ServiceInfo> {
+    let services = map.services.iter();
+    services.filter(move |other| index::parts(&other.name).is_some_and(|(owner, _)| owner == name))
+}
+
+/// A parked message never leaves its sender, so the shard would refuse to close after all entities were deleted.
+async fn check_parked(client: &Client, name: &str) -> Result<(), CtlError> {
+    let mut parked = None;
+    let mut keep_first = |item: ActivityItem| {
+        parked = Some((named(&item.from), named(&item.to)));
+        false
+    };
+    let (start, end) = (Position::new(name, ""), Position::end_of(name));
+    list::walk(client, start, &end, ActivityFilter::Parked, &mut keep_first).await?;
+    let Some((from, to)) = parked else { return Ok(()) };
+    let text = format!("service {name} can't be dropped: the messages from {from} to {to} are parked");
+    Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl activity show {} {}", from, to)))
+}
+
+/// Fails for what would prevent the drop even after the entities, the indexes and their declarations are gone.
+pub(crate) async fn check_other_blockers(client: &Client, service: &ServiceInfo) -> Result<(), CtlError> {
+    let owner = index::parts(&service.name).map(|(owner, _)| owner);
     match client.request(drop_request(service, true)).await {
         Err(ClientError::Refused(mut error)) if !error.blockers.is_empty() => {
-            error
-                .blockers
-                .retain(|blocker| !["NOT_EMPTY", "HAS_INDEX"].contains(&blocker.code.as_str()));
+            error.blockers.retain(|blocker| match blocker.code.as_str() {
+                "NOT_EMPTY" | "HAS_INDEX" => false,
+                "NAMED_BY_SCHEMA" => owner != Some(&blocker.object),
+                _ => true,
+            });
             error.text = format!("service {} can't be dropped", service.name);
             if error.blockers.is_empty() {
                 Ok(())
@@ -156,10 +198,9 @@ async fn drop_emptied(
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    let is_index = |other: &&ServiceInfo| index::parts(&other.name).is_some_and(|(owner, _)| owner == name);
-    let indexes: Vec<&ServiceInfo> = map.services.iter().filter(is_index).collect();
+    let indexes: Vec<&ServiceInfo> = indexes_of(map, name).collect();
     if !indexes.is_empty() {
-        clear_schema(client, name).await?;
+        clear_schema(client, name, false).await?;
     }
     for service in indexes.into_iter().chain([service]) {
         ask_drop(client, service, false).await?;
@@ -169,7 +210,7 @@ async fn drop_emptied(
 }
 
 /// An index can be dropped only when no schema declares it.
-async fn clear_schema(client: &Client, name: &str) -> Result<(), CtlError> {
+async fn clear_schema(client: &Client, name: &str, dry_run: bool) -> Result<(), CtlError> {
     let expected = records(client, Some(name))
         .await?
         .iter()
@@ -187,7 +228,7 @@ async fn clear_schema(client: &Client, name: &str) -> Result<(), CtlError> {
             schemas,
             allow_breaking: true,
             because: "service drop --with-data".to_owned(),
-            dry_run: false,
+            dry_run,
             id: RequestId::random(),
         },
     )

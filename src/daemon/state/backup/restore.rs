@@ -3,9 +3,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use isx_protocol::activity::ActivityFilter;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState, ShardState, ShardStep};
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
 use isx_protocol::operator::Order;
 use isx_protocol::request::{Request, Response};
@@ -68,8 +70,56 @@ async fn check_empty(cluster: &impl Cluster, catalog: &Catalog) -> Result<(), Wi
             }
             start = next;
         }
+        if let Some(entity) = waiting_messages(cluster, name).await? {
+            let text = format!("the cluster is not empty: messages to or from {entity} are still waiting");
+            return Err(WireError::new(Code::UnsafeOp, text));
+        }
     }
     Ok(())
+}
+
+/// An entity of the service with messages in its inbox or its outbox. It need not have a document.
+async fn waiting_messages(cluster: &impl Cluster, service: &str) -> Result<Option<Position>, WireError> {
+    let to = Position::end_of(service);
+    let mut start = Some(Position::new(service, ""));
+    while let Some(from) = start {
+        let list = Request::ListInboxes {
+            from,
+            to: to.clone(),
+            only_parked: false,
+            limit: 1,
+        };
+        let Response::Inbox(listed) = cluster.ask(list).await? else {
+            return Err(unexpected());
+        };
+        let InboxResponse::Listed { items, next } = *listed else {
+            return Err(unexpected());
+        };
+        if let Some(inbox) = items.first() {
+            return Ok(Some(Position::new(service, &inbox.key)));
+        }
+        start = next;
+    }
+    let mut start = Some((Position::new(service, ""), None));
+    while let Some((from, after)) = start {
+        let list = Request::ListActivities {
+            from,
+            to: to.clone(),
+            after,
+            filter: ActivityFilter::Pending,
+            limit: 1,
+        };
+        let Response::ActivitiesListed { items, after, next } = cluster.ask(list).await? else {
+            return Err(unexpected());
+        };
+        if let Some(pair) = items.into_iter().next() {
+            return Ok(Some(pair.from));
+        }
+        start = after
+            .map(|after| (after.0.clone(), Some(after)))
+            .or(next.map(|next| (next, None)));
+    }
+    Ok(None)
 }
 
 async fn freeze(cluster: &impl Cluster, shards: &[ShardState], for_ms: u64) -> Result<(), WireError> {
