@@ -10,6 +10,7 @@ use isx_core::command::Payload;
 use isx_core::replica::Replica;
 use isx_core::state::Recovered;
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
+use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level::BACKUP_FORMAT;
 
 use super::{InspectError, Inspection};
@@ -84,7 +85,20 @@ impl Inspection {
                     .push(format!("{shard} is left out: it is damaged, or was being restored"));
                 continue;
             }
-            match self.salvage_replica(replica, &mut length, out) {
+            if let Some(range) = self.orphaned_rows_after(replica) {
+                let lost =
+                    format!("the rows of {range} belong to no replica; they are used where no replica has these keys");
+                match self.salvage_replica(replica, Some(range), &mut length, out) {
+                    Err(InspectError::Read { source, .. }) => salvage
+                        .warnings
+                        .push(format!("rows behind {shard} are left out: {source}")),
+                    salvaged => {
+                        salvage.replicas.push(salvaged?);
+                        salvage.warnings.push(lost);
+                    }
+                }
+            }
+            match self.salvage_replica(replica, None, &mut length, out) {
                 Err(InspectError::Read { source, .. }) => {
                     salvage.warnings.push(format!("{shard} is left out: {source}"))
                 }
@@ -100,9 +114,33 @@ impl Inspection {
         Ok(out.flush()?)
     }
 
+    /// The range behind a replica, if it has rows here but no replica. Releases up to 0.2.0 could split off a half and never create it.
+    fn orphaned_rows_after(&self, left: &Replica) -> Option<KeyRange> {
+        let (start, service_end) = (&left.shard.range.end, Position::end_of(left.shard.range.service()));
+        let replicas = self.node.replicas().filter(|replica| replica.is_initialized());
+        let ranges = replicas
+            .map(|replica| &replica.shard.range)
+            .filter(|range| range.end > *start);
+        let end = ranges.map(|range| &range.start).fold(&service_end, Ord::min);
+        let known = self
+            .node
+            .map()
+            .shards()
+            .map(|shard| &shard.range.start)
+            .filter(|&other| other > start);
+        let range = KeyRange {
+            start: start.clone(),
+            end: known.fold(end, Ord::min).clone(),
+        };
+        let has_rows = start < end && self.store.snapshot(&range).is_ok_and(|mut rows| rows.next().is_some());
+        has_rows.then_some(range)
+    }
+
+    /// Writes the records of a replica, or those of the `orphaned` range that was split off it.
     fn salvage_replica(
         &self,
         replica: &Replica,
+        orphaned: Option<KeyRange>,
         length: &mut u64,
         out: &mut dyn Write,
     ) -> Result<SalvagedReplica, InspectError> {
@@ -124,7 +162,10 @@ impl Inspection {
             bytes: *length..*length,
             ..SalvagedReplica::default()
         };
-        for row in self.store.snapshot(&shard.range).map_err(unreadable)? {
+        if let Some(range) = orphaned {
+            salvaged.orphan(range);
+        }
+        for row in self.store.snapshot(&salvaged.shard.range).map_err(unreadable)? {
             let Some(record) = row
                 .and_then(|(row, value)| Record::from_row(&row, &value))
                 .map_err(unreadable)?

@@ -41,6 +41,19 @@ pub struct SalvagedReplica {
     pub checksum: u32,
 }
 
+impl SalvagedReplica {
+    /// Marks rows that were split off a shard and belong to no replica. The range may reach further than the rows did.
+    #[doc(hidden)]
+    pub fn orphan(&mut self, range: KeyRange) {
+        (self.shard.range, self.shard.position, self.voters) = (range, (0, 0), Vec::new());
+    }
+
+    /// Every replica's log starts after position 0.
+    fn is_orphaned(&self) -> bool {
+        self.shard.position == (0, 0)
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 pub enum Source<'a> {
     /// With the index of its node among the survivors.
@@ -57,6 +70,9 @@ pub struct Piece<'a> {
     /// Writes from this time on may be lost, in ms since 1970. `None` if a majority has survived.
     pub loss_from_ms: Option<u64>,
 }
+
+/// A shard, where its records are, and the time up to which they are complete.
+type Candidate<'a> = (&'a Shard, Source<'a>, u64);
 
 pub struct Plan<'a> {
     pub catalog: Catalog,
@@ -115,7 +131,21 @@ impl<'a> Plan<'a> {
                 bounds.insert(order.cut(name, &even_hashes(2)[0]));
             }
             for (start, end) in bounds.iter().zip(bounds.iter().skip(1)) {
-                let covering: Vec<_> = own.iter().filter(|(shard, ..)| shard.range.contains(start)).collect();
+                let (orphans, mut covering): (Vec<&Candidate<'_>>, Vec<_>) = own
+                    .iter()
+                    .copied()
+                    .filter(|(shard, ..)| shard.range.contains(start))
+                    .partition(|(_, source, _)| matches!(source, Source::Replica(_, replica) if replica.is_orphaned()));
+                // Orphaned rows are newer than a backup from before their split, and give way to everything else.
+                let is_before_split = |shard: &Shard, source: &Source<'_>| {
+                    matches!(source, Source::Backup(_))
+                        && orphans
+                            .iter()
+                            .any(|(orphan, ..)| shard.range.start < orphan.range.start && shard.epoch < orphan.epoch)
+                };
+                if covering.iter().all(|(shard, source, _)| is_before_split(shard, source)) {
+                    covering = orphans;
+                }
                 // Raft's order decides among the replicas of one shard, and the epoch among shards.
                 let is_newest = |shard: &Shard| {
                     covering
@@ -139,7 +169,7 @@ impl<'a> Plan<'a> {
                         source: Source::Nothing,
                         loss_from_ms: Some(0),
                     },
-                    Some(&&&(shard, source, complete_ms)) => Piece {
+                    Some(&&(shard, source, complete_ms)) => Piece {
                         shard: Shard {
                             range,
                             entities: 0,
@@ -168,7 +198,10 @@ impl<'a> Plan<'a> {
 /// Every committed entry is on one of a majority, and so in the newest of its logs.
 fn has_majority(chosen: &Shard, survivors: &[Salvage]) -> bool {
     let replica_on = |survivor: &'_ Salvage| {
-        let replica = survivor.replicas.iter().find(|replica| replica.shard.id == chosen.id)?;
+        // Releases up to 0.2.0 could give two shards one id.
+        let is_same =
+            |replica: &&SalvagedReplica| replica.shard.id == chosen.id && replica.shard.range.overlaps(&chosen.range);
+        let replica = survivor.replicas.iter().find(is_same)?;
         Some((survivor.node, (replica.shard.position, replica.voters.clone())))
     };
     let replicas: BTreeMap<_, _> = survivors.iter().filter_map(replica_on).collect();
