@@ -102,6 +102,8 @@ kinds! {
     Leases: 6, 12;
     /// Workers that are slow, doubled and crashing run handlers, which send messages and set timers.
     Handlers: 6, 6;
+    /// One pair of faults, by the seed.
+    Pairs: 6, 8;
 }
 
 impl Kind {
@@ -214,6 +216,7 @@ impl Kind {
                 ..usual
             },
             Kind::Faults => usual,
+            Kind::Pairs => crate::pairs::run(usual),
             Kind::Reclaiming => reclaiming(usual),
             Kind::Handlers => handling(usual),
             Kind::Paging => Options {
@@ -236,6 +239,7 @@ impl Kind {
                 plan.weather = Plan::drawn(seed).weather;
                 Options {
                     shards: 5,
+                    // Comparisons keep shards awake, and these runs are about the leases of sleeping ones.
                     compares: false,
                     plan: Some(plan),
                     ..usual
@@ -431,6 +435,7 @@ fn straggling(usual: Options) -> Options {
 /// The faults of a seed, and one machine that is lost for good.
 fn with_a_loss(seed: u64) -> Plan {
     let mut plan = Plan::drawn(seed);
+    // `LossAndRot` and `Pairs` combine a loss with damaged rows.
     plan.kinds.retain(|&kind| kind != Fault::Rot);
     // Now and then it would have to be a machine that others can't do without: so it is tried more often than once.
     let more = plan.kinds.len() / 3 + 1;

@@ -6,6 +6,7 @@
 )]
 mod focused;
 mod kinds;
+mod pairs;
 mod runner;
 mod scenarios;
 mod seeds;

@@ -45,6 +45,14 @@ impl Media {
         Self::new(self.engine, identity)
     }
 
+    /// An independent copy of what is synced.
+    pub fn image(&self) -> Self {
+        Self {
+            disk: self.disk.image(),
+            ..*self
+        }
+    }
+
     /// Opens the store, and makes it where there is none.
     pub fn open(&self) -> Result<Opened, Box<OpenError>> {
         self.disk.open(self.check).map_err(Box::new)
@@ -55,13 +63,16 @@ impl Media {
         self.disk.flip_row(chance)
     }
 
-    /// Damages the log's last record, if the store then still opens and ends at write `keep` or later.
+    /// Damages the log's last record, unless a checkpoint covers it or the log would end before write `keep`.
     pub fn damage_tail(&self, chance: u64, keep: LogSeq) -> bool {
         let trial = self.disk.image();
         trial.damage_log_tail(chance);
-        let opens = trial
-            .open(self.check)
-            .is_ok_and(|opened| opened.recovered.last_seq >= keep);
+        let opens = match trial.open(self.check) {
+            Ok(opened) => opened.recovered.last_seq >= keep,
+            // The latest write began a segment or sealed one, which is no last record. Any other error fails the next start.
+            Err(OpenError::Damaged { source, .. }) => !source.to_string().contains("segment"),
+            Err(error) => !matches!(error, OpenError::LogBehind { .. }),
+        };
         if opens {
             self.disk.damage_log_tail(chance);
         }

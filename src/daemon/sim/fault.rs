@@ -91,6 +91,18 @@ faults! {
         /// One node falls behind, all others crash, and the last synced log record of one of them is damaged. The two with incomplete
         /// logs return first.
         DamagedTail,
+        /// A machine restarts, and later comes back once with an image of its disk from before that. Like `Wipe`, it is lost for good.
+        OldImage,
+        /// A link delivers nothing until the fault ends, and then everything in order.
+        StalledLink,
+        /// An operator splits a shard.
+        Split,
+        /// An operator merges two shards.
+        Merge,
+        /// An operator moves a replica.
+        Move,
+        /// An operator drains a node, and later ends the drain.
+        Drain,
     }
 }
 
@@ -176,6 +188,10 @@ pub struct Plan {
     pub quiet_spells: u32,
     /// Before all nodes are healed, a bare majority of them must serve.
     pub ends_with_quorum: bool,
+    /// Clients reshape shards at random. Without them, every shard must end with all its voters.
+    pub has_operators: bool,
+    /// In the end one more machine is lost, whatever majorities that costs.
+    pub ends_with_second_loss: bool,
 }
 
 impl Plan {
@@ -208,6 +224,8 @@ impl Plan {
             cold_keys: 0,
             quiet_spells: 0,
             ends_with_quorum: false,
+            has_operators: true,
+            ends_with_second_loss: false,
         }
     }
 

@@ -86,6 +86,8 @@ struct Link {
     cuts: u32,
     /// When the last frame arrives, for ordered weather.
     last: Time,
+    /// No frame arrives before this.
+    stalled_until: Time,
 }
 
 impl Network {
@@ -128,6 +130,12 @@ impl Network {
         self.links[from * self.places + to].cuts += 1;
     }
 
+    /// Holds back the frames of one direction.
+    pub fn stall(&mut self, from: Place, to: Place, until: Time) {
+        let link = &mut self.links[from * self.places + to];
+        link.stalled_until = link.stalled_until.max(until);
+    }
+
     /// Takes back one `cut`.
     pub fn mend(&mut self, from: Place, to: Place) {
         let link = &mut self.links[from * self.places + to];
@@ -154,7 +162,7 @@ impl Network {
             delay.0 += self.rng.u64(0..=weather.spike_max.0);
         }
         let link = &mut self.links[from * self.places + to];
-        let mut at = now + delay;
+        let mut at = now.max(link.stalled_until) + delay;
         if weather.ordered {
             at = at.max(link.last);
             link.last = at;

@@ -1,5 +1,6 @@
 //! The long searches of `cargo xtask sweep`, and the tests that its other commands call.
 mod coverage;
+mod pairs;
 mod parts;
 mod search;
 mod windows;

@@ -259,6 +259,7 @@ impl World {
                 }
                 // A copy that applies its own removal is not there any more when the checkers look.
                 Effect::Event(event) => {
+                    self.count_reconfiguration(&event);
                     if let CoreEvent::Changed { shard } = &event {
                         self.judges.cover.learn(id, shard)?;
                     }

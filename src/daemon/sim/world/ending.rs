@@ -52,6 +52,12 @@ impl World {
         }
         let last = self.heal();
         self.run_to(last)?;
+        self.end_waits_for_lost()?;
+        if self.plan.ends_with_second_loss && self.lose_another()? {
+            let records: Vec<Record> = self.records().cloned().collect();
+            judge_history(&records)?;
+            return Ok(self.report(&records));
+        }
         self.complete_upgrade()?;
         self.serve_again()?;
         self.end_what_is_left()?;
@@ -84,6 +90,7 @@ impl World {
         if let Some(loss) = self.lost {
             self.tell(janitor, Mode::Settle(self.what_settles(loss)));
         }
+        // The directory has no entities to read, and the visited service may be dropped.
         let shards = self.judges.cover.shards().filter(|shard| shard.id.0 != 0);
         let lasting = shards.filter(|shard| shard.range.service() != VISITED);
         let starts = lasting.map(|shard| {
@@ -158,8 +165,12 @@ impl World {
             self.drain_inboxes()?;
         }
         self.drain_mail()?;
+        // In other runs, `judge_damage` fails at the first damage.
         if self.plan.kinds.contains(&Fault::Rot) {
             self.run_until(Property::True, Span::secs(60), |world| ailing(world.living()))?;
+        }
+        if !self.plan.has_operators {
+            self.run_until(Property::CatchUp, HEALED, World::short_of_voters)?;
         }
         self.tell(janitor, Mode::Quiet);
         self.run_until(Property::Back, BACK, |world| {
@@ -295,6 +306,8 @@ impl World {
                 .flat_map(|upgrade| upgrade.overlaps.clone())
                 .collect(),
             quorums: self.counts.quorums,
+            accepted_losses: self.counts.accepted_losses,
+            stopped_shards: self.counts.stopped_shards,
         }
     }
 

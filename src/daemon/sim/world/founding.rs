@@ -98,7 +98,9 @@ impl World {
             // Some runs show that operations end, the others that no node moves a leadership without need.
             let is_far = matches!(world.plan.sick, Some(Sickness::Far { .. }));
             let is_alone = world.plan.sick.is_some() && (options.seed % 2 == 1 || !is_far);
-            let mode = if number < operators && !is_alone {
+            let mode = if number < operators && !world.plan.has_operators {
+                Mode::Quiet
+            } else if number < operators && !is_alone {
                 Mode::Operator
             } else if number >= usual_clients {
                 Mode::Orders
@@ -239,6 +241,7 @@ impl World {
             retention_orders: 0,
             backups: Default::default(),
             lost: None,
+            image: None,
             sick: Sick::default(),
             stragglers: Default::default(),
             audited: BTreeMap::new(),

@@ -17,16 +17,19 @@ use isx_store::Merged;
 impl World {
     pub(super) fn start(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.schedule.now();
-        let given_up = MissingVoters {
-            nodes: self.lost.iter().map(|loss| self.machines[loss.machine].id).collect(),
-            ..MissingVoters::default()
-        };
         let owner = &mut self.machines[machine];
         let is_gone = self
             .lost
             .is_some_and(|loss| loss.machine == machine && !loss.comes_back);
         if owner.process.is_some() || owner.held_down > 0 || is_gone {
             return Ok(());
+        }
+        if let Some(loss) = self
+            .lost
+            .as_mut()
+            .filter(|loss| loss.machine == machine && loss.has_image)
+        {
+            loss.comes_back = false;
         }
         owner.boot += 1;
         owner.dies = None;
@@ -35,11 +38,10 @@ impl World {
             Violation::new(Property::Log, format!("{id} does not start again: {what}: {error}"))
         };
         let mut opened = owner.media.open().map_err(|error| bad("its store", &error))?;
-        // The operator knows that a voter will not return.
-        if self.lost.is_some() || self.tails.is_loss_accepted {
-            if Suspicion::load(&opened.store) != Ok(None) {
-                // Other nodes that are down will return, and a real operator would wait for them.
-                MissingVoters::store(Some(&given_up), &mut opened.store);
+        if self.tails.is_loss_accepted {
+            if self.lost.is_none() && Suspicion::load(&opened.store) != Ok(None) {
+                // The nodes that are down return later in the run, so they must not be given up.
+                MissingVoters::store(Some(&MissingVoters::default()), &mut opened.store);
             }
             opened.accept_loss().map_err(|error| bad("its marker", &error))?;
         }

@@ -45,6 +45,16 @@ impl World {
 
     /// One attempt at one node.
     pub(super) fn look_at(&mut self, machine: usize, request: &Request) -> Result<Option<Response>, Violation> {
+        let now = self.schedule.now();
+        self.send_as_checker(machine, request);
+        while self.looked.1.is_none() && self.schedule.now() < now + ATTEMPT {
+            self.step()?;
+        }
+        Ok(self.looked.1.clone())
+    }
+
+    /// Sends a request without waiting for its answer.
+    pub(super) fn send_as_checker(&mut self, machine: usize, request: &Request) {
         let (tag, now) = (self.looked.0 + 1, self.schedule.now());
         self.looked = (tag, None);
         self.judges.operators.asked((LOOKER.0, tag), request, now);
@@ -64,9 +74,5 @@ impl World {
                 bytes: 0,
             },
         );
-        while self.looked.1.is_none() && self.schedule.now() < now + ATTEMPT {
-            self.step()?;
-        }
-        Ok(self.looked.1.clone())
     }
 }

@@ -7,7 +7,7 @@ use crate::check::{Property, Violation, replicas};
 use crate::fault::Fault;
 use crate::machine::Machine;
 use isx_core::replica::{LOG_BASE, Replica};
-use isx_core::time::Span;
+use isx_core::time::{Span, Time};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
 use isx_protocol::op::{Goal, NodeChange, Settings};
 use isx_protocol::request::Request;
@@ -21,6 +21,9 @@ pub(super) struct Loss {
     pub comes_back: bool,
     /// The operator has it leave; otherwise the others heal by themselves and it stays a member.
     pub leaves: bool,
+    /// With an older image of its disk, which it starts only once: each start makes an image look newer.
+    pub has_image: bool,
+    pub at: Time,
 }
 
 /// Down for so long before its disk goes, the others know that it is.
@@ -35,6 +38,27 @@ impl World {
             return;
         }
         self.losing = true;
+        self.take_down(machine);
+    }
+
+    /// `Fault::OldImage`.
+    pub(super) fn take_image(&mut self, machine: usize) {
+        if !self.losing && self.lost.is_none() {
+            let owner = &self.machines[machine];
+            (self.losing, self.image) = (true, Some((owner.boot, owner.media.image())));
+            self.schedule
+                .after(Span::millis(300), Event::Relief(Relief::OutdateImage(machine)));
+        }
+    }
+
+    pub(super) fn outdate_image(&mut self, machine: usize) {
+        self.crash(machine, false);
+        self.schedule.after(Span(0), Event::Start { machine });
+        self.schedule
+            .after(Span::millis(700), Event::Relief(Relief::LoseToImage(machine)));
+    }
+
+    pub(super) fn take_down(&mut self, machine: usize) {
         self.crash(machine, true);
         self.machines[machine].held_down += 1;
         self.schedule.after(DOWN_FIRST, Event::Relief(Relief::Lose(machine)));
@@ -46,7 +70,14 @@ impl World {
         let pause = Span::millis(self.fault_rng.u64(10..4_000));
         let (comes_back, leaves) = (self.fault_rng.u32(..3) > 0, self.fault_rng.u32(..3) == 0);
         self.losing = false;
+        let image = self.image.take();
+        // Promise 6 covers an image only with peers that have seen a later start.
+        let is_outdated = |imaged: u64| {
+            let mut peers = self.machines.iter().flat_map(|peer| &peer.process);
+            peers.all(|peer| peer.greeted.get(&machine).is_some_and(|&boot| boot > imaged))
+        };
         let can_go = !self.is_healed
+            && image.as_ref().is_none_or(|&(boot, _)| is_outdated(boot))
             && self.can_be_lost(machine)
             && self.leaves_sound_copies(machine)
             && self.recovering().is_empty();
@@ -57,14 +88,21 @@ impl World {
         if !can_go {
             return;
         }
-        owner.media = owner.media.wiped(store_id);
-        owner.config.store_id = store_id;
-        self.counts.took_effect(Fault::Wipe);
+        let has_image = image.is_some();
+        match image {
+            Some((_, media)) => owner.media = media,
+            None => (owner.media, owner.config.store_id) = (owner.media.wiped(store_id), store_id),
+        }
+        self.counts
+            .took_effect(if has_image { Fault::OldImage } else { Fault::Wipe });
+        let comes_back = comes_back || has_image;
         let id = owner.id;
         self.lost = Some(Loss {
             machine,
             comes_back,
             leaves,
+            has_image,
+            at: now,
         });
         self.trace.line(now, || {
             format!("{id} has lost its disk, comes back: {comes_back}, is to leave: {leaves}")
@@ -174,9 +212,10 @@ impl World {
     pub(super) fn judge_wiped(&self, machine: usize) -> Result<(), Violation> {
         let owner = &self.machines[machine];
         let Some(process) = &owner.process else { return Ok(()) };
-        let mut result = Ok(());
+        let (mut result, has_image) = (Ok(()), self.lost.is_some_and(|loss| loss.has_image));
         replicas(&process.node, |replica| {
-            if replica.is_leader || replica.committed > LOG_BASE.0 {
+            // An image has committed entries of its own.
+            if replica.is_leader || replica.committed > LOG_BASE.0 && !has_image {
                 let part = if replica.is_leader { "leads" } else { "has committed" };
                 let text = format!(
                     "{} was wiped, and its {} of {} {part} up to {}",
@@ -232,6 +271,20 @@ impl World {
             map.policy.replicas_of(shard).or_else(|| Some(service?.replicas))
         });
         wanted.map_or(COPIES, |wanted| wanted as usize)
+    }
+
+    /// A shard with fewer voters than it is to have.
+    pub(super) fn short_of_voters(&self) -> Option<String> {
+        let voters = |shard: &ShardDescriptor| {
+            shard
+                .replicas
+                .iter()
+                .filter(|replica| replica.role == ReplicaRole::Voter)
+                .count()
+        };
+        let mut shards = self.judges.cover.shards();
+        let short = shards.find(|shard| voters(shard) < self.copies_wanted(shard).min(self.living().count()))?;
+        Some(format!("{} has {} voters: {short:?}", short.id, voters(short)))
     }
 
     /// A shard that has not all its copies, or still one on the lost machine.

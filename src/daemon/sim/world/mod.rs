@@ -54,6 +54,8 @@ mod manual;
 mod options;
 mod quorum;
 mod reclaiming;
+mod reconfiguring;
+mod second_loss;
 mod sick;
 mod storage;
 mod stragglers;
@@ -118,6 +120,8 @@ pub struct World {
     next_copy: u64,
     /// A machine is about to be lost.
     losing: bool,
+    /// The disk that this machine is to come back with, and the start in which it was copied.
+    image: Option<(u64, crate::disk::Media)>,
     tails: tail::Tails,
     /// The machine that was lost for good.
     lost: Option<Loss>,

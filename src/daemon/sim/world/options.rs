@@ -153,6 +153,10 @@ pub struct Report {
     pub turned_away: u64,
     /// How often a bare majority served while the other nodes were dead.
     pub quorums: u64,
+    /// Recoveries that an operator had to end with `isxd accept-loss`, because they waited for the lost machine.
+    pub accepted_losses: u64,
+    /// Shards that a second loss left without a majority.
+    pub stopped_shards: u64,
     /// How often a service was dropped.
     pub dropped: u64,
     /// Writes that were asked for several times: done, not done, not known.
@@ -207,6 +211,8 @@ impl fmt::Display for Failure {
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     pub faults: u64,
+    pub accepted_losses: u64,
+    pub stopped_shards: u64,
     pub snapshots: u64,
     /// Chunks that were sent, and that the receiver had.
     pub chunks: [u64; 2],

@@ -1,9 +1,11 @@
 //! `Fault::DamagedTail`, and the operator who ends a recovery that waits for a dead voter.
 use std::collections::BTreeMap;
 
+use super::ending::BACK;
 use super::quorum::has_majority_without;
 use super::trouble::Relief;
 use super::{Event, World};
+use crate::check::{Property, Violation};
 use crate::fault::Fault;
 use isx_core::state::LogSeq;
 use isx_core::time::Span;
@@ -21,7 +23,10 @@ pub(super) struct Tails {
 
 impl World {
     pub(super) fn begin_tail_damage(&mut self, victim: usize, laggard: usize, lag: Span) {
-        if self.machines.iter().all(|machine| machine.process.is_some()) && self.recovering().is_empty() {
+        if self.living().all(|machine| machine.process.is_some())
+            && self.recovering().is_empty()
+            && !self.is_lost(victim)
+        {
             self.crash(laggard, false);
             self.schedule
                 .after(lag, Event::Relief(Relief::DamageTail { victim, laggard }));
@@ -42,7 +47,7 @@ impl World {
             .shards()
             .all(|shard| has_majority_without(shard, &[id]));
         let has_recovered = self.tails.victim.is_none_or(|last| last == laggard || is_sound(last));
-        if self.is_healed || !is_sound(victim) || !has_copies || !has_recovered {
+        if self.is_healed || self.is_lost(victim) || !is_sound(victim) || !has_copies || !has_recovered {
             return self.schedule.after(Span(0), Event::Start { machine: laggard });
         }
         if let Some(process) = &mut self.machines[victim].process {
@@ -97,7 +102,32 @@ impl World {
                 .as_ref()
                 .is_some_and(|process| process.node.is_recovering())
         };
-        (0..self.machines.len()).filter(is_recovering).collect()
+        (0..self.machines.len())
+            .filter(|machine| !self.is_lost(*machine))
+            .filter(is_recovering)
+            .collect()
+    }
+
+    /// A recovery may outlast all faults only because it waits for the lost node, and it must say so. The operator then ends the wait.
+    pub(super) fn end_waits_for_lost(&mut self) -> Result<(), Violation> {
+        let Some(loss) = self.lost else { return Ok(()) };
+        let waits = format!("must hear from {} before", self.machines[loss.machine].id);
+        self.run_to(self.schedule.now() + Span::millis(10))?;
+        self.run_until(Property::Back, BACK, |world| {
+            let processes = world
+                .recovering()
+                .into_iter()
+                .flat_map(|machine| &world.machines[machine].process);
+            let mut findings = processes.flat_map(|process| process.node.recovery_findings());
+            findings.find(|finding| finding.starts_with("LOG_RECOVERING") && !finding.contains(&waits))
+        })?;
+        if !self.recovering().is_empty() {
+            // The node has to store whom it waits for.
+            self.run_to(self.schedule.now() + Span::secs(2))?;
+            self.counts.accepted_losses += self.recovering().len() as u64;
+            self.accept_losses();
+        }
+        Ok(())
     }
 
     /// The operator gives up on the nodes that are down, and restarts those that wait for them.

@@ -18,6 +18,10 @@ pub(super) enum Relief {
     Space(usize),
     Fast(usize),
     Lose(usize),
+    /// The machine restarts, so that its peers store a start that the image lacks.
+    OutdateImage(usize),
+    LoseToImage(usize),
+    Undrain(usize),
     DamageTail {
         victim: usize,
         laggard: usize,
@@ -59,7 +63,16 @@ impl World {
         self.trace.line(now, || format!("--- {kind:?} at {id} for {length}"));
         let may_miss = matches!(
             kind,
-            Fault::Rot | Fault::Wipe | Fault::ReorderedWrites | Fault::FailedSync | Fault::DamagedTail
+            Fault::Rot
+                | Fault::Wipe
+                | Fault::ReorderedWrites
+                | Fault::FailedSync
+                | Fault::DamagedTail
+                | Fault::OldImage
+                | Fault::Split
+                | Fault::Merge
+                | Fault::Move
+                | Fault::Drain
         );
         if !may_miss && self.machines[machine].process.is_some() {
             self.counts.took_effect(kind);
@@ -131,8 +144,19 @@ impl World {
         let now = self.schedule.now();
         let nodes = self.machines.len();
         let until = now + length + Span::secs(3);
-        // A cut is felt on both sides of it.
-        for place in 0..nodes {
+        // A cut is felt on both sides of it. The faults listed here keep no replica from catching up.
+        let is_harmless = matches!(
+            kind,
+            Fault::WallClock
+                | Fault::Drift
+                | Fault::ClientCut
+                | Fault::Forgery
+                | Fault::Split
+                | Fault::Merge
+                | Fault::Move
+                | Fault::Drain
+        );
+        for place in (0..nodes).filter(|_| !is_harmless) {
             let known = self.troubled_until.entry(place).or_default();
             *known = until.max(*known);
         }
@@ -242,6 +266,14 @@ impl World {
             }
             Fault::DamagedTail => self.begin_tail_damage(machine, other, length),
             Fault::Wipe => self.begin_loss(machine),
+            Fault::OldImage => self.take_image(machine),
+            Fault::StalledLink => {
+                self.network.stall(machine, other, now + length);
+                if self.fault_rng.bool() {
+                    self.network.stall(other, machine, now + length);
+                }
+            }
+            Fault::Split | Fault::Merge | Fault::Move | Fault::Drain => self.reconfigure(kind, machine, length),
             Fault::Forgery => self.schedule.after(Span(0), Event::Forge { machine }),
             Fault::Laggard => self.leave_behind(self.directory_leader().unwrap_or(machine), length),
             Fault::Leap => self.leap(length),
@@ -323,6 +355,9 @@ impl World {
             }
             Relief::DamageTail { victim, laggard } => self.damage_tail(victim, laggard),
             Relief::Lose(machine) => self.lose(machine),
+            Relief::OutdateImage(machine) => self.outdate_image(machine),
+            Relief::LoseToImage(machine) => self.take_down(machine),
+            Relief::Undrain(machine) => self.undrain(machine),
             Relief::Mend(cuts) => {
                 for (from, to) in cuts {
                     self.network.mend(from, to);

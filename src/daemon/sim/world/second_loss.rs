@@ -1,0 +1,68 @@
+//! A second machine is lost before the first is replaced. Shards that keep a majority serve, and the nodes report the others.
+use super::World;
+use super::ending::BACK;
+use super::quorum::has_majority_without;
+use crate::check::{Property, Violation};
+use crate::client::Mode;
+use crate::fault::Fault;
+use isx_core::time::Span;
+use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::request::Request;
+use isx_protocol::shard_map::ShardDescriptor;
+use isx_protocol::waits::{Object, WaitCode};
+
+impl World {
+    /// Returns false if no machine was lost yet, so that the run ends as usual.
+    pub(super) fn lose_another(&mut self) -> Result<bool, Violation> {
+        let Some(first) = self.lost else { return Ok(false) };
+        self.run_to(self.schedule.now() + Span::secs(2))?;
+        let second = (first.machine + self.fault_rng.usize(1..self.machines.len())) % self.machines.len();
+        self.crash(second, true);
+        self.machines[second].held_down += 1;
+        self.counts.took_effect(Fault::Wipe);
+        self.run_to(self.schedule.now() + Span::secs(3))?;
+        for client in 0..self.janitor {
+            self.tell(client, Mode::Quiet);
+        }
+        let dead = [first.machine, second].map(|machine| self.machines[machine].id);
+        for shard in Vec::from_iter(self.judges.cover.shards().cloned()) {
+            let serves = has_majority_without(&shard, &dead);
+            self.run_until(Property::Why, BACK, |world| world.misreports(&shard, serves))?;
+            self.counts.stopped_shards += u64::from(!serves);
+            if shard.id != DIRECTORY_SHARD {
+                let (service, key) = shard.range.start.parts();
+                let get = Request::Get {
+                    service: service.to_owned(),
+                    key: format!("{}!", key.unwrap_or_default()),
+                };
+                let until = self.schedule.now() + if serves { BACK } else { Span::millis(500) };
+                if self.look_until(&get, until)?.is_some() != serves {
+                    let text = format!(
+                        "without {dead:?}, {shard:?} answers {:?}\n{}",
+                        self.looked.1,
+                        self.describe()
+                    );
+                    return Err(Violation::new(Property::Core, text));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// A running replica that reports a lost quorum for a shard that has one, or fails to report it for one that has not.
+    fn misreports(&self, shard: &ShardDescriptor, has_quorum: bool) -> Option<String> {
+        let mut holders = self.living().filter(|machine| shard.replica_on(machine.id).is_some());
+        holders.find_map(|machine| {
+            let reasons = machine.process.as_ref()?.node.reasons();
+            let mut reasons = reasons.all().iter();
+            let reports =
+                reasons.any(|reason| reason.code == WaitCode::NoQuorum && reason.of == Object::Shard(shard.id));
+            (reports == has_quorum).then(|| {
+                format!(
+                    "{} has a quorum: {has_quorum}, and {} says otherwise",
+                    shard.id, machine.id
+                )
+            })
+        })
+    }
+}
