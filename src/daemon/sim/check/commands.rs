@@ -121,6 +121,7 @@ impl Commands {
                 *known = raft.message.index.max(*known);
                 if raft.message.index > LOG_BASE.0
                     && let Some((parent, index)) = self.births.remove(&(node, raft.shard, raft.from))
+                    // A parent that is no longer followed cannot replay the split.
                     && self.has(parent)
                     && log.durable_commit(node, parent) < index
                 {
@@ -170,6 +171,7 @@ impl Commands {
             }
             let entries = (applied + 1..=replica.reached())
                 .filter_map(|index| Some((index, self.logged.get(&(shard, index, replica.log().term_at(index)?))?)));
+            // With several commands in one round, the epoch before each is unknown.
             let [(index, command)] = entries.collect::<Vec<_>>()[..] else {
                 continue;
             };

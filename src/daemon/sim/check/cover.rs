@@ -97,6 +97,7 @@ impl Cover {
         for service in services {
             let mut shards: Vec<&ShardDescriptor> =
                 self.newest.values().filter(|s| s.range.service() == service).collect();
+            // A service has no shards before its creation is applied, or after its drop.
             if shards.is_empty() {
                 continue;
             }

@@ -10,7 +10,9 @@ use isx_protocol::id::{NodeId, ShardId};
 pub(crate) fn half_done<'a>(living: impl Iterator<Item = &'a Machine>, cover: &Cover) -> Option<String> {
     let mut found = None;
     for machine in living {
-        let process = machine.process.as_ref()?;
+        let Some(process) = &machine.process else {
+            return Some(format!("{} is down", machine.id));
+        };
         for replica in process.node.replicas() {
             let (shard, id) = (&replica.shard, replica.id);
             let newest = cover.shard(shard.id);
@@ -39,7 +41,9 @@ pub(crate) fn laggard<'a>(
 ) -> Option<String> {
     let mut applied: BTreeMap<(ShardId, NodeId), (u64, u64)> = BTreeMap::new();
     for machine in living {
-        let process = machine.process.as_ref()?;
+        let Some(process) = &machine.process else {
+            return Some(format!("{} is down", machine.id));
+        };
         replicas(&process.node, |replica| {
             applied.insert((replica.shard.id, machine.id), (replica.applied, replica.last_index));
         });

@@ -6,7 +6,7 @@ use raft::eraftpb::MessageType;
 
 use isx_core::effect::{Effect, Effects};
 use isx_core::input::Input;
-use isx_core::limits::{ELECTION_TICKS, LEASE, TICK};
+use isx_core::limits::LEASE;
 use isx_core::node::Node;
 use isx_core::time::Time;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
@@ -49,7 +49,7 @@ pub fn judge_leases(lead: &Lead, cover: &Cover, id: NodeId, node: &Node, now: Ti
 /// An answer that was read under a lease may leave only while no follower would vote for another leader.
 pub fn judge_answer(id: NodeId, valid_until: Option<Time>, now: Time) -> Result<(), Violation> {
     match valid_until.map(|until| until.since(now)) {
-        Some(span) if span.0 >= TICK.0 * ELECTION_TICKS as u64 => Err(Violation::new(
+        Some(span) if span > LEASE => Err(Violation::new(
             Property::Lease,
             format!("{id} lets an answer leave for {span} after it was read"),
         )),

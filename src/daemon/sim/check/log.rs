@@ -214,6 +214,7 @@ impl Log {
         let progress = self.replicas.entry((node, replica.shard.id)).or_default();
         progress.found_commit = replica.committed;
         let durable = &mut progress.durable;
+        // A replica with a new id does not inherit its predecessor's log.
         if progress.id == replica.id && replica.last_index < durable.last_index {
             let text = format!(
                 "{} on {node} restarted with its log up to {}, and had synced up to {}",

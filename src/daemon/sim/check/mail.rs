@@ -110,6 +110,7 @@ impl Mail {
     pub fn told(&self, from: &Position, sent: &[Sent]) -> Result<(), Violation> {
         for sent in sent
             .iter()
+            // A broadcast stands for messages that later entries record.
             .filter(|sent| sent.session != isx_protocol::outcome::BROADCAST_SESSION)
         {
             let name = (from.clone(), sent.to.clone(), sent.session, sent.number);

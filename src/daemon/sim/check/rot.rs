@@ -8,7 +8,9 @@ use isx_core::state::State;
 /// A copy that is damaged or set aside.
 pub(crate) fn ailing<'a>(living: impl Iterator<Item = &'a Machine>) -> Option<String> {
     for machine in living {
-        let process = machine.process.as_ref()?;
+        let Some(process) = &machine.process else {
+            return Some(format!("{} is down", machine.id));
+        };
         for replica in process.node.replicas() {
             let (shard, id) = (&replica.shard, replica.id);
             let unreadable = shard.range.row_ranges().iter().find_map(|(start, end)| {

@@ -43,6 +43,7 @@ impl Still {
                     (before.history, before.clock_ms) = (replica.history, replica.clock.now_ms());
                     before.revision = replica.schema.revision;
                 }
+                // A round that changes the epoch may also end the seal or the freeze.
                 _ => is_reshaped = true,
             }
         }
@@ -75,6 +76,7 @@ impl Seen {
     fn stands_still(&self, replica: &Replica) -> Result<(), String> {
         let (history, clock_ms) = (replica.history, replica.clock.now_ms());
         let is_sealed = self.shard.sealed.is_some();
+        // A restore loads rows into a shard that it keeps frozen.
         let is_frozen =
             self.shard.frozen.is_some_and(|frozen| clock_ms < frozen.until_ms) && !self.shard.is_restoring();
         if (is_sealed || is_frozen) && history != self.history {

@@ -37,6 +37,7 @@ pub(super) fn judge(node: NodeId, raft: &RaftMessage, durable: &Durable, older_t
         MessageType::MsgAppendResponse if !message.reject && message.term >= durable.term => message.index,
         _ => 0,
     };
+    // A new replica starts at `LOG_BASE` without a write, and may continue in its predecessor's synced term.
     let lacks = if term > durable.term.max(older_term).max(LOG_BASE.1) {
         format!("is in term {term}, and has synced term {}", durable.term)
     } else if vote != 0 && term == durable.term && vote != durable.vote {

@@ -68,6 +68,7 @@ impl Why {
                 .all()
                 .iter()
                 .filter(|reason| reason.of == Object::Shard(replica.shard.id));
+            // Waits for messages, and waits without a usual duration, do not explain a stalled log.
             if waits && !of_shard.any(|reason| reason.code.usual_ms().is_some() && reason.code != WaitCode::Messages) {
                 return broken(format!(
                     "{} has no leader, or entries that wait, and no reason",

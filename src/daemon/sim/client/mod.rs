@@ -488,7 +488,9 @@ impl Client {
                     task.waits_for = None;
                     let pause = Span::millis(u64::from(error.retry_after_ms).min(500) + self.rng.u64(2..60));
                     let is_over = turn.now + pause >= task.give_up_at;
-                    if is_over || (task.is_open && !self.is_patient && self.rng.u32(..10) == 0) {
+                    // A final read that gave up would count as served.
+                    let is_patient = self.is_patient || matches!(self.mode, Mode::Read(_));
+                    if is_over || (task.is_open && !is_patient && self.rng.u32(..10) == 0) {
                         return Ok(self.give_up(task, turn));
                     }
                     return Ok(Next::Retry(task, pause));

@@ -222,6 +222,7 @@ impl World {
                 .ok_or_else(|| broken(format!("{state:?} has no view")))?;
             if let Err(StateError::Checksum { .. }) = rows {
                 // The disk has damaged a row, so the node refuses the copy.
+                self.judge_damage(state.node, &"a view for a backup has a damaged row")?;
                 self.backups.counts[2] += 1;
                 return Ok(());
             }

@@ -136,6 +136,7 @@ impl World {
             *least += usize::from(
                 audited.is_done
                     && audited.call != isx_protocol::audit::DELETES
+                    // A restart loses unreported entries, and a full trail drops its oldest ones.
                     && owner.boot == audited.boot
                     && entries.len() < AUDIT_KEPT
                     && !self.is_lost(audited.machine),

@@ -147,6 +147,7 @@ impl World {
             }
             match effect {
                 Effect::Send { to, message } => {
+                    // A lost node has forgotten what it synced, so `judge_wiped` checks it instead.
                     if let Message::Raft(raft) = &message
                         && !self.is_lost(machine)
                     {
@@ -270,8 +271,15 @@ impl World {
                     if matches!(&event, CoreEvent::Damage { why, .. } if why.starts_with("WRITES_LOST")) {
                         return Err(Violation::new(Property::Log, format!("{event} (on {id})")));
                     }
-                    if let CoreEvent::Quarantined { .. } = &event {
-                        self.judge_damage(id, &event)?;
+                    if let CoreEvent::Quarantined { shard, replica } = &event {
+                        // A replay can repeat the entry after the replica has left.
+                        let holder = self
+                            .judges
+                            .cover
+                            .shard(*shard)
+                            .and_then(|shard| shard.replica(*replica));
+                        let holder = holder.map_or(self.machines[self.rot_victim()].id, |holder| holder.node);
+                        self.judge_damage(holder, &event)?;
                     }
                     // Restored messages were recorded in another cluster.
                     if !self.backups.is_target {
@@ -281,6 +289,7 @@ impl World {
                         self.judges.family.see(&event)?;
                         self.judges.parking.see(&event)?;
                     }
+                    // `Ledger` does not model commits and refunds, so `judge_bank` checks bank runs.
                     if !self.stage.is_bank
                         && let Some(holder) = self.judges.ledger.see(&event, self.schedule.now())?
                     {

@@ -8,6 +8,7 @@ use super::{HOUSEKEEPING, World};
 use crate::check::{Property, Violation, Voters, judge_leases, replicas};
 use isx_core::limits::CAUGHT_UP_WITHIN;
 use isx_core::state::{State, StateError};
+use isx_core::time::Span;
 use isx_protocol::id::{NodeId, ShardId};
 
 impl World {
@@ -56,6 +57,13 @@ impl World {
             return false;
         };
         let now = self.schedule.now();
+        // Leaders have had time to notice the loss, so no other fault excuses counting on that node.
+        if self
+            .lost
+            .is_some_and(|loss| loss.machine == place && now.since(loss.at) > Span::secs(10))
+        {
+            return false;
+        }
         if self.troubled_until.get(&place).is_some_and(|&until| until > now) {
             return true;
         }
@@ -90,10 +98,10 @@ impl World {
         self.compare_logs()
     }
 
-    /// S14 TRUE: a cluster replaces a replica that is damaged or differs, and so hides the bug that made it so. Only a run that damages
-    /// rows on purpose may have one.
+    /// S14 TRUE: a cluster replaces a replica that is damaged or differs, and so hides the bug that made it so. Only the node whose rows
+    /// are damaged on purpose may have one.
     pub(super) fn judge_damage(&self, node: NodeId, what: &dyn std::fmt::Display) -> Result<(), Violation> {
-        if self.stage.rots || self.is_manual || self.allows_damage {
+        if self.stage.rots && node == self.machines[self.rot_victim()].id || self.is_manual || self.allows_damage {
             return Ok(());
         }
         Err(Violation::new(

@@ -47,7 +47,7 @@ impl World {
         }
         self.accept_losses();
         self.run_to(last)?;
-        let until = self.schedule.now() + BACK;
+        let mut until = self.schedule.now() + BACK;
         let shards = self
             .judges
             .cover
@@ -69,7 +69,8 @@ impl World {
                     continue;
                 }
                 if self.needs_the_dead(&start, &dead) {
-                    return Ok(());
+                    until = self.schedule.now() + BACK;
+                    break;
                 }
                 let text = format!(
                     "no answer to {request:?} without {dead:?}: {:?}\n{}",
@@ -92,6 +93,13 @@ impl World {
             .flat_map(|process| process.node.replicas());
         let mut known = replicas
             .filter(|replica| replica.is_initialized())
+            // A replica that was removed has no say in its shard's elections.
+            .filter(|replica| {
+                self.judges
+                    .cover
+                    .shard(replica.shard.id)
+                    .is_none_or(|newest| newest.replica(replica.id).is_some())
+            })
             .map(|replica| &replica.shard)
             .chain(self.judges.cover.shards());
         known.any(|shard| shard.range.contains(key) && !has_majority_without(shard, dead))

@@ -58,6 +58,7 @@ impl World {
                     }
                     ControlFlow::Continue(())
                 });
+                // The count is exact only for a sound replica that waits for no recount or installation.
                 if scanned.is_ok()
                     && !self.allows_damage
                     && !replica.needs_recount()

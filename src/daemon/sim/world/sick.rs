@@ -122,6 +122,7 @@ impl World {
         judge_findings(sickness, &self.sick.machines, &self.machines)?;
         let over = self.clients.iter().flat_map(|client| client.served.iter().cloned());
         let open = self.clients.iter().filter_map(|client| client.under_way(now));
+        // An open request fails only if it has already exceeded the bound.
         let open = open.map(|served| Served {
             is_answered: true,
             ..served

@@ -179,6 +179,7 @@ impl World {
     fn judge_requests(&mut self) -> Result<(), Violation> {
         let hedged = self
             .all_hedged()
+            // Request ids expire during a leap.
             .filter(|hedged| hedged.happened() == Some(true) && self.leapt.0 == 0)
             .map(|hedged| &hedged.write)
             .take(SAMPLES);
