@@ -15,6 +15,7 @@ mod handlers;
 mod hosts;
 mod http;
 mod inspect;
+mod limits;
 mod places;
 mod process;
 mod sight;
