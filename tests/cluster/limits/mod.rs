@@ -1,6 +1,6 @@
 //! Each limit of `docs/limits.md` and the pages that it links, at its value and at one more.
 //!
-//! The numbers are copied from the manual, not from the code.
+//! The numbers are copied from the manual, not from the code. `sweep/limits/` has the limits that take long to reach.
 use crate::support::Sandbox;
 
 /// A function that takes an amount, the limit of that amount, and what the function prints when it fails at one more.
@@ -40,7 +40,7 @@ pub const QUICK: &[Limit] = &[
 
 /// A line that can call the functions of all scripts about limits.
 fn script(line: &str) -> String {
-    format!(r#"set -e; for file in "$REPO"/tests/cluster/limits/*.sh; do . "$file"; done; {line}"#)
+    format!(r#"set -e; for file in "$REPO"/tests/cluster/{{,sweep/}}limits/*.sh; do . "$file"; done; {line}"#)
 }
 
 #[track_caller]

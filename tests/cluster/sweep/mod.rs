@@ -4,6 +4,7 @@ mod backup;
 mod distance;
 mod fuzz_live;
 mod kills;
+mod limits;
 mod queries;
 mod truth;
 mod two_faults;
