@@ -1,6 +1,12 @@
 //! The limits of the manual that take long to reach. `limits/mod.rs` explains the tables.
+use isx::client::Client;
+use isx::protocol::access_list::AccessChange;
+use isx::protocol::id::RequestId;
+use isx::protocol::operator::Order;
+use isx::protocol::request::Request;
+
 use crate::limits::{Limit, MIB, QUICK, check, run};
-use crate::support::Sandbox;
+use crate::support::{Sandbox, test};
 
 #[rustfmt::skip]
 const SLOW: &[Limit] = &[
@@ -54,4 +60,65 @@ fn the_largest_records_and_workbooks_are_imported() {
     let home = cluster(1);
     check(&home, FILES);
     run(&home, "oversize json; oversize csv");
+}
+
+macro_rules! scenarios {
+    ($($name:ident = $nodes:literal $function:literal;)*) => {$(
+        #[test]
+        #[ignore = "sweep"]
+        fn $name() {
+            run(&cluster($nodes), $function);
+        }
+    )*};
+}
+
+scenarios! {
+    an_entity_has_10_000_messages_outstanding = 3 "outbox_messages";
+    an_entity_has_64_mib_of_messages_outstanding = 3 "outbox_bytes";
+    one_change_writes_16_mib = 3 "change_bytes";
+    an_inbox_holds_10_000_messages = 3 "inbox_messages";
+    an_inbox_holds_64_mib = 1 "inbox_bytes";
+    a_node_leases_50_000_entities = 1 "leases";
+    a_query_sorts_10_000_entities = 1 "sorted_entities";
+    all_scopes_have_256_kib = 3 "scope_bytes";
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_caller_has_1_024_connections_and_a_node_4_096() {
+    let home = cluster(1);
+    run(&home, &format!("connections {}", home.address()));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_silent_connection_is_closed_after_30_seconds() {
+    let home = cluster(1);
+    run(&home, &format!("silence {}", home.address()));
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_cluster_of_16_384_initial_shards_grows_and_loses_nothing() {
+    let home = Sandbox::with_nodes(1, "--presplit 8192");
+    // Each step has its own time limit.
+    for step in ["founding 16384", "more_shards 16384", "restart", "nothing_is_lost"] {
+        run(&home, step);
+    }
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_last_of_10_000_revoked_keys_is_enforced() {
+    let home = cluster(1);
+    test(async {
+        let context = isx::ctl::dev::context(&home.path("dev")).expect("a cluster");
+        let client = Client::connect(context.into()).await.expect("a node answers");
+        for n in 1..10_000 {
+            let key = format!("{n:012}");
+            let (order, id) = (Order::Access(AccessChange::Revoke { key }), RequestId::random());
+            client.request(Request::Order { order, id }).await.expect("revoked");
+        }
+    });
+    run(&home, "last_revocation");
 }
