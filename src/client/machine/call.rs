@@ -39,6 +39,8 @@ pub struct Call {
     code: Option<Code>,
     /// The last failure, for the error message.
     last: Option<String>,
+    /// What a node last answered. It explains more than the failures that follow it.
+    answered: Option<String>,
     redirects: u32,
     backoff: Duration,
     /// The timer of the last effect.
@@ -70,6 +72,7 @@ impl Call {
             refused: None,
             code: None,
             last: None,
+            answered: None,
             redirects: 0,
             backoff: BACKOFF_MIN,
             wake_at: now.monotonic,
@@ -184,6 +187,7 @@ impl Call {
             return Effect::Done(Outcome::Refused(error));
         }
         self.last = Some(format!("{node} says: {error}"));
+        self.answered.clone_from(&self.last);
         self.code = Some(error.code);
         let retry_after = Duration::from_millis(error.retry_after_ms.into());
         if is_final {
@@ -221,7 +225,10 @@ impl Call {
     }
 
     fn give_up(&mut self) -> Effect {
-        let last = self.last.take().unwrap_or_else(|| "no node is connected".to_owned());
+        let mut last = self.last.take().unwrap_or_else(|| "no node is connected".to_owned());
+        if let Some(answered) = self.answered.take().filter(|answered| !last.ends_with(answered)) {
+            last += &format!("; before that, {answered}");
+        }
         Effect::Done(if self.may_change && self.known.may_be_done() {
             Outcome::Unknown { last }
         } else if self.sent == 0 {

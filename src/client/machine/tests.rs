@@ -227,6 +227,19 @@ fn a_retry_that_meets_the_deadline_keeps_the_earlier_reason() {
 }
 
 #[test]
+fn a_lost_connection_does_not_hide_what_the_node_had_said() {
+    let mut rig = Rig::started();
+    rig.step(error(0, Code::Busy));
+    rig.wake_at(DEADLINE - Duration::from_millis(1));
+    rig.step(lost(1));
+    let ended = rig.wake_at(DEADLINE);
+    assert!(
+        matches!(&ended, Effect::Done(Outcome::Unknown { last }) if last.contains("n1 says")),
+        "{ended:?}"
+    );
+}
+
+#[test]
 fn a_request_ages_while_the_host_is_suspended() {
     let never = Code::ALL.iter().find(|code| code.proof() == Proof::Never).unwrap();
     for suspended in [Duration::ZERO, REQUEST_MEMORY] {
