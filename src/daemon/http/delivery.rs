@@ -1,6 +1,8 @@
 //! The outcomes of a write's messages and reservations, as members of its answer.
 use std::time::{Duration, Instant};
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout, timeout_at};
 
@@ -17,6 +19,8 @@ use isx_protocol::tentative::Tentative;
 
 /// The pause between two rounds of lookups doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Each lookup takes several round trips, so a write with many messages needs them to overlap.
+const LOOKUPS_AT_ONCE: usize = 32;
 /// One silent receiver must not use up the time for the others.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -101,21 +105,29 @@ struct Progress {
 }
 
 impl Progress {
-    async fn wait(&mut self, lookups: &mut impl Lookup, change: &Change, written: &Written) {
+    async fn wait(&mut self, lookups: &mut Lookups<'_, '_, impl Node>, change: &Change, written: &Written) {
         let mut pause = Duration::from_millis(2);
         loop {
             let began = Instant::now();
-            for (state, sent) in self.messages.iter_mut().zip(&written.sent) {
+            let mut under_way = FuturesUnordered::new();
+            for (index, (state, sent)) in self.messages.iter_mut().zip(&written.sent).enumerate() {
                 if *state != MessageState::Pending {
                     continue;
                 }
-                let mut sent = sent.clone();
+                let (mut sent, subcall, sender) = (sent.clone(), lookups.0.subcall(index), &self.sender);
                 if let Change::Tentative(Tentative::Confirm { operation, .. }) = change {
                     sent.operation = Some(*operation);
                 }
-                let found = outcome::message_state(lookups, &self.sender, &sent, (written.version, written.updated_ms));
-                *state = found.await.unwrap_or(MessageState::Pending);
+                under_way.push(async move {
+                    let (mut call, origin) = (subcall.call(), (written.version, written.updated_ms));
+                    let found = outcome::message_state(&mut Lookups::brief(&mut call), sender, &sent, origin).await;
+                    *state = found.unwrap_or(MessageState::Pending);
+                });
+                if under_way.len() >= LOOKUPS_AT_ONCE {
+                    under_way.next().await;
+                }
             }
+            under_way.count().await;
             if self.read_reservations(lookups).await && !self.messages.contains(&MessageState::Pending) {
                 return;
             }
