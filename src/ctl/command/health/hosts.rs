@@ -50,6 +50,10 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
     let (cause, remedy) = match (reported(cluster, node), cluster.ports.get(&node)) {
         (Some((_, diagnosis)), _) => ("", diagnosis.remedy),
         _ if is_refused => ("", replacement(cluster, &name)),
+        _ if has_wrong_clock(why) => (
+            "; that node takes a valid certificate for expired or not yet valid, so its clock is probably wrong",
+            format!("set the clock of {name}"),
+        ),
         _ if why.contains("certificate") && why.contains("expired") => ("", "isxctl cert issue-node --help".to_owned()),
         _ if why.contains("another node answers") => ("", "isxctl op list".to_owned()),
         (_, Some(Port::Closed) | None) => ("", format!("start isxd on {name}")),
@@ -70,4 +74,9 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
         what: format!("does not answer: {why}{cause}"),
         remedy,
     }
+}
+
+/// Whether the node has rejected isxctl's certificate for its dates. Other nodes have accepted it, or there would be no diagnosis.
+pub(crate) fn has_wrong_clock(why: &str) -> bool {
+    why.contains("the node was shown an expired certificate")
 }

@@ -658,7 +658,7 @@ fn starter(shown: &OpView) -> String {
 /// A node that did not answer this program, by what the attempt to connect said.
 fn silent(cluster: &Cluster, node: NodeId, why: &str) -> Cause {
     let (name, diagnosis) = (&cluster.node_name(node), hosts::silence(cluster, node, why));
-    if why.contains("certificate") && why.contains("expired") {
+    if why.contains("certificate") && why.contains("expired") && !hosts::has_wrong_clock(why) {
         let cause = Cause::new(
             "CERTIFICATE_EXPIRED",
             name,
