@@ -13,7 +13,7 @@ use crate::backup::Origin;
 use crate::environment::{Ended, Environment};
 use isx_protocol::backup::BackupCommand as Reported;
 
-pub(super) use self::view::heading;
+pub(super) use self::view::{heading, warn_if_misdated};
 
 /// Verbs on backups.
 #[derive(Debug, Clone, Subcommand)]

@@ -29,7 +29,7 @@ pub(crate) fn heading(manifest: &Manifest) -> String {
     )
 }
 
-pub(super) fn warn_if_misdated(env: &Environment, manifest: &Manifest) {
+pub(crate) fn warn_if_misdated(env: &Environment, manifest: &Manifest) {
     if let Some(warning) = misdated(manifest, now_ms()) {
         env.say_even_if_quiet(&warning);
     }

@@ -5,6 +5,7 @@ pub(super) mod exact;
 
 use clap::{Args, Subcommand};
 
+use super::backup::warn_if_misdated;
 use isx_protocol::backup::RestorePhase;
 
 use crate::backup::{Link, Origin};
@@ -60,6 +61,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         let manifest = repository
             .choose(args.backup.as_deref(), |manifest| manifest.cluster == cluster)
             .await?;
+        warn_if_misdated(env, &manifest);
         documents::run(
             env,
             (&link, &target),
@@ -80,6 +82,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
             .as_deref()
             .or(unfinished.map(|earlier| earlier.backup.as_str()));
         let manifest = repository.choose(id, |manifest| manifest.cluster != cluster).await?;
+        warn_if_misdated(env, &manifest);
         exact::run(env, (&link, &target), (&repository, &manifest), is_plan).await
     };
     link.client.close().await;
