@@ -16,6 +16,7 @@ pub(crate) mod schemas;
 pub(crate) mod shards;
 
 // The methods.
+mod accepted_loss;
 mod answers;
 mod apply;
 mod backup;

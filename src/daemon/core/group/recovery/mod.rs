@@ -12,7 +12,6 @@
 //!
 //! If a loss went undetected, two replicas can disagree about committed entries. The one that notices is *diverged*: it stops, keeps its
 //! rows for an export, and reports `WRITES_LOST`.
-mod accepted;
 mod marker;
 mod probe;
 mod survey;
@@ -41,7 +40,7 @@ const SURVEYS_PER_TICK: usize = 256;
 /// The pause between two rounds over all replicas.
 const ROUND_PAUSE: Span = Span::millis(100);
 /// How long a finished recovery stays among the findings.
-const REPORTED_FOR: Span = Span::secs(3_600);
+pub(super) const REPORTED_FOR: Span = Span::secs(3_600);
 
 /// The recovery state of one node.
 #[derive(Debug)]
@@ -90,6 +89,15 @@ impl Recovery {
             AcceptedLoss::store(self.accepted.as_ref(), state);
         }
         std::mem::take(&mut self.is_unsaved)
+    }
+
+    pub(crate) fn accepted(&self) -> Option<&AcceptedLoss> {
+        self.accepted.as_ref()
+    }
+
+    pub(crate) fn set_accepted(&mut self, accepted: Option<AcceptedLoss>) {
+        self.is_unsaved |= accepted != self.accepted;
+        self.accepted = accepted;
     }
 
     pub(crate) fn is_running(&self) -> bool {

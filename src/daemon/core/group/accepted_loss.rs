@@ -1,6 +1,7 @@
 //! Follows up on `isxd accept-loss`: records the decision, reports it, and has the cluster refuse the voters that it gave up.
+use super::ShardGroup;
+use super::recovery::REPORTED_FOR;
 use crate::effect::Effects;
-use crate::group::ShardGroup;
 use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::level;
@@ -22,7 +23,7 @@ impl ShardGroup {
     }
 
     fn accepted_missing(&self) -> Option<&MissingVoters> {
-        self.recovery.accepted.as_ref()?.missing.as_ref()
+        self.recovery.accepted()?.missing.as_ref()
     }
 
     /// The voters that were given up and are still members, each with whether the cluster refuses it.
@@ -45,14 +46,14 @@ impl ShardGroup {
 
     /// Whether a shard must not elect a leader yet, because that leader would still admit a voter that was given up.
     pub(crate) fn awaits_refusal(&self, shard: ShardId) -> bool {
-        self.recovery.accepted.is_some()
+        self.recovery.accepted().is_some()
             && shard != DIRECTORY_SHARD
             && self.uptime() < WAIT_FOR_REFUSAL
             && !self.voters_to_give_up().is_empty()
     }
 
     pub(crate) fn tend_accepted_loss(&mut self, effects: &mut Effects) {
-        let Some(mut accepted) = self.recovery.accepted.clone() else {
+        let Some(mut accepted) = self.recovery.accepted().cloned() else {
             return;
         };
         let is_silent = |node: NodeId| node != self.config.node && self.cluster.peers.heard_at(node).is_none();
@@ -78,10 +79,8 @@ impl ShardGroup {
                 .trail
                 .note(&Principal::isx(), "AcceptLoss", about, None, &mut turn!(self, effects));
         }
-        let is_over = self.uptime() >= super::REPORTED_FOR && self.given_up_members().next().is_none();
-        let accepted = (!is_over).then_some(accepted);
-        self.recovery.is_unsaved |= accepted != self.recovery.accepted;
-        self.recovery.accepted = accepted;
+        let is_over = self.uptime() >= REPORTED_FOR && self.given_up_members().next().is_none();
+        self.recovery.set_accepted((!is_over).then_some(accepted));
     }
 
     pub(crate) fn accepted_loss_finding(&self) -> Option<String> {
