@@ -2,6 +2,7 @@
 pub mod bank;
 mod damage;
 mod documents;
+mod findings;
 pub mod recover;
 
 use serde_json::Value;

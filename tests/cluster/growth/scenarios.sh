@@ -19,6 +19,7 @@ delete_prefix() {
     isxctl profile put r --data '{}'
     isxctl activity reserve profile/r pool/p1 --resource n --amount 1
     fails 5 'pool/p1 has open reservations' isxctl service drop pool --with-data --confirm pool
+    fails 10 '1 of 2 entities would refuse' isxctl entity pool delete --all --dry-run
     fails 10 'deleted 1 entity, and 1 refused' isxctl entity pool delete --all --yes
     says '2 entities deleted' isxctl entity q delete --all --yes
     fails 13 consent isxctl service set q --reclaim-after 1h
@@ -36,6 +37,9 @@ drop_with_data() {
     fails 5 with-data isxctl service drop big --confirm big
     isxctl rule set keep --service big --zones 1 --yes --confirm keep
     fails 5 'rule keep' isxctl service drop big --with-data --confirm big
+    isxctl rule rm keep --yes --confirm keep
+    isxctl rule set keep --service big.by-state --zones 1 --yes --confirm keep
+    for how in --dry-run '--confirm big'; do fails 5 'rule keep' isxctl service drop big --with-data $how; done
     isxctl rule rm keep --yes --confirm keep
     fails 13 "$1 entities" isxctl service drop big --with-data --yes
     says "can be dropped, with $1" isxctl service drop big --with-data --dry-run --timeout 60s

@@ -29,12 +29,16 @@ fn damage_log(place: &Sandbox, node: &str, is_last: bool) {
 
 /// n3 is down and holds the only sound copy of `c-2`; n1 and n2 run.
 fn with_a_damaged_tail() -> Sandbox {
+    with_a_tail(|place| damage_log(place, "n2", true))
+}
+
+fn with_a_tail(damage: impl FnOnce(&Sandbox)) -> Sandbox {
     let place = up(r#"isxctl campaign put c-1 --data '{}' --timeout 60s
         isxctl dev kill n1
         pids=$(isxctl dev status | awk '$1 == "n2" || $1 == "n3" {print $3}')
         isxctl campaign put c-2 --data '{"v":"acknowledged"}' --timeout 60s
         kill -STOP $pids; isxctl dev kill n2; isxctl dev kill n3"#);
-    damage_log(&place, "n2", true);
+    damage(&place);
     place.sh("isxctl dev start n1; isxctl dev start n2");
     await_finding(&place, "LOG_RECOVERING", "must hear from n3 ");
     place
@@ -62,8 +66,27 @@ fn an_operator_can_give_up_on_the_missing_voter() {
     let accept = "isxd accept-loss --config dev/n2/isxd.toml";
     assert_ne!(place.run(&format!("{accept} --yes")).code, 0, "the node runs");
     assert_eq!(place.run(&format!("isxctl dev kill n2; {accept}")).code, 2);
+    place.sh("says 'may lack its latest acknowledged writes' isxd inspect dev/n2/data");
     assert!(place.sh(&format!("{accept} --yes")).contains("will vote"));
     place.sh("isxctl dev start n2; isxctl campaign get c-1 --timeout 60s");
+    await_finding(&place, "LOSS_ACCEPTED", "the cluster refuses n3");
+    place.sh(r#"isxctl campaign put c-2 --data '{"v":"again"}' --timeout 60s
+        await 'isxctl events | grep "accept loss.* s-1"'
+        fails 78 'given up' timeout 60 isxd run --config dev/n3/isxd.toml
+        says acknowledged isxd inspect --config dev/n3/isxd.toml --export campaign --assume-committed"#);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_erased_end_of_the_log_is_restored_from_the_sound_copy() {
+    let place = with_a_tail(|place| {
+        let path = place.sh("realpath dev/n2/data/log.wal");
+        let mut log = std::fs::read(path.trim()).unwrap();
+        let at = log.windows(12).position(|bytes| bytes == b"acknowledged").unwrap() / BLOCK * BLOCK;
+        log[at..at + 64 * BLOCK].fill(0);
+        std::fs::write(path.trim(), log).unwrap();
+    });
+    place.sh("isxctl dev start n3; says acknowledged isxctl campaign get c-2 --timeout 60s");
 }
 
 #[test]

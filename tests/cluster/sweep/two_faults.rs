@@ -68,3 +68,52 @@ fn a_cluster_with_1200_initial_shards_splits_and_creates_services() {
         [ $(isxctl shard list -o name | wc -l) = 1203 ]; ! finding KEYS_WITHOUT_SHARD"#,
     );
 }
+
+#[test]
+#[ignore = "sweep"]
+fn deleted_data_directories_are_reported_and_can_be_backed_up() {
+    run(
+        "",
+        r#"settle; isxctl campaign put c --data '{"v":"kept"}'; data=dev
+        mv $data/n1/data aside; await 'finding DATA_DELETED'
+        await '! isxctl node ok-to-stop n2'
+        isxctl campaign put d --data '{}' --timeout 60s
+        mv aside $data/n1/data; await '! finding DATA_DELETED && isxctl node ok-to-stop n2'
+        rm -r $data/n[123]/data; await '[ $(isxctl health -o name | grep -c DATA_DELETED) = 3 ]'
+        await "(isxctl campaign put e --data '{}' 2>&1 || true) | grep 'files were deleted'"
+        fails 16 'files were deleted' isxctl campaign delete c --yes
+        if finding 'SHARD_NO_QUORUM|DISK_FULL'; then false; fi
+        isxctl backup create --to rescue --timeout 60s
+        isxctl dev up --fresh --yes; isxctl restore run --from rescue --yes; says kept isxctl campaign get c"#,
+    );
+}
+
+#[test]
+#[ignore = "sweep"]
+fn an_answered_id_of_the_library_takes_effect_once() {
+    run(
+        "--nodes 1",
+        r#"isxctl service create job --replicas 1
+        isxctl entity job put first --data '{}'; isxctl entity job watch --all -o jsonl > changes &
+        await "isxctl entity job put first --data '{}' && [ -s changes ]"
+        isxctl bench --service job --clients 1 --keys 1 --rate 100 --warmup 0s --duration 1s
+        await 'line=$(grep -v first changes | grep -m1 "\"version\":3,")'; kill $!
+        key=$(grep -oP '"key":"\K[^"]+' <<< $line | head -1); id=$(grep -oP 'r-[0-9a-z]{26}' <<< $line)
+        fails 9 unknown isxctl entity job put $key --data '{"late":1}' --request-id $id --timeout 1s
+        ! isxctl entity job get $key | grep late"#,
+    );
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_cancelled_merge_on_slow_disks_reports_what_happened() {
+    run(
+        "",
+        r#"settle; for node in n1 n2 n3; do isxctl dev chaos slow-disk $node --delay 300ms; done
+        isxctl shard merge s-1 s-2 --yes --no-wait --timeout 60s; op=$(newest_op merge)
+        await "isxctl shard show s-2 -o json | grep -iE 'sealed\": *[^nf ]' || ! isxctl shard show s-2"
+        said=$(isxctl op cancel $op --timeout 60s 2>&1) || true
+        isxctl dev chaos heal; await 'idle && serving'
+        if isxctl shard list -o name | grep -x s-2; then ! grep -E 'happened|done' <<< $said; else grep -E 'happened|done' <<< $said; fi"#,
+    );
+}

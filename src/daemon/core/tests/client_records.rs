@@ -140,3 +140,28 @@ fn copies_change_nothing_after_a_client_has_come_back() {
         }
     }
 }
+
+#[test]
+fn an_answered_id_of_the_library_is_a_late_copy_even_as_a_chosen_id() {
+    for (client, is_late) in [
+        (isx_protocol::client_record::marked_client(u64::MAX / 7), true),
+        (1, false),
+    ] {
+        let mut cluster = Cluster::new(3);
+        cluster.run(200);
+        let id = cluster.put_numbered(&mut RequestIds::new(client), LEFT)[0];
+        let write = Write {
+            service: "campaign".to_owned(),
+            key: LEFT.to_owned(),
+            id,
+            condition: Condition::Always,
+            change: Change::Put(Bytes::from_static(b"{}")),
+        };
+        let answer = cluster.ask(1, Request::Write(write).with_chosen_id());
+        assert_eq!(
+            matches!(&answer, Response::Error(error) if error.code == Code::OutcomeUnknown),
+            is_late,
+            "{answer:?}"
+        );
+    }
+}

@@ -6,4 +6,5 @@ mod load;
 mod packages;
 mod programs;
 mod resuming;
+mod reused_ids;
 mod rolling;
