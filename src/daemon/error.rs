@@ -50,7 +50,7 @@ pub enum RunError {
         source: Box<StartError>,
     },
     /// The node ran and had to stop.
-    #[error("the node stopped: {why}; what it has acknowledged is safe with its peers and on its disk")]
+    #[error("the node stopped: {why}; what it has acknowledged is on its disk")]
     Stopped {
         /// Why.
         why: String,
@@ -114,7 +114,7 @@ impl RunError {
                 Some("do not delete the data directory: start isxd again, which checks it and says what is damaged")
             }
             RunError::Refused { .. } => Some(
-                "the peers hold newer data; move this node's files away, and delete them only when another node has taken its \
+                "move this node's files away, and delete them only when another node has taken its \
                  place (`isxctl node add --replaces NODE`)",
             ),
             RunError::Inspect(InspectError::Open { source, .. }) => Some(source.fate_of_data()),

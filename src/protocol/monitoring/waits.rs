@@ -93,7 +93,7 @@ macro_rules! wait_codes {
 wait_codes! {
     // Variant and word, usual time, what, until.
     NodeSilent "NODE_SILENT", Some(3_000), "does not answer", "the node is running and reachable";
-    NodeRefused "NODE_REFUSED", Some(0), "is refused, because its disk has lost acknowledged writes", "its host joins again as a new node";
+    NodeRefused "NODE_REFUSED", Some(0), "is refused, because its disk has lost acknowledged writes or an operator gave it up", "its host joins again as a new node";
     DiskSlow "DISK_SLOW", Some(0), "has a slow disk", "its syncs have been fast for ten seconds or more";
     DiskShort "DISK_SHORT", Some(0), "is short of disk space", "1 GiB is free";
     DiskFull "DISK_FULL", Some(0), "has a full disk, and refuses writes", "384 MiB are free";

@@ -5,10 +5,10 @@ use crate::effect::Effects;
 use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::level;
+use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::message::Principal;
 use isx_protocol::shard_map::Membership;
 use isx_protocol::waits::some_of;
-use isx_state::directory::given_up::GIVEN_UP_STORE;
 use isx_state::local::MissingVoters;
 use isx_state::time::Span;
 

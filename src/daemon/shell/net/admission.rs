@@ -7,6 +7,7 @@
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::{Hello, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
 use isx_protocol::id::{ClusterId, KeyHash, NodeId};
+use isx_protocol::member::{GIVEN_UP_STORE, given_up};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::shard_map::Membership;
 use isx_protocol::v1;
@@ -129,6 +130,9 @@ pub(in crate::shell) fn judge_member(
              host join again under a new id"
         );
         return Err(WireError::new(Code::NotProven, text));
+    }
+    if store_id == GIVEN_UP_STORE {
+        return Err(given_up(node));
     }
     if store_id != 0 && store_id != claim.store_id {
         let text = format!(

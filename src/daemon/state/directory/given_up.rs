@@ -3,11 +3,9 @@ use super::Directory;
 use crate::rows::State;
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::NodeId;
+use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{NodeInfo, ReplicaRole, ShardDescriptor};
-
-/// Replaces the store id of a node that was given up. No store has it, so every peer refuses the node.
-pub const GIVEN_UP_STORE: u128 = u128::MAX;
 
 impl Directory {
     /// Whether every shard keeps its majorities without these nodes and those that were given up.

@@ -11,7 +11,7 @@ pub mod catalog;
 mod check;
 mod command;
 pub mod dropping;
-pub mod given_up;
+mod given_up;
 pub mod history;
 mod http_tokens;
 mod journal;

@@ -1,6 +1,5 @@
 //! Nodes in the directory: they register, are changed by operators, and are sent away.
 use super::Directory;
-use super::given_up::GIVEN_UP_STORE;
 use super::history::told_of_node;
 use super::ledger::LedgerCommand;
 use super::rows::put;
@@ -9,7 +8,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{NodeId, OpId};
 use isx_protocol::legacy;
-use isx_protocol::member::is_same_address;
+use isx_protocol::member::{GIVEN_UP_STORE, is_same_address};
 use isx_protocol::op::{Goal, Intent, NodeChange, OpState};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, NodeInfo};

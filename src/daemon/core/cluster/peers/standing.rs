@@ -25,8 +25,8 @@ use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::NodeHello;
 use isx_protocol::id::NodeId;
+use isx_protocol::member::{GIVEN_UP_STORE, given_up};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor, ShardMap};
-use isx_state::directory::given_up::GIVEN_UP_STORE;
 use isx_state::local::local_row;
 use isx_state::rows::{State, StateError};
 use isx_state::stored::LogSeq;
@@ -199,12 +199,7 @@ fn judge(hello: &NodeHello, known: Option<&Standing>, told: Option<&NodeInfo>) -
         Err(WireError::new(Code::OtherLife, text))
     };
     if told.is_some_and(|told| told.store_id == GIVEN_UP_STORE) {
-        let text = format!(
-            "{node} was given up by `isxd accept-loss`, and may hold acknowledged writes that the cluster lacks. Export them with \
-             `isxd inspect --export SERVICE --assume-committed`. Then move its files away, and join its host again with a token from \
-             `isxctl node add --replaces NODE`"
-        );
-        return Err(WireError::new(Code::OtherLife, text));
+        return Err(given_up(node));
     }
     let known = known.filter(|known| known.store_id != 0);
     let stores = known.map(|known| known.store_id).into_iter();
