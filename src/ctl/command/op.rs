@@ -105,6 +105,15 @@ async fn undo(env: &Environment, client: &Client, op: OpId, start: &OpStart) -> 
         );
         return Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl op cancel {}", op)));
     }
+    let is_unfinished = matches!(shown.op.state, OpState::Cancelled | OpState::Failed);
+    let is_one_change = !shown.op.goal.shards().is_empty() && !matches!(shown.op.goal, Goal::SetReplicas { .. });
+    if is_unfinished && is_one_change && shown.done == 0 {
+        let text = format!(
+            "{op} ({}) is {} and shows no completed step, so there is nothing to undo",
+            shown.op.goal, shown.op.state
+        );
+        return Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl op show {}", op)));
+    }
     let inverse = match &shown.op.goal {
         // What came of a split has a name only since it is there.
         Goal::Split { shard, at } if at.len() == 1 => {

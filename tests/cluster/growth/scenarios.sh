@@ -41,6 +41,10 @@ drop_with_data() {
     isxctl rule set keep --service big.by-state --zones 1 --yes --confirm keep
     for how in --dry-run '--confirm big'; do fails 5 'rule keep' isxctl service drop big --with-data $how; done
     isxctl rule rm keep --yes --confirm keep
+    isxctl service create sender --replicas 1; isxctl entity sender put s --data '{}'
+    isxctl activity park sender/s big/absent --because test; isxctl entity sender send s --to big/absent --action ping
+    for how in --dry-run '--confirm big'; do fails 5 'are parked' isxctl service drop big --with-data $how; done
+    isxctl activity unpark sender/s big/absent
     fails 13 "$1 entities" isxctl service drop big --with-data --yes
     says "can be dropped, with $1" isxctl service drop big --with-data --dry-run --timeout 60s
     says "dropped, with $1" isxctl service drop big --with-data --confirm big --timeout 60s

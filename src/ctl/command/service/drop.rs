@@ -75,7 +75,7 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
         clear_schema(client, name, true).await?;
     }
     check_reservations(client, name).await?;
-    check_parked(client, name).await?;
+    check_parked(client, &map, name).await?;
     let selection = Selection {
         client,
         service: name,
@@ -127,18 +127,22 @@ fn indexes_of<'a>(map: &'a MapView, name: &'a str) -> impl Iterator<Item = &'a S
     services.filter(move |other| index::parts(&other.name).is_some_and(|(owner, _)| owner == name))
 }
 
-/// A parked message never leaves its sender, so the shard would refuse to close after all entities were deleted.
-async fn check_parked(client: &Client, name: &str) -> Result<(), CtlError> {
-    let mut parked = None;
-    let mut keep_first = |item: ActivityItem| {
-        parked = Some((named(&item.from), named(&item.to)));
-        false
-    };
-    let (start, end) = (Position::new(name, ""), Position::end_of(name));
-    list::walk(client, start, &end, ActivityFilter::Parked, &mut keep_first).await?;
-    let Some((from, to)) = parked else { return Ok(()) };
-    let text = format!("service {name} can't be dropped: the messages from {from} to {to} are parked");
-    Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl activity show {} {}", from, to)))
+/// A parked pair never ends, so the shards at both ends would refuse to close after all entities were deleted.
+async fn check_parked(client: &Client, map: &MapView, name: &str) -> Result<(), CtlError> {
+    for sender in map.services.iter().filter(|sender| sender.dropping.is_none()) {
+        let mut parked = None;
+        let mut keep_first = |item: ActivityItem| {
+            parked = Some(item).filter(|item| [&item.from, &item.to].iter().any(|end| end.parts().0 == name));
+            parked.is_none()
+        };
+        let (start, end) = (Position::new(&sender.name, ""), Position::end_of(&sender.name));
+        list::walk(client, start, &end, ActivityFilter::Parked, &mut keep_first).await?;
+        if let Some((from, to)) = parked.map(|item| (named(&item.from), named(&item.to))) {
+            let text = format!("service {name} can't be dropped: the messages from {from} to {to} are parked");
+            return Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl activity show {} {}", from, to)));
+        }
+    }
+    Ok(())
 }
 
 /// Fails for what would prevent the drop even after the entities, the indexes and their declarations are gone.
@@ -169,7 +173,7 @@ async fn check_reservations(client: &Client, name: &str) -> Result<(), CtlError>
         return Ok(());
     };
     let text = format!("service {name} can't be dropped: {holder} has open reservations");
-    Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl activity ledger {}", holder)))
+    Err(CtlError::new(exit::REFUSED, text).next(command!("isxctl activity ledger --of {}", holder)))
 }
 
 async fn drop_emptied(

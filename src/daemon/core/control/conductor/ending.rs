@@ -85,20 +85,8 @@ impl Conductor {
 
     /// What a cancelled operation has done all the same. A step that was already in a shard's log cannot be taken back.
     pub(super) fn effect_of_cancelled(&self, see: &Seen<'_>, op: &Op, has_steps: bool) -> Option<String> {
-        let shards = op.goal.shards();
-        // A later operation may be the cause of what the map shows.
-        let is_superseded =
-            see.directory
-                .ledger
-                .ops
-                .range(op.id..)
-                .skip(1)
-                .any(|(_, later)| match (&op.goal, &later.goal) {
-                    (Goal::SetReplicas { of, .. }, Goal::SetReplicas { of: same, .. }) => of == same,
-                    _ => later.goal.shards().iter().any(|shard| shards.contains(shard)),
-                });
         match &op.goal {
-            _ if is_superseded => None,
+            _ if is_superseded(see, op) => None,
             Goal::SetReplicas { .. } => Some(format!(
                 "the new number stays set, and isx still works towards it: `isxctl op undo {}` sets the old one",
                 op.id
@@ -251,4 +239,14 @@ impl Conductor {
             out.propose(DirectoryCommand::Dismiss { node, op, wall_ms });
         }
     }
+}
+
+/// Whether a later operation may be the cause of what the map shows of this one's shards.
+pub(super) fn is_superseded(see: &Seen<'_>, op: &Op) -> bool {
+    let shards = op.goal.shards();
+    let mut later = see.directory.ledger.ops.range(op.id..).skip(1);
+    later.any(|(_, later)| match (&op.goal, &later.goal) {
+        (Goal::SetReplicas { of, .. }, Goal::SetReplicas { of: same, .. }) => of == same,
+        _ => later.goal.shards().iter().any(|shard| shards.contains(shard)),
+    })
 }

@@ -1,6 +1,7 @@
 //! What the directory's leader tells of operations, tasks, and what is in their way.
 use std::cell::OnceCell;
 
+use super::ending::is_superseded;
 use super::plans::plan_merge;
 use super::progress::eta_of;
 use super::{Conductor, STEPS_SHOWN, Seen, TELL_TROUBLE_AFTER, Trouble, told};
@@ -72,6 +73,11 @@ impl Conductor {
         let is_over = op.state.is_over();
         let (left, left_bytes) = match op.state {
             OpState::Done | OpState::Undone => (0, 0),
+            OpState::Cancelled
+                if !op.goal.shards().is_empty() && !is_superseded(see, op) && self.is_reached(see, &op.goal) =>
+            {
+                (0, 0)
+            }
             OpState::Cancelled | OpState::Failed => {
                 let (steps, bytes) = self.measured.get(&op.id).copied().unwrap_or_default();
                 (op.total.saturating_sub(steps), op.total_bytes.saturating_sub(bytes))
