@@ -23,6 +23,8 @@ pub const RECORDS_BYTES_MAX: usize = 7 << 20;
 pub const LAST_BACKUP_COUNTER: &str = "backup.last_ms";
 /// In a cluster without a backup, the counter that gives the time since which one is expected, in ms since 1970.
 pub const BACKUP_EXPECTED_COUNTER: &str = "backup.expected_ms";
+/// The default age at which a backup is overdue. A daily backup may take two hours.
+pub const MAX_AGE_MS: u64 = 26 * 3_600_000;
 /// The most bytes of the error in a [`DirectoryStep::Report`].
 pub const REPORT_BYTES_MAX: usize = 400;
 
@@ -205,6 +207,10 @@ impl ShardStep {
 impl DirectoryStep {
     pub(crate) fn role(&self) -> Role {
         match self {
+            // Only an admin may delay the finding, or turn it off.
+            Self::Record {
+                max_age_ms: Some(ms), ..
+            } if !(1..=MAX_AGE_MS).contains(ms) => Role::Admin,
             Self::Catalog | Self::Record { .. } | Self::Report { .. } => Role::Viewer,
             _ => Role::Admin,
         }

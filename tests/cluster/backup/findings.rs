@@ -23,7 +23,7 @@ fn missing_and_failing_backups_are_reported() {
         fails 6 scope as narrow backup create --to good
         fails 6 admin as copier backup set --max-age off
         first=$(as copier backup create --to good -o name); await '! finding BACKUP_'
-        as copier backup create --to good
+        says 'max-age is ignored' as copier backup create --to good --max-age off
         await 'isxctl audit | grep "copier.*is complete"'
 
         cp -r good elsewhere; truncate -s 9 elsewhere/backups/$first good/backups/$first
@@ -35,7 +35,9 @@ fn missing_and_failing_backups_are_reported() {
         as copier backup prune --from good --keep 1 --yes; await '! finding BACKUP_'
         rm -r good/chunks/*
         fails 17 missing as copier backup verify --from good
-        finding BACKUP_FAILED"#;
+        finding BACKUP_FAILED
+        isxctl dev time --ahead 30d; await 'isxctl backup create --to later 2>&1 | grep warning'
+        isxctl dev time; await 'isxctl health | grep "in the future"'"#;
     on(&Sandbox::empty(), "a", script);
 }
 

@@ -87,12 +87,19 @@ pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
     })
     .await?;
     warn_if_misdated(env, &manifest);
-    let record = DirectoryStep::Record {
-        backup: manifest.id.clone(),
-        cut_ms: manifest.cut_ms,
-        max_age_ms: args.max_age,
+    let record = |max_age_ms| {
+        let (backup, cut_ms) = (manifest.id.clone(), manifest.cut_ms);
+        link.ask(directory_step(DirectoryStep::Record {
+            backup,
+            cut_ms,
+            max_age_ms,
+        }))
     };
-    let recorded = link.ask(directory_step(record)).await;
+    let mut recorded = record(args.max_age).await;
+    if recorded.as_ref().is_err_and(|error| error.code == Code::Forbidden) {
+        env.say_even_if_quiet("warning: --max-age is ignored, because only an admin can set more than 26h or `off`");
+        recorded = record(None).await;
+    }
     link.client.close().await;
     if let Err(error) = &recorded {
         env.say_even_if_quiet(&format!(

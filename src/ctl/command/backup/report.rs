@@ -10,12 +10,20 @@ use crate::exit;
 /// Verifying and pruning need no cluster, so they do not wait long for one.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
 
-/// Does nothing if no cluster answers, or if the command did not get as far as the destination.
+/// Does nothing if no cluster answers, or if the operator stopped the command.
 pub(super) async fn report(env: &Environment, command: BackupCommand, destination: &str, ended: &Ended) {
     let error = ended.as_ref().err();
-    let was_tried = error.is_none_or(|error| ![exit::USAGE, exit::CONSENT, exit::INTERRUPTED].contains(&error.exit));
+    let was_tried = error.is_none_or(|error| ![exit::CONSENT, exit::INTERRUPTED].contains(&error.exit));
     if env.global.dry_run || !was_tried {
         return;
+    }
+    if let (Some(name), Err(error)) = (&env.global.context, env.context(None))
+        && command != BackupCommand::Create
+    {
+        return env.say_even_if_quiet(&format!(
+            "warning: the result was not reported to {name}: {}",
+            error.message
+        ));
     }
     let step = DirectoryStep::Report {
         command,

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::Directory;
 use super::rows::put;
 use crate::rows::State;
-use isx_protocol::backup::BackupCommand;
+use isx_protocol::backup::{BackupCommand, MAX_AGE_MS};
 use isx_protocol::units::{instant_text, span_text};
 
 pub(super) const TABLE: u8 = b'B';
-/// A daily backup may take two hours.
-const MAX_AGE_MS: u64 = 26 * 3_600_000;
+/// A backup that is dated further ahead than this was taken under a wrong clock, and its age is unknown.
+const AHEAD_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct BackupHealth {
@@ -76,6 +76,12 @@ impl Directory {
             ));
         }
         let (last_ms, max_age_ms) = (self.last_backup_ms(), self.backup_max_age_ms()?);
+        if let Some(cut_ms) = last_ms.filter(|cut_ms| cut_ms.saturating_sub(wall_ms) > AHEAD_MS_MAX) {
+            return Some(format!(
+                "BACKUP_OVERDUE the last backup is dated {}, in the future, so its age is unknown",
+                instant_text(cut_ms)
+            ));
+        }
         let since_ms = last_ms.or(self.backup_expected_ms())?;
         (wall_ms.saturating_sub(since_ms) > max_age_ms).then(|| match last_ms {
             Some(cut_ms) => format!(
