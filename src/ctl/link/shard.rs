@@ -142,6 +142,12 @@ impl Cluster {
         voters().filter(is_there).count() > voters().count() / 2
     }
 
+    /// Whether a node has answered that its data files were deleted or moved.
+    pub(crate) fn has_lost_files(&self, node: NodeId) -> bool {
+        let mut findings = self.answered.get(&node).into_iter().flat_map(|status| &status.findings);
+        findings.any(|text| text.starts_with(DATA_DELETED))
+    }
+
     /// The copy that leads each shard that has a leader, with its node.
     pub(crate) fn leaders(&self) -> BTreeMap<ShardId, (NodeId, &ReplicaStatus)> {
         let copies = self.answered.iter().flat_map(|(&node, status)| {
@@ -164,18 +170,12 @@ impl Cluster {
         let of = |replica: &ReplicaDescriptor| said(self.answered.get(&replica.node), shard.id);
         let (mut up, mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0, 0);
         let mut without_files = 0;
-        let has_lost_files = |node| {
-            self.answered[&node]
-                .findings
-                .iter()
-                .any(|text| text.starts_with(DATA_DELETED))
-        };
         for replica in shard.replicas.iter().filter(|replica| replica.role.votes()) {
             voters += 1;
             match of(replica) {
                 Said::Copy(copy) if matches!(copy.state.as_str(), "recovering" | "diverged") => {}
                 Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
-                Said::Copy(_) if has_lost_files(replica.node) => without_files += 1,
+                Said::Copy(_) if self.has_lost_files(replica.node) => without_files += 1,
                 Said::Copy(_) => up += 1,
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,

@@ -6,6 +6,7 @@ use crate::link::Cluster;
 use crate::render::shell::command;
 use crate::render::text::{millis, size, span, timestamp};
 use isx_protocol::id::NodeId;
+use isx_protocol::inspection::DATA_DELETED;
 use isx_protocol::inspection::{Host, Path};
 use isx_protocol::request::NodeStatus;
 use isx_protocol::waits::{Object, WaitCode, some_of};
@@ -242,6 +243,13 @@ fn file_system(kind: &str) -> Found {
 }
 
 fn disk_space(status: &NodeStatus) -> Found {
+    if status.findings.iter().any(|text| text.starts_with(DATA_DELETED)) {
+        return found(
+            "the data files were deleted or moved".to_owned(),
+            true,
+            "isxctl health DATA_DELETED",
+        );
+    }
     let used = disk_used(status)?;
     let is_short = status
         .waits

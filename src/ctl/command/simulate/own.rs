@@ -116,7 +116,9 @@ fn shard_of(cluster: &Cluster, health: &ShardHealth<'_>, marks: &ShardMarks, (se
         node: replica.node,
         id: replica.id,
         role: replica.role,
-        is_caught_up: cluster.answered.contains_key(&replica.node) && !shard.is_quarantined(replica.id),
+        is_caught_up: cluster.answered.contains_key(&replica.node)
+            && !shard.is_quarantined(replica.id)
+            && !cluster.has_lost_files(replica.node),
     });
     ShardView {
         id: shard.id,
