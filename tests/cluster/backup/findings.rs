@@ -20,8 +20,8 @@ fn missing_and_failing_backups_are_reported() {
         for user in copier narrow; do
             as $user context add $user --endpoint $endpoint --ca $user/ca.pem --certificate $user/$user.pem --key $user/$user.key
         done
-        fails 6 scope as narrow backup create --to good
-        fails 6 admin as copier backup set --max-age off
+        fails 6 limited as narrow backup create --to good
+        fails 6 Admin as copier backup set --max-age off
         first=$(as copier backup create --to good -o name); await '! finding BACKUP_'
         says 'max-age is ignored' as copier backup create --to good --max-age off
         await 'isxctl audit | grep "copier.*is complete"'

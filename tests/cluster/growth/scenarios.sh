@@ -42,7 +42,7 @@ drop_with_data() {
     for how in --dry-run '--confirm big'; do fails 5 'rule keep' isxctl service drop big --with-data $how; done
     isxctl rule rm keep --yes --confirm keep
     isxctl service create sender --replicas 1; isxctl entity sender put s --data '{}'
-    isxctl activity park sender/s big/absent --because test; isxctl entity sender send s --to big/absent --action ping
+    await 'isxctl entity sender send s --to big/absent --action ping; isxctl activity park sender/s big/absent --because test'
     for how in --dry-run '--confirm big'; do fails 5 'are parked' isxctl service drop big --with-data $how; done
     isxctl activity unpark sender/s big/absent
     fails 13 "$1 entities" isxctl service drop big --with-data --yes
