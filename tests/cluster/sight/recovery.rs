@@ -33,15 +33,20 @@ fn with_a_damaged_tail() -> Sandbox {
 }
 
 fn with_a_tail(damage: impl FnOnce(&Sandbox)) -> Sandbox {
-    let place = up(r#"isxctl campaign put c-1 --data '{}' --timeout 60s
-        isxctl dev kill n1
-        pids=$(isxctl dev status | awk '$1 == "n2" || $1 == "n3" {print $3}')
-        isxctl campaign put c-2 --data '{"v":"acknowledged"}' --timeout 60s
-        kill -STOP $pids; isxctl dev kill n2; isxctl dev kill n3"#);
+    let place = after_a_power_cut();
     damage(&place);
     place.sh("isxctl dev start n1; isxctl dev start n2");
     await_finding(&place, "LOG_RECOVERING", "must hear from n3 ");
     place
+}
+
+/// All nodes are down, and n1 lacks `c-2`.
+fn after_a_power_cut() -> Sandbox {
+    up(r#"isxctl campaign put c-1 --data '{}' --timeout 60s
+        isxctl dev kill n1
+        pids=$(isxctl dev status | awk '$1 == "n2" || $1 == "n3" {print $3}')
+        isxctl campaign put c-2 --data '{"v":"acknowledged"}' --timeout 60s
+        kill -STOP $pids; isxctl dev kill n2; isxctl dev kill n3"#)
 }
 
 #[test]
@@ -74,6 +79,19 @@ fn an_operator_can_give_up_on_the_missing_voter() {
         await 'isxctl events | grep "accept loss.* s-1"'
         fails 78 'given up' timeout 60 isxd run --config dev/n3/isxd.toml
         says acknowledged isxd inspect --config dev/n3/isxd.toml --export campaign --assume-committed"#);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_loss_accepted_before_any_restart_protects_the_missing_voter() {
+    let place = after_a_power_cut();
+    damage_log(&place, "n2", true);
+    place.sh(
+        r#"for run in 1 2; do says 'will vote' isxd accept-loss --yes --config dev/n2/isxd.toml; done
+        isxctl dev start n1; isxctl dev start n2; isxctl campaign put c-2 --data '{}' --timeout 60s
+        fails 78 'given up' timeout 60 isxd run --config dev/n3/isxd.toml
+        says acknowledged isxd inspect --config dev/n3/isxd.toml --export campaign --assume-committed"#,
+    );
 }
 
 #[test]

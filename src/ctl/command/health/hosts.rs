@@ -47,7 +47,12 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
     let is_refused = cluster
         .waits()
         .any(|(_, wait)| wait.code == WaitCode::NodeRefused && wait.of == Object::Node(node));
+    let findings = cluster.answered.values().flat_map(|status| &status.findings);
+    let is_given_up = findings
+        .filter(|text| text.starts_with("LOSS_ACCEPTED"))
+        .any(|text| text.split([' ', ',']).any(|word| word == node.to_string()));
     let (cause, remedy) = match (reported(cluster, node), cluster.ports.get(&node)) {
+        _ if is_given_up => ("", "isxctl health LOSS_ACCEPTED".to_owned()),
         (Some((_, diagnosis)), _) => ("", diagnosis.remedy),
         _ if is_refused => ("", replacement(cluster, &name)),
         _ if has_wrong_clock(why) => (

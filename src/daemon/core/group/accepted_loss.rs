@@ -12,7 +12,7 @@ use isx_protocol::waits::some_of;
 use isx_state::local::MissingVoters;
 use isx_state::time::Span;
 
-/// How long after its start a node waits for the directory to refuse the voters, before its other shards continue anyway.
+/// How long a node that knows the missing voters waits for the directory to refuse the voters, before its other shards continue anyway.
 const WAIT_FOR_REFUSAL: Span = Span::secs(5);
 /// A node that has not recorded the missing voters takes those that are silent for this long after its start.
 const WAIT_FOR_VOTERS: Span = Span::secs(10);
@@ -46,10 +46,15 @@ impl ShardGroup {
 
     /// Whether a shard must not elect a leader yet, because that leader would still admit a voter that was given up.
     pub(crate) fn awaits_refusal(&self, shard: ShardId) -> bool {
-        self.recovery.accepted().is_some()
-            && shard != DIRECTORY_SHARD
-            && self.uptime() < WAIT_FOR_REFUSAL
-            && !self.voters_to_give_up().is_empty()
+        let Some(accepted) = self.recovery.accepted().filter(|_| shard != DIRECTORY_SHARD) else {
+            return false;
+        };
+        let is_early = self
+            .clock
+            .now
+            .since(self.recovery.named_at.max(self.cluster.life.started()))
+            < WAIT_FOR_REFUSAL;
+        accepted.missing.is_none() || is_early && !self.voters_to_give_up().is_empty()
     }
 
     pub(crate) fn tend_accepted_loss(&mut self, effects: &mut Effects) {
@@ -57,8 +62,8 @@ impl ShardGroup {
             return;
         };
         let is_silent = |node: NodeId| node != self.config.node && self.cluster.peers.heard_at(node).is_none();
-        if accepted.missing.is_none() && self.uptime() >= WAIT_FOR_VOTERS {
-            let missing = accepted.missing.insert(MissingVoters::default());
+        if accepted.missing.is_none() {
+            let mut missing = MissingVoters::default();
             for shard in self.shards.replicas.values().map(|replica| &replica.shard) {
                 for voter in shard
                     .replicas
@@ -68,6 +73,9 @@ impl ShardGroup {
                     missing.nodes.insert(voter.node);
                     missing.shards.insert(shard.id);
                 }
+            }
+            if missing.nodes.is_empty() || self.uptime() >= WAIT_FOR_VOTERS {
+                (accepted.missing, self.recovery.named_at) = (Some(missing), self.clock.now);
             }
         }
         let Some(missing) = &mut accepted.missing else { return };
@@ -84,12 +92,18 @@ impl ShardGroup {
     }
 
     pub(crate) fn accepted_loss_finding(&self) -> Option<String> {
-        let decision = decision(self.accepted_missing()?);
+        let Some(missing) = &self.recovery.accepted()?.missing else {
+            return Some(format!(
+                "LOSS_ACCEPTED {}; it waits a few seconds for the other voters",
+                decision(&MissingVoters::default())
+            ));
+        };
+        let decision = decision(missing);
         let (refused, admitted): (Vec<_>, Vec<_>) = self.given_up_members().partition(|&(_, is_refused)| is_refused);
         let names = |nodes: Vec<(NodeId, bool)>| some_of(nodes.into_iter().map(|(node, _)| node));
         let voters = match (admitted.is_empty(), refused.is_empty()) {
             (false, _) => format!(
-                "; {} may hold them and is not refused yet: keep it stopped",
+                "; they may be on {}, which the cluster does not refuse yet: export them before any start",
                 names(admitted)
             ),
             (true, false) => format!("; the cluster refuses {}, which may hold them", names(refused)),

@@ -20,7 +20,8 @@ impl Opened {
     /// Declares the log complete as it is. Returns whether it was suspect. Call it before anything else uses the store.
     pub fn accept_loss(&mut self) -> Result<bool, WriteError> {
         if Suspicion::load(&self.store) == Ok(None) {
-            return Ok(false);
+            // A repeated command confirms the decision that the next start will act on.
+            return Ok(matches!(AcceptedLoss::load(&self.store), Ok(Some(earlier)) if !earlier.is_announced));
         }
         // This overwrites the discarded record, which would set the marker again.
         self.log.write_record(&[])?;

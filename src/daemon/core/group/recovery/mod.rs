@@ -57,6 +57,8 @@ pub(crate) struct Recovery {
     /// Stored, so that `isxd accept-loss` gives up the voters that the operator saw in the finding.
     missing: Option<MissingVoters>,
     accepted: Option<AcceptedLoss>,
+    /// When this process found the missing voters, if the decision did not name them.
+    pub(super) named_at: Time,
     is_unsaved: bool,
 }
 
@@ -71,6 +73,7 @@ impl Recovery {
             diverged: marker::load_diverged(state)?,
             missing: MissingVoters::load(state)?,
             accepted: AcceptedLoss::load(state)?,
+            named_at: Time(0),
             is_unsaved: false,
         })
     }
