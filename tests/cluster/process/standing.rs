@@ -179,10 +179,8 @@ fn a_shard_that_stands_still_is_told_and_thawed() {
         );
         let (code, said) = cluster.home.run(&format!("isxctl shard thaw {right}")).merged();
         assert_eq!(code, 0, "{said}");
-        assert_eq!(
-            said,
-            format!("{right} serves again; its merge into {left} was given up\n")
-        );
+        let expected = format!("{right} serves again; this attempt to merge it into {left} was given up");
+        assert_eq!(said.lines().next(), Some(expected.as_str()));
         client
             .put("advertiser", "k", r#"{"n":1}"#)
             .await
