@@ -26,6 +26,7 @@ pub(super) async fn run(env: &Environment, args: &SetArgs) -> Ended {
         }),
     )
     .await?;
+    env.changes_here();
     client.close().await;
     let max_age_ms = Some(args.max_age).filter(|&ms| ms > 0);
     let text = format!("max-age   {}\n", max_age_ms.map_or("off".to_owned(), span_text));
