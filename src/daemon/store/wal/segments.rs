@@ -3,7 +3,7 @@
 //! ```text
 //! file     | place 0 | place 1 | place 2 | ...       all of one length, filled with `FILLER` before their first use
 //! place    | begin | record | record | ... | next |  a segment is one place, or several where a record is that large
-//! record   | crc32c | length | segment | content | zeros to the end of the block
+//! record   | crc32c | length | segment | content | `FILLER` to the end of the block
 //! ```
 //! * **One write and one sync per record**, of whole blocks that nothing else shares: what is synced is never written again, so a power cut
 //!   tears at most the last record. Blocks that were written before need no work of the file system.
@@ -513,7 +513,8 @@ impl Segments {
         frame[4..8].copy_from_slice(&(content.len() as u32).to_le_bytes());
         frame[8..HEAD].copy_from_slice(&segment.to_le_bytes());
         frame[HEAD..HEAD + content.len()].copy_from_slice(content);
-        frame[HEAD + content.len()..].fill(0);
+        // A last block of zeros would look erased once its place is used again.
+        frame[HEAD + content.len()..].fill(FILLER);
         start..start + length
     }
 

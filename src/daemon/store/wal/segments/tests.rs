@@ -147,3 +147,21 @@ fn an_erased_end_is_reported() {
     }
     assert!(shortened > 0);
 }
+
+#[test]
+fn a_record_that_ends_in_zeros_leaves_no_block_that_looks_erased() {
+    let (memory, _) = written();
+    let mut log = Segments::open(Box::new(memory.clone())).unwrap();
+    log.read_all(|_, _: Record<Vec<u8>>| Ok(())).unwrap();
+    for length in 4_060..4_090 {
+        let (last, batches) = (LogSeq(length as u64), (vec![1_u8; length], 0_u8, 0_u8));
+        let record = Record::Writes {
+            last,
+            gone: Vec::new(),
+            floors: Vec::new(),
+            batches,
+        };
+        log.append(&record, Vec::new).unwrap();
+    }
+    assert!(!memory.0.lock().unwrap().chunks(BLOCK as usize).any(is_erased));
+}
