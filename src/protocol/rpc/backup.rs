@@ -207,10 +207,9 @@ impl ShardStep {
 impl DirectoryStep {
     pub(crate) fn role(&self) -> Role {
         match self {
-            // Only an admin may delay the finding, or turn it off.
             Self::Record {
-                max_age_ms: Some(ms), ..
-            } if !(1..=MAX_AGE_MS).contains(ms) => Role::Admin,
+                max_age_ms: Some(_), ..
+            } => Role::Admin,
             Self::Catalog | Self::Record { .. } | Self::Report { .. } => Role::Viewer,
             _ => Role::Admin,
         }

@@ -24,7 +24,6 @@ fn missing_and_failing_backups_are_reported() {
         fails 6 Admin as copier backup set --max-age off
         first=$(as copier backup create --to good -o name); await '! finding BACKUP_'
         says 'max-age is ignored' as copier backup create --to good --max-age off
-        await 'isxctl audit | grep "copier.*is complete"'
 
         cp -r good elsewhere; truncate -s 9 elsewhere/backups/$first good/backups/$first
         fails 17 damaged isxctl backup prune --from elsewhere --keep 1 --yes

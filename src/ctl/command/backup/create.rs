@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use isx_client::ClientError;
-use isx_protocol::backup::{BackupResponse, DirectoryStep, NodeStep, ShardState};
+use isx_protocol::backup::{BackupResponse, DirectoryStep, MAX_AGE_MS, NodeStep, ShardState};
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::request::Request;
 use isx_protocol::units::{millis, parse_span};
@@ -97,7 +97,10 @@ pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
     };
     let mut recorded = record(args.max_age).await;
     if recorded.as_ref().is_err_and(|error| error.code == Code::Forbidden) {
-        env.say_even_if_quiet("warning: --max-age is ignored, because only an admin can set more than 26h or `off`");
+        // The packaged timer always passes the default.
+        if args.max_age != Some(MAX_AGE_MS) {
+            env.say_even_if_quiet("warning: --max-age is ignored, because only an admin can set it");
+        }
         recorded = record(None).await;
     }
     link.client.close().await;

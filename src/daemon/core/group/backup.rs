@@ -1,7 +1,7 @@
 //! Serves the steps of backups and restores at a shard's leader.
 use std::collections::BTreeSet;
 
-use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, ShardStep};
+use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, NodeStep, ShardStep};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::message::Role;
@@ -26,24 +26,44 @@ pub(crate) struct Backups {
     /// Each pause of messages moves this into the future, by [`PAUSE_COST`] times its length.
     paid_off: Time,
     last_look: Time,
+    /// Until when an admin's backup counts as running. Another cut would displace its holds and views.
+    admin_until: Time,
 }
 
 /// Callers below an admin can pause a node's messages for one part in this many, on average.
 const PAUSE_COST: u64 = 10;
 /// They can exceed that average by a minute of pauses, which covers the attempts of a backup under faults.
 const PAUSE_CREDIT: Span = Span::secs(60 * PAUSE_COST);
+/// A running backup renews its views more often than this.
+const ADMIN_BACKUP_LASTS: Span = Span::secs(60);
 
 impl Backups {
-    /// Refuses a hold if backups have used up their time, unless an admin asks.
-    pub(super) fn admit(&self, role: Role, request: &Request, now: Time) -> Result<(), WireError> {
-        let is_hold = matches!(
+    /// Refuses a cut by a caller below an admin while an admin's backup runs, or if backups have used up their time.
+    pub(super) fn admit(&mut self, role: Role, request: &Request, now: Time) -> Result<(), WireError> {
+        let is_cut = matches!(
             request,
             Request::BackupShard {
-                step: ShardStep::Hold { .. },
+                step: ShardStep::Hold { .. } | ShardStep::Cut { .. },
                 ..
             }
         );
-        if is_hold && role < Role::Admin && self.paid_off > now + PAUSE_CREDIT {
+        if role == Role::Admin {
+            match request {
+                Request::BackupNode {
+                    step: NodeStep::Release,
+                    ..
+                } => self.admin_until = Time(0),
+                _ if is_cut || matches!(request, Request::BackupNode { .. }) => {
+                    self.admin_until = now + ADMIN_BACKUP_LASTS
+                }
+                _ => {}
+            }
+        } else if is_cut && now < self.admin_until {
+            return Err(WireError::new(
+                Code::OpConflict,
+                "an admin's backup is running; try again when it has ended",
+            ));
+        } else if is_cut && self.paid_off > now + PAUSE_CREDIT {
             let text = "backups have paused messages for too long; wait some minutes, or take this backup as an admin";
             return Err(WireError::new(Code::UnsafeOp, text));
         }
@@ -232,5 +252,35 @@ impl ShardGroup {
             }
             remains
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isx_protocol::id::Epoch;
+
+    #[test]
+    fn a_viewer_neither_displaces_an_admin_nor_pauses_for_long() {
+        let (at, step) = (Default::default(), ShardStep::Hold { cut: 1, for_ms: 1 });
+        let hold = Request::BackupShard {
+            at,
+            epoch: Epoch(0),
+            step,
+        };
+        let release = Request::BackupNode {
+            cut: 1,
+            step: NodeStep::Release,
+        };
+        let (mut backups, now) = (Backups::default(), Time(1));
+        backups.admit(Role::Admin, &hold, now).unwrap();
+        backups.admit(Role::Viewer, &release, now).unwrap();
+        assert!(backups.admit(Role::Viewer, &hold, now).is_err());
+        backups.admit(Role::Admin, &release, now).unwrap();
+        backups.admit(Role::Viewer, &hold, now).unwrap();
+
+        backups.paid_off = now + PAUSE_CREDIT + Span::secs(1);
+        assert!(backups.admit(Role::Viewer, &hold, now).is_err());
+        backups.admit(Role::Admin, &hold, now).unwrap();
     }
 }

@@ -6,7 +6,7 @@ use crate::check::{Property, Violation};
 use isx_core::effect::{Effect, Effects};
 use isx_core::event::Event;
 use isx_core::input::{Input, SessionId};
-use isx_protocol::backup::{DirectoryStep, MAX_AGE_MS, ShardStep};
+use isx_protocol::backup::{DirectoryStep, ShardStep};
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{InboxQuery, InboxWrite};
 use isx_protocol::message::{Message, Principal, Role};
@@ -30,7 +30,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
             ) || is_among("Join Certificates Gateway MetricsProtobuf StatusOf Inspect Scan ShowIndexes")
                 || is_among("Reservations MessageOutcome ListInboxes HandlerStats")
                 || matches!(request, Request::Inbox { query, .. } if !matches!(query, InboxQuery::Extend { .. }))
-                || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None | Some(1..=MAX_AGE_MS), .. } | DirectoryStep::Report { .. }))
+                || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. }))
                 || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. }))
                 || is_among("BackupNode")
                 || matches!(request, Request::SignCertificate { user: None, .. })

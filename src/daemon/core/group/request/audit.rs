@@ -73,8 +73,10 @@ impl Trail {
         }
         // Reads and writes of entities have their own history, and what only looks changes nothing: both take less than an admin.
         // Nor does a dry run, which comes before many a change.
-        let is_about_backups = matches!(request, Request::BackupDirectory(step) if **step != DirectoryStep::Catalog);
-        if request.role() < Role::Admin && !is_about_backups || request.is_dry_run() {
+        // A viewer's backups stay out as well, because they could push every other entry out of the trail.
+        let is_admins_backup = principal.role == Role::Admin
+            && matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Record { .. }));
+        if request.role() < Role::Admin && !is_admins_backup || request.is_dry_run() {
             return;
         }
         let mut entry = entry_of(turn, principal, request.call().name, about(request));
