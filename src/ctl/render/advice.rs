@@ -191,7 +191,8 @@ pub(crate) const CODES: [(&str, &str); 53] = [
         "A range of keys belongs to no shard. Versions up to 0.2.0 could give a new shard the id of another one, in a cluster that \
          began with 1,000 shards or more. After such a split the entities are still on the disks of the nodes that held the \
          left half, so keep those nodes and their data. To serve the keys again, stop all nodes, and name all of them in `isxctl recover`. It \
-         moves the data, with those entities, to a new cluster. A service that was created without shards needs --allow-gaps.",
+         moves the data, with those entities, to a new cluster. That works while one of those nodes \
+         still has the left half; otherwise the range comes from a backup. A service that was created without shards needs --allow-gaps.",
     ),
     (
         "SHARD_AT_RISK",

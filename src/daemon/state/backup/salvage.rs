@@ -46,6 +46,8 @@ impl SalvagedReplica {
     #[doc(hidden)]
     pub fn orphan(&mut self, range: KeyRange) {
         (self.shard.range, self.shard.position, self.voters) = (range, (0, 0), Vec::new());
+        // The left half's log says nothing about these rows.
+        self.complete_ms = 0;
     }
 
     /// Every replica's log starts after position 0.
