@@ -204,7 +204,11 @@ fn configuration() -> Vec<String> {
 
 #[test]
 fn commands_json_codes_and_configuration_remain() {
-    for (file, facts) in files() {
+    for (file, mut facts) in files() {
+        // The one corrected result: 0.2.0 refused a viewer's backup, so a backup timer needed a key that could drop every service.
+        if file == "codes.txt" && facts.iter().any(|fact| fact == "backup create, situation 9: 0") {
+            facts.push("backup create, situation 9: 6".to_owned());
+        }
         for release in Release::all() {
             release.check(file, &facts);
         }
