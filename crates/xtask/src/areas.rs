@@ -65,6 +65,9 @@ pub const AREAS: [Area; 10] = [
     Area { name: "package", parts: Some(package), reader: Reader::Packaging, fixed_profile: Some("-"), ..REAL },
 ];
 
+/// Every simulator sweep that no other part or command runs, so that a new module cannot be left out.
+const SIM_TESTS: &str =
+    "sweep:: --skip sweep::search --skip sweep::windows --skip sweep::outcomes --skip sweep::only_diverged";
 const UPGRADE_TESTS: &str = "sweep::upgrade::";
 const BACKUP_TESTS: &str = "sweep::backup::";
 
@@ -131,7 +134,7 @@ fn sim(settings: Settings) -> Result<Vec<Part>> {
     let sizes = [("ISX_FLIPS", "50000"), ("ISX_POWER_CUTS", "5000")];
     store.envs(sizes.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
     let mut parts = vec![Part::new("isx-store", move || must_pass(&mut store))];
-    parts.extend(tests(SIM, "sweep::coverage", &[])?);
+    parts.extend(tests(SIM, SIM_TESTS, &[])?);
     let minutes = settings.minutes.unwrap_or(0).to_string();
     let searches = tests(SIM, "sweep::search", &[("ISX_SWEEP_MINUTES", &minutes)])?;
     parts.extend(searches.into_iter().map(|part| part.timed(true)));
