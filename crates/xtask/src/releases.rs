@@ -20,27 +20,34 @@ pub fn build_all() -> Result<PathBuf> {
         Some(root) => std::path::absolute(root)?,
         None => repository().join("target/releases"),
     };
+    // The releases share most of their dependencies, and are built one after the other.
+    let target = root.join("target");
     for name in RELEASES {
         if !root.join(name).join("isxd").exists() {
-            build(name, &root.join(name))?;
+            build(name, &root.join(name), &target)?;
         }
+    }
+    if target.exists() {
+        fs::remove_dir_all(target)?;
     }
     Ok(root)
 }
 
-fn build(name: &str, folder: &Path) -> Result {
+fn build(name: &str, folder: &Path, target: &Path) -> Result {
     let source = folder.join("source");
     export(name, &source).map_err(|error| format!("{error}; a shallow clone needs `git fetch --unshallow`"))?;
-    let mut build = cargo("build --release --locked -p isx --bins --examples --target-dir target");
+    let mut build = cargo("build --release --locked -p isx --bins --examples --target-dir");
+    // The tests check what the old programs do, not how fast they are.
     let faster = [
+        ("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0"),
         ("CARGO_PROFILE_RELEASE_LTO", "off"),
         ("CARGO_PROFILE_RELEASE_DEBUG", "false"),
     ];
-    execute(build.current_dir(&source).envs(faster))?;
+    execute(build.arg(target).current_dir(&source).envs(faster))?;
     fs::create_dir_all(folder.join("examples"))?;
     let is_released = |example: &&str| source.join(example).with_extension("rs").exists();
     for program in EXAMPLES.into_iter().filter(is_released).chain(PROGRAMS) {
-        fs::rename(source.join("target/release").join(program), folder.join(program))?;
+        fs::rename(target.join("release").join(program), folder.join(program))?;
     }
-    Ok(fs::remove_dir_all(source.join("target"))?)
+    Ok(())
 }
