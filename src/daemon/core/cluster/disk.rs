@@ -371,15 +371,14 @@ impl Disks {
     /// Lists what is wrong with this node's disk.
     pub(crate) fn list_waits(&self, reasons: &mut Reasons) {
         let free = || format!("{} MiB are free", self.room.free >> 20);
-        if self.has_lost_files {
-            return;
-        }
-        if self.is_refusing() {
+        // A node that has lost its files reports no free space, but its disk is not full.
+        let knows_free_space = !self.has_lost_files;
+        if knows_free_space && self.is_refusing() {
             reasons
                 .add_own(WaitCode::DiskFull)
                 .since(self.refusing_since)
                 .detail(free());
-        } else if self.is_short {
+        } else if knows_free_space && self.is_short {
             reasons.add_own(WaitCode::DiskShort).detail(free());
         }
         if let Some(since) = self.slow_since {
