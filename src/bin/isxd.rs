@@ -138,8 +138,8 @@ Example:
 
 A node that discards the last record of its log waits for the other voters of its shards (`isxctl health \
 LOG_RECOVERING`). Use this command only if one of them will never return. Stop the node first, and start it \
-afterwards. Acknowledged writes that only the missing voter holds are lost. The cluster then refuses that voter, \
-so that `isxd inspect` can still export them. Replace it with `isxctl node replace`.")]
+afterwards. Acknowledged writes that only the missing voter holds are lost. From feature level 3 on, the cluster \
+then refuses that voter, so that `isxd inspect` can still export them. Replace it with `isxctl node replace`.")]
     AcceptLoss {
         #[command(flatten)]
         file: ConfigFile,
