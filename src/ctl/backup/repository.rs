@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::retries::Retries;
 use crate::environment::Notify;
+use isx_protocol::backup::CLOCK_SKEW_MS_MAX;
 use isx_protocol::level::BACKUP_FORMAT;
 use isx_state::backup::json;
 use isx_state::backup::manifest::{Chunk, Manifest, Shard};
@@ -25,8 +26,6 @@ use crate::render::text::rfc3339;
 const HEADER: &str = "repository.json";
 const CHUNK_BYTES_MAX: u64 = 16 << 20;
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
-/// A backup may be dated this far ahead without a warning.
-const CLOCK_SKEW_MS: u64 = 3_600_000;
 
 pub(crate) struct Repository {
     pub(crate) name: String,
@@ -60,7 +59,7 @@ pub(crate) fn new_id(cut_ms: u64, tag: u32, previous: Option<&str>) -> String {
 
 /// A warning if the backup is dated after the present.
 pub(crate) fn misdated(manifest: &Manifest, now_ms: u64) -> Option<String> {
-    (manifest.cut_ms > now_ms.saturating_add(CLOCK_SKEW_MS)).then(|| {
+    (manifest.cut_ms > now_ms.saturating_add(CLOCK_SKEW_MS_MAX)).then(|| {
         format!(
             "warning: backup {} is dated {}, in the future: check the clocks of the nodes and of this machine",
             manifest.id,

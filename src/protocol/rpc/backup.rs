@@ -25,6 +25,9 @@ pub const LAST_BACKUP_COUNTER: &str = "backup.last_ms";
 pub const BACKUP_EXPECTED_COUNTER: &str = "backup.expected_ms";
 /// The default age at which a backup is overdue. A daily backup may take two hours.
 pub const MAX_AGE_MS: u64 = 26 * 3_600_000;
+/// A backup that is dated further ahead than this was taken under a wrong clock, and its age is unknown.
+#[doc(hidden)]
+pub const CLOCK_SKEW_MS_MAX: u64 = 3_600_000;
 /// The most bytes of the error in a [`DirectoryStep::Report`].
 pub const REPORT_BYTES_MAX: usize = 400;
 

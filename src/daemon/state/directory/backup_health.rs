@@ -6,12 +6,10 @@ use serde::{Deserialize, Serialize};
 use super::Directory;
 use super::rows::put;
 use crate::rows::State;
-use isx_protocol::backup::{BackupCommand, MAX_AGE_MS};
+use isx_protocol::backup::{BackupCommand, CLOCK_SKEW_MS_MAX, MAX_AGE_MS};
 use isx_protocol::units::{instant_text, span_text};
 
 pub(super) const TABLE: u8 = b'B';
-/// A backup that is dated further ahead than this was taken under a wrong clock, and its age is unknown.
-const AHEAD_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct BackupHealth {
@@ -38,8 +36,12 @@ impl BackupHealth {
         state: &mut dyn State,
     ) {
         match (command, error) {
-            (BackupCommand::Create, None) => self.destination = Some(destination),
-            (BackupCommand::Create, Some(_)) => {}
+            // Reports about the old destination no longer count, so nothing else could clear its failures.
+            (BackupCommand::Create, None) if self.destination != Some(destination) => {
+                self.destination = Some(destination);
+                self.failures.clear();
+            }
+            (BackupCommand::Create, _) => {}
             _ if self.destination != Some(destination) => return,
             _ => {}
         }
@@ -76,7 +78,7 @@ impl Directory {
             ));
         }
         let (last_ms, max_age_ms) = (self.last_backup_ms(), self.backup_max_age_ms()?);
-        if let Some(cut_ms) = last_ms.filter(|cut_ms| cut_ms.saturating_sub(wall_ms) > AHEAD_MS_MAX) {
+        if let Some(cut_ms) = last_ms.filter(|cut_ms| cut_ms.saturating_sub(wall_ms) > CLOCK_SKEW_MS_MAX) {
             return Some(format!(
                 "BACKUP_OVERDUE the last backup is dated {}, in the future, so its age is unknown",
                 instant_text(cut_ms)
