@@ -1,9 +1,13 @@
 import json
 import random
-from datetime import datetime
+import uuid
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
 from decimal import Decimal
+from enum import Enum
 
 import isx
+import pydantic
 import pytest
 from mocks import WRITTEN, Node, reply
 
@@ -21,6 +25,40 @@ def test_numbers_survive_a_round_trip(decimals):
     assert exact(node.requests[1].body) == exact(text)
 
 
+class Color(Enum):
+    RED = "red"
+
+
+@dataclass
+class Line:
+    id: uuid.UUID
+    price: Decimal
+    color: Color
+    day: date
+    note: str | None = None
+
+
+class Order(pydantic.BaseModel):
+    lines: list[Line]
+    placed_at: datetime = pydantic.Field(alias="placedAt")
+    shop: pydantic.HttpUrl
+    counts: dict[uuid.UUID, int | None]
+    coupon: str | None = None
+
+
+def test_dataclasses_and_pydantic_models_are_documents():
+    id = uuid.UUID(int=1)
+    line = Line(id, Decimal("0.10"), Color.RED, date(2026, 1, 2))
+    order = Order(lines=[line], placedAt=datetime(2026, 1, 1, tzinfo=UTC), shop="https://a.test/", counts={id: None})
+    node = Node(reply(WRITTEN))
+    for document in line, order:
+        isx.Client(node.url).service("s").put("k", document)
+    first, second = (request.body for request in node.requests)
+    assert first == f'{{"id":"{id}","price":0.10,"color":"red","day":"2026-01-02"}}'
+    assert first in second and "coupon" not in second
+    assert Order.model_validate_json(second) == order
+
+
 @pytest.mark.parametrize(
     ("call", "message"),
     [
@@ -29,6 +67,7 @@ def test_numbers_survive_a_round_trip(decimals):
         (lambda s: s.put("k", {"n": float("nan")}), "JSON"),
         (lambda s: s.put("k", {"n": Decimal("Infinity")}), "Infinity"),
         (lambda s: s.put("k", {"t": datetime(2026, 1, 1)}), "time zone"),
+        (lambda s: s.put("k", Line), "of type type"),
         (lambda s: s.put("k", {"t": "x" * 2**20}), "limit"),
         (lambda s: s.put("k", {}, idempotency_key="a\r\nb: c"), "idempotency_key"),
         (lambda s: s.put("k", {}, wait=61), "wait"),

@@ -25,7 +25,7 @@ class TimerTick(Struct, frozen=True):
 
 
 class HandlerMessage(Struct, Generic[Data], frozen=True, rename="camel"):
-    """`message["name"]` is short for `message.data["name"]`. The defaults are for unit tests."""
+    """`message["name"]`, `"name" in message` and `message.get("name")` read `data`. The defaults are for unit tests."""
 
     data: Data
     id: str = field(default_factory=lambda: secrets.token_hex(16))
@@ -40,6 +40,12 @@ class HandlerMessage(Struct, Generic[Data], frozen=True, rename="camel"):
 
     def __getitem__(self, name: str) -> Any:
         return cast(Object, self.data)[name]
+
+    def __contains__(self, name: object) -> bool:
+        return name in cast(Object, self.data)
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return cast(Object, self.data).get(name, default)
 
 
 class HandlerEntity(Effects, Generic[D]):

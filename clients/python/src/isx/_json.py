@@ -1,12 +1,16 @@
 """JSON that never rounds a number."""
 
+import dataclasses
 import json
 import re
 import secrets
+import sys
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import date, datetime
 from decimal import Decimal
+from enum import Enum
 from typing import Any, TypeAlias
+from uuid import UUID
 
 Number: TypeAlias = int | float | Decimal
 Object: TypeAlias = dict[str, Any]
@@ -19,13 +23,44 @@ _INT_DIGITS = 640
 
 
 def dumps(value: object) -> str:
-    """Encode JSON, including `Decimal` and aware `datetime` values. NaN and infinity raise `ValueError`."""
+    """Encode JSON, including decimals, aware datetimes, dates, UUIDs, enums, dataclasses and pydantic models.
+
+    NaN and infinity raise `ValueError`.
+    """
     text = json.dumps(value, default=_encode, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
     return _MARKED.sub(r"\1", text)
 
 
 def loads(text: bytes, decimals: bool = False) -> Any:
     return json.loads(text, parse_float=Decimal if decimals else _fraction, parse_int=_integer)
+
+
+def fields_of(value: object) -> Mapping[str, object] | None:
+    """The members of a mapping or a model. A model's fields that are None are left out, as schemas refuse null."""
+    if isinstance(value, Mapping):
+        return value
+    if isinstance(value, type):
+        return None
+    if dataclasses.is_dataclass(value):
+        pairs = ((field.name, getattr(value, field.name)) for field in dataclasses.fields(value))
+        return {name: member for name, member in pairs if member is not None}
+    if dump := getattr(value, "model_dump", None):
+        # pydantic's JSON mode would turn a Decimal into a string, so it gets only the values that are unknown here.
+        members = _fall_back(dump(by_alias=True, exclude_none=True))
+        return members if isinstance(members, Mapping) else None
+    return None
+
+
+def _fall_back(value: object) -> object:
+    if isinstance(value, dict):
+        return {_pydantic_json(name): _fall_back(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_fall_back(item) for item in value]
+    return value if isinstance(value, str | int | float | Decimal | datetime | None) else _pydantic_json(value)
+
+
+def _pydantic_json(value: object) -> Any:
+    return sys.modules["pydantic_core"].to_jsonable_python(value)
 
 
 def _encode(value: object) -> object:
@@ -37,8 +72,12 @@ def _encode(value: object) -> object:
         if value.utcoffset() is None:
             raise ValueError(f"the timestamp {value} needs a time zone")
         return value.isoformat()
-    if isinstance(value, Mapping):
-        return dict(value)
+    if isinstance(value, date | UUID):
+        return str(value)
+    if isinstance(value, Enum):
+        return value.value
+    if (fields := fields_of(value)) is not None:
+        return dict(fields)
     raise TypeError(f"JSON cannot hold a value of type {type(value).__name__}")
 
 

@@ -8,7 +8,7 @@ from typing import Generic
 
 from ._commit import Commit
 from ._errors import NO_ENTITY, NotApplied, from_problem
-from ._json import dumps
+from ._json import dumps, fields_of
 from ._results import D, Entity
 
 
@@ -46,6 +46,6 @@ class Update(Generic[D]):
 
 
 def _fields(document: object) -> Mapping[str, object]:
-    if not isinstance(document, Mapping):
+    if (fields := fields_of(document)) is None:
         raise TypeError(f"the function must return a document or None, not {type(document).__name__}")
-    return document
+    return fields
