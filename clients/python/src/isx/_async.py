@@ -60,7 +60,7 @@ Patch = TypeVar("Patch")
 
 
 class AsyncClient:
-    """`Client` for asyncio. Use it within one event loop, and close it."""
+    """`Client` for asyncio. Each event loop that uses it has its own connections. Close it."""
 
     def __init__(self, addresses: str | Sequence[str] | None = None, **options: Unpack[ClientOptions]) -> None:
         self._transport = Transport(Settings(addresses, options))

@@ -2,7 +2,7 @@
 
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
@@ -12,6 +12,7 @@ from yarl import URL
 
 from ._errors import CertificateError, ConfigurationError, InvalidRequest, NotApplied, Unavailable
 from ._json import loads
+from ._loops import PerLoop
 from ._routing import Gateway
 from ._settings import Settings
 
@@ -39,22 +40,57 @@ class Answer:
     """Parsed JSON, or text. None for an event stream, which the receiver must close."""
 
 
-class Connections:
+class _Session:
+    """The connections of one event loop. They close with that loop, which finalizes its asynchronous generators."""
+
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._session: aiohttp.ClientSession | None = None
+        self._lifetime = self._live()
+
+    async def open(self) -> aiohttp.ClientSession:
+        return self._session or await anext(self._lifetime)
+
+    async def close(self) -> None:
+        await self._lifetime.aclose()
+
+    async def _live(self) -> AsyncGenerator[aiohttp.ClientSession, None]:
+        # An error's type does not show whether anything was sent, because aiohttp reconnects on its own.
+        trace = aiohttp.TraceConfig()
+        trace.on_request_headers_sent.append(_mark_sent)
+        self._session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(ssl=self._settings.tls, limit=0),
+            timeout=aiohttp.ClientTimeout(),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            trace_configs=[trace],
+            # The Link header repeats a whole query.
+            max_field_size=128 << 10,
+        )
+        async with self._session:
+            yield self._session
+
+
+class Connections:
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self._sessions = PerLoop(lambda: _Session(settings))
         self._is_closed = False
 
     async def close(self) -> None:
         self._is_closed = True
-        if self._session:
-            await self._session.close()
+        own = self._sessions.get()
+        # Other loops close their sessions when these are collected.
+        self._sessions.clear()
+        await own.close()
 
     async def exchange(
         self, attempt: Attempt, method: str, path: str, headers: Mapping[str, str], body: bytes | None = None
     ) -> Answer:
         url = URL(attempt.gateway.url + path, encoded=True)
-        response = await self._open().request(
+        if self._is_closed:
+            raise ConfigurationError("the client is closed")
+        session = await self._sessions.get().open()
+        response = await session.request(
             method,
             url,
             headers={**headers, **attempt.authorization},
@@ -84,23 +120,6 @@ class Connections:
         if not isinstance(parsed, dict):
             raise ValueError("the answer is not a JSON object")
         return Answer(attempt.gateway, response, parsed)
-
-    def _open(self) -> aiohttp.ClientSession:
-        if self._is_closed:
-            raise ConfigurationError("the client is closed")
-        if not self._session:
-            # An error's type does not show whether anything was sent, because aiohttp reconnects on its own.
-            trace = aiohttp.TraceConfig()
-            trace.on_request_headers_sent.append(_mark_sent)
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(ssl=self._settings.tls, limit=0),
-                timeout=aiohttp.ClientTimeout(),
-                cookie_jar=aiohttp.DummyCookieJar(),
-                trace_configs=[trace],
-                # The Link header repeats a whole query.
-                max_field_size=128 << 10,
-            )
-        return self._session
 
 
 async def _mark_sent(_session: object, context: SimpleNamespace, _parameters: object) -> None:

@@ -4,16 +4,39 @@ Blocking sockets limit each read, not the whole exchange, so a node that trickle
 """
 
 import asyncio
+import contextlib
 import os
-import selectors
 import threading
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from ._async import AsyncClient
 from ._errors import ConfigurationError
+from ._threads import Latch, native_event_loop, start_native_thread
 
 T = TypeVar("T")
+
+
+class _Call(Generic[T]):
+    """`start` and `cancel` run on the event loop, in that order."""
+
+    task: asyncio.Task[T]
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine, self.ended = coroutine, Latch()
+
+    def start(self) -> None:
+        self.task = asyncio.create_task(self._coroutine)
+        self.task.add_done_callback(self._end)
+
+    def cancel(self) -> None:
+        self.task.cancel()
+
+    def _end(self, task: asyncio.Task[T]) -> None:
+        # Otherwise asyncio logs the error of a call whose caller was interrupted.
+        if not task.cancelled():
+            task.exception()
+        self.ended.open()
 
 
 class Runner:
@@ -22,25 +45,28 @@ class Runner:
         self._pid = os.getpid()
         self._lock = threading.RLock()
         self._is_closed = False
-        # Unlike epoll, poll has no kernel state that a forked child would share.
-        self._loop = asyncio.SelectorEventLoop(getattr(selectors, "PollSelector", selectors.SelectSelector)())
-        self._thread = threading.Thread(target=self._serve, name="isx", daemon=True)
-        self._thread.start()
+        self._stopped: Latch | None = None
+        self._loop = native_event_loop()
+        start_native_thread(self._serve)
 
-    def run(self, call: Coroutine[Any, Any, T]) -> T:
-        if threading.current_thread() is self._thread or os.getpid() != self._pid:
-            call.close()
+    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        if self._is_own_thread() or os.getpid() != self._pid:
+            coroutine.close()
             raise RuntimeError("cannot call the client from its own callback, or continue an iteration after a fork")
         with self._lock:
             if self._is_closed:
-                call.close()
+                coroutine.close()
                 raise ConfigurationError("the client is closed")
-            future = asyncio.run_coroutine_threadsafe(call, self._loop)
+            call = _Call(coroutine)
+            self._loop.call_soon_threadsafe(call.start)
         try:
-            return future.result()
-        finally:
-            # After KeyboardInterrupt, the call must not keep retrying.
-            future.cancel()
+            call.ended.wait()
+        except BaseException:
+            # After KeyboardInterrupt, the call must not keep retrying. The loop may be closed by now.
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(call.cancel)
+            raise
+        return call.task.result()
 
     def next(self, items: AsyncIterator[T]) -> T | None:
         async def step() -> T | None:
@@ -56,16 +82,37 @@ class Runner:
         if os.getpid() != self._pid:
             return
         with self._lock:
-            if not self._is_closed:
-                self._is_closed = True
-                self._loop.call_soon_threadsafe(self._loop.stop)
-        if threading.current_thread() is not self._thread:
-            self._thread.join()
+            if self._is_closed:
+                return
+            self._is_closed = True
+            self._stopped = None if self._is_own_thread() else Latch()
+            self._loop.call_soon_threadsafe(self._loop.stop)
+        if self._stopped:
+            self._stopped.wait()
+
+    def _is_own_thread(self) -> bool:
+        try:
+            return asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            return False
 
     def _serve(self) -> None:
-        self._loop.run_forever()
-        self._loop.run_until_complete(self._drain())
-        self._loop.close()
+        try:
+            while not self._run_until_stopped():
+                pass
+            self._loop.run_until_complete(self._drain())
+            self._loop.close()
+        finally:
+            if self._stopped:
+                self._stopped.open()
+
+    def _run_until_stopped(self) -> bool:
+        """A callback of the application can raise these two. Its call gets the error, and the others continue."""
+        try:
+            self._loop.run_forever()
+        except (SystemExit, KeyboardInterrupt):
+            return False
+        return True
 
     async def _drain(self) -> None:
         """Calls in progress fail with their true outcome once the connections are closed."""

@@ -21,6 +21,7 @@ from ._errors import (
 )
 from ._http import BROKEN, Answer, Attempt, Connections, describe
 from ._json import Object
+from ._loops import PerLoop
 from ._routing import Gateway, Router
 from ._settings import Settings
 
@@ -49,20 +50,25 @@ class Request(Generic[T]):
     expires: float = field(default_factory=lambda: time.time() + _RETRY_SECONDS)
 
 
+@dataclass
+class _LoopState:
+    slots: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(_MAX_CALLS))
+    refresh: asyncio.Task[None] | None = None
+
+
 class Transport:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.router = Router(settings.addresses)
         self._connections = Connections(settings)
-        self._slots = asyncio.Semaphore(_MAX_CALLS)
-        self._refresh: asyncio.Task[None] | None = None
+        self._loops = PerLoop(_LoopState)
         self._refreshed_at = -math.inf
         self._current: set[str] = set()
 
     async def close(self) -> None:
-        if self._refresh:
-            self._refresh.cancel()
-            await asyncio.wait([self._refresh])
+        if refresh := self._loops.get().refresh:
+            refresh.cancel()
+            await asyncio.wait([refresh])
         await self._connections.close()
 
     async def call(self, request: Request[T]) -> T:
@@ -74,7 +80,7 @@ class Transport:
             try:
                 return await self._retry(request, deadline)
             finally:
-                self._slots.release()
+                self._loops.get().slots.release()
         except Exception as cause:
             error = cause if isinstance(cause, IsxError) else IsxError(repr(cause))
             if request.may_be_applied:
@@ -96,7 +102,7 @@ class Transport:
     async def _take_slot(self, deadline: float) -> None:
         try:
             async with asyncio.timeout(deadline - time.monotonic()):
-                await self._slots.acquire()
+                await self._loops.get().slots.acquire()
         except TimeoutError:
             raise Unavailable(f"timed out behind {_MAX_CALLS} other calls of this client") from None
 
@@ -169,8 +175,9 @@ class Transport:
 
     def _refresh_if_due(self) -> None:
         is_due = time.monotonic() - self._refreshed_at > (1 if self.router.is_stale else 30)
-        if self.settings.discover and is_due and (self._refresh is None or self._refresh.done()):
-            self._refresh = asyncio.create_task(self._refresh_quietly())
+        state = self._loops.get()
+        if self.settings.discover and is_due and (state.refresh is None or state.refresh.done()):
+            state.refresh = asyncio.create_task(self._refresh_quietly())
 
     async def _refresh_quietly(self) -> None:
         self.router.is_stale = False
