@@ -169,6 +169,36 @@ def test_it_runs_entities_concurrently_and_pulls_only_for_free_slots():
     assert all(1 <= pull["maxTasks"] <= 3 for pull in work.pulls)
 
 
+def test_a_message_that_is_handed_out_again_while_it_runs_is_not_started_twice():
+    started, has_all_tasks = [], threading.Event()
+
+    def handle(_, message):
+        started.append((message.id, message.attempt))
+        assert has_all_tasks.wait(30)
+
+    retry = task({}).replace('"attempt": 1', '"attempt": 2')
+    work = Work(task({}), task({}), retry, retry.replace("m0", "m1"))
+    work.before_pull = lambda: len(work.pulls) > 1 and has_all_tasks.set()
+    with serving(handle, work):
+        assert [work.results.get(timeout=30)["messages"][0]["id"] for _ in range(2)] == ["m0", "m1"]
+    assert started == [("m0", 1), ("m1", 2)]
+
+
+def test_a_message_runs_again_after_a_conflict():
+    work = Work(task({}), task({}).replace('"version": 3', '"version": 4'), receipts=[{"committed": 0}])
+    with serving(lambda *_: None, work):
+        assert [work.results.get(timeout=30)["version"] for _ in range(2)] == [3, 4]
+
+
+def test_handlers_that_hang_take_no_slot_from_other_entities():
+    release = threading.Event()
+    work = Work(*(task({"hangs": True}, key=key, timeout=0.01) for key in "abcd"), task({}))
+    with serving(lambda _, message: "hangs" in message and release.wait(), work, concurrency=1):
+        assert all("TimeoutError" in work.outcomes()[0]["error"] for _ in range(4))
+        assert work.outcomes() == [{"reply": False}]
+    release.set()
+
+
 def test_it_outlasts_faults_and_resends_results():
     work = Work(task({}), receipts=[{"problem": problem(503, 1001, "unknown")}])
     with serving(lambda *_: 1, FAULTS["reset"], FAULTS["wrong members"], work):
@@ -239,6 +269,11 @@ def test_the_last_call_for_a_timer_wins():
         "cancelTimers": ["a", "b"],
         "timers": [{"name": "b", "cron": "@daily"}],
     }
+
+
+def test_a_message_reads_like_its_data():
+    message = isx.HandlerMessage({"a": 1})
+    assert ("a" in message, "b" in message, message.get("a"), message.get("b", 2)) == (True, False, 1, 2)
 
 
 def test_a_fake_entity_shows_what_a_handler_did():

@@ -15,8 +15,15 @@ const RESULTS_BYTES = MAX_BODY_BYTES + (64 << 10);
 const BATCH_MS = 1000;
 
 interface Receipt {
+  committed?: number;
   error?: string | null;
   problem?: Problem;
+}
+
+/** A task whose results the cluster has answered. */
+interface Settled {
+  task: Task;
+  committed: number;
 }
 
 interface Step {
@@ -28,6 +35,8 @@ interface Step {
 export class TaskRunner {
   readonly #results: Batcher<Receipt>;
   readonly #leases: Batcher<boolean>;
+  /** The outcome of the last task that has begun, for each entity that has one running. */
+  readonly #latest = new Map<string, Promise<Settled | undefined>>();
 
   constructor(
     private readonly transport: Transport,
@@ -39,13 +48,29 @@ export class TaskRunner {
     this.#leases = new Batcher(transport, "extend", "extended");
   }
 
+  /** Waits for the entity's running task: a cluster that has lost a lease hands its messages out again. */
   async run(task: Task): Promise<void> {
+    const own = this.#runAfter(this.#latest.get(task.entity), task);
+    this.#latest.set(task.entity, own);
+    await own;
+    if (this.#latest.get(task.entity) === own) this.#latest.delete(task.entity);
+  }
+
+  async #runAfter(earlier: Promise<Settled | undefined> | undefined, task: Task): Promise<Settled | undefined> {
+    const stopRenewing = this.#renew(task);
+    const settled = await earlier;
     try {
-      const results = await this.#handleAll(task).finally(this.#renew(task));
-      await (results.length > 0 ? this.#commit(task, results) : this.#extend(task, 0));
+      if (settled && covers(settled, task)) return settled;
+      const results = await this.#handleAll(task);
+      if (results.length > 0) return { task, committed: await this.#commit(task, results) };
+      stopRenewing();
+      await this.#extend(task, 0);
     } catch (error) {
       this.report(`${task.entity}: the results may not be committed, so the messages may run again`, error);
+    } finally {
+      stopRenewing();
     }
+    return settled;
   }
 
   /** Renews the lease until the returned function is called. A failure does not prove that the lease is lost. */
@@ -85,8 +110,9 @@ export class TaskRunner {
     return results;
   }
 
-  async #commit(task: Task, results: string[]): Promise<void> {
-    const { error } = await this.#send(task, results).catch((cause: unknown) => {
+  /** Returns how many results were committed. */
+  async #commit(task: Task, results: string[]): Promise<number> {
+    const { error, committed = 0 } = await this.#send(task, results).catch((cause: unknown) => {
       if (!(cause instanceof InvalidRequest)) throw cause;
       // Without the later results, the failure is counted for the message that causes it.
       return this.#send(
@@ -95,6 +121,7 @@ export class TaskRunner {
       );
     });
     if (error) this.report(`${task.entity}: an attempt failed: ${error}`);
+    return committed;
   }
 
   async #send({ entity, version }: Task, results: string[]): Promise<Receipt> {
@@ -108,6 +135,13 @@ export class TaskRunner {
       await sleep(pause);
     }
   }
+}
+
+/** Whether `other` was handed out before the results arrived. They have then ended its lease too. */
+function covers({ task, committed }: Settled, other: Task): boolean {
+  const [ours, its] = [task.messages[0], other.messages[0]];
+  const isSameRun = ours.id === its.id && ours.attempt === its.attempt && task.version === other.version;
+  return isSameRun || task.messages.slice(0, committed).some(({ id }) => id === its.id);
 }
 
 async function run(

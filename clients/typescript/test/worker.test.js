@@ -204,3 +204,22 @@ test("a fake entity shows what a handler did", () => {
     ["k", { n: 3 }, [{ to: "log/k", action: "note", data: { n: 1 } }]],
   );
 });
+
+test("a message that is handed out again while it runs is not started twice", async () => {
+  const again = (id, members) => task([], { messages: [{ id, handler: "h", data: {}, attempt: 2 }], ...members });
+  const [started, pulled] = [[], new EventEmitter()];
+  const hasAllTasks = once(pulled, "pull 2");
+  const handle = async (_, { id, attempt }) => {
+    started.push([id, attempt]);
+    await hasAllTasks;
+    pulled.emit(`run ${started.length}`);
+  };
+  const tasks = [task([{}]), task([{}]), again("m0"), again("m1", { version: 4 })];
+  const work = await serve(handle, tasks, { onPull: (count) => pulled.emit(`pull ${count}`) });
+  await once(pulled, "run 2");
+  await work.stop();
+  assert.deepEqual(started, [
+    ["m0", 1],
+    ["m1", 2],
+  ]);
+});

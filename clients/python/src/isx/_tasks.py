@@ -6,13 +6,14 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from typing import Any
 
 from ._errors import InvalidRequest, IsxError, Unavailable, from_problem
 from ._handling import HandlerEntity, HandlerMessage, Refuse, commit_of
 from ._json import Object, dumps, loads
 from ._requests import MAX_BODY_BYTES
+from ._threads import HandlerThreads
 from ._transport import Transport
 from ._work import Batcher, Task
 
@@ -26,32 +27,59 @@ _RESULTS_BYTES = MAX_BODY_BYTES + (64 << 10)
 _BATCH_SECONDS = 1
 
 
+@dataclass(frozen=True)
+class _Settled:
+    """A task whose results the cluster has answered."""
+
+    task: Task
+    committed: int
+
+    def covers(self, other: Task) -> bool:
+        """Whether `other` was handed out before these results arrived. They have then ended its lease too."""
+        ours, its = self.task.messages[0], other.messages[0]
+        is_same_run = (ours.id, ours.attempt, self.task.version) == (its.id, its.attempt, other.version)
+        return is_same_run or any(message.id == its.id for message in self.task.messages[: self.committed])
+
+
 class TaskRunner:
     def __init__(
-        self, transport: Transport, functions: Mapping[str, Function], threads: int, is_stopping: Callable[[], bool]
+        self, transport: Transport, functions: Mapping[str, Function], is_stopping: Callable[[], bool]
     ) -> None:
         self._settings, self._functions, self._is_stopping = transport.settings, functions, is_stopping
-        self._threads = ThreadPoolExecutor(threads, "isx-handler")
+        self._threads = HandlerThreads()
+        self._latest: dict[str, asyncio.Future[_Settled | None]] = {}
+        """The outcome of the last task that has begun, for each entity that has one running."""
         self._results = Batcher(transport, "results", "receipts", list[Object])
         self._leases = Batcher(transport, "extend", "extended", list[bool])
         self.overdue: set[asyncio.Future[Any]] = set()
         """Handlers that are past their timeout and still occupy a thread."""
 
     async def close(self) -> None:
-        self._threads.shutdown(wait=False)
+        self._threads.close()
         await self._results.close()
         await self._leases.close()
 
     async def run(self, task: Task) -> None:
+        """Waits for the entity's running task: a cluster that has lost a lease hands its messages out again."""
+        earlier, settled = self._latest.get(task.entity), None
+        own = self._latest[task.entity] = asyncio.get_running_loop().create_future()
         renewal = asyncio.create_task(self._renew(task))
         try:
-            results = await self._handle_all(task)
-            renewal.cancel()
-            await (self._commit(task, results) if results else self._extend(task, 0))
+            settled = await asyncio.shield(earlier) if earlier else None
+            if settled and settled.covers(task):
+                return
+            if results := await self._handle_all(task):
+                settled = _Settled(task, await self._commit(task, results))
+            else:
+                renewal.cancel()
+                await self._extend(task, 0)
         except IsxError as error:
             log.warning("%s: the results may not be committed, so the messages may run again: %s", task.entity, error)
         finally:
             renewal.cancel()
+            own.set_result(settled)
+            if self._latest.get(task.entity) is own:
+                del self._latest[task.entity]
 
     async def _renew(self, task: Task) -> None:
         """A renewal can fail although the lease is held, so it continues. A late result is harmless."""
@@ -105,7 +133,7 @@ class TaskRunner:
         async def run() -> object:
             if inspect.iscoroutinefunction(function):
                 return await function(entity, message)
-            thread = asyncio.wrap_future(self._threads.submit(_call, function, entity, message))
+            thread = asyncio.wrap_future(self._threads.submit(lambda: _call(function, entity, message)))
             try:
                 reply = await asyncio.shield(thread)
             finally:
@@ -125,7 +153,8 @@ class TaskRunner:
             raise RuntimeError("the handler was cancelled")
         return running.result()
 
-    async def _commit(self, task: Task, results: list[bytes]) -> None:
+    async def _commit(self, task: Task, results: list[bytes]) -> int:
+        """Returns how many results were committed."""
         try:
             receipt = await self._send(task, results)
         except InvalidRequest as error:
@@ -133,6 +162,7 @@ class TaskRunner:
             receipt = await self._send(task, results[:1] if len(results) > 1 else [_failure(task.messages[0], error)])
         if receipt.get("error"):
             log.warning("%s: an attempt failed: %s", task.entity, receipt["error"])
+        return int(receipt.get("committed", 0))
 
     async def _send(self, task: Task, results: list[bytes]) -> Object:
         head = dumps({"entity": task.entity, "version": task.version}).encode()[:-1]

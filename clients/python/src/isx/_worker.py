@@ -1,10 +1,7 @@
 """Registers handlers, and pulls tasks for them."""
 
 import asyncio
-import os
 import random
-import signal
-import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, overload
 
@@ -13,6 +10,7 @@ from ._commit import Handler, Parameters
 from ._errors import Unavailable
 from ._handling import HandlerEntity, HandlerMessage
 from ._results import D, R
+from ._signals import catch_once
 from ._sync import Client
 from ._tasks import Function, TaskRunner, log
 from ._transport import Transport
@@ -21,7 +19,7 @@ from ._work import pull
 F = TypeVar("F", bound=Function)
 Typed = Callable[[HandlerEntity[D], HandlerMessage[Parameters]], R | Awaitable[R]]
 
-_SIGNALS = (signal.SIGINT, signal.SIGTERM)
+_OVERDUE_THREADS_MAX = 1000
 
 
 class Worker:
@@ -61,7 +59,8 @@ class Worker:
 
     def run(self) -> None:
         """Serve until `stop`, or in the main thread until SIGINT or SIGTERM. A second signal is not caught."""
-        asyncio.run(self._serve_until_signal())
+        with catch_once(self.stop):
+            asyncio.run(self.serve())
 
     def stop(self) -> None:
         """Make `run` or `serve` return once the running messages are committed. Any thread may call it."""
@@ -73,7 +72,7 @@ class Worker:
             raise ValueError("the worker has no handlers")
         # Its own connections, so that it never queues behind calls that wait for its replies.
         transport = Transport(self._settings)
-        runner = TaskRunner(transport, self._functions, self._concurrency, lambda: self._is_stopping)
+        runner = TaskRunner(transport, self._functions, lambda: self._is_stopping)
         running: set[asyncio.Task[None]] = set()
         try:
             await self._pull(transport, runner, running)
@@ -85,29 +84,15 @@ class Worker:
                 await runner.close()
                 await transport.close()
 
-    async def _serve_until_signal(self) -> None:
-        loop = asyncio.get_running_loop()
-        can_catch = threading.current_thread() is threading.main_thread() and os.name == "posix"
-        previous = {number: signal.getsignal(number) for number in _SIGNALS if can_catch}
-
-        def stop() -> None:
-            self.stop()
-            for number, action in previous.items():
-                if loop.remove_signal_handler(number) and action is not None:
-                    signal.signal(number, action)
-
-        for number in previous:
-            loop.add_signal_handler(number, stop)
-        try:
-            await self.serve()
-        finally:
-            stop()
-
     async def _pull(self, transport: Transport, runner: TaskRunner, running: set[asyncio.Task[None]]) -> None:
         pause = 0.05
         while not self._is_stopping:
-            if (free := self._concurrency - len(running) - len(runner.overdue)) <= 0:
-                await asyncio.wait(running | runner.overdue, timeout=1, return_when=asyncio.FIRST_COMPLETED)
+            if len(runner.overdue) >= _OVERDUE_THREADS_MAX:
+                raise RuntimeError(
+                    f"{len(runner.overdue)} handlers are past their timeout, and their threads still run"
+                )
+            if (free := self._concurrency - len(running)) <= 0:
+                await asyncio.wait(running, timeout=1, return_when=asyncio.FIRST_COMPLETED)
                 continue
             try:
                 tasks, pause = await pull(transport, list(self._functions), free, self._batch), 0.05
