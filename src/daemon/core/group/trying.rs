@@ -50,6 +50,14 @@ fn try_close(group: &ShardGroup, replica: &Replica, state: &dyn State) -> Result
 /// The copy on this node, where it may lead the shard.
 pub(crate) fn may_lead(shard: &ShardDescriptor, node: NodeId) -> Result<ReplicaId, WireError> {
     match shard.replica_on(node) {
+        // It would hand the lead back at once, and each new term restarts the check that its replacement waits for.
+        Some(copy) if shard.is_quarantined(copy.id) => {
+            let text = format!(
+                "the replica of {} on {node} is quarantined; nothing was changed",
+                shard.id
+            );
+            Err(WireError::new(Code::BadTarget, text))
+        }
         Some(copy) if matches!(copy.role, ReplicaRole::Voter | ReplicaRole::Incoming) => Ok(copy.id),
         _ => {
             let text = format!("{node} is no voter of {}; nothing was changed", shard.id);

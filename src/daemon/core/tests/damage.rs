@@ -290,3 +290,41 @@ fn a_damaged_copy_does_not_close_its_shard() {
     assert!(copy.is_written_off());
     assert_eq!(copy.shard.sealed, None);
 }
+
+#[test]
+fn a_drained_leader_hands_over_to_a_sound_replica() {
+    for (damaged, sound) in [(NodeId(1), NodeId(2)), (NodeId(2), NodeId(1))] {
+        let mut cluster = Cluster::settled(3);
+        let shard = cluster.campaign();
+        assert_eq!(
+            cluster.ask(1, Request::TransferLeader { shard, to: N3 }),
+            Response::Asked
+        );
+        cluster.run(4);
+        let messages = vec![Message::Damaged {
+            shard,
+            replica: cluster.copy(damaged, shard).expect("a voter").id,
+            why: String::new(),
+        }];
+        cluster.inbox.push_back((
+            N3,
+            Input::Received {
+                from: damaged,
+                messages,
+            },
+        ));
+        cluster.run(80);
+        let term = cluster.copy(N3, shard).expect("a voter").term();
+        assert_eq!(cluster.leader_node(shard), N3);
+
+        cluster.start(1, operator::drain(3), None).expect("possible");
+        cluster.run(400);
+        assert_eq!(cluster.leader_node(shard), sound);
+        assert_eq!(cluster.copy(sound, shard).expect("a voter").term(), term + 1);
+        let refusal = cluster.ask(1, Request::TransferLeader { shard, to: damaged });
+        assert!(
+            matches!(&refusal, Response::Error(error) if error.code == Code::BadTarget),
+            "{refusal:?}"
+        );
+    }
+}

@@ -9,7 +9,7 @@ use crate::waiting::Waiter;
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::op::Intent;
 use isx_protocol::request::Request;
-use isx_protocol::shard_map::ReplicaRole;
+use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_state::time::Span;
 
 impl Conductor {
@@ -65,7 +65,7 @@ impl Conductor {
             let load = self.loads.get(&shard.id).filter(|(node, _)| *node == leader);
             let behind = |id: ReplicaId| load.is_some_and(|(_, load)| load.behind.contains(&id));
             let fit = shard.replicas.iter().filter(|replica| {
-                replica.role == ReplicaRole::Voter
+                is_sound_voter(shard, replica.node)
                     && !drained.contains(&replica.node)
                     && see.is_up(replica.node)
                     && !behind(replica.id)
@@ -89,8 +89,7 @@ impl Conductor {
                 continue;
             };
             let asked = self.handed_over.get(&id);
-            let copy = see.map.shard(id).and_then(|shard| shard.replica_on(pin.node));
-            let votes = copy.is_some_and(|copy| copy.role == ReplicaRole::Voter);
+            let votes = see.map.shard(id).is_some_and(|shard| is_sound_voter(shard, pin.node));
             let may_lead = votes && see.is_up(pin.node) && see.is_up(leader) && !drained.contains(&pin.node);
             if may_lead && asked.is_none_or(|&(at, _)| now.since(at) >= within) {
                 transfers.push((id, pin.node));
@@ -98,6 +97,11 @@ impl Conductor {
         }
         transfers
     }
+}
+
+fn is_sound_voter(shard: &ShardDescriptor, node: NodeId) -> bool {
+    let replica = shard.replica_on(node);
+    replica.is_some_and(|replica| replica.role == ReplicaRole::Voter && !shard.is_quarantined(replica.id))
 }
 
 impl Seen<'_> {
