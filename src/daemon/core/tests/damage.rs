@@ -296,35 +296,37 @@ fn a_drained_leader_hands_over_to_a_sound_replica() {
     for (damaged, sound) in [(NodeId(1), NodeId(2)), (NodeId(2), NodeId(1))] {
         let mut cluster = Cluster::settled(3);
         let shard = cluster.campaign();
-        assert_eq!(
-            cluster.ask(1, Request::TransferLeader { shard, to: N3 }),
-            Response::Asked
-        );
-        cluster.run(4);
+        let transfer = |to| Request::TransferLeader { shard, to };
+        // A drain cannot begin while a voter is quarantined.
+        cluster.start(1, operator::drain(3), None).expect("possible");
+        cluster.run(80);
+        assert_eq!(cluster.ask(1, transfer(sound)), Response::Asked);
+        cluster.run(1);
+        assert_eq!(cluster.leader_node(shard), sound);
         let messages = vec![Message::Damaged {
             shard,
             replica: cluster.copy(damaged, shard).expect("a voter").id,
             why: String::new(),
         }];
         cluster.inbox.push_back((
-            N3,
+            sound,
             Input::Received {
                 from: damaged,
                 messages,
             },
         ));
         cluster.run(80);
-        let term = cluster.copy(N3, shard).expect("a voter").term();
-        assert_eq!(cluster.leader_node(shard), N3);
-
-        cluster.start(1, operator::drain(3), None).expect("possible");
-        cluster.run(400);
-        assert_eq!(cluster.leader_node(shard), sound);
-        assert_eq!(cluster.copy(sound, shard).expect("a voter").term(), term + 1);
-        let refusal = cluster.ask(1, Request::TransferLeader { shard, to: damaged });
+        assert!(cluster.copy(damaged, shard).expect("a voter").is_quarantined());
+        let refusal = cluster.ask(1, transfer(damaged));
         assert!(
             matches!(&refusal, Response::Error(error) if error.code == Code::BadTarget),
             "{refusal:?}"
         );
+
+        let term = cluster.copy(sound, shard).expect("a voter").term();
+        assert_eq!(cluster.ask(1, transfer(N3)), Response::Asked);
+        cluster.run(400);
+        assert_eq!(cluster.leader_node(shard), sound);
+        assert_eq!(cluster.copy(sound, shard).expect("a voter").term(), term + 2);
     }
 }
