@@ -21,6 +21,7 @@ struct Seen {
     history: u64,
     clock_ms: u64,
     revision: u64,
+    is_written_off: bool,
 }
 
 impl Still {
@@ -41,7 +42,7 @@ impl Still {
                         .stands_still(replica)
                         .map_err(|what| broken(id, replica, &what))?;
                     (before.history, before.clock_ms) = (replica.history, replica.clock.now_ms());
-                    before.revision = replica.schema.revision;
+                    (before.revision, before.is_written_off) = (replica.schema.revision, replica.is_written_off());
                 }
                 // A round that changes the epoch may also end the seal or the freeze.
                 _ => is_reshaped = true,
@@ -70,6 +71,7 @@ impl Seen {
             history: replica.history,
             clock_ms: replica.clock.now_ms(),
             revision: replica.schema.revision,
+            is_written_off: replica.is_written_off(),
         }
     }
 
@@ -79,7 +81,9 @@ impl Seen {
         // A restore loads rows into a shard that it keeps frozen.
         let is_frozen =
             self.shard.frozen.is_some_and(|frozen| clock_ms < frozen.until_ms) && !self.shard.is_restoring();
-        if (is_sealed || is_frozen) && history != self.history {
+        // A written-off replica skips writes, so the snapshot that heals it brings the changes from before the seal or freeze.
+        let is_healed = self.is_written_off && !replica.is_written_off();
+        if (is_sealed || is_frozen) && history != self.history && !is_healed {
             let before = self.history;
             return Err(format!(
                 "it stands still, and has gone from place {before} to {history}"
