@@ -21,7 +21,9 @@ impl ShardGroup {
 
     pub(crate) fn raft_received(&mut self, from: NodeId, raft: RaftMessage, effects: &mut Effects) {
         let shard = raft.shard;
-        if let Some(probe) = Probe::decode(&raft).filter(|_| !self.is_unproven(from)) {
+        // An answer promises nothing. Without it, peers that are not registered yet could never elect the directory's leader.
+        let is_safe = |probe: &Probe| matches!(probe, Probe::Question { .. }) || !self.is_unproven(from);
+        if let Some(probe) = Probe::decode(&raft).filter(is_safe) {
             let turn = &mut turn!(self, effects);
             return self.recovery.probed(from, shard, probe, &self.shards, turn);
         }
