@@ -2,6 +2,7 @@
 
 use crate::effect::Effects;
 use crate::turn::turn;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::level;
 use isx_state::directory::DirectoryCommand;
@@ -92,6 +93,15 @@ impl Control {
             self.registrar
                 .propose(TOPIC, command, &mut group.shards, group.clock.now);
         }
+    }
+
+    /// Turns a refusal for want of a feature level into one that callers retry, while a higher level is being committed.
+    pub(crate) fn retry_if_level_is_due(&self, group: &ShardGroup, mut error: WireError) -> WireError {
+        if error.code == Code::ProtocolVersion && self.registrar.is_recent(TOPIC, group.clock.now) {
+            error.code = Code::NotServing;
+            error.retry_after_ms = group.cluster.map.policy.router.retry_ms as u32;
+        }
+        error
     }
 
     /// Whether this node has applied all that earlier leaders of the directory wrote.

@@ -211,7 +211,10 @@ impl Control {
                     .propose(DIRECTORY_SHARD, Command::Directory(command), waiting);
             }
             Ok(Some(Verdict::Answer(response))) => group.reply(waiting, response, None, None, effects),
-            Err(error) => group.reply(waiting, Response::Error(error), None, None, effects),
+            Err(error) => {
+                let error = self.retry_if_level_is_due(group, error);
+                group.reply(waiting, Response::Error(error), None, None, effects);
+            }
         }
     }
 

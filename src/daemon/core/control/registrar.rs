@@ -22,8 +22,7 @@ pub(crate) struct Registrar {
 impl Registrar {
     /// Proposes a command to the directory, unless one on the same topic was proposed a moment ago.
     pub(crate) fn propose(&mut self, topic: u64, command: DirectoryCommand, shards: &mut Shards, now: Time) {
-        let last = self.proposed_lately.get(&topic);
-        if last.is_some_and(|&at| now.since(at) < PROPOSE_AGAIN_AFTER) {
+        if self.is_recent(topic, now) {
             return;
         }
         self.proposed_lately.insert(topic, now);
@@ -33,6 +32,12 @@ impl Registrar {
             id: RequestId(0),
         };
         shards.propose(DIRECTORY_SHARD, Command::Directory(command), waiting);
+    }
+
+    /// Whether a command on this topic was proposed a moment ago, and so may still be on its way.
+    pub(crate) fn is_recent(&self, topic: u64, now: Time) -> bool {
+        let last = self.proposed_lately.get(&topic);
+        last.is_some_and(|&at| now.since(at) < PROPOSE_AGAIN_AFTER)
     }
 
     /// Forgets what was proposed so long ago that it may be proposed again.

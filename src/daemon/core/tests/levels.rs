@@ -258,3 +258,34 @@ fn commits_and_their_schemas_need_level_2() {
         );
     }
 }
+
+#[test]
+fn a_schema_is_retried_while_its_level_is_being_committed() {
+    let mut cluster = Cluster::mixed();
+    let leader = cluster.leader_node(isx_protocol::id::DIRECTORY_SHARD);
+    let refusal = |cluster: &mut Cluster| {
+        let schema = isx_protocol::schema::bundle::NewSchema {
+            service: "campaign".into(),
+            text: "service = \"campaign\"\n[handler.run]".into(),
+            expected: 0,
+        };
+        let request = Request::SetSchemas {
+            schemas: vec![schema],
+            allow_breaking: false,
+            because: String::new(),
+            dry_run: true,
+            id: RequestId(2),
+        };
+        match cluster.ask(leader.0, request) {
+            Response::Error(error) => Some(error.code),
+            _ => None,
+        }
+    };
+    assert_eq!(refusal(&mut cluster), Some(Code::ProtocolVersion));
+    cluster.install(3, NEWEST);
+    cluster.is_far = true;
+    assert_eq!(cluster.ask(leader.0, finalize()), Response::Asked);
+    let mut codes = Vec::from_iter((0..200).map(|_| refusal(&mut cluster)));
+    codes.dedup();
+    assert_eq!(codes, [Some(Code::ProtocolVersion), Some(Code::NotServing), None]);
+}
