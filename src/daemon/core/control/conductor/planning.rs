@@ -92,7 +92,14 @@ impl Conductor {
             .open()
             // How many copies there are to be is carried out by the planner.
             .filter(|op| op.state == OpState::Running && !matches!(op.goal, Goal::SetReplicas { .. }))
-            .flat_map(|op| op.goal.shards())
+            .flat_map(|op| match &op.goal {
+                // A scatter evens out one service, and the planner all together. Each would undo the other's moves.
+                Goal::Scatter { service, .. } => {
+                    let shards = see.map.shards().filter(|shard| shard.range.service() == service);
+                    shards.map(|shard| shard.id).collect()
+                }
+                goal => Vec::from_iter(goal.shards()),
+            })
             .collect();
         steps.retain(|step| step.why <= Why::Drain || !named.contains(&step.shard));
         // The directory lays down what a shard is to have, and a part has nothing of its whole before the directory has heard of it.
