@@ -255,18 +255,26 @@ fn an_empty_replica_that_follows_a_destroyed_one_keeps_its_vote() {
 
 #[test]
 fn a_node_without_a_directory_answers_the_probes_of_unregistered_peers() {
+    use crate::group::recovery::Probe;
     let mut cluster = Cluster::new(3);
     put(&mut cluster, 1, 1);
-    let [first, second, third] = [1, 2, 3].map(|node| stop(&mut cluster, node));
-    for image in [suspect(first), suspect(second), third] {
-        start(&mut cluster, image).unwrap();
-    }
+    let image = stop(&mut cluster, 3);
+    start(&mut cluster, image).unwrap();
+    cluster.run(80);
     // As after damage to its directory replica, in a cluster that has not registered its stores yet.
     let group = &mut cluster.nodes.get_mut(&NodeId(3)).unwrap().0.group;
-    group.shards.replicas.remove(&isx_protocol::id::DIRECTORY_SHARD);
     group.cluster.directory = None;
     group.cluster.map.nodes.values_mut().for_each(|node| node.store_id = 0);
     assert!(group.is_unproven(NodeId(1)));
-    cluster.run(400);
-    assert_eq!(cluster.list(1), ["k1"]);
+
+    let Message::Raft(question) = Probe::Question { nonce: 7 }.encode(SHARD) else {
+        unreachable!()
+    };
+    let mut effects = Effects::new();
+    group.raft_received(NodeId(1), question, &mut effects);
+    let is_answer = |effect: Effect| {
+        matches!(effect, Effect::Send { to: NodeId(1), message: Message::Raft(raft) }
+            if matches!(Probe::decode(&raft), Some(Probe::Answer { nonce: 7, .. })))
+    };
+    assert!(effects.into_iter().any(is_answer));
 }

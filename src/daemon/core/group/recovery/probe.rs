@@ -38,7 +38,7 @@ impl Probe {
         is_probe.then(|| codec::decode(&raft.message.context).ok())?
     }
 
-    pub(super) fn encode(&self, shard: ShardId) -> Message {
+    pub(crate) fn encode(&self, shard: ShardId) -> Message {
         Message::Raft(RaftMessage {
             shard,
             from: ReplicaId(0),
