@@ -26,10 +26,18 @@ pub enum ClientCommand {
         /// Print types for the isx-client package instead of a standalone client
         #[arg(long)]
         package: bool,
+        /// In TypeScript, type the numbers that you read as number | bigint | Decimal, for values that a float cannot hold
+        #[arg(long, requires = "package")]
+        exact_numbers: bool,
     },
 }
 
-pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang, package }: ClientCommand) -> Ended {
+pub(crate) async fn run(env: &Environment, command: ClientCommand) -> Ended {
+    let ClientCommand::Generate {
+        lang,
+        package,
+        exact_numbers,
+    } = command;
     let client = env.connect().await?;
     let (known, map) = (records(&client, None).await, client.cached_map());
     client.close().await;
@@ -45,7 +53,7 @@ pub(crate) async fn run(env: &Environment, ClientCommand::Generate { lang, packa
         services.insert(record.schema.service, Some(schema));
     }
     services.retain(|name, _| index::parts(name).is_none());
-    let source = source::generate(lang, &services, package);
+    let source = source::generate(lang, &services, package, exact_numbers);
     if env.wants_document() {
         return env.print_json(&json!({"schema": "isx.client/1", "source": source}));
     }

@@ -92,6 +92,8 @@ enum Form {
     /// In an answer, where defaults are filled in.
     Stored,
     Input,
+    /// Like `Input`, for a value that the program also reads.
+    Shared,
     Patch,
     /// In a message, where the field's bounds do not apply.
     Parameter,
@@ -101,6 +103,8 @@ struct Generator<'a> {
     language: Language,
     /// The file imports the client package instead of containing a client.
     is_for_package: bool,
+    /// Numbers that the program reads have the types that can hold any of them.
+    has_exact_numbers: bool,
     services: &'a Services,
     names: Names,
     /// The names of nested objects, by place and members, so that equal forms share a declaration.
@@ -109,11 +113,17 @@ struct Generator<'a> {
 }
 
 /// The whole file.
-pub(super) fn generate(language: Language, services: &Services, is_for_package: bool) -> String {
+pub(super) fn generate(
+    language: Language,
+    services: &Services,
+    is_for_package: bool,
+    has_exact_numbers: bool,
+) -> String {
     let reserved = [RESERVED, if is_for_package { RESERVED_BY_PACKAGE } else { "" }].join(" ");
     let generator = Generator {
         language,
         is_for_package,
+        has_exact_numbers,
         services,
         names: Names(reserved.split_whitespace().map(str::to_owned).collect()),
         objects: BTreeMap::new(),
@@ -233,7 +243,7 @@ impl Generator<'_> {
                 let Some(FieldType::Object(fields)) = kind else {
                     return None;
                 };
-                let members = Vec::from_iter(fields.iter().map(|field| self.member(&place, field, Form::Input)));
+                let members = Vec::from_iter(fields.iter().map(|field| self.member(&place, field, Form::Shared)));
                 Some(self.record(&[&place, suffix], &members))
             };
             let (parameters, reply) = (declare("parameters", &handler.params), declare("reply", &handler.reply));
@@ -272,7 +282,7 @@ impl Generator<'_> {
             kind: kind + self.language.or_null(form == Form::Patch && !field.required),
             is_required: match form {
                 Form::Stored => field.required || field.default.is_some(),
-                Form::Input | Form::Parameter => field.required && field.default.is_none(),
+                Form::Input | Form::Shared | Form::Parameter => field.required && field.default.is_none(),
                 Form::Patch => false,
             },
         }
@@ -280,18 +290,22 @@ impl Generator<'_> {
 
     /// `place` has the words for the name of a nested object.
     fn kind(&mut self, place: &str, kind: &FieldType, form: Form) -> String {
-        let language = self.language;
+        let (language, is_read) = (self.language, matches!(form, Form::Stored | Form::Shared));
+        // TypeScript has no arithmetic on a union of `number` and `bigint`.
+        let may_be_wide = self.is_for_package && (self.has_exact_numbers || !is_read);
         match kind {
             FieldType::String { .. } | FieldType::Timestamp => language.text().to_owned(),
             FieldType::Integer { min, max } => {
                 let is_small =
                     form != Form::Parameter && is_safe_integer(min.as_ref()) && is_safe_integer(max.as_ref());
-                let is_wide = self.is_for_package && !is_small;
+                let is_wide = may_be_wide && !is_small;
                 language
                     .pick("int", if is_wide { "isx.Integer" } else { "number" })
                     .to_owned()
             }
-            FieldType::Number { .. } if self.is_for_package => language.pick("isx.Number", "isx.Numeric").to_owned(),
+            FieldType::Number { .. } if self.is_for_package => language
+                .pick("isx.Number", if may_be_wide { "isx.Numeric" } else { "number" })
+                .to_owned(),
             FieldType::Number { .. } => language.pick("float", "number").to_owned(),
             FieldType::Boolean => language.pick("bool", "boolean").to_owned(),
             FieldType::Json | FieldType::Index(_) => language.pick("Any", "unknown").to_owned(),
@@ -300,7 +314,9 @@ impl Generator<'_> {
                 language.pick(format!("Literal[{}]", values.join(", ")), values.join(" | "))
             }
             // A patch replaces a list, and merges into a map or an object.
-            FieldType::List { items, .. } => language.list(&self.kind(place, items, Form::Input)),
+            FieldType::List { items, .. } => {
+                language.list(&self.kind(place, items, if is_read { Form::Shared } else { Form::Input }))
+            }
             FieldType::Map { items, .. } => {
                 let value = self.kind(place, items, form) + language.or_null(form == Form::Patch);
                 language.pick(format!("dict[str, {value}]"), format!("Record<string, {value}>"))
