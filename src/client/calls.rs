@@ -5,14 +5,15 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::{Client, ClientError, unexpected};
+use crate::{CallHandle, Client, ClientError, PendingCall, unexpected};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite};
 use isx_protocol::request::{Condition, Request, Response, Write};
 use isx_protocol::timer::Timer;
+use isx_protocol::units::millis;
 
 /// Longest wait of one request for a reply. A silent leader is noticed only after the wait, so a longer one takes several requests.
-const WAIT_STEP: Duration = Duration::from_secs(1);
+pub(crate) const WAIT_STEP: Duration = Duration::from_secs(1);
 
 /// A call that is not sent yet. [`Client::call`] makes it.
 #[must_use = "a call is sent by `reply` or `queue`"]
@@ -25,6 +26,7 @@ pub struct Call<'c> {
     data: serde_json::Result<Vec<u8>>,
     id: RequestId,
     wait: Duration,
+    deadline: Option<Duration>,
 }
 
 /// A handler's committed reply.
@@ -61,6 +63,9 @@ pub enum CallError {
     /// The request failed. After [`ClientError::Unknown`], retry with [`Call::id`].
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// The call is still queued: the wait is over, or it is parked. [`Call::invoke`] and [`CallHandle::result`] return this.
+    #[error("{0}")]
+    Pending(Box<PendingCall>),
 }
 
 /// A timer that is set.
@@ -86,6 +91,29 @@ impl Call<'_> {
         Self { wait, ..self }
     }
 
+    /// Makes the cluster refuse the call if it has no outcome after this time. It needs feature level 3.
+    pub fn deadline(self, deadline: Duration) -> Self {
+        let deadline = Some(deadline);
+        Self { deadline, ..self }
+    }
+
+    /// Queues the call, and returns a handle to wait for it or to cancel it.
+    pub async fn submit(self) -> Result<CallHandle, CallError> {
+        let handle = self.client.call_handle(&self.service, &self.key, self.id);
+        self.queue().await.map(|_| handle)
+    }
+
+    /// Like [`Call::reply`], but a call without a reply ends in [`CallError::Pending`], which has the cause and a handle.
+    pub async fn invoke<R: DeserializeOwned>(self) -> Result<Reply<R>, CallError> {
+        let (handle, wait, began) = (
+            self.client.call_handle(&self.service, &self.key, self.id),
+            self.wait,
+            Instant::now(),
+        );
+        let state = self.send(wait.min(WAIT_STEP)).await?;
+        handle.finish(state, wait.saturating_sub(began.elapsed())).await
+    }
+
     /// Queues the call, and returns the id for [`Client::reply`].
     pub async fn queue(self) -> Result<RequestId, CallError> {
         let id = self.id;
@@ -102,11 +130,8 @@ impl Call<'_> {
     }
 
     async fn send(self, wait: Duration) -> Result<CallState, CallError> {
-        let call = InboxWrite::Call {
-            handler: self.handler,
-            data: self.data.map_err(CallError::Data)?.into(),
-            wait_ms: wait.as_millis() as u32,
-        };
+        let data = self.data.map_err(CallError::Data)?.into();
+        let call = InboxWrite::call(self.handler, data, wait.as_millis() as u32, self.deadline.map(millis));
         let write = Write {
             service: self.service,
             key: self.key,
@@ -137,6 +162,7 @@ impl Client {
             data: encode_data(data),
             id: RequestId::random(),
             wait: self.timeout(),
+            deadline: None,
         }
     }
 
@@ -169,7 +195,7 @@ impl Client {
     }
 
     /// A failed request leaves the state as it is, because its error would claim that nothing was changed.
-    async fn wait_while_queued(
+    pub(crate) async fn wait_while_queued(
         &self,
         call: (&str, &str, RequestId),
         mut state: CallState,
@@ -189,7 +215,7 @@ impl Client {
         state
     }
 
-    async fn call_state(&self, request: Request) -> Result<CallState, ClientError> {
+    pub(crate) async fn call_state(&self, request: Request) -> Result<CallState, ClientError> {
         let wait = Duration::from_millis(request.wait_ms().into());
         match self.ask_inbox(request, self.timeout().saturating_add(wait)).await? {
             InboxResponse::Call(state) => Ok(state),
@@ -222,12 +248,12 @@ pub(crate) fn instant(wall_ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(wall_ms)
 }
 
-fn reply_query((service, key, request): (&str, &str, RequestId), wait: Duration) -> Request {
+pub(crate) fn reply_query((service, key, request): (&str, &str, RequestId), wait: Duration) -> Request {
     let wait_ms = wait.min(WAIT_STEP).as_micros().div_ceil(1_000) as u32;
     inbox_query(service, key, InboxQuery::Reply { request, wait_ms })
 }
 
-fn decode<R: DeserializeOwned>(request: RequestId, state: CallState) -> Result<Reply<R>, CallError> {
+pub(crate) fn decode<R: DeserializeOwned>(request: RequestId, state: CallState) -> Result<Reply<R>, CallError> {
     match state {
         CallState::Replied { version, reply } => {
             let value = serde_json::from_slice(&reply.unwrap_or(Bytes::from_static(b"null")));

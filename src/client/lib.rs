@@ -29,6 +29,7 @@
 //! or may have handed it to one that did. A node that sends nothing at all for that long gets no new requests
 //! meanwhile.
 mod batch;
+mod call_handle;
 mod calls;
 mod commit;
 mod connection;
@@ -63,6 +64,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+pub use call_handle::{CallHandle, PendingCall};
 pub use calls::{Call, CallError, Reply, ScheduledTimer};
 use dialler::Dialler;
 pub use error::{ClientError, ConnectError};

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 
 use isx_protocol::commit::{Commit, Edit, EditOp};
 use isx_protocol::path::Path;
@@ -26,6 +27,22 @@ pub(super) fn create(commit: Commit, state: &str) -> Changed {
     }
     let document = document.encode();
     Ok((commit.put(document.clone()), Some(document)))
+}
+
+pub(super) fn is_empty(state: &str) -> bool {
+    create(Commit::new(), state).is_ok_and(|(_, document)| document.is_none())
+}
+
+/// The state of a new entity: that of the type's default, with the schema's defaults in it. `None` if the type cannot hold them.
+pub(super) fn with_defaults<S: DeserializeOwned>(state: &str, defaults: &[u8]) -> Option<S> {
+    let (mut state, defaults) = (
+        Document::parse(state.as_bytes()).unwrap_or_else(|_| Document::empty()),
+        Document::parse(defaults).ok()?,
+    );
+    for (name, value) in defaults.fields() {
+        state.set(name, value);
+    }
+    serde_json::from_slice(&state.encode()).ok()
 }
 
 pub(super) fn update(mut commit: Commit, stored: Bytes, before: &str, after: &str) -> Changed {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Entity, changes};
+use super::{Cancellation, Entity, changes};
 use crate::calls::instant;
 use isx_protocol::commit::Commit;
 use isx_protocol::id::RequestId;
@@ -45,6 +45,8 @@ pub struct Message<M> {
     pub timer: Option<(String, SystemTime)>,
     /// The W3C trace context, for [`Client::traced`](crate::Client::traced).
     pub traceparent: Option<String>,
+    /// Says when the result is no longer wanted.
+    pub cancellation: Cancellation,
 }
 
 impl<M> Message<M> {
@@ -58,12 +60,13 @@ impl<M> Message<M> {
             from: None,
             timer: None,
             traceparent: None,
+            cancellation: Cancellation::default(),
         }
     }
 }
 
 impl<M: DeserializeOwned> Message<M> {
-    fn decode(message: InboxMessage) -> Result<Self, HandlerError> {
+    fn decode(message: InboxMessage, cancellation: Cancellation) -> Result<Self, HandlerError> {
         let data = match size_of::<M>() {
             // `()` and unit structs are `null` in JSON, and data is always an object.
             0 => serde_json::from_slice(b"null").or_else(|_| serde_json::from_slice(&message.data)),
@@ -84,6 +87,7 @@ impl<M: DeserializeOwned> Message<M> {
             traceparent: message
                 .trace
                 .map(|parent| format!("00-{:032x}-{:016x}-01", parent.trace, parent.span)),
+            cancellation,
         })
     }
 }
@@ -129,7 +133,10 @@ pub(super) struct Input {
     pub(super) service: String,
     pub(super) key: String,
     pub(super) document: Option<Bytes>,
+    /// The schema's defaults, for an entity that does not exist.
+    pub(super) defaults: Option<Bytes>,
     pub(super) message: InboxMessage,
+    pub(super) cancellation: Cancellation,
 }
 
 #[derive(Debug)]
@@ -155,15 +162,22 @@ where
                   service,
                   key,
                   document,
+                  defaults,
                   message,
+                  cancellation,
               }| {
             let handler = handler.clone();
             Box::pin(async move {
                 let state = document.as_deref().map(serde_json::from_slice::<S>).transpose();
-                let state = state.map_err(cannot("decode the entity"))?.unwrap_or_default();
-                let before = serde_json::to_string(&state).map_err(cannot("encode the entity"))?;
+                let mut state = state.map_err(cannot("decode the entity"))?.unwrap_or_default();
+                let mut before = serde_json::to_string(&state).map_err(cannot("encode the entity"))?;
+                let was_empty = defaults.is_some() && changes::is_empty(&before);
+                if let Some(initial) = defaults.and_then(|defaults| changes::with_defaults::<S>(&before, &defaults)) {
+                    state = initial;
+                    before = serde_json::to_string(&state).map_err(cannot("encode the entity"))?;
+                }
                 let mut entity = Entity::new(service, key, state, document.is_some());
-                let message = Message::decode(message)?;
+                let message = Message::decode(message, cancellation)?;
                 let reply = handler(&mut entity, message).await?;
                 let reply = serde_json::to_vec(&reply).map_err(cannot("encode the reply"))?;
                 let after = serde_json::to_string(&entity.state).map_err(cannot("encode the entity"))?;
@@ -172,6 +186,7 @@ where
                     Some(_) if is_deleted => Ok((entity.effects.delete(), None)),
                     None if is_deleted => Ok((entity.effects, None)),
                     Some(stored) => changes::update(entity.effects, stored, &before, &after),
+                    None if was_empty && after == before => changes::create(entity.effects, "{}"),
                     None => changes::create(entity.effects, &after),
                 }
                 .map_err(cannot("encode the entity"))?;

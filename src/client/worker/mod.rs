@@ -29,9 +29,11 @@
 //! ```
 //!
 //! A handler may run more than once for a message, and its result is committed exactly once.
+mod cancellation;
 mod changes;
 mod entity;
 mod handler;
+mod lease;
 mod pulls;
 mod task;
 #[cfg(test)]
@@ -44,9 +46,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use cancellation::Cancellation;
 pub use entity::{Entity, SentMessage};
 pub use handler::{Handler, HandlerError, Message};
 
@@ -63,6 +67,7 @@ pub struct Worker {
     concurrency: usize,
     batch_size: u32,
     is_stopping: AtomicBool,
+    turns: task::Turns,
 }
 
 impl Worker {
@@ -74,13 +79,14 @@ impl Worker {
             concurrency: 64,
             batch_size: 64,
             is_stopping: AtomicBool::new(false),
+            turns: task::Turns::default(),
         }
     }
 
     /// Registers an async function or closure for a handler of the service's schema, in place of any earlier one.
     ///
-    /// `S` is the entity's document, `M` the message's data and `R` the reply. An absent entity starts as `S::default()`. Fields that
-    /// `S` does not have keep their values.
+    /// `S` is the entity's document, `M` the message's data and `R` the reply. An absent entity starts as `S::default()`, with the
+    /// schema's defaults in it. Fields that `S` does not have keep their values.
     pub fn handler<S, M, R, F>(mut self, service: &str, name: &str, handler: F) -> Self
     where
         S: Serialize + DeserializeOwned + Default + Send + 'static,
@@ -121,10 +127,14 @@ impl Worker {
         let worker = Arc::new(self);
         let mut shutdown = pin!(async { drop(shutdown.await) });
         let (mut pulls, mut tasks, mut outcome) = (Pulls::new(&worker), JoinSet::new(), Ok(()));
+        // While a task has to run alone, no other begins. It gets its signal when the earlier ones have ended.
+        let (mut is_isolating, mut start_signal) = (false, None::<oneshot::Sender<()>>);
         loop {
             while tasks.try_join_next().is_some() {}
+            is_isolating &= !tasks.is_empty();
+            drop(start_signal.take_if(|_| tasks.len() == 1));
             let is_stopping = worker.is_stopping();
-            if !is_stopping {
+            if !is_stopping && !is_isolating {
                 pulls.start(worker.concurrency.saturating_sub(tasks.len()));
             }
             let resume = pulls.paused_until;
@@ -132,7 +142,17 @@ impl Worker {
                 biased;
                 () = &mut shutdown, if !is_stopping => worker.stop(),
                 Some(pulled) = pulls.next() => match pulled {
-                    Ok(pulled) => pulled.into_iter().for_each(|task| _ = tasks.spawn(task::run(worker.clone(), task))),
+                    Ok(pulled) => for assignment in pulled {
+                        let mut start = None;
+                        if is_isolating {
+                            tasks.spawn(lease::give_back(worker.client.clone(), assignment));
+                            continue;
+                        } else if assignment.runs_alone {
+                            let (signal, receiver) = oneshot::channel();
+                            (is_isolating, start_signal, start) = (true, Some(signal), Some(receiver));
+                        }
+                        tasks.spawn(task::run(worker.clone(), assignment, start));
+                    },
                     Err(error) => {
                         worker.stop();
                         outcome = Err(error);

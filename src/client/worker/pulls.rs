@@ -14,7 +14,7 @@ use crate::{Client, ClientError, unexpected};
 use isx_client_machine::{Cluster, Link};
 use isx_protocol::error::Code;
 use isx_protocol::id::NodeId;
-use isx_protocol::inbox::{InboxResponse, Pull, TASKS_MAX, Task};
+use isx_protocol::inbox::{Assignment, Pull, TASKS_MAX};
 use isx_protocol::request::Request;
 
 /// Short, because the pull of a worker that has died can still be given tasks.
@@ -29,7 +29,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The node that was asked, and what it returned.
-type Answer = (Option<NodeId>, Result<Vec<Task>, ClientError>);
+type Answer = (Option<NodeId>, Result<Vec<Assignment>, ClientError>);
 
 pub(super) struct Pulls {
     client: Client,
@@ -86,8 +86,12 @@ impl Pulls {
             self.open.push((node, slots));
             let (client, mut request) = (self.client.clone(), Box::new(self.template.clone()));
             request.max_tasks = slots as u32;
+            let request = Request::PullAssignments {
+                pull: request,
+                isolates: true,
+            };
             self.answers
-                .spawn(async move { (node, pull(&client, node, Request::Pull(request)).await) });
+                .spawn(async move { (node, pull(&client, node, request).await) });
         }
     }
 
@@ -105,7 +109,7 @@ impl Pulls {
     }
 
     /// The next answer; `None` if no pull is open. Only a permanent error is returned. Cancelling it loses nothing.
-    pub(super) async fn next(&mut self) -> Option<Result<Vec<Task>, ClientError>> {
+    pub(super) async fn next(&mut self) -> Option<Result<Vec<Assignment>, ClientError>> {
         let (node, answer) = self.answers.join_next().await?.ok()?;
         self.open.retain(|(open, _)| *open != node);
         Some(match answer {
@@ -130,7 +134,7 @@ impl Pulls {
     }
 }
 
-async fn pull(client: &Client, node: Option<NodeId>, request: Request) -> Result<Vec<Task>, ClientError> {
+async fn pull(client: &Client, node: Option<NodeId>, request: Request) -> Result<Vec<Assignment>, ClientError> {
     // It also finds nodes that have joined.
     client.refresh_map();
     let response = match node {
@@ -141,10 +145,9 @@ async fn pull(client: &Client, node: Option<NodeId>, request: Request) -> Result
         }
         None => client.request_within(request, TIME_LIMIT).await,
     };
-    match inbox_answer(response?)? {
-        InboxResponse::Tasks(tasks) => Ok(tasks),
-        _ => Err(unexpected("pull")),
-    }
+    inbox_answer(response?)?
+        .into_assignments()
+        .ok_or_else(|| unexpected("pull"))
 }
 
 fn is_permanent(error: &ClientError) -> bool {

@@ -46,6 +46,7 @@ mod shard;
 mod simulate;
 mod slow;
 mod status;
+mod stored_work;
 mod token;
 mod top;
 pub(crate) mod topics;

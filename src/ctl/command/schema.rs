@@ -82,10 +82,10 @@ pub struct ApplyArgs {
     /// Fail unless the schema is at this version (one file only); 0 means no schema yet
     #[arg(long, value_name = "V")]
     if_version: Option<u64>,
-    /// Number of existing documents to test against a breaking change; 0 skips the test
-    #[arg(long, default_value_t = 1_000, value_name = "N")]
+    /// Number of documents, inboxes and entities' timers to test against the change; 0 skips the test
+    #[arg(long, default_value_t = SAMPLE, value_name = "N")]
     sample: u32,
-    /// Allow changes that may invalidate existing documents
+    /// Allow changes that may invalidate existing documents, waiting messages or timers
     #[arg(long)]
     allow_breaking: bool,
     /// Show what would change, without changing it
@@ -221,6 +221,24 @@ fn differences(known: &[SchemaRecord], read: &[Read]) -> Result<Vec<Difference>,
     Ok(all)
 }
 
+/// The differences, with those marked as breaking that waiting messages or timers do not fit.
+async fn checked_differences(
+    client: &Client,
+    known: &[SchemaRecord],
+    read: &[Read],
+    sample: u32,
+) -> Result<Vec<Difference>, CtlError> {
+    together(known, read)?;
+    let mut all = differences(known, read)?;
+    for (difference, new) in all.iter_mut().zip(read) {
+        let old = known.iter().find(|record| record.schema.service == difference.service);
+        if let Some(old) = old.and_then(|record| record.schema.parse().ok()) {
+            super::stored_work::mark_breaking(client, (&old, &new.schema), sample, &mut difference.changes).await?;
+        }
+    }
+    Ok(all)
+}
+
 fn difference_text(difference: &Difference) -> String {
     let Difference { service, version, .. } = difference;
     let mut text = match (version, difference.is_same) {
@@ -247,11 +265,9 @@ fn difference_json(difference: &Difference) -> Value {
 async fn show_diff(env: &Environment, files: &Files) -> Ended {
     let read = read(files)?;
     let client = env.connect().await?;
-    let known = records(&client, None).await;
+    let all = async { checked_differences(&client, &records(&client, None).await?, &read, SAMPLE).await }.await;
     client.close().await;
-    let known = known?;
-    together(&known, &read)?;
-    let all = differences(&known, &read)?;
+    let all = all?;
     if env.wants_document() {
         let items: Vec<Value> = all.iter().map(difference_json).collect();
         return env.print_json(&json!({"schema": "isx.schema.diff/1", "items": items}));
@@ -304,6 +320,9 @@ async fn sample(client: &Client, schema: &Schema, most: u32) -> Result<Sample, C
 /// How long `schema apply` waits for the cluster to rebuild derived data.
 const REBUILD_WAIT: Duration = Duration::from_secs(5);
 
+/// How many documents, inboxes and entities' timers are tested by default.
+const SAMPLE: u32 = 1_000;
+
 /// Documents named in a refusal.
 const EXAMPLES: usize = 5;
 
@@ -314,14 +333,23 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     }
     let client = env.connect().await?;
     let known = records(&client, None).await?;
-    together(&known, &read)?;
-    let all = differences(&known, &read)?;
+    let all = checked_differences(&client, &known, &read, args.sample).await?;
     let map = client.map().await?;
     let mut counted = BTreeMap::new();
     for (difference, new) in all.iter().zip(&read) {
         // A first schema is a change from "anything goes".
         let is_first = difference.version == 0;
-        let may_break = is_first || difference.changes.iter().any(|change| change.breaking.is_some());
+        let concerns_documents = |change: &&Change| {
+            !["handler.", "timer.", "accept"]
+                .iter()
+                .any(|part| change.path.starts_with(part))
+        };
+        let may_break = is_first
+            || difference
+                .changes
+                .iter()
+                .filter(concerns_documents)
+                .any(|change| change.breaking.is_some());
         let is_there = is_first.then(|| map.services.iter().any(|service| service.name == difference.service));
         if args.sample > 0 && may_break && is_there != Some(false) {
             let sample = sample(&client, &new.schema, args.sample).await?;
@@ -689,6 +717,12 @@ async fn left_to_do(
     if state.level < level::QUERIES && before.is_some() && !outdated_links(before, after).is_empty() {
         commands.push(command!(
             "isxctl upgrade finalize      rebuilds the aggregates and links of {}",
+            after.service
+        ));
+    }
+    if state.level < level::LASTING_TIMERS && before.is_some_and(|before| !before.timers().eq(after.timers())) {
+        commands.push(command!(
+            "isxctl upgrade finalize      until then, a changed timer reaches an entity of {} at its next write, and may fire again",
             after.service
         ));
     }

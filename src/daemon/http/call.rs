@@ -16,7 +16,7 @@ use super::retries::Retries;
 use super::{Node, target};
 use isx_protocol::error::{Class, Code, Knowledge, WireError};
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{InboxQuery, InboxWrite};
+use isx_protocol::inbox::InboxQuery;
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Request, Response};
 use isx_protocol::trace::{TraceParent, TraceSpan};
@@ -205,6 +205,18 @@ impl<'a, N: Node> Call<'a, N> {
         self.wait
     }
 
+    /// Whether `Prefer` has this token.
+    pub(super) fn prefers(&self, token: &str) -> bool {
+        let values = self
+            .headers
+            .get_all(&PREFER)
+            .iter()
+            .filter_map(|value| value.to_str().ok());
+        values
+            .flat_map(|value| value.split([',', ';']))
+            .any(|one| one.trim().eq_ignore_ascii_case(token))
+    }
+
     /// Makes time for a wait that starts now, unless the caller has set the limit. Returns when the wait ends.
     pub(super) fn extend_limit(&mut self, wait: Duration) -> Instant {
         let end = self.began.elapsed() + wait;
@@ -279,16 +291,16 @@ impl<'a, N: Node> Call<'a, N> {
 fn attempt(request: &Request, since: Instant) -> Request {
     let mut attempt = request.clone();
     let wait_ms = match &mut attempt {
-        Request::Pull(pull) => &mut pull.wait_ms,
+        Request::Pull(pull) | Request::PullAssignments { pull, .. } => &mut pull.wait_ms,
         Request::Inbox {
             query: InboxQuery::Reply { wait_ms, .. },
             ..
         } => wait_ms,
         Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
             match &mut write.change {
-                Change::Inbox(change) => match &mut **change {
-                    InboxWrite::Call { wait_ms, .. } => wait_ms,
-                    _ => return attempt,
+                Change::Inbox(change) => match change.wait_ms_mut() {
+                    Some(wait_ms) => wait_ms,
+                    None => return attempt,
                 },
                 _ => return attempt,
             }

@@ -15,11 +15,12 @@ use super::target::Target;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{
-    CallState, InboxMessage, InboxQuery, InboxResponse, InboxView, InboxWrite, LIST_MAX, Origin, TimerView, WAIT_MS_MAX,
+    CANCELLED, CallState, InboxMessage, InboxQuery, InboxResponse, InboxView, InboxWrite, LIST_MAX, Origin, TimerView,
+    WAIT_MS_MAX,
 };
 use isx_protocol::request::{Condition, Request, Response, Write};
 use isx_protocol::timer::Schedule;
-use isx_protocol::units::instant_text;
+use isx_protocol::units::{instant_text, millis};
 
 /// How long a call waits for its reply by default, and a pull for work.
 pub(super) const WAIT: Duration = Duration::from_secs(20);
@@ -28,6 +29,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 const WAIT_MIN: Duration = Duration::from_millis(150);
 /// The pause before the gateway asks a new leader for a reply.
 const PAUSE: Duration = Duration::from_millis(50);
+const PROGRESS_LIMIT: Duration = Duration::from_millis(500);
+const DEADLINE: &str = "deadlineSeconds";
 /// Messages in a listing by default.
 pub(super) const LIMIT: u32 = 100;
 
@@ -39,23 +42,23 @@ pub(super) async fn call(
     body: Bytes,
 ) -> Answer {
     call.expects("application/json")?;
-    if !target.query.is_empty() || Precondition::of_write(call, None)? != Precondition::NONE {
+    let has_other_parameters = target.query.iter().any(|(name, _)| name != DEADLINE);
+    if has_other_parameters || Precondition::of_write(call, None)? != Precondition::NONE {
         return Err(Problem::bad_request(
-            "a call takes no parameters and no conditions: pass them to the handler in the body",
+            "a call takes no conditions, and no parameter but deadlineSeconds: pass them to the handler in the body",
         ));
     }
+    let [deadline] = target.parameters([DEADLINE])?;
+    let deadline_ms = deadline.map(deadline_ms).transpose()?;
     if key.is_empty() {
         return Err(Problem::bad_request("the address has no key: /v1/SERVICE/KEY"));
     }
     let until = call.extend_limit(call.preferred_wait().unwrap_or(WAIT).min(WAIT_MAX));
-    let change = InboxWrite::Call {
-        handler: handler.to_owned(),
-        data: match body.trim_ascii() {
-            b"" => Bytes::from_static(b"{}"),
-            _ => body,
-        },
-        wait_ms: millis_until(until),
+    let data = match body.trim_ascii() {
+        b"" => Bytes::from_static(b"{}"),
+        _ => body,
     };
+    let change = InboxWrite::call(handler.to_owned(), data, millis_until(until), deadline_ms);
     let write = Write {
         service: service.to_owned(),
         key: key.to_owned(),
@@ -64,7 +67,56 @@ pub(super) async fn call(
         change: change.into(),
     };
     let state = ask_state(call, Request::write(write, call.span()).with_chosen_id()).await?;
-    answer(call, (service, key), call.id, state, until).await
+    let explains = call.preferred_wait() != Some(Duration::ZERO);
+    answer(call, (service, key), (call.id, state), until, explains).await
+}
+
+fn deadline_ms(seconds: &str) -> Result<u64, Problem> {
+    let span = seconds
+        .parse()
+        .ok()
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let span = span.filter(|span| !span.is_zero());
+    let invalid = || Problem::bad_request(format!("{DEADLINE} is a number above 0, and not `{seconds:.60}`"));
+    Ok(millis(span.ok_or_else(invalid)?).max(1))
+}
+
+/// Answers as `outcome` does, except that a cancelled call is a success.
+pub(super) async fn cancel(
+    call: &mut Call<'_, impl Node>,
+    (service, key): (&str, &str),
+    id: &str,
+    target: &Target,
+) -> Answer {
+    if !target.query.is_empty() || Precondition::of_write(call, None)? != Precondition::NONE {
+        return Err(Problem::bad_request(
+            "cancelling a call takes no parameters and no conditions",
+        ));
+    }
+    let request = call.id_of(id)?;
+    // It is safe to repeat, and the caller's Idempotency-Key may be that of the call.
+    let write = Write {
+        id: RequestId::unnumbered(fastrand::u128(..)),
+        ..Write::new(service, key, InboxWrite::Cancel { request }.into())
+    };
+    match ask_state(call, Request::Write(write)).await? {
+        CallState::Refused(reason) if reason == CANCELLED => Ok(json(
+            StatusCode::OK,
+            format!("{{\"request\":\"{request}\",\"state\":\"cancelled\"}}\n"),
+        )),
+        state => answer(call, (service, key), (request, state), Instant::now(), false).await,
+    }
+}
+
+/// The members that say why a call is still queued. There are none if its leader does not say so promptly.
+async fn progress(call: &mut Call<'_, impl Node>, entity: (&str, &str), request: RequestId) -> String {
+    let asked = ask(call, query(entity, InboxQuery::Progress { request }));
+    match Box::pin(tokio::time::timeout(PROGRESS_LIMIT, asked)).await {
+        Ok(Ok(InboxResponse::Progress(Some(progress)))) => {
+            format!(r#","cause":{},"parked":{}"#, json!(progress.cause), progress.is_parked)
+        }
+        _ => String::new(),
+    }
 }
 
 pub(super) async fn outcome(call: &mut Call<'_, impl Node>, entity: (&str, &str), id: &str) -> Answer {
@@ -72,15 +124,15 @@ pub(super) async fn outcome(call: &mut Call<'_, impl Node>, entity: (&str, &str)
     let until = call.extend_limit(call.preferred_wait().unwrap_or_default().min(WAIT_MAX));
     // A failed lookup says nothing about the call.
     let state = ask_state(call, reply_query(entity, id, until)).await;
-    answer(call, entity, id, state.map_err(Problem::may_be_done)?, until).await
+    answer(call, entity, (id, state.map_err(Problem::may_be_done)?), until, true).await
 }
 
 async fn answer(
     call: &mut Call<'_, impl Node>,
     (service, key): (&str, &str),
-    id: RequestId,
-    mut state: CallState,
+    (id, mut state): (RequestId, CallState),
     until: Instant,
+    explains: bool,
 ) -> Answer {
     // A leader that steps down answers its callers early.
     while state == CallState::Queued && Instant::now() + WAIT_MIN < until {
@@ -99,9 +151,13 @@ async fn answer(
             Ok(json(StatusCode::OK, body))
         }
         CallState::Queued => {
+            let members = match explains {
+                true => progress(call, (service, key), id).await,
+                false => String::new(),
+            };
             let mut response = json(
                 StatusCode::ACCEPTED,
-                format!("{{\"request\":\"{id}\",\"state\":\"queued\"}}\n"),
+                format!("{{\"request\":\"{id}\",\"state\":\"queued\"{members}}}\n"),
             );
             let address = format!("{}/calls/{id}", address_of(service, key));
             response.headers_mut().insert(LOCATION, entity::text(&address));

@@ -242,9 +242,11 @@ async fn below(
         }
         (["requests", id], &Method::GET | &Method::HEAD) => return details::request(call, service, key, id).await,
         (["calls", id], &Method::GET | &Method::HEAD) => return inbox::outcome(call, (service, key), id).await,
+        (["calls", id], &Method::DELETE) => return inbox::cancel(call, (service, key), id, target).await,
+        (["calls", _], _) => return Err(not_allowed("GET, HEAD, DELETE")),
         (["inbox"], &Method::GET | &Method::HEAD) => return inbox::inbox(call, (service, key), target).await,
         (["timers"], &Method::GET | &Method::HEAD) => return inbox::timers(call, (service, key)).await,
-        (["details" | "ledger" | "inbox" | "timers"] | ["children" | "requests" | "calls", _], _) => {
+        (["details" | "ledger" | "inbox" | "timers"] | ["children" | "requests", _], _) => {
             return Err(not_allowed("GET, HEAD"));
         }
         (["history"], &Method::GET | &Method::HEAD) => return entity::history(call, service, key).await,

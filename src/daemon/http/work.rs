@@ -16,7 +16,7 @@ use super::problem::Problem;
 use super::target::Target;
 use isx_protocol::codec::DOCUMENT_BYTES_MAX;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::inbox::{InboxQuery, InboxResponse, InboxWrite, Pull, Task};
+use isx_protocol::inbox::{Assignment, InboxQuery, InboxResponse, InboxWrite, Pull, ResultsReceipt};
 use isx_protocol::request::{Condition, Request, Write};
 
 /// A result with a document of the largest size must fit. Unit: bytes.
@@ -36,7 +36,13 @@ pub(super) async fn work(call: &mut Call<'_, impl Node>, target: &Target, body: 
     let receipts = run_all(call, results, commit).await?.join(",");
     // The results are committed, so they are answered even beyond the caller's share.
     let _ = call.hold(receipts.len());
-    let extended = run_all(call, extend, renew).await?;
+    let renewals = run_all(call, extend, renew).await?;
+    let [extended, lost] =
+        [true, false].map(|is_held| Vec::from_iter(renewals.iter().map(|&one| one == Some(is_held))));
+    let lost = match lost.contains(&true) {
+        true => format!(r#","lost":{}"#, json!(lost)),
+        false => String::new(),
+    };
     let tasks = match pull {
         Some(pull) => match ask_tasks(call, pull).await {
             Err(problem) if only_pulls => return Err(problem),
@@ -45,7 +51,7 @@ pub(super) async fn work(call: &mut Call<'_, impl Node>, target: &Target, body: 
         None => Vec::new(),
     };
     let body = format!(
-        "{{\"receipts\":[{receipts}],\"extended\":{},\"tasks\":[{}]}}\n",
+        "{{\"receipts\":[{receipts}],\"extended\":{}{lost},\"tasks\":[{}]}}\n",
         json!(extended),
         Vec::from_iter(tasks.iter().map(task)).join(",")
     );
@@ -87,21 +93,24 @@ async fn commit(subcall: Subcall<impl Node>, results: Results) -> String {
         entity: (service, key),
         version,
         results,
+        keeps_lease,
     } = results;
     let write = Write {
         service,
         key,
         id: subcall.id,
         condition: Condition::Always,
-        change: InboxWrite::Results { version, results }.into(),
+        change: match keeps_lease {
+            true => InboxWrite::EarlyResults { version, results }.into(),
+            false => InboxWrite::Results { version, results }.into(),
+        },
     };
+    let members =
+        |receipt: ResultsReceipt| format!(r#""committed":{},"error":{}"#, receipt.committed, json!(receipt.error));
     let problem = match inbox::ask(&mut subcall.call(), Request::Write(write)).await {
-        Ok(InboxResponse::Receipt(receipt)) => {
-            return format!(
-                r#"{{"committed":{},"error":{}}}"#,
-                receipt.committed,
-                json!(receipt.error)
-            );
+        Ok(InboxResponse::Receipt(receipt)) => return format!("{{{}}}", members(receipt)),
+        Ok(InboxResponse::EarlyReceipt { receipt, version }) => {
+            return format!(r#"{{{},"version":{version}}}"#, members(receipt));
         }
         Ok(other) => unexpected(&other.into()).may_be_done(),
         Err(problem) => problem,
@@ -109,33 +118,42 @@ async fn commit(subcall: Subcall<impl Node>, results: Results) -> String {
     json!({"problem": problem.document(Some(subcall.id))}).to_string()
 }
 
-/// Returns whether the lease is known to be held.
-async fn renew(subcall: Subcall<impl Node>, extension: Extension) -> bool {
+/// Returns whether the lease is held, or `None` if that is not known.
+async fn renew(subcall: Subcall<impl Node>, extension: Extension) -> Option<bool> {
     let Extension { entity, id, lease_ms } = extension;
     let request = inbox::query((&entity.0, &entity.1), InboxQuery::Extend { id, lease_ms });
-    matches!(
-        inbox::ask(&mut subcall.call(), request).await,
-        Ok(InboxResponse::Flag(true))
-    )
-}
-
-async fn ask_tasks(call: &mut Call<'_, impl Node>, pull: Pull) -> Result<Vec<Task>, Problem> {
-    call.extend_limit(Duration::from_millis(pull.wait_ms.into()));
-    match inbox::ask(call, Request::Pull(Box::new(pull))).await? {
-        InboxResponse::Tasks(tasks) => Ok(tasks),
-        other => Err(unexpected(&other.into())),
+    match inbox::ask(&mut subcall.call(), request).await {
+        Ok(InboxResponse::Flag(is_held)) => Some(is_held),
+        _ => None,
     }
 }
 
-fn task(task: &Task) -> String {
+async fn ask_tasks(call: &mut Call<'_, impl Node>, pull: Pull) -> Result<Vec<Assignment>, Problem> {
+    call.extend_limit(Duration::from_millis(pull.wait_ms.into()));
+    // A header, because a gateway of an earlier release refuses an unknown member of the body.
+    let (pull, isolates) = (Box::new(pull), call.prefers("isolation"));
+    let answer = inbox::ask(call, Request::PullAssignments { pull, isolates }).await?;
+    let unexpected = || Problem::refused(WireError::new(Code::Internal, "the answer to a pull has no tasks"));
+    answer.into_assignments().ok_or_else(unexpected)
+}
+
+fn task(assignment: &Assignment) -> String {
+    let task = &assignment.task;
     let messages = task.messages.iter().map(message_members);
+    let defaults = assignment.defaults.as_deref().map(String::from_utf8_lossy);
+    let optional = [
+        defaults.map(|defaults| format!(r#","defaults":{defaults}"#)),
+        assignment.runs_alone.then(|| r#","alone":true"#.to_owned()),
+        (assignment.takes_early_results && task.messages.len() > 1).then(|| r#","earlyResults":true"#.to_owned()),
+    ];
     format!(
-        r#"{{"entity":{},"version":{},"state":{},"leaseSeconds":{},"timeoutSeconds":{},"messages":[{}]}}"#,
+        r#"{{"entity":{},"version":{},"state":{},"leaseSeconds":{},"timeoutSeconds":{},"messages":[{}]{}}}"#,
         json!(format!("{}/{}", task.service, task.key)),
         task.version,
         String::from_utf8_lossy(task.document.as_deref().unwrap_or(b"null")),
         seconds(task.lease_ms.into()),
         seconds(task.timeout_ms.into()),
         Vec::from_iter(messages.map(|members| format!("{{{members}}}"))).join(","),
+        String::from_iter(optional.into_iter().flatten()),
     )
 }

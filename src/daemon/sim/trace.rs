@@ -250,6 +250,7 @@ impl fmt::Display for BriefMessage<'_> {
             Message::Heartbeat(heartbeat) => write!(f, "{heartbeat:?}"),
             Message::WorkWanted(names) => write!(f, "workers pull for {} handlers", names.len()),
             Message::WorkOffered(work) => write!(f, "offers work for {} handlers", work.len()),
+            Message::Leases(handover) => write!(f, "hands over {} leases of {}", handover.leases.len(), handover.shard),
             Message::GiveUp(nodes) => write!(f, "gives up {nodes:?}"),
             Message::Support(support) => write!(f, "{support:?}"),
             Message::SleepAccepted(offer) | Message::Pledge(offer, _) => {

@@ -126,6 +126,8 @@ marks! {
     ResultConflicts,
     /// A worker's lease expires.
     LeaseExpires,
+    /// A leader adopts a lease that it has not granted.
+    LeaseReclaimed,
     /// A pull goes to a peer that has offered work.
     PullForwarded,
     /// A ready inbox does not fit the leader's list.

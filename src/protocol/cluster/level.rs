@@ -11,13 +11,15 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::DirectoryStep;
+use crate::commit::Commit;
 use crate::error::{Code, WireError};
 use crate::hello::PROTOCOL_NEWEST;
 use crate::id::{DIRECTORY_SHARD, Epoch, ShardId};
+use crate::inbox::{InboxQuery, InboxWrite};
 use crate::inspection::Topic;
 use crate::key::Position;
 use crate::operator::{Order, Question};
-use crate::request::{NodeStatus, ReplicaStatus, Request};
+use crate::request::{Change, NodeStatus, ReplicaStatus, Request};
 use crate::shard::ShardDescriptor;
 use crate::trial::{ShardTrial, Trial};
 
@@ -72,6 +74,14 @@ pub const GIVEN_UP_VOTERS: u32 = 3;
 pub const MARKED_CLIENTS: u32 = 3;
 /// The directory records failed backups, and since when it expects one.
 pub const BACKUP_REPORTS: u32 = 3;
+/// A sender parks each refused message that nothing else takes, and parked messages do not count towards its limits.
+pub const PARKED_REFUSALS: u32 = 3;
+/// A timer keeps its stage through schema changes and restores, and a new schema timer reaches existing entities.
+pub const LASTING_TIMERS: u32 = 3;
+/// A leader hands its leases to its successor, and a worker can commit results without ending its lease.
+pub const LASTING_LEASES: u32 = 3;
+/// A call can be cancelled or have a deadline, and a handler can be stateless or refuse after its last attempt.
+pub const CALL_CONTROL: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;
@@ -108,6 +118,7 @@ impl Request {
     /// The level that a node must support to decode this request.
     pub fn level(&self) -> u32 {
         match self {
+            _ if let Some((_, level)) = self.recent_feature() => level,
             _ if self.is_commit() => COMMITS,
             _ if self.is_for_handlers() => HANDLERS,
             Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
@@ -139,6 +150,37 @@ impl Request {
         }
     }
 
+    /// The name and the level of a feature of commits or handlers that came after level 2, if the request uses one.
+    #[doc(hidden)]
+    pub fn recent_feature(&self) -> Option<(&'static str, u32)> {
+        let restores = |commit: &Commit| {
+            commit
+                .restores_timers()
+                .then_some(("restoring a timer", LASTING_TIMERS))
+        };
+        match self {
+            Request::Write(write)
+            | Request::TracedWrite(write, _)
+            | Request::ChosenIdWrite(write, _)
+            | Request::TryWrite(write) => match &write.change {
+                Change::Commit(commit) => restores(commit),
+                Change::Inbox(write) => match &**write {
+                    InboxWrite::EarlyResults { .. } => Some(("keeping a lease", LASTING_LEASES)),
+                    InboxWrite::CallWithDeadline { .. } => Some(("a call's deadline", CALL_CONTROL)),
+                    InboxWrite::Cancel { .. } => Some(("cancelling a call", CALL_CONTROL)),
+                    other => other.commits().find_map(restores),
+                },
+                _ => None,
+            },
+            Request::Inbox {
+                query: InboxQuery::Progress { .. },
+                ..
+            } => Some(("a call's progress", CALL_CONTROL)),
+            Request::PullAssignments { .. } => Some(("a worker", LASTING_LEASES)),
+            _ => None,
+        }
+    }
+
     /// This request in a form that a node of this level can decode.
     ///
     /// # Errors
@@ -146,6 +188,10 @@ impl Request {
     pub fn for_level(self, level: u32) -> Result<Self, WireError> {
         match self {
             _ if self.level() <= level.max(BASE) => Ok(self),
+            Request::PullAssignments { pull, .. } => Request::Pull(pull).for_level(level),
+            _ if let Some((feature, needed)) = self.recent_feature() => {
+                Err(refusal(Code::ProtocolVersion, feature, needed))
+            }
             _ if self.is_commit() => Err(refusal(Code::ProtocolVersion, "a commit", COMMITS)),
             _ if self.is_for_handlers() => Err(refusal(Code::ProtocolVersion, "a handler", HANDLERS)),
             Request::Scan { backward: true, .. } => Err(refusal(Code::ProtocolVersion, "descending order", QUERIES)),

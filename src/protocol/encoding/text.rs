@@ -136,6 +136,8 @@ rules! {
     "HandlerName" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "InboxWrite::Call" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
     "InboxWrite::Call" "handler": 1, WORD_BYTES_MAX, Word;
+    "InboxWrite::CallWithDeadline" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
+    "InboxWrite::CallWithDeadline" "handler": 1, WORD_BYTES_MAX, Word;
     "InboxWrite::Clear" "by": 0, REASON_BYTES_MAX, Line;
     "InboxWrite::Skip" "by": 0, REASON_BYTES_MAX, Line;
     "LedgerCommand::Turn" "result": 0, SCHEMA_BYTES_MAX, Any;

@@ -154,6 +154,7 @@ calls! {
     Inbox { service, key, query }: Read, inbox_role(query), at(service, key), None, "inbox";
     ListInboxes { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "inbox";
     HandlerStats(_): Local, Viewer, Target::Any, None, "status";
+    PullAssignments { .. }: Local, Role::Writer, Target::Any, None, "pull";
 }
 
 impl Request {
@@ -176,11 +177,15 @@ impl Request {
             | Request::TracedWrite(write, _)
             | Request::ChosenIdWrite(write, _)
             | Request::TryWrite(write) => matches!(write.change, Change::Inbox(_)),
-            _ => matches!(
-                self,
-                Request::Pull(_) | Request::Inbox { .. } | Request::ListInboxes { .. } | Request::HandlerStats(_)
-            ),
+            Request::Inbox { .. } | Request::ListInboxes { .. } | Request::HandlerStats(_) => true,
+            _ => self.is_pull(),
         }
+    }
+
+    /// Whether a worker asks for tasks.
+    #[doc(hidden)]
+    pub fn is_pull(&self) -> bool {
+        matches!(self, Request::Pull(_) | Request::PullAssignments { .. })
     }
 
     /// A write, as part of a trace if there is one.
@@ -242,7 +247,7 @@ impl Request {
     /// id: who leads a shard, and what a token or a joining host leaves behind.
     pub fn may_change(&self) -> bool {
         // A lease is only in memory, and expires.
-        let is_lease = matches!(self, Request::Pull(_) | Request::Inbox { .. });
+        let is_lease = self.is_pull() || matches!(self, Request::Inbox { .. });
         !self.is_dry_run() && !is_lease && (self.id().is_some() || self.role() != Viewer)
     }
 
@@ -326,9 +331,11 @@ fn write_counter(write: &Write) -> &'static str {
         Change::Commit(_) => "commit",
         Change::Reindex { .. } => "reindex",
         Change::Inbox(ref write) => match **write {
-            InboxWrite::Call { .. } => "call",
-            InboxWrite::Results { .. } => "results",
-            InboxWrite::Retry(_) | InboxWrite::Skip { .. } | InboxWrite::Clear { .. } => "activity",
+            InboxWrite::Call { .. } | InboxWrite::CallWithDeadline { .. } => "call",
+            InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } => "results",
+            InboxWrite::Retry(_) | InboxWrite::Skip { .. } | InboxWrite::Clear { .. } | InboxWrite::Cancel { .. } => {
+                "activity"
+            }
         },
     }
 }

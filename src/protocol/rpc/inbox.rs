@@ -9,11 +9,12 @@ use crate::activity::{REASON_BYTES_MAX, check_document};
 use crate::codec::{self, DOCUMENT_BYTES_MAX};
 use crate::commit::Commit;
 use crate::error::{Code, WireError};
-use crate::id::RequestId;
-use crate::key::Position;
+use crate::id::{RequestId, ShardId};
+use crate::key::{KeyRange, Position};
 use crate::request::{Change, Request};
 use crate::timer::{Timer, check_name};
 use crate::trace::TraceParent;
+use crate::units::SpanRange;
 
 /// Largest data of a message for a handler, in bytes.
 pub const DATA_BYTES_MAX: usize = 256 << 10;
@@ -31,6 +32,12 @@ pub const PULL_HANDLERS_MAX: usize = 256;
 pub const WAIT_MS_MAX: u32 = crate::change::CHANGES_WAIT_MS_MAX;
 /// Most messages or inboxes in a listing.
 pub const LIST_MAX: u32 = 1_000;
+/// The deadlines that a call may have.
+pub const DEADLINE: SpanRange = SpanRange::new(1, 3_650 * 86_400_000);
+/// The reason with which a cancelled call is refused.
+pub const CANCELLED: &str = "the call was cancelled";
+/// The reason with which a call is refused at its deadline.
+pub const DEADLINE_PASSED: &str = "the call's deadline has passed";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct HandlerName {
@@ -80,6 +87,18 @@ pub enum InboxWrite {
     Skip { selection: Selection, by: String },
     /// Refuses waiting and parked messages, as many as one write takes.
     Clear { by: String },
+    /// Like `Results`, while the worker runs the task's next message. If all are committed, the lease continues under the id of
+    /// that message. The answer is [`InboxResponse::EarlyReceipt`].
+    EarlyResults { version: u64, results: Vec<HandlerResult> },
+    /// Like `Call`. The call is refused with [`DEADLINE_PASSED`] if it has no outcome after `deadline_ms` of the shard's clock.
+    CallWithDeadline {
+        handler: String,
+        data: Bytes,
+        wait_ms: u32,
+        deadline_ms: u64,
+    },
+    /// Refuses a call with [`CANCELLED`], unless it has an outcome. The answer is [`InboxResponse::Call`], with its state afterwards.
+    Cancel { request: RequestId },
 }
 
 /// The messages that an operator means. `None` matches all.
@@ -143,6 +162,60 @@ pub struct Task {
     pub messages: Vec<InboxMessage>,
 }
 
+/// A task, and what else its worker needs to know.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Assignment {
+    pub task: Task,
+    /// The schema's defaults as a document, if the entity does not exist and there are any.
+    pub defaults: Option<Bytes>,
+    /// Its message may have crashed a worker. The worker runs it while it runs no other task.
+    pub runs_alone: bool,
+    /// Whether the cluster takes [`InboxWrite::EarlyResults`].
+    pub takes_early_results: bool,
+}
+
+impl From<Task> for Assignment {
+    fn from(task: Task) -> Self {
+        Self {
+            task,
+            defaults: None,
+            runs_alone: false,
+            takes_early_results: false,
+        }
+    }
+}
+
+/// Why a queued call has no outcome yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CallProgress {
+    /// For a person. It includes the last error.
+    pub cause: String,
+    /// The call, or a message that it waits behind, needs an operator.
+    pub is_parked: bool,
+}
+
+impl CallProgress {
+    pub fn new(cause: String, is_parked: bool) -> Self {
+        Self { cause, is_parked }
+    }
+}
+
+/// The leases of a range, from the node that has stopped leading it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct LeaseHandover {
+    pub shard: ShardId,
+    /// The term in which the sender led it.
+    pub term: u64,
+    pub range: KeyRange,
+    /// Whether the range has no other leases.
+    pub is_complete: bool,
+    /// The entity, the first message of its task, and the time left in milliseconds.
+    pub leases: Vec<(Position, RequestId, u32)>,
+}
+
 /// A message in an inbox. Backups store it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxMessage {
@@ -204,6 +277,8 @@ pub enum InboxQuery {
     Show { limit: u32 },
     /// Whether this message is still in the inbox. Answered with [`InboxResponse::Flag`].
     IsQueued { from: Position, session: u64, number: u64 },
+    /// Why this call is still queued. Answered with [`InboxResponse::Progress`].
+    Progress { request: RequestId },
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -343,6 +418,25 @@ pub enum InboxResponse {
         next: Option<Position>,
     },
     Stats(Vec<HandlerStats>),
+    Assignments(Vec<Assignment>),
+    /// `version` is the entity's afterwards. The task's remaining results name it, if all of these were committed.
+    EarlyReceipt {
+        receipt: ResultsReceipt,
+        version: u64,
+    },
+    /// `None` if the call is not queued.
+    Progress(Option<CallProgress>),
+}
+
+impl InboxResponse {
+    /// The tasks in an answer to a pull. A node of an earlier release answers with plain tasks.
+    pub fn into_assignments(self) -> Option<Vec<Assignment>> {
+        match self {
+            Self::Assignments(assignments) => Some(assignments),
+            Self::Tasks(tasks) => Some(tasks.into_iter().map(Assignment::from).collect()),
+            _ => None,
+        }
+    }
 }
 
 impl From<InboxResponse> for crate::request::Response {
@@ -366,7 +460,7 @@ impl Request {
                 query: InboxQuery::Reply { wait_ms, .. },
                 ..
             } => *wait_ms,
-            Request::Pull(pull) => pull.wait_ms,
+            Request::Pull(pull) | Request::PullAssignments { pull, .. } => pull.wait_ms,
             Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
                 write.change.wait_ms()
             }
@@ -380,20 +474,57 @@ impl Change {
     #[doc(hidden)]
     pub fn wait_ms(&self) -> u32 {
         match self {
-            Change::Inbox(write) if let InboxWrite::Call { wait_ms, .. } = **write => wait_ms,
+            Change::Inbox(write)
+                if let InboxWrite::Call { wait_ms, .. } | InboxWrite::CallWithDeadline { wait_ms, .. } = **write =>
+            {
+                wait_ms
+            }
             _ => 0,
         }
     }
 }
 
 impl InboxWrite {
+    /// A call, with a deadline if there is one.
+    pub fn call(handler: String, data: Bytes, wait_ms: u32, deadline_ms: Option<u64>) -> Self {
+        match deadline_ms {
+            None => Self::Call { handler, data, wait_ms },
+            Some(deadline_ms) => Self::CallWithDeadline {
+                handler,
+                data,
+                wait_ms,
+                deadline_ms,
+            },
+        }
+    }
+
+    /// The handler and the data, if it is a call.
+    pub fn as_call(&self) -> Option<(&str, &Bytes)> {
+        match self {
+            Self::Call { handler, data, .. } | Self::CallWithDeadline { handler, data, .. } => Some((handler, data)),
+            _ => None,
+        }
+    }
+
+    /// How long a call waits for its reply, in milliseconds.
+    pub fn wait_ms_mut(&mut self) -> Option<&mut u32> {
+        match self {
+            Self::Call { wait_ms, .. } | Self::CallWithDeadline { wait_ms, .. } => Some(wait_ms),
+            _ => None,
+        }
+    }
+
+    /// The version and the results, if it comes from a worker.
+    pub fn as_results(&self) -> Option<(u64, &[HandlerResult])> {
+        match self {
+            Self::Results { version, results } | Self::EarlyResults { version, results } => Some((*version, results)),
+            _ => None,
+        }
+    }
+
     /// The commits among its results.
     pub fn commits(&self) -> impl Iterator<Item = &Commit> {
-        let results = if let Self::Results { results, .. } = self {
-            &results[..]
-        } else {
-            &[]
-        };
+        let (_, results) = self.as_results().unwrap_or_default();
         results.iter().filter_map(|result| match &result.outcome {
             Outcome::Done { commit, .. } => Some(commit),
             _ => None,
@@ -402,13 +533,15 @@ impl InboxWrite {
 
     /// Results pass: [`screen`] turns an invalid one into a failed attempt.
     pub(crate) fn check(&self) -> Result<(), WireError> {
-        match self {
-            Self::Call { handler, data, .. } => {
-                check_name(handler)?;
-                check_data_size(data).and_then(|()| check_document(data))
-            }
-            Self::Results { .. } | Self::Retry(_) | Self::Skip { .. } | Self::Clear { .. } => Ok(()),
+        if let Self::CallWithDeadline { deadline_ms, .. } = self {
+            let invalid = |why| WireError::new(Code::BadRequest, format!("the deadline: {why}"));
+            DEADLINE.check(*deadline_ms).map_err(invalid)?;
         }
+        let Some((handler, data)) = self.as_call() else {
+            return Ok(());
+        };
+        check_name(handler)?;
+        check_data_size(data).and_then(|()| check_document(data))
     }
 }
 

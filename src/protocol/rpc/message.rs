@@ -130,6 +130,9 @@ pub enum Message {
     /// To the directory's leader: an operator has let the sender vote without these nodes.
     #[doc(hidden)]
     GiveUp(Vec<NodeId>),
+    /// To the replicas of a shard that the sender no longer leads in this range.
+    #[doc(hidden)]
+    Leases(Box<crate::inbox::LeaseHandover>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

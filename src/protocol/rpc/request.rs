@@ -556,6 +556,12 @@ pub enum Request {
     /// The figures of the handlers on this node. Any node forwards it.
     #[doc(hidden)]
     HandlerStats(NodeId),
+    /// Like `Pull`, answered with assignments. `isolates`: the worker can run a task alone.
+    #[doc(hidden)]
+    PullAssignments {
+        pull: Box<crate::inbox::Pull>,
+        isolates: bool,
+    },
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.

@@ -58,6 +58,9 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
             .then_some("puts, patches, deletes and commits are refused");
         say("direct_writes".into(), new.allows_direct_writes().to_string(), why);
     }
+    if old.dropped_refusals() != new.dropped_refusals() {
+        say("drop_refused".into(), format!("{:?}", new.dropped_refusals()), None);
+    }
     if !old.declarative_accepts().eq(new.declarative_accepts()) {
         say("accept".into(), "other messages or conditions".into(), None);
     }
@@ -87,6 +90,16 @@ pub fn diff(old: &Schema, new: &Schema) -> Vec<Change> {
         );
     }
     changes
+}
+
+/// Whether data that fits a handler's `old` parameters may not fit the `new` ones. `None` allows any data.
+pub fn narrows(old: Option<&FieldType>, new: Option<&FieldType>) -> bool {
+    let (Some(old), Some(new)) = (old, new) else {
+        return new.is_some();
+    };
+    let mut is_narrower = false;
+    types("", old, new, &mut |_, _, breaking| is_narrower |= breaking.is_some());
+    is_narrower
 }
 
 type Say<'s> = dyn FnMut(String, String, Option<&str>) + 's;

@@ -30,6 +30,10 @@ pub struct Handler {
     pub max_backoff_ms: u64,
     /// Whether later messages pass a parked one.
     pub pass_parked: bool,
+    /// Whether a message is refused after its last attempt, and not parked.
+    pub refuses_after_attempts: bool,
+    /// Whether it only replies and sends messages. It never sees or stores a document.
+    pub is_stateless: bool,
     /// Makes it a callback, which takes nothing but these events.
     pub trigger: Option<Trigger>,
     /// The schema's `direct_writes`.
@@ -76,6 +80,8 @@ impl Handler {
             backoff_ms: 100,
             max_backoff_ms: 60_000,
             pass_parked: false,
+            refuses_after_attempts: false,
+            is_stateless: false,
             trigger: None,
             direct_writes: true,
         }
@@ -176,9 +182,29 @@ impl Schema {
 
     /// Its `[[accept]]` and `[[compensation]]` tables.
     pub fn declarative_accepts(&self) -> impl Iterator<Item = &super::Accept> {
-        self.accepts
-            .iter()
-            .filter(|accept| !matches!(accept.what, Taken::Handler(_) | Taken::Timer(_)))
+        self.accepts.iter().filter(|accept| {
+            !matches!(
+                accept.what,
+                Taken::Handler(_) | Taken::Timer(_) | Taken::DroppedRefusals(_)
+            )
+        })
+    }
+
+    /// The patterns of `drop_refused`: `SERVICE.ACTION`, `SERVICE.*` or `*`.
+    pub fn dropped_refusals(&self) -> &[String] {
+        let found = self.accepts.iter().find_map(|accept| match &accept.what {
+            Taken::DroppedRefusals(patterns) => Some(&patterns[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
+    }
+
+    /// Whether `drop_refused` covers a message with this action to an entity of `service`.
+    pub fn drops_refused(&self, service: &str, action: &str) -> bool {
+        self.dropped_refusals().iter().any(|pattern| {
+            let (to, name) = pattern.split_once('.').unwrap_or((service, "*"));
+            to == service && (name == action || name == "*")
+        })
     }
 
     /// Whether clients may change entities without a handler.
@@ -285,6 +311,8 @@ mod tests {
                 "handler.h.params.x = { type = 'integer', min = 2, max = 1 }",
                 "handler.h.params.fields.x",
             ),
+            ("handler.h = { stateless = true, create = false }", "handler.h.create"),
+            ("drop_refused = ['pay']", "drop_refused: `pay` is not"),
             ("direct_writes = false", "needs a handler"),
             ("timer.t = { cron = '@daily' }", "neither a handler"),
             ("handler.t = {}\ntimer.t = { at = 'n' }", "timer.t.at"),

@@ -324,6 +324,8 @@ pub enum Taken {
     Handler(Box<handler::Handler>),
     /// A `[timer.NAME]`.
     Timer(Box<handler::TimerRule>),
+    /// The patterns of `drop_refused`.
+    DroppedRefusals(Vec<String>),
 }
 
 /// A field that others may reserve amounts of.

@@ -77,7 +77,12 @@ impl Schema {
             .actions
             .iter()
             .any(|action| action.on.contains(&ChangeKind::Attach));
-        let own = if self.handlers().next().is_some() || self.timers().next().is_some() {
+        let own = if self
+            .handlers()
+            .any(|handler| handler.is_stateless || handler.refuses_after_attempts)
+        {
+            level::CALL_CONTROL
+        } else if self.handlers().next().is_some() || self.timers().next().is_some() {
             level::HANDLERS
         } else if has_procedures || acts_on_attach {
             level::COMMITS

@@ -16,6 +16,18 @@ pub const TASKS_MAX: usize = 1_024;
 /// In `Change::Reindex`, this prefix and a parent's service stand for the links to that parent; `stale` has parents' keys. The
 /// prefix alone stands for the entity's own rows about children; `stale` has `RELATION KEY`.
 pub const LINKS: &str = ".";
+/// In `Change::Reindex`, this field stands for the timers that the entity's schema declares.
+pub const TIMERS: &str = "..timers";
+
+/// The name under which the entities of a service get its schema's timers. Like a [`links_name`], it is no service's name.
+pub fn timers_name(service: &str) -> String {
+    index::service_of(service, TIMERS)
+}
+
+/// The service of a [`timers_name`].
+pub fn timed_service(name: &str) -> Option<&str> {
+    index::parts(name).and_then(|(service, field)| (field == TIMERS).then_some(service))
+}
 
 /// The name under which the links between two services are rebuilt. It has the form of an index's name, so that it fits
 /// [`Policy::unbuilt`], but no service has it.
@@ -25,7 +37,7 @@ pub fn links_name(parent: &str, child: &str) -> String {
 
 /// The parent and the child of a [`links_name`].
 pub fn linked_services(name: &str) -> Option<(&str, &str)> {
-    let (parent, rest) = index::parts(name)?;
+    let (parent, rest) = index::parts(name).filter(|(_, rest)| *rest != TIMERS)?;
     Some((parent, rest.strip_prefix(LINKS)?))
 }
 
@@ -33,6 +45,7 @@ pub fn linked_services(name: &str) -> Option<(&str, &str)> {
 pub fn describe(name: &str) -> String {
     match linked_services(name) {
         Some((parent, child)) => format!("the links and aggregates from {child} to {parent}"),
+        None if let Some(service) = timed_service(name) => format!("the timers of {service}"),
         None => name.to_owned(),
     }
 }
@@ -41,6 +54,7 @@ pub fn describe(name: &str) -> String {
 pub fn source_and_target(name: &str) -> (&str, &str) {
     match linked_services(name) {
         Some((parent, child)) => (child, parent),
+        None if let Some(service) = timed_service(name) => (service, service),
         None => (index::parts(name).map_or(name, |(service, _)| service), name),
     }
 }

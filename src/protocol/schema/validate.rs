@@ -109,6 +109,18 @@ impl Schema {
         Ok(after)
     }
 
+    /// The document with the defaults that it lacks. `None` if it lacks none.
+    pub fn with_defaults(&self, json: &[u8]) -> Option<Bytes> {
+        let mut document = Document::parse(json).ok()?;
+        let before = document.len();
+        for field in &self.fields {
+            if let Some(default) = field.default.as_ref().filter(|_| document.field(&field.name).is_none()) {
+                document.push(&field.name, default.0.clone().into_string());
+            }
+        }
+        (document.len() > before).then(|| document.encode())
+    }
+
     /// A field whose name is like this one, as a hint.
     fn like(&self, name: &str) -> String {
         let plain = |text: &str| text.to_lowercase().replace(['-', '_'], "");

@@ -1,4 +1,4 @@
-//! `call` and `reply`: calls a handler, and waits for its outcome.
+//! `call`, `reply` and `cancel`: calls a handler, and waits for its outcome or ends the call.
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -20,8 +20,9 @@ use crate::{exit, journal};
 use isx_client::Client;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite};
+use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE, InboxQuery, InboxResponse, InboxWrite};
 use isx_protocol::request::{Condition, Request, Response, Write};
+use isx_protocol::units::millis;
 
 /// One request waits at most this long, so that a dead leader does not use up a long wait.
 const POLL_WAIT: Duration = Duration::from_secs(5);
@@ -45,6 +46,9 @@ pub struct CallArgs {
     /// Retry an earlier call under its id, without queuing it twice
     #[arg(long, value_name = "ID")]
     request_id: Option<RequestId>,
+    /// Have the cluster refuse the call if it has no outcome after this time
+    #[arg(long, value_name = "SPAN", value_parser = super::within(DEADLINE))]
+    deadline: Option<Duration>,
 }
 
 struct Call<'a> {
@@ -68,7 +72,7 @@ pub(super) async fn call(env: &Environment, service: &str, args: CallArgs) -> En
         key: &args.key,
         id,
     };
-    let ended = match call.queue(args.name, data).await {
+    let ended = match call.queue(args.name, data, args.deadline).await {
         Ok(state) if args.no_wait || env.global.dry_run => call.print(&state, None, exit::OK),
         Ok(state) => call.finish(state, env.global.timeout).await,
         Err(error) => Err(error),
@@ -91,6 +95,36 @@ pub(super) async fn reply(env: &Environment, service: &str, key: &str, id: Reque
     ended
 }
 
+pub(super) async fn cancel(env: &Environment, service: &str, key: &str, request: RequestId) -> Ended {
+    let client = env.connect().await?;
+    let write = Write {
+        id: RequestId::random(),
+        ..Write::new(service, key, InboxWrite::Cancel { request }.into())
+    };
+    let response = client.request(Request::Write(write)).await;
+    client.close().await;
+    let (name, dry_run) = (format!("{service}/{}", visible::cell(key)), env.global.dry_run);
+    match call_state(response?)? {
+        CallState::Refused(reason) if reason == CANCELLED => {}
+        CallState::Unknown => {
+            let text = format!("{name} has no call {request}: it was never queued, or its reply has expired");
+            return Err(CtlError::new(exit::NOT_FOUND, text));
+        }
+        _ => {
+            let error = CtlError::new(
+                exit::CONFLICT,
+                format!("cannot cancel call {request}: it already has an outcome"),
+            );
+            return Err(error.next(command!("isxctl entity {} reply {} {}", service, key, request)));
+        }
+    }
+    let document = json!({
+        "schema": "isx.call.cancel/1", "service": service, "key": key, "requestId": request.to_string(), "dryRun": dry_run,
+    });
+    let verb = if dry_run { "would be cancelled" } else { "cancelled" };
+    env.print_either(&document, &format!("{name}   {verb}   request {request}\n"))
+}
+
 fn call_state(response: Response) -> Result<CallState, CtlError> {
     match inbox_response(response)? {
         InboxResponse::Call(state) => Ok(state),
@@ -100,7 +134,7 @@ fn call_state(response: Response) -> Result<CallState, CtlError> {
 
 impl Call<'_> {
     /// The write does not wait for the handler, so a time limit or Ctrl-C during the wait leaves no doubt that the call is queued.
-    async fn queue(&self, handler: String, data: Bytes) -> Result<CallState, CtlError> {
+    async fn queue(&self, handler: String, data: Bytes, deadline: Option<Duration>) -> Result<CallState, CtlError> {
         let &Self {
             env, service, key, id, ..
         } = self;
@@ -109,12 +143,7 @@ impl Call<'_> {
             Some(_) => _ = journal::note_again(service, key, id),
             None => journal::note(service, key, id),
         }
-        let change = InboxWrite::Call {
-            handler,
-            data,
-            wait_ms: 0,
-        }
-        .into();
+        let change = InboxWrite::call(handler, data, 0, deadline.map(millis)).into();
         let write = Write {
             service: service.to_owned(),
             key: key.to_owned(),

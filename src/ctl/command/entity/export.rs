@@ -170,6 +170,6 @@ pub(crate) async fn export(
     bar.finish_and_clear();
     client.close().await;
     env.say(&format!("{count} exported"));
-    env.say("an export leaves out versions, history, messages, open reservations and the schema; `isxctl backup create` keeps them");
+    env.say("an export leaves out versions, history, messages, timers, open reservations and the schema; `isxctl backup create` keeps them");
     Ok(exit::OK)
 }

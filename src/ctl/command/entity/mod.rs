@@ -294,6 +294,18 @@ pub enum EntityCommand {
         #[arg(long, value_name = "NAME")]
         cancel: Option<String>,
     },
+    /// Cancel a call that has no outcome yet
+    #[command(
+        before_help = "Examples:\n  isxctl entity order cancel o-1 r-77ab...",
+        after_help = "No result of the call is committed afterwards, and a handler that is running learns of it. The command exits \
+                      with 4 if the call already has an outcome, and with 3 if it is unknown."
+    )]
+    Cancel {
+        /// Entity key
+        key: String,
+        /// Request id printed by the call
+        request_id: RequestId,
+    },
 }
 
 pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand) -> Ended {
@@ -447,6 +459,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             request_id,
             no_wait,
         } => call::reply(env, service, &key, request_id, no_wait).await,
+        EntityCommand::Cancel { key, request_id } => call::cancel(env, service, &key, request_id).await,
         EntityCommand::Inbox { key, limit } => inbox::inbox(env, service, &key, limit).await,
         EntityCommand::Timers { key, cancel: None } => inbox::timers(env, service, &key).await,
         EntityCommand::Timers {

@@ -22,7 +22,8 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
         frozen(cluster, shard, found);
     }
     for index in &cluster.policy.unbuilt {
-        if let Some((_, child)) = rebuild::linked_services(index) {
+        let source = rebuild::linked_services(index).map(|(_, child)| child);
+        if let Some(child) = source.or(rebuild::timed_service(index)) {
             let what = format!("{} are being rebuilt", rebuild::describe(index));
             found.add(
                 "INDEX_UNBUILT",

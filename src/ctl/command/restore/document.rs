@@ -5,11 +5,14 @@ use isx_client::ClientError;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof};
 use isx_protocol::id::RequestId;
+use isx_protocol::inbox::InboxView;
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
-use isx_protocol::schema::Document;
+use isx_protocol::schema::{Document, Schema};
 use isx_protocol::tentative::Stage;
+use isx_state::entity::timers::schedule::NamedTimer;
 
+use super::timers::{self, TimerCounts};
 use crate::backup::Link;
 use crate::error::CtlError;
 use crate::link::handlers::inbox;
@@ -23,6 +26,7 @@ pub(super) struct Saved {
     pub(super) expires_ms: Option<u64>,
     /// The confirmed amount of each pool. A delete clears it, and without it a spent budget could be spent again.
     pub(super) spent: Vec<(String, i64)>,
+    pub(super) timers: Vec<NamedTimer>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +47,7 @@ pub(super) struct Outcome {
     pub(super) detail: String,
     /// The messages that the write sends, other than index entries.
     pub(super) messages: usize,
+    pub(super) timers: TimerCounts,
 }
 
 #[derive(Clone, Copy)]
@@ -50,7 +55,11 @@ pub(super) struct Restorer<'a> {
     pub(super) link: &'a Link,
     pub(super) service: &'a str,
     pub(super) exists: bool,
-    pub(super) has_handlers: bool,
+    pub(super) schema: Option<&'a Schema>,
+    /// The cluster's feature level.
+    pub(super) level: u32,
+    /// False for a copy in another service, which must not act in the original's place.
+    pub(super) restores_timers: bool,
     pub(super) only_missing: bool,
     pub(super) is_plan: bool,
 }
@@ -66,6 +75,7 @@ impl Restorer<'_> {
                 verdict,
                 detail: detail.to_owned(),
                 messages: 0,
+                timers: TimerCounts::default(),
             })
         };
         let (service, key) = (self.service.to_owned(), saved.key.clone());
@@ -101,15 +111,24 @@ impl Restorer<'_> {
                 differing_fields(&live.document, &saved.document),
             ),
         };
-        if self.has_handlers && inbox(&self.link.client, &service, &key, 0).await?.summary.is_some() {
+        // A missing entity is restored whatever waits for it. Otherwise a handler would create it anew, without its state.
+        let live = match verdict {
+            Verdict::Changed => inbox(&self.link.client, &service, &key, 0).await?,
+            _ => InboxView::default(),
+        };
+        if live.summary.is_some() {
             return plain(Verdict::Reserved, "it has messages in its inbox");
         }
+        let (parts, timers) = match self.restores_timers {
+            true => timers::restore(&saved.timers, &live.timers, self.schema, self.level),
+            false => Default::default(),
+        };
         let write = Write {
             service,
             key,
             id: RequestId::random(),
             condition,
-            change: change(saved, verdict),
+            change: change(saved, verdict, parts),
         };
         match self
             .ask(if self.is_plan {
@@ -123,6 +142,7 @@ impl Restorer<'_> {
                 verdict,
                 detail,
                 messages: written.sent.len(),
+                timers,
             }),
             Ok(_) => Err(unexpected()),
             Err(ClientError::Refused(error)) if error.code == Code::Exists && self.only_missing => {
@@ -163,21 +183,20 @@ impl Restorer<'_> {
     }
 }
 
-fn change(saved: &Saved, verdict: Verdict) -> Change {
+/// `timers` has the parts that restore those.
+fn change(saved: &Saved, verdict: Verdict, timers: Commit) -> Change {
     let document = saved.document.clone();
+    let spent = saved.spent.iter().filter(|_| verdict == Verdict::Missing);
+    let parts = spent.fold(timers, |commit, (resource, confirmed)| {
+        commit.reset(resource, *confirmed)
+    });
     match saved.expires_ms {
-        _ if verdict == Verdict::Missing && !saved.spent.is_empty() => {
-            let put = saved
+        _ if !parts.parts().is_empty() => Change::Commit(
+            saved
                 .expires_ms
                 .into_iter()
-                .fold(Commit::new().put(document), Commit::expire_at_ms);
-            Change::Commit(
-                saved
-                    .spent
-                    .iter()
-                    .fold(put, |commit, (resource, confirmed)| commit.reset(resource, *confirmed)),
-            )
-        }
+                .fold(parts.put(document), Commit::expire_at_ms),
+        ),
         Some(ends_ms) => Change::PutUntil { document, ends_ms },
         None => Change::Put(document),
     }

@@ -13,6 +13,7 @@ use isx_state::backup::record::{Data, Entity};
 
 use super::Selection;
 use super::document::{Outcome, Restorer, Saved, Verdict};
+use super::timers::TimerCounts;
 use crate::backup::{Link, Repository, invalid};
 use crate::command::backup::heading;
 use crate::environment::{Ended, Environment};
@@ -39,6 +40,7 @@ struct Report {
     /// The count, and the first entities with their details.
     verdicts: BTreeMap<Verdict, (u64, Vec<(String, String)>)>,
     messages: usize,
+    timers: TimerCounts,
 }
 
 struct Job<'a> {
@@ -204,16 +206,23 @@ impl Job<'_> {
         );
         bar.set_message(if is_plan { "comparing" } else { "restoring" });
         let (mut report, mut absent) = (Report::default(), self.selection.key.clone());
+        let level = self
+            .link
+            .client
+            .index_state(self.services.first().unwrap_or(&"none"))
+            .await?
+            .level;
         for shard in shards {
             let service = self.selection.target.as_deref().unwrap_or(shard.range.service());
             let schema = schema_of(self.target, service);
-            let has_handlers = schema.iter().any(|schema| schema.handlers().next().is_some());
-            let pools = schema.map(|schema| schema.pools).unwrap_or_default();
+            let pools = schema.as_ref().map_or(&[][..], |schema| &schema.pools);
             let restorer = Restorer {
                 link: self.link,
                 service,
                 exists: !is_plan || has(self.target, service),
-                has_handlers,
+                schema: schema.as_ref(),
+                level,
+                restores_timers: service == shard.range.service(),
                 only_missing: self.selection.only_missing,
                 is_plan,
             };
@@ -239,6 +248,7 @@ impl Job<'_> {
                                 document,
                                 expires_ms: expires.map(|expires| expires.wall_ms),
                                 spent: Vec::new(),
+                                timers: Vec::new(),
                             });
                         }
                         (Data::Pool { resource, sums }, Some(saved))
@@ -246,10 +256,11 @@ impl Job<'_> {
                         {
                             saved.spent.push((resource, sums.confirmed));
                         }
+                        (Data::NamedTimers(timers), Some(saved)) => saved.timers = timers,
                         _ => {}
                     }
                 }
-                // The last entity's pools may follow in the next chunk.
+                // The last entity's pools and timers may follow in the next chunk.
                 let last = batch.pop();
                 report.add_all(restorer, &batch).await?;
                 batch = Vec::from_iter(last);
@@ -282,10 +293,12 @@ impl Report {
                 verdict,
                 detail,
                 messages,
+                timers,
             } = outcome?;
             let (count, listed) = self.verdicts.entry(verdict).or_default();
             *count += 1;
             self.messages += messages;
+            self.timers.add(timers);
             if listed.len() < LISTED.0 && ![Verdict::Same, Verdict::Kept].contains(&verdict) {
                 listed.push((format!("{}/{}", restorer.service, saved.key), detail));
             }
@@ -313,6 +326,7 @@ impl Report {
                 text += "\n";
             }
         }
+        text += &self.timers.text(tense);
         match self.messages {
             0 if text.is_empty() => "the backup has no such entities; `--backup ID` chooses an older one\n".to_owned(),
             0 => text,
@@ -324,7 +338,7 @@ impl Report {
     }
 
     fn json(&self, manifest: &Manifest, is_restored: bool) -> Value {
-        let (mut counts, mut items) = (json!({}), Vec::new());
+        let (mut counts, mut items, timers) = (json!({}), Vec::new(), self.timers);
         for (verdict, name, _) in VERDICTS {
             counts[name] = self.count(verdict).into();
             let listed = self.verdicts.get(&verdict).into_iter().flat_map(|(_, listed)| listed);
@@ -333,6 +347,7 @@ impl Report {
         json!({
             "schema": "isx.restore.documents/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "restored": is_restored,
             "counts": counts, "messages": self.messages, "items": items,
+            "timers": {"restored": timers.restored, "overdue": timers.overdue, "cancelled": timers.cancelled, "repeated": timers.repeated},
         })
     }
 }

@@ -2,6 +2,7 @@
 mod document;
 mod documents;
 pub(super) mod exact;
+mod timers;
 
 use clap::{Args, Subcommand};
 

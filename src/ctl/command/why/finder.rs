@@ -544,6 +544,14 @@ impl<'a> Finder<'a> {
                 .until("the cluster has rebuilt them")
                 .next(command!("isxctl why {}", child));
         }
+        if let Some(service) = isx_protocol::schema::rebuild::timed_service(index) {
+            let cause = Cause::new(
+                "INDEX_UNBUILT",
+                service,
+                "has entities that may lack the timers of its schema",
+            );
+            return cause.until("the cluster has set them");
+        }
         let cause = Cause::new("INDEX_UNBUILT", index, "lacks the entities that are older than it");
         let mut applied = self
             .events

@@ -25,6 +25,7 @@ mod consequences;
 mod damage;
 mod delivery;
 mod directory;
+mod leases;
 mod lifecycle;
 mod peers;
 mod periodic;

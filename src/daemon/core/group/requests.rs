@@ -107,14 +107,19 @@ impl ShardGroup {
         };
         match change {
             InboxWrite::Skip { by, .. } | InboxWrite::Clear { by } => principal.name.clone_into(by),
-            InboxWrite::Results { results, .. } => inbox::screen(results, &mut |commit| {
-                admit::check_receivers(commit, &self.cluster.map, &self.config)?;
-                admit::check_timers(commit, self.clock.wall_ms)?;
-                self.cluster
-                    .access
-                    .check_result(principal, &write.service, commit, &self.cluster.map)
-            }),
-            InboxWrite::Call { .. } | InboxWrite::Retry(_) => {}
+            InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. } => {
+                inbox::screen(results, &mut |commit| {
+                    admit::check_receivers(commit, &self.cluster.map, &self.config)?;
+                    admit::check_timers(commit, self.clock.wall_ms)?;
+                    self.cluster
+                        .access
+                        .check_result(principal, &write.service, commit, &self.cluster.map)
+                })
+            }
+            InboxWrite::Call { .. }
+            | InboxWrite::CallWithDeadline { .. }
+            | InboxWrite::Cancel { .. }
+            | InboxWrite::Retry(_) => {}
         }
     }
 
@@ -129,7 +134,7 @@ impl ShardGroup {
     fn asked_again(&mut self, asked: Asked, state: &mut dyn State, effects: &mut Effects) {
         let waiting = asked.waiting;
         let route = match asked.request {
-            Request::Pull(_) => return self.pulled(asked, state, effects),
+            Request::Pull(_) | Request::PullAssignments { .. } => return self.pulled(asked, state, effects),
             Request::StatusOf(node) | Request::HandlerStats(node) if self.cluster.peers.is_connected(node) => {
                 Route::There(node)
             }
@@ -268,6 +273,13 @@ impl ShardGroup {
         // A watch of an idle shard must not keep heartbeats going.
         if !matches!(request, Request::Changes { .. }) {
             self.shards.note_request(shard, &mut turn!(self, effects));
+        }
+        if let Some((feature, needed)) = request
+            .recent_feature()
+            .filter(|_| request.call().kind == Kind::Write || request.is_dry_run())
+            && let Err(error) = self.require_level(shard, feature, needed)
+        {
+            return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         if request.is_commit()
             && let Err(error) = self.require_level(shard, "a commit", level::COMMITS)

@@ -1,27 +1,23 @@
-//! Leases entities to workers, and answers the callers that wait for them.
+//! Matches workers with inboxes, and answers the callers that wait for them.
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::inbox::{
-    CallState, Front, HandlerName, HandlerResult, HandlerStats, InboxQuery, InboxResponse, InboxWrite, Outcome, Pull,
-    Task,
-};
-use isx_protocol::key::Position;
+use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::inbox::{Assignment, CallState, HandlerName, HandlerStats, InboxQuery, InboxResponse};
 use isx_protocol::message::Message;
-use isx_protocol::request::{Condition, Request, Response, Write};
+use isx_protocol::request::{Request, Response};
 use isx_protocol::{codec, level};
 
 use super::ShardGroup;
 use crate::effect::Effects;
 use crate::group::handlers::callers::Caller;
+use crate::group::handlers::index::Cause;
 use crate::group::handlers::workers::Puller;
 use crate::group::request::Asked;
-use crate::group::shards::freeze;
 use crate::replica::Replica;
 use crate::shares::Held;
 use crate::turn::turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_state::command::Command;
-use isx_state::entity::handlers::{Inbox, News, view};
+use isx_state::entity::handlers::{News, view};
 use isx_state::limits::HANDLER_STATS_BYTES_MAX;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
@@ -33,8 +29,6 @@ const TASKS_BYTES: usize = 1 << 20;
 const PULL_WAIT_MIN_MS: u32 = 100;
 /// A held request is answered this long before its deadline.
 const ANSWER_MARGIN: Span = Span::millis(50);
-/// The leader looks at an inbox again after this, if its own write for it was lost or its shard took no writes.
-const LOOK_AGAIN_AFTER: Span = Span::secs(1);
 /// Expired holds and declarative fronts that one step deals with.
 const STEP_MAX: usize = 1_000;
 
@@ -57,151 +51,67 @@ impl ShardGroup {
 
     /// A worker's pull waits here. One that a peer has forwarded gets what is ready now.
     pub(super) fn pulled(&mut self, asked: Asked, state: &dyn State, effects: &mut Effects) {
-        let (
-            Asked {
-                waiting,
-                principal,
-                request: Request::Pull(pull),
-                ..
-            },
-            now,
-        ) = (asked, self.clock.now)
-        else {
-            return;
+        let (waiting, now) = (asked.waiting, self.clock.now);
+        let (pull, isolates) = match asked.request {
+            Request::Pull(pull) => (pull, None),
+            Request::PullAssignments { pull, isolates } => (pull, Some(isolates)),
+            _ => return,
+        };
+        let puller = Puller {
+            waiting,
+            principal: asked.principal,
+            until: wait_until(&waiting, pull.wait_ms.max(PULL_WAIT_MIN_MS), now),
+            pull,
+            isolates,
         };
         self.handlers.has_changed = true;
         if let Waiter::Peer { node, .. } = waiting.waiter {
-            self.handlers.workers.wanted(node, &pull.handlers, now);
-            return self.answer_pull(waiting, &pull, state, effects);
+            self.handlers.workers.wanted(node, &puller.pull.handlers, now);
+            return self.answer_pull(&puller, state, effects);
         }
         let admitted = self.require_cluster_level("a worker", level::HANDLERS).and_then(|()| {
-            if !self.handlers.workers.has_space_for(&pull) {
+            if !self.handlers.workers.has_space_for(&puller.pull) {
                 return Err(WireError::new(
                     Code::Busy,
                     "workers pull for too many different handlers at this node",
                 ));
             }
-            self.requests.hold(waiting.waiter, &principal, Held::Watches)
+            self.requests.hold(waiting.waiter, &puller.principal, Held::Watches)
         });
         if let Err(error) = admitted {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
-        let until = wait_until(&waiting, pull.wait_ms.max(PULL_WAIT_MIN_MS), now);
-        self.handlers.workers.add(
-            Puller {
-                waiting,
-                principal,
-                pull,
-                until,
-            },
-            now,
-        );
+        self.handlers.workers.add(puller, now);
     }
 
-    fn answer_pull(&mut self, waiting: Waiting, pull: &Pull, state: &dyn State, effects: &mut Effects) {
-        let (mut tasks, mut bytes, before) = (Vec::new(), 0, effects.len());
-        for _ in 0..pull.max_tasks.min(STEP_MAX as u32) {
-            let Some((entity, shard)) = self.handlers.index.pop(&pull.handlers) else {
+    fn answer_pull(&mut self, puller: &Puller, state: &dyn State, effects: &mut Effects) {
+        let (mut assignments, mut bytes, before) = (Vec::<Assignment>::new(), 0, effects.len());
+        for _ in 0..puller.pull.max_tasks.min(STEP_MAX as u32) {
+            let Some((entity, shard)) = self.handlers.index.pop(&puller.pull.handlers) else {
                 break;
             };
-            match self.lease(entity, shard, Some(pull), state) {
-                Ok(task) => {
-                    bytes += codec::length(&task);
-                    tasks.extend(task);
+            let runs_alone = match self.lease(entity, shard, Some(puller), state) {
+                Ok(None) => false,
+                Ok(Some(assignment)) => {
+                    bytes += codec::length(&assignment);
+                    assignments.push(assignment);
+                    assignments.last().is_some_and(|last| last.runs_alone)
                 }
-                Err(error) => self.inbox_unreadable(shard, &error, effects),
-            }
-            if bytes >= TASKS_BYTES {
+                Err(error) => {
+                    self.inbox_unreadable(shard, &error, effects);
+                    false
+                }
+            };
+            // The worker could not start a second task that has to run alone.
+            if runs_alone || bytes >= TASKS_BYTES {
                 break;
             }
         }
-        self.reply(waiting, InboxResponse::Tasks(tasks).into(), None, None, effects);
+        self.reply(puller.waiting, puller.answer(assignments).into(), None, None, effects);
         self.requests.answered.count(&effects[before..]);
     }
 
-    /// Leases an inbox that was ready. If its front needs no worker, the leader advances it.
-    fn lease(
-        &mut self,
-        entity: Position,
-        shard: ShardId,
-        pull: Option<&Pull>,
-        state: &dyn State,
-    ) -> Result<Option<Task>, StateError> {
-        let now = self.clock.now;
-        let Some(replica) = self
-            .shards
-            .replicas
-            .get_mut(&shard)
-            .filter(|replica| replica.is_leader())
-        else {
-            return Ok(None);
-        };
-        let Some(front) = Inbox::load(&entity, state)?
-            .header
-            .front
-            .filter(|front| !front.is_parked)
-        else {
-            return Ok(None);
-        };
-        if !takes_results(replica, now) {
-            self.handlers
-                .index
-                .hold(entity, shard, front, now + Span(LOOK_AGAIN_AFTER.0 / 4), None);
-            return Ok(None);
-        }
-        let rules = self.schemas.rules.judge(replica, self.config.tells_messages)?;
-        let Some(task) = pull
-            .map(|pull| view::task(&entity, pull, &rules, state))
-            .transpose()?
-            .flatten()
-        else {
-            self.propose_results(entity, shard, front, None);
-            return Ok(None);
-        };
-        self.handlers.index.hold(
-            entity,
-            shard,
-            front,
-            now + Span::millis(task.lease_ms.into()),
-            Some(task.timeout_ms),
-        );
-        Ok(Some(task))
-    }
-
-    /// Proposes the leader's own write to an inbox, and holds the inbox until that is applied.
-    fn propose_results(&mut self, entity: Position, shard: ShardId, front: Front, failure: Option<&str>) {
-        let result = |why: &str| HandlerResult {
-            id: front.id,
-            failures: front.failures,
-            outcome: Outcome::Failed(why.to_owned()),
-        };
-        let change = InboxWrite::Results {
-            version: 0,
-            results: Vec::from_iter(failure.map(result)),
-        }
-        .into();
-        let (service, key) = entity.parts();
-        let write = Write {
-            service: service.to_owned(),
-            key: key.unwrap_or_default().to_owned(),
-            id: RequestId(0),
-            condition: Condition::Always,
-            change,
-        };
-        let until = self.clock.now + LOOK_AGAIN_AFTER;
-        self.shards.propose(
-            shard,
-            Command::Write(write),
-            Waiting {
-                waiter: Waiter::Own,
-                deadline: until,
-                id: RequestId(0),
-            },
-        );
-        self.handlers.index.hold(entity, shard, front, until, None);
-    }
-
-    fn inbox_unreadable(&mut self, shard: ShardId, error: &StateError, effects: &mut Effects) {
+    pub(super) fn inbox_unreadable(&mut self, shard: ShardId, error: &StateError, effects: &mut Effects) {
         match error {
             StateError::Checksum { key } => self.row_damaged(shard, key, effects),
             // A request for that inbox reports it.
@@ -216,7 +126,7 @@ impl ShardGroup {
         };
         self.handlers.has_changed = true;
         if let Err(error) = self.handlers.index.scan(shard, self.clock, state) {
-            self.handlers.index.close(shard, None);
+            self.handlers.index.close(shard);
             self.inbox_unreadable(shard, &error, effects);
         }
     }
@@ -225,9 +135,10 @@ impl ShardGroup {
     pub(crate) fn serve_workers(&mut self, state: &dyn State, effects: &mut Effects) {
         for shard in self.messages.take_shards_with_inboxes() {
             if let Some(replica) = self.shards.replicas.get(&shard).filter(|replica| replica.is_leader()) {
-                self.handlers.index.open(replica);
+                self.handlers.index.open(replica, self.clock.now);
             }
         }
+        self.send_handovers(effects);
         if self.handlers.index.is_counting() {
             self.scan_inboxes(false, state, effects);
         }
@@ -235,36 +146,9 @@ impl ShardGroup {
             return;
         }
         while let Some((puller, peer)) = self.handlers.workers.next_match(&self.handlers.index, self.clock.now) {
-            let Puller {
-                waiting,
-                principal,
-                pull,
-                ..
-            } = puller;
-            if let Some(peer) = peer {
-                reached(Mark::PullForwarded);
-                self.requests.let_go(waiting.waiter);
-                // A peer that stalls must not hold the worker for the whole wait.
-                let waiting = Waiting {
-                    deadline: waiting.deadline.min(self.clock.now + Span::secs(2)),
-                    ..waiting
-                };
-                let asked = Asked {
-                    waiting,
-                    principal,
-                    request: Request::Pull(pull),
-                    hops: 0,
-                };
-                if let Err(error) = self.requests.hand_on(
-                    (peer, None),
-                    asked,
-                    self.cluster.map.policy.router,
-                    &mut turn!(self, effects),
-                ) {
-                    self.reply(waiting, Response::Error(error), None, None, effects);
-                }
-            } else {
-                self.answer_pull(waiting, &pull, state, effects);
+            match peer {
+                Some(peer) => self.forward_pull(puller, peer, effects),
+                None => self.answer_pull(&puller, state, effects),
             }
             if self.requests.answered.is_full() {
                 self.handlers.has_changed = true;
@@ -276,6 +160,33 @@ impl ShardGroup {
         }
         if self.handlers.workers.has_news {
             self.announce_workers(effects);
+        }
+    }
+
+    fn forward_pull(&mut self, puller: Puller, peer: NodeId, effects: &mut Effects) {
+        reached(Mark::PullForwarded);
+        self.requests.let_go(puller.waiting.waiter);
+        // A peer that stalls must not hold the worker for the whole wait.
+        let waiting = Waiting {
+            deadline: puller.waiting.deadline.min(self.clock.now + Span::secs(2)),
+            ..puller.waiting
+        };
+        let (pull, is_understood) = (puller.pull, self.cluster.levels.of_peer(peer) >= level::LASTING_LEASES);
+        let asked = Asked {
+            waiting,
+            principal: puller.principal,
+            request: match puller.isolates.filter(|_| is_understood) {
+                Some(isolates) => Request::PullAssignments { pull, isolates },
+                None => Request::Pull(pull),
+            },
+            hops: 0,
+        };
+        let router = self.cluster.map.policy.router;
+        if let Err(error) = self
+            .requests
+            .hand_on((peer, None), asked, router, &mut turn!(self, effects))
+        {
+            self.reply(waiting, Response::Error(error), None, None, effects);
         }
     }
 
@@ -292,13 +203,7 @@ impl ShardGroup {
     pub(crate) fn tend_handlers(&mut self, state: &dyn State, effects: &mut Effects) {
         let now = self.clock.now;
         while let Some(puller) = self.handlers.workers.next_expired(now) {
-            self.reply(
-                puller.waiting,
-                InboxResponse::Tasks(Vec::new()).into(),
-                None,
-                None,
-                effects,
-            );
+            self.reply(puller.waiting, puller.answer(Vec::new()).into(), None, None, effects);
         }
         while let Some(caller) = self.handlers.callers.next_expired(now) {
             self.answer_callers(vec![caller], &CallState::Queued, effects);
@@ -308,21 +213,9 @@ impl ShardGroup {
                 break;
             };
             self.handlers.has_changed = true;
-            // A worker cannot commit to a shard that takes no writes, so that is no attempt.
-            if hold.leased.is_some()
-                && self
-                    .shards
-                    .replicas
-                    .get(&hold.shard)
-                    .is_some_and(|replica| takes_results(replica, now))
-            {
-                reached(Mark::LeaseExpires);
-                let why = "the lease expired: the worker stopped, or took longer than the handler's timeout";
-                self.propose_results(entity, hold.shard, hold.front, Some(why));
-            } else {
-                self.handlers.index.make_ready(hold.shard, entity, &hold.front);
-            }
+            self.end_hold(entity, hold);
         }
+        self.handlers.index.forget_old_handovers(now);
         let declarative = self.handlers.index.declarative();
         for _ in 0..STEP_MAX {
             let Some((entity, shard)) = self.handlers.index.pop(&declarative) else {
@@ -342,12 +235,17 @@ impl ShardGroup {
         }
         let (handlers, shard) = (&mut self.handlers, replica.shard.id);
         handlers.has_changed = true;
-        handlers.index.review(replica);
-        handlers.index.open(replica);
+        handlers.index.review(replica, self.clock.now);
+        handlers.index.open(replica, self.clock.now);
+        let cause = match news.keeps_lease {
+            true => Cause::EarlyResults,
+            false if replica.is_readable() => Cause::Entry,
+            false => Cause::Inherited,
+        };
         for (entity, before, after) in &news.headers {
-            handlers
-                .index
-                .learn(shard, entity, (before.as_ref(), after.as_ref()), self.clock);
+            let (before, after) = (before.as_ref(), after.as_ref());
+            handlers.index.learn(shard, entity, (before, after), cause, self.clock);
+            handlers.suspects.learn(entity, before, after);
         }
         for (handler, run) in news.runs {
             handlers.index.count_run(
@@ -411,9 +309,10 @@ impl ShardGroup {
     pub(super) fn review_inboxes(&mut self, replica: &Replica, is_gone: bool, effects: &mut Effects) {
         let (shard, range) = (replica.shard.id, &replica.shard.range);
         match is_gone {
-            true => self.handlers.index.close(shard, None),
-            false => self.handlers.index.review(replica),
+            true => self.handlers.index.hand_over(replica, self.clock.now),
+            false => self.handlers.index.review(replica, self.clock.now),
         }
+        self.send_handovers(effects);
         let leads = !is_gone && replica.is_leader();
         let left = self
             .handlers
@@ -438,9 +337,12 @@ impl ShardGroup {
         let (entity, now) = (replica.order().position(service, key), self.clock.now);
         match *query {
             InboxQuery::Extend { id, lease_ms } => {
-                let is_held = self.handlers.index.extend(&entity, id, lease_ms, now);
-                self.handlers.has_changed = true;
-                self.reply(waiting, InboxResponse::Flag(is_held).into(), None, None, effects);
+                let response = self.renew(shard, &entity, (id, lease_ms), state);
+                self.answer_query(shard, waiting, response, effects);
+            }
+            InboxQuery::Progress { request } => {
+                let response = self.progress(shard, &entity, request, state);
+                self.answer_query(shard, waiting, response, effects);
             }
             InboxQuery::Reply {
                 request,
@@ -463,11 +365,17 @@ impl ShardGroup {
         }
         true
     }
-}
 
-/// Whether a leader's rows are current, and a worker's results could be committed now.
-fn takes_results(replica: &Replica, now: Time) -> bool {
-    replica.is_readable()
-        && crate::group::request::serve::refusal(replica).is_none()
-        && freeze::refusal_now(replica, now).is_none()
+    fn answer_query(
+        &mut self,
+        shard: ShardId,
+        waiting: Waiting,
+        response: Result<Response, StateError>,
+        effects: &mut Effects,
+    ) {
+        match response {
+            Ok(response) => self.reply(waiting, response, None, None, effects),
+            Err(error) => self.unreadable(shard, waiting, &error, effects),
+        }
+    }
 }

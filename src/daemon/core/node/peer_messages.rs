@@ -74,6 +74,10 @@ impl Node {
                 group.handlers.workers.offered(from, &work, group.clock.now);
                 group.handlers.has_changed = true;
             }
+            Message::Leases(handover) => {
+                group.handlers.index.take_over(*handover, group.clock.now);
+                group.handlers.has_changed = true;
+            }
             Message::GiveUp(nodes) => self.control.give_up(group, &nodes),
             Message::Ping { at } => turn!(group, effects).send(from, Message::Pong { at }),
             Message::Pong { at } => {

@@ -430,7 +430,8 @@ fn only_a_message_with_an_effect_is_reported_as_applied() {
 
     bank.operate("a", "b", ActivityAction::Park);
     let cancelled = bank.commit("a", merge("b", 1));
-    bank.operate("a", "b", ActivityAction::Skip);
+    let number = cancelled.written.sent[0].number;
+    bank.operate("a", "b", ActivityAction::Cancel { number });
     bank.operate("a", "b", ActivityAction::Unpark);
     assert_eq!(bank.state(&cancelled).name(), "cancelled");
 

@@ -29,7 +29,7 @@ const HANDLERS: [&str; 8] = ["add", "open", "loose", "ask", "answered", "decline
 
 pub(super) struct App {
     pub(super) cluster: Cluster,
-    requests: u128,
+    pub(super) requests: u128,
     /// The node that takes the requests.
     pub(super) node: u64,
 }
@@ -51,7 +51,7 @@ impl Lookup for App {
 }
 
 #[track_caller]
-fn inner(response: Response) -> InboxResponse {
+pub(super) fn inner(response: Response) -> InboxResponse {
     match response {
         Response::Inbox(answer) => *answer,
         other => panic!("{other:?}"),
@@ -73,11 +73,11 @@ fn put(n: i64) -> Outcome {
     done(json!({"patch": {"n": n}}))
 }
 
-fn send(to: &str, actions: &[&str]) -> Value {
+pub(super) fn send(to: &str, actions: &[&str]) -> Value {
     json!({"send": Value::from_iter(actions.iter().map(|action| json!({"to": format!("campaign/{to}"), "action": action})))})
 }
 
-fn pull(wait_ms: u32) -> Request {
+pub(super) fn pull(wait_ms: u32) -> Request {
     let handlers = HANDLERS.map(|name| HandlerName::new("campaign", name)).into();
     Request::Pull(Box::new(Pull {
         handlers,
@@ -89,7 +89,7 @@ fn pull(wait_ms: u32) -> Request {
 }
 
 impl App {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self::with(Cluster::with(1, true), SCHEMA)
     }
 
@@ -157,7 +157,7 @@ impl App {
         }
     }
 
-    fn try_call(&mut self, key: &str, handler: &str, data: Value) -> Response {
+    pub(super) fn try_call(&mut self, key: &str, handler: &str, data: Value) -> Response {
         self.write(
             key,
             InboxWrite::Call {
@@ -170,7 +170,7 @@ impl App {
     }
 
     #[track_caller]
-    fn call(&mut self, key: &str, handler: &str) -> RequestId {
+    pub(super) fn call(&mut self, key: &str, handler: &str) -> RequestId {
         assert_eq!(
             inner(self.try_call(key, handler, json!({}))),
             InboxResponse::Call(CallState::Queued)
@@ -189,7 +189,7 @@ impl App {
         ))
     }
 
-    fn outcome(&mut self, key: &str, request: RequestId) -> CallState {
+    pub(super) fn outcome(&mut self, key: &str, request: RequestId) -> CallState {
         let InboxResponse::Call(state) = self.query(key, InboxQuery::Reply { request, wait_ms: 0 }) else {
             panic!()
         };
@@ -203,7 +203,7 @@ impl App {
         view
     }
 
-    fn queued(&mut self, key: &str) -> Vec<String> {
+    pub(super) fn queued(&mut self, key: &str) -> Vec<String> {
         self.view(key)
             .messages
             .into_iter()
@@ -249,7 +249,7 @@ impl App {
     }
 
     #[track_caller]
-    fn handle(&mut self, outcome: Outcome) -> Task {
+    pub(super) fn handle(&mut self, outcome: Outcome) -> Task {
         let task = self.task();
         assert_eq!(self.submit(&task, vec![outcome]).committed, 1);
         task
@@ -288,7 +288,7 @@ impl App {
         .unwrap()
     }
 
-    fn hold(&mut self, from: &str, to: &str, action: ActivityAction) {
+    pub(super) fn hold(&mut self, from: &str, to: &str, action: ActivityAction) {
         let change = Change::Activity {
             with: Position::new("campaign", to),
             action,
@@ -323,7 +323,7 @@ impl App {
     }
 }
 
-fn code(response: Response) -> Option<Code> {
+pub(super) fn code(response: Response) -> Option<Code> {
     if let Response::Error(error) = response {
         Some(error.code)
     } else {

@@ -16,6 +16,15 @@ impl Cluster {
         cluster
     }
 
+    /// Three nodes, of which the last has a level 2 binary.
+    pub(super) fn at_level_2() -> Self {
+        let mut cluster = Self::with(3, true);
+        for (node, level) in [(1, NEWEST), (2, NEWEST), (3, 2)] {
+            cluster.install(node, level);
+        }
+        cluster
+    }
+
     fn install(&mut self, node: u64, level: u32) {
         let peer = NodeId(node);
         self.nodes.get_mut(&peer).unwrap().0.limit_level(level);

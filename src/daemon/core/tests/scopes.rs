@@ -104,7 +104,9 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
                 Change::Tentative(_) => return Needs::Cluster,
                 Change::Commit(commit) => *commit = Commit::new(),
                 Change::Inbox(change) => {
-                    if let InboxWrite::Results { results, .. } = &mut **change {
+                    if let InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. } =
+                        &mut **change
+                    {
                         results.clear();
                         return Needs::WholeService;
                     }
@@ -112,7 +114,7 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
                 _ => {}
             }
         }
-        Request::Pull(pull) => {
+        Request::Pull(pull) | Request::PullAssignments { pull, .. } => {
             pull.handlers = vec![HandlerName::new(at_service, "work")];
             return Needs::WholeService;
         }

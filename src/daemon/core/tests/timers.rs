@@ -258,3 +258,74 @@ fn a_timer_keeps_its_time_while_leaders_change() {
     app.cluster.run(20);
     assert_eq!((app.n("a"), app.get("b")), (1, None), "the clock fell behind");
 }
+
+const PAST: &str = "1970-01-01T00:00:01Z";
+
+#[test]
+fn a_timer_that_has_fired_stays_fired_through_schema_changes() {
+    let mut app = App::one_node();
+    app.commit("a", json!({"patch": {"ends": PAST}}));
+    app.cluster.run(4);
+    assert_eq!(app.n("a"), 1);
+    let rule = r#"timer.end = { at = "ends", call = "count" }"#;
+    for (version, changed) in (1..).zip([
+        r#"timer.end = { at = "ends", call = "count", params.x = 1 }"#,
+        r#"timer.other = { cron = "@yearly", call = "count" }"#,
+        rule,
+        r#"timer.renamed = { at = "ends", call = "count" }"#,
+        "",
+        rule,
+    ]) {
+        app.set_schema(&SCHEMA.replace(rule, changed), version);
+        app.commit("a", json!({"patch": {"budget": version}}));
+        app.cluster.run(4);
+        assert_eq!(app.n("a"), 1, "{changed}");
+    }
+    app.commit("a", json!({"patch": {"ends": "1970-01-01T00:00:02Z"}}));
+    app.cluster.run(4);
+    assert_eq!(app.n("a"), 2);
+}
+
+#[test]
+fn a_pending_timer_keeps_its_time_and_takes_the_new_settings() {
+    let mut app = App::one_node();
+    let due_ms = app.wall_ms() + 60_000;
+    app.commit("a", json!({"patch": {"ends": instant_text(due_ms)}}));
+    app.set_schema(
+        &SCHEMA.replace(r#"at = "ends", call = "count""#, r#"at = "ends", call = "ring""#),
+        1,
+    );
+    assert_eq!(app.next_ticks("a"), [("end".to_owned(), Some(due_ms))]);
+    app.skip_to(due_ms);
+    assert_eq!((app.n("a"), app.queued("a")), (0, vec!["ring".to_owned()]));
+}
+
+#[test]
+fn a_new_timer_reaches_entities_that_are_not_written() {
+    let mut app = App::with(Cluster::with(3, true), &SCHEMA.replace("timer.end", "# timer.end"));
+    let keys = ["a", "b", "k", "z"];
+    let versions = keys.map(|key| app.commit(key, json!({"put": {"ends": PAST}})).version);
+    app.cluster.split("k", 9_000);
+    app.set_schema(
+        &format!("{SCHEMA}timer.daily = {{ cron = '@yearly', call = 'ring' }}"),
+        1,
+    );
+    app.cluster.run(200);
+    assert!(app.cluster.nodes[&NodeId(1)].0.map().policy.unbuilt.is_empty());
+    for (key, version) in keys.into_iter().zip(versions) {
+        assert_eq!((app.n(key), app.next_ticks(key).len()), (1, 1), "{key}");
+        assert_eq!(app.commit(key, json!({"patch": {}})).version, version + 2);
+    }
+}
+
+#[test]
+fn a_restore_sets_the_stage_of_a_declared_timer() {
+    let mut app = App::one_node();
+    let timer = isx_protocol::timer::Timer::new("end", isx_protocol::timer::Schedule::At(1_000)).sending("count", "{}");
+    for (has_fired, n) in [(true, 0), (false, 1)] {
+        let restored = commit(json!({"put": {"ends": PAST}})).restore_timer(timer.clone(), has_fired);
+        assert!(matches!(app.write("c", Change::Commit(restored)), Response::Written(_)));
+        app.cluster.run(4);
+        assert_eq!(app.n("c"), n);
+    }
+}

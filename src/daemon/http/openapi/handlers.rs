@@ -55,6 +55,7 @@ pub(super) fn all() -> Value {
     let task = json!({
         "entity": text, "version": integer, "state": {"anyOf": [any, {"type": "null"}]},
         "leaseSeconds": number, "timeoutSeconds": number, "messages": array(&object(&message, &[])),
+        "defaults": any, "alone": boolean, "earlyResults": boolean,
     });
     (message["parked"], message["error"]) = (boolean.clone(), maybe.clone());
     let timer = json!({
@@ -62,21 +63,22 @@ pub(super) fn all() -> Value {
         "afterSeconds": number, "at": time, "cron": text, "zone": text, "missed": commit::missed(),
     });
     let receipt = json!({"anyOf": [
-        object(&json!({"committed": integer, "error": maybe}), &[]),
+        object(&json!({"committed": integer, "error": maybe, "version": integer}), &["version"]),
         object(&json!({"problem": reference("Problem")}), &[]),
     ]});
     json!({
         "Replied": replied(None),
-        "Queued": object(&json!({"request": text, "state": {"const": "queued"}}), &[]),
+        "Queued": object(&json!({"request": text, "state": {"const": "queued"}, "cause": text, "parked": boolean}), &["cause", "parked"]),
+        "Cancelled": {"anyOf": [object(&json!({"request": text, "state": {"const": "cancelled"}}), &[]), reference("Replied")]},
         "Inbox": object(&json!({
             "waiting": integer, "parked": integer, "bytes": integer, "messages": array(&object(&message, &[])),
         }), &[]),
         "Timers": object(&json!({"timers": array(&object(&timer, &["afterSeconds", "at", "cron", "zone", "missed"]))}), &[]),
-        "Task": object(&task, &[]),
+        "Task": object(&task, &["defaults", "alone", "earlyResults"]),
         "Work": work(),
         "WorkAnswer": object(&json!({
-            "receipts": array(&receipt), "extended": array(&boolean), "tasks": array(&reference("Task")),
-        }), &[]),
+            "receipts": array(&receipt), "extended": array(&boolean), "lost": array(&boolean), "tasks": array(&reference("Task")),
+        }), &["lost"]),
     })
 }
 
@@ -92,13 +94,16 @@ fn work() -> Value {
         object(&json!({"id": text, "attempt": count, "refuse": text}), &[]),
         object(&json!({"id": text, "attempt": count, "error": text}), &[]),
     ]});
-    let results = json!({"entity": entity, "version": {"type": "integer", "minimum": 0}, "messages": bounded(result)});
+    let results = json!({
+        "entity": entity, "version": {"type": "integer", "minimum": 0}, "messages": bounded(result),
+        "keepLease": {"type": "boolean"},
+    });
     let handler = json!({"type": "string", "pattern": "^[a-z][a-z0-9_-]*\\.[A-Za-z0-9_-]+$"});
     json!({
         "type": "object",
         "additionalProperties": false,
         "properties": {
-            "results": bounded(object(&results, &[])),
+            "results": bounded(object(&results, &["keepLease"])),
             "extend": bounded(object(&json!({"entity": entity, "id": text, "seconds": seconds}), &[])),
             "handlers": {"type": "array", "items": handler, "minItems": 1, "maxItems": PULL_HANDLERS_MAX},
             "maxTasks": count, "maxMessages": count, "leaseSeconds": seconds, "waitSeconds": seconds,

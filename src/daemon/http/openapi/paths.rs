@@ -41,8 +41,9 @@ const OF_SERVICE: [Route<'static>; 18] = [
 ];
 
 #[rustfmt::skip]
-const OF_HANDLERS: [Route<'static>; 3] = [
+const OF_HANDLERS: [Route<'static>; 4] = [
     ["get", "/{key}/calls/{id}", "reply", "Shows the outcome of a call", "", "Replied"],
+    ["delete", "/{key}/calls/{id}", "cancelCall", "Cancels a call, unless it has an outcome", "", "Cancelled"],
     ["get", "/{key}/inbox", "inbox", "Lists the messages that wait for its handlers", "", "Inbox"],
     ["get", "/{key}/timers", "timers", "Lists its timers", "", "Timers"],
 ];
@@ -101,10 +102,7 @@ pub(super) fn of(service: &str, schema: Option<&Schema>) -> Map<String, Value> {
         paths.entry(format!("/v1/{service}{path}")).or_insert(json!({}))[method] = operation;
     }
     let mut add = |route @ [method, path, ..]: Route<'_>| {
-        paths.insert(
-            format!("/v1/{service}{path}"),
-            json!({method: operation(service, route)}),
-        );
+        paths.entry(format!("/v1/{service}{path}")).or_insert(json!({}))[method] = operation(service, route);
     };
     // Only a schema can accept calls and timers.
     if let Some(schema) = schema {
@@ -184,7 +182,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     let is_call = name.starts_with(CALL);
     let (is_list, is_write, has_key) = (
         name == "list",
-        method != "get" && !is_call && !["getMany", "work"].contains(&name),
+        method != "get" && !is_call && !["getMany", "work", "cancelCall"].contains(&name),
         path.contains("{key}"),
     );
     let has_pages = ["list", "messages", "children", "ledger"].contains(&name);
@@ -199,11 +197,12 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     let etag = &json!({"type": "string", "pattern": r#"^((W/)?"[^,]*"(\s*,\s*(W/)?"[^,]*")*|\*)$"#});
     let conditions = &json!({"anyOf": [{"type": "array", "items": text}, text]});
     let timeout = &json!({"type": "integer", "minimum": 1, "maximum": LIMIT_S_MAX * 1_000});
+    let deadline = &json!({"type": "number", "minimum": 0.001, "maximum": 3_650 * 86_400});
     #[rustfmt::skip]
     let all = [
         (has_key, "path", "key", key, "Percent-encoded as one segment, whatever it holds"),
         (path.contains("{number}"), "path", "number", &json!({"type": "integer", "minimum": 1}), "Of the reservation"),
-        (["request", "reply"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
+        (["request", "reply", "cancelCall"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
         (is_list, "query", "prefix", text, "Only keys that begin with this"),
         (is_list, "query", "from", text, "Only keys from this one on"),
         (is_list, "query", "to", text, "Only keys before this one"),
@@ -221,6 +220,8 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (is_write, "query", "dryRun", &json!({"type": "boolean"}), "Answer as the write would, and change nothing"),
         (is_write && has_key, "query", "ifVersion", &json!({"type": "integer", "minimum": 0}), "The version that the entity must have"),
         (["put", "post", "patch"].contains(&name), "query", "ttlSeconds", &bodies::ttl_seconds(), "The time to live; a PUT without it removes it"),
+        (is_call, "query", "deadlineSeconds", deadline, "The call is refused if it has no outcome after this time"),
+        (name == "work", "header", "Prefer", text, "`isolation`: the worker runs a task with `alone` while it runs no other"),
         (is_write || is_call, "header", "Idempotency-Key", own_key, "Repeats with the same key take effect once"),
         (is_write, "header", "Prefer", text, "`wait=N`: wait up to N seconds for the messages of the write"),
         (is_call || name == "reply", "header", "Prefer", text, "`wait=N`: wait up to N seconds for the reply"),

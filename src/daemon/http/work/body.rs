@@ -27,6 +27,8 @@ pub(super) struct Results {
     pub(super) entity: Name,
     pub(super) version: u64,
     pub(super) results: Vec<HandlerResult>,
+    /// The worker is running the task's next message.
+    pub(super) keeps_lease: bool,
 }
 
 pub(super) struct Extension {
@@ -72,12 +74,13 @@ impl Work {
 }
 
 fn results(json: &str) -> Parsed<Results> {
-    let object = Object::parse(json, &["entity", "version", "messages"])?;
+    let object = Object::parse(json, &["entity", "version", "messages", "keepLease"])?;
     object.required("messages", |_| Ok(()))?;
     Ok(Results {
         entity: object.required("entity", entity_name)?,
         version: object.required("version", integer)?,
         results: object.list("messages", result)?,
+        keeps_lease: object.optional("keepLease", boolean)?.unwrap_or(false),
     })
 }
 
@@ -143,6 +146,10 @@ fn id(json: &str) -> Parsed<RequestId> {
 fn integer<T: FromStr>(json: &str) -> Parsed<T> {
     json.parse()
         .map_err(|_| format!("{json:.60} is not a whole number in range"))
+}
+
+fn boolean(json: &str) -> Parsed<bool> {
+    json.parse().map_err(|_| format!("{json:.60} is not true or false"))
 }
 
 fn positive(json: &str) -> Parsed<u32> {

@@ -345,7 +345,7 @@ fn verb_of(request: &Request) -> &'static str {
         Request::Inbox { query, .. } => match query {
             InboxQuery::Reply { .. } => "reply",
             InboxQuery::Extend { .. } => "extend",
-            InboxQuery::Show { .. } | InboxQuery::IsQueued { .. } => request.counter(),
+            InboxQuery::Show { .. } | InboxQuery::IsQueued { .. } | InboxQuery::Progress { .. } => request.counter(),
         },
         _ => request.counter(),
     }

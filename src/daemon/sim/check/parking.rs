@@ -25,6 +25,8 @@ type Place = (ShardId, u64);
 #[derive(Debug, Default)]
 pub struct Parking {
     messages: BTreeMap<Name, Message>,
+    /// Messages that came back although their senders had not asked for that, with what they brought. A sender may park these.
+    returned: BTreeMap<Name, Body>,
     /// Messages recorded that are to be parked if they are refused, by entry, pair and number: what they bring, and whether
     /// one that was parked has been found to be this one.
     recorded: BTreeMap<(Place, Name), (Body, bool)>,
@@ -64,6 +66,18 @@ impl Parking {
         let Ok(letter) = codec::decode::<Letter>(letter) else {
             return;
         };
+        if let Body::Refused {
+            session,
+            number,
+            returned: Some(returned),
+            ..
+        } = letter.body
+        {
+            let (receiver, sender, ..) = name;
+            self.returned
+                .insert((sender, receiver, session, number), Body::sent_again(*returned));
+            return;
+        }
         if !letter.returns {
             return;
         }
@@ -86,6 +100,16 @@ impl Parking {
             let text = format!("message {session}.{number} from {} to {} {text}", news.from, news.to);
             Err(Violation::new(Property::Whole, text))
         };
+        // Session 0 is that of a timer, or of a callback that could not run. Its number is given when it is parked.
+        let returned = if news.session == 0 {
+            Some(&news.body)
+        } else {
+            self.returned.get(&name)
+        };
+        if let Some(body) = returned.filter(|_| !self.messages.contains_key(&name)).cloned() {
+            let (parked, ended) = (None, None);
+            self.messages.insert(name.clone(), Message { body, parked, ended });
+        }
         let Some(message) = self.messages.get_mut(&name) else {
             return bad(format!("is {:?} at {at:?} and was never refused", news.fate));
         };

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use isx_core::time::Time;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CallState, InboxMessage};
+use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE_PASSED, InboxMessage};
 use serde_json::Value;
 
 use super::{Property, Violation};
@@ -46,7 +46,7 @@ pub struct Job {
     pub hops: u32,
     /// Its handler fails until an operator retries it.
     pub is_poison: bool,
-    /// An operator has requested to skip it.
+    /// An operator has requested to skip it, or its caller has cancelled it or given it a deadline.
     pub may_be_skipped: bool,
     /// The run whose commit contains it.
     parent: Option<u64>,
@@ -198,7 +198,13 @@ impl Work {
         let known = &self.jobs[&job];
         match run_in(reason) {
             Some(run) => self.end(job, End::Number(run)),
-            None if reason.starts_with("skipped by") && known.may_be_skipped => self.end(job, End::Skipped),
+            None if known.may_be_skipped
+                && ["skipped by", CANCELLED, DEADLINE_PASSED]
+                    .iter()
+                    .any(|text| reason.starts_with(text)) =>
+            {
+                self.end(job, End::Skipped)
+            }
             None if reason.starts_with("there is no") && !self.existing.contains(&known.key) => {
                 self.end(job, End::Absent)
             }

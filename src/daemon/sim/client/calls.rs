@@ -59,11 +59,14 @@ impl Client {
                 0 => LONG_CHAIN,
                 draw => draw.saturating_sub(15) / 14,
             };
-            Change::from(InboxWrite::Call {
-                handler: if self.rng.u32(..4) == 0 { "loose" } else { "start" }.to_owned(),
-                data: json!({"job": job}).to_string().into(),
-                wait_ms: [0, 0, 50, 400][self.rng.usize(..4)],
-            })
+            let deadline_ms = (self.rng.u32(..12) == 0).then(|| self.rng.u64(1..600));
+            known.may_be_skipped = deadline_ms.is_some();
+            Change::from(InboxWrite::call(
+                if self.rng.u32(..4) == 0 { "loose" } else { "start" }.to_owned(),
+                json!({"job": job}).to_string().into(),
+                [0, 0, 50, 400][self.rng.usize(..4)],
+                deadline_ms,
+            ))
         };
         let request = self.write_to(key, change);
         self.begin(turn, Kind::Call(job), request, Role::Writer);
@@ -91,14 +94,21 @@ impl Client {
             Response::Inbox(answer) if let InboxResponse::Call(state) = &**answer => {
                 turn.work.told(job, state)?;
                 if let Request::Write(write) = request
+                    && matches!(&write.change, Change::Inbox(change) if change.as_call().is_some())
                     && self.rng.u32(..if *state == CallState::Queued { 2 } else { 10 }) == 0
                 {
+                    if self.rng.u32(..6) == 0 {
+                        turn.work.job(job).may_be_skipped = true;
+                        let cancel = self.write_to(&write.key, InboxWrite::Cancel { request: write.id }.into());
+                        return Ok(Next::Then(Kind::Call(job), cancel));
+                    }
                     let (request, wait_ms) = (write.id, self.rng.u32(..200));
                     let fetch = query(&write.key, InboxQuery::Reply { request, wait_ms });
                     return Ok(Next::Then(Kind::Call(job), fetch));
                 }
             }
-            Response::Error(error) if error.code == Code::DiskFull => {}
+            // Deadlines and cancelling need feature level 3.
+            Response::Error(error) if matches!(error.code, Code::DiskFull | Code::ProtocolVersion) => {}
             _ => return Err(unexpected(request, &response)),
         }
         Ok(Next::Done)

@@ -6,8 +6,8 @@ use isx_core::time::{Span, Time};
 use isx_protocol::commit::Commit;
 use isx_protocol::error::Code;
 use isx_protocol::inbox::{
-    HandlerName, HandlerResult, InboxMessage, InboxQuery, InboxResponse, InboxWrite, Origin, Outcome, Pull, Selection,
-    Task,
+    Assignment, HandlerName, HandlerResult, InboxMessage, InboxQuery, InboxResponse, InboxWrite, Origin, Outcome, Pull,
+    Selection, Task,
 };
 use isx_protocol::key::Position;
 use isx_protocol::request::{Request, Response};
@@ -27,6 +27,9 @@ const PHASE_MS: u64 = 700;
 pub(super) struct Agenda {
     steps: BTreeMap<(Time, u64), Step>,
     added: u64,
+    /// The rest of each task that has early results on their way, by the last run among those.
+    remainders: BTreeMap<u64, Task>,
+    takes_early_results: bool,
 }
 
 enum Step {
@@ -83,13 +86,20 @@ impl Client {
     fn pull(&mut self) -> Request {
         let left_out = self.errs(4).then(|| HANDLERS[self.rng.usize(..HANDLERS.len())]);
         let served = HANDLERS.into_iter().filter(|&name| Some(name) != left_out);
-        Request::Pull(Box::new(Pull {
+        let pull = Box::new(Pull {
             handlers: served.map(|name| HandlerName::new(SERVICE, name)).collect(),
             max_tasks: self.rng.u32(1..4),
             max_messages: [1, 3, 16, 16][self.rng.usize(..4)],
             lease_ms: self.rng.u32(150..400),
             wait_ms: self.rng.u32(..300),
-        }))
+        });
+        match self.rng.u32(..3) {
+            0 => Request::Pull(pull),
+            draw => Request::PullAssignments {
+                pull,
+                isolates: draw == 1,
+            },
+        }
     }
 
     fn plan_task(&mut self, task: Task, now: Time) {
@@ -108,7 +118,8 @@ impl Client {
         if self.errs(12) {
             at = now + Span::millis(self.rng.u64(20..500));
             if self.rng.bool() {
-                self.agenda.ask(now + Span::millis(10), extend(1_000));
+                self.agenda
+                    .ask(now + Span::millis(self.rng.u64(10..300)), extend(1_000));
             }
         }
         if self.errs(8) {
@@ -120,7 +131,7 @@ impl Client {
 
     fn run_task(&mut self, task: &Task, turn: &mut Turn<'_>) -> (Request, Vec<u64>) {
         let mut log = task.document.as_deref().map(log_of);
-        let (mut results, mut runs) = (Vec::new(), Vec::new());
+        let (mut results, mut runs, mut is_early) = (Vec::new(), Vec::new(), false);
         for message in &task.messages {
             let (run, outcome) = self.run_handler(message, &mut log, turn);
             // A result after an invalid one must not count either.
@@ -131,9 +142,23 @@ impl Client {
             if is_last {
                 break;
             }
+            is_early = self.agenda.takes_early_results && runs.len() < task.messages.len() && self.rng.u32(..4) == 0;
+            if is_early {
+                let remainder = Task {
+                    document: Some(json!({"log": log}).to_string().into()),
+                    messages: task.messages[runs.len()..].to_vec(),
+                    ..task.clone()
+                };
+                self.agenda.remainders.insert(run, remainder);
+                break;
+            }
         }
         let version = task.version;
-        let request = self.write_to(&task.key, InboxWrite::Results { version, results }.into());
+        let write = match is_early {
+            true => InboxWrite::EarlyResults { version, results },
+            false => InboxWrite::Results { version, results },
+        };
+        let request = self.write_to(&task.key, write.into());
         if self.errs(8) {
             let late = Span::millis([0, 0, 30, 2_000][self.rng.usize(..4)]);
             self.agenda
@@ -284,14 +309,33 @@ impl Client {
             }
             _ => return Err(unexpected(request, &response)),
         };
+        let tasks = answer.clone().into_assignments().filter(|_| request.is_pull());
+        if let InboxResponse::EarlyReceipt { receipt, version } = answer
+            && let Some(remainder) = runs.last().and_then(|run| self.agenda.remainders.remove(run))
+            && receipt.committed as usize == runs.len()
+        {
+            self.plan_task(
+                Task {
+                    version: *version,
+                    ..remainder
+                },
+                turn.now,
+            );
+        }
         let show = |key| query(key, InboxQuery::Show { limit: 50 });
         match (answer, request) {
-            (InboxResponse::Tasks(tasks), Request::Pull(_)) if tasks.is_empty() => {
+            _ if tasks.as_ref().is_some_and(Vec::is_empty) => {
                 let key = [&LASTING[..], &FLEETING].concat()[self.rng.usize(..LASTING.len() + FLEETING.len())];
                 self.agenda.ask(turn.now, show(key));
             }
-            (InboxResponse::Tasks(tasks), Request::Pull(_)) => {
-                for task in tasks {
+            _ if let Some(assignments) = &tasks => {
+                for Assignment {
+                    task,
+                    takes_early_results,
+                    ..
+                } in assignments
+                {
+                    self.agenda.takes_early_results |= takes_early_results;
                     if task.document.is_some() && LASTING.contains(&task.key.as_str()) {
                         turn.work.existing.insert(task.key.clone());
                     }
@@ -301,7 +345,7 @@ impl Client {
                     self.plan_task(task.clone(), turn.now);
                 }
             }
-            (InboxResponse::Receipt(receipt), Request::Write(write)) => {
+            (InboxResponse::Receipt(receipt) | InboxResponse::EarlyReceipt { receipt, .. }, Request::Write(write)) => {
                 let Some((committed, rest)) = runs.split_at_checked(receipt.committed as usize) else {
                     return Err(unexpected(request, &response));
                 };
@@ -319,7 +363,11 @@ impl Client {
                 }
             }
             (InboxResponse::View(view), Request::Inbox { key, .. }) => {
-                for message in view.messages.iter().filter(|message| message.handler != "note") {
+                for message in view
+                    .messages
+                    .iter()
+                    .filter(|message| HANDLERS.contains(&message.handler.as_str()))
+                {
                     turn.work.see(key, message, turn.now)?;
                     if message.is_parked {
                         self.operate(key, message, turn);

@@ -1,18 +1,20 @@
 //! Waits until all messages have arrived, and reads the entities as their leaders store them.
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
 use super::{Event, World};
-use crate::check::{Ledger, Property, Violation, rows_left};
+use crate::check::{Ledger, Name, Property, Violation, rows_left};
 use crate::client::{CHILDREN, Client, Hedged, Mode, RARE_CHILDREN, about};
 
 use isx_core::entity::machine::read;
+use isx_core::entity::message::split_parked_rest;
 use isx_core::state::State;
 use isx_core::time::Span;
 use isx_protocol::activity::ActivityAction;
 use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::key::Position;
+use isx_protocol::key::{Position, RowKind, split_partner_rest, split_row_key};
 use isx_protocol::request::{Change, Condition, Write};
 use isx_store::Store;
 
@@ -72,7 +74,7 @@ impl World {
                 self.judges.mail.told(from, sent)?;
             }
         }
-        self.run_until(Property::Drain, DRAIN, World::mail_left)?;
+        self.run_until_drained(DRAIN, World::mail_left)?;
         self.repeat_mail()?;
         if self.seed.is_multiple_of(8) {
             for machine in 0..self.machines.len() {
@@ -83,6 +85,62 @@ impl World {
             self.repeat_mail()?;
         }
         Ok(())
+    }
+
+    /// Waits for L2 DRAIN. A refused message stays parked until an operator decides, so one gives up each that appears.
+    pub(super) fn run_until_drained(
+        &mut self,
+        span: Span,
+        lacks: impl Fn(&World) -> Option<String>,
+    ) -> Result<(), Violation> {
+        let (operator, until) = (self.janitor + 1, self.schedule.now() + span);
+        loop {
+            let is_over = self.schedule.now() >= until;
+            let left = if is_over {
+                Span(0)
+            } else {
+                until.since(self.schedule.now())
+            };
+            self.run_until(Property::Drain, left, |world| {
+                lacks(world).filter(|_| is_over || world.parked_rows().is_empty())
+            })?;
+            let drop = |(from, to, session, number): Name| about(&from, &to, ActivityAction::Drop { session, number });
+            let drops = VecDeque::from_iter(self.parked_rows().into_iter().map(drop));
+            if drops.is_empty() {
+                return Ok(());
+            }
+            let began = self.schedule.now();
+            self.tell(operator, Mode::Mend(drops));
+            self.run_until(Property::Back, Span::secs(120), |world| {
+                (!world.clients[operator].is_quiet()).then(|| String::from("the operator is busy"))
+            })?;
+            self.run_to(self.schedule.now().max(began + Span::millis(200)))?;
+        }
+    }
+
+    /// The parked messages in the rows of the running nodes.
+    fn parked_rows(&self) -> BTreeSet<Name> {
+        let mut names = BTreeSet::new();
+        for process in self.machines.iter().filter_map(|machine| machine.process.as_ref()) {
+            for replica in process
+                .node
+                .replicas()
+                .filter(|replica| replica.is_leader() && replica.shard.id.0 != 0)
+            {
+                let range = &replica.shard.range;
+                let _ = process.store.scan(&range.start.0, &range.end.0, &mut |row, _| {
+                    if let Some((from, kind, rest)) = split_row_key(row)
+                        && kind == RowKind::Parked as u8
+                        && let Some((to, name)) = split_partner_rest(&rest)
+                        && let Some((session, number)) = split_parked_rest(&name)
+                    {
+                        names.insert((from.name(), to, session, number));
+                    }
+                    ControlFlow::Continue(())
+                });
+            }
+        }
+        names
     }
 
     /// A message that is not applied, or a row of a pair that has nothing more to say to each other.

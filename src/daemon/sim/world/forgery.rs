@@ -44,7 +44,8 @@ fn may_ask(role: Role, request: &Request) -> bool {
             !matches!(**change, InboxWrite::Skip { .. } | InboxWrite::Clear { .. })
         }
         Role::Writer => {
-            is_among("Write TryWrite TracedWrite ChosenIdWrite Pull Inbox") || may_ask(Role::Viewer, request)
+            is_among("Write TryWrite TracedWrite ChosenIdWrite Pull PullAssignments Inbox")
+                || may_ask(Role::Viewer, request)
         }
         Role::Admin => !is_step,
         Role::Node => {

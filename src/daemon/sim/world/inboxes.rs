@@ -11,7 +11,7 @@ use super::World;
 use super::draining::DRAIN;
 use super::views::shows;
 use crate::check::{Property, Violation};
-use crate::client::calls::{FLEETING, LASTING, SERVICE, query};
+use crate::client::calls::{FLEETING, HANDLERS, LASTING, SERVICE, query};
 use crate::client::{Mode, log_of};
 
 /// Waiting and parked messages by handler.
@@ -32,7 +32,11 @@ impl World {
             let InboxResponse::View(view) = self.look_at_inboxes(&request)? else {
                 return Err(self.unfit(&request));
             };
-            for message in view.messages.into_iter().filter(|message| message.handler != "note") {
+            for message in view
+                .messages
+                .into_iter()
+                .filter(|message| HANDLERS.contains(&message.handler.as_str()))
+            {
                 let (waiting, parked) = counts.entry(message.handler).or_default();
                 *if message.is_parked { parked } else { waiting } += 1;
             }
@@ -68,7 +72,7 @@ impl World {
 
     pub(super) fn drain_inboxes(&mut self) -> Result<(), Violation> {
         self.workers.clone().for_each(|client| self.tell(client, Mode::WorkOut));
-        self.run_until(Property::Drain, DRAIN, World::mail_left)?;
+        self.run_until_drained(DRAIN, World::mail_left)?;
         self.workers.clone().for_each(|client| self.tell(client, Mode::Quiet));
         self.run_until(Property::Back, DRAIN, |world| {
             let busy = world

@@ -54,6 +54,11 @@ fn broken(text: String) -> Result<(), Violation> {
 fn level_of_command(command: &Command) -> u32 {
     match command {
         Command::Level(level) | Command::Directory(DirectoryCommand::Level { level, .. }) => (*level).max(2),
+        Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _)
+            if Request::Write(write.clone()).recent_feature().is_some() =>
+        {
+            3
+        }
         Command::ChosenIdWrite(..)
         | Command::Reclaim { .. }
         | Command::Close { .. }
@@ -76,7 +81,7 @@ fn level_of_message(message: &Message) -> u32 {
         | Message::Pledge(..)
         | Message::WorkWanted(_)
         | Message::WorkOffered(_) => 2,
-        Message::GiveUp(_) => 3,
+        Message::GiveUp(_) | Message::Leases(_) => 3,
         _ => BASE,
     }
 }

@@ -1,7 +1,9 @@
 //! Applies a client's write, or a worker's results.
 use super::Applier;
+use crate::entity::document::subject::Subject;
 use crate::entity::handlers::results;
 use crate::entity::write::context::Delta;
+use crate::entity::write::effects::Rules;
 use crate::entity::write::machine;
 use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
@@ -44,12 +46,26 @@ impl Applier<'_, '_, '_> {
         let context = self.shard.context(&position, wall_ms);
         let mut delta = Delta::default();
         if let Change::Inbox(change) = &write.change
-            && let InboxWrite::Results { version, results } = &**change
+            && let Some((version, results)) = change.as_results()
         {
             let rules = self.judge()?;
-            let receipt = results::apply(position, (*version, results), context, &rules, self.rows, &mut delta)?;
+            let receipt = results::apply(
+                position.clone(),
+                (version, results),
+                context,
+                &rules,
+                self.rows,
+                &mut delta,
+            )?;
+            let answer = if matches!(**change, InboxWrite::EarlyResults { .. }) {
+                delta.inboxes.keeps_lease = receipt.committed as usize == results.len();
+                let version = Subject::load(position, rules.floors(), self.rows)?.head.version;
+                InboxResponse::EarlyReceipt { receipt, version }
+            } else {
+                InboxResponse::Receipt(receipt)
+            };
             self.record(delta);
-            return Ok(InboxResponse::Receipt(receipt).into());
+            return Ok(answer.into());
         }
         let is_numbered = !has_chosen_id || self.shard.level() >= level::MARKED_CLIENTS && has_marked_client(write.id);
         if is_numbered && self.shard.clients.has_answer(write.id) {

@@ -159,6 +159,11 @@ pub enum Data {
         by_wall_clock: bool,
         due_ms: u64,
     },
+    /// Only a cluster at feature level 3 has these.
+    CallDeadline {
+        id: RequestId,
+        due_ms: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -408,6 +413,7 @@ impl Record {
                 timer::timer_row(at, &timer::of_name(&name, by_wall_clock)),
                 encode(&due_ms),
             ),
+            Data::CallDeadline { id, due_ms } => (timer::timer_row(at, &timer::of_call(id)), encode(&due_ms)),
             Data::Timer { reservation, due_ms } => {
                 let purpose = reservation.map_or_else(timer::of_entity, |(requester, number)| {
                     timer::of_operation(&requester, number)

@@ -187,6 +187,9 @@ pub(crate) fn due(rest: &Bytes, value: &Bytes) -> Option<Data> {
             due_ms,
         });
     }
+    if let Some(id) = timer::call(rest) {
+        return Some(Data::CallDeadline { id, due_ms });
+    }
     if *rest == timer::of_broadcast() {
         return Some(Data::BroadcastTimer { due_ms });
     }

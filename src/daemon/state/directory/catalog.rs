@@ -229,6 +229,10 @@ impl Directory {
                 let links = isx_protocol::schema::rebuild::outdated_links(before.as_ref(), &schema);
                 wanted.extend(links.into_iter().map(|name| NewService::again(name, over.replicas)));
             }
+            if self.level() >= level::LASTING_TIMERS && !before.iter().flat_map(Schema::timers).eq(schema.timers()) {
+                let name = isx_protocol::schema::rebuild::timers_name(service);
+                wanted.push(NewService::again(name, over.replicas));
+            }
             for field in schema.indexes() {
                 let name = index::service_of(service, &field.name);
                 let was_kept = before.as_ref().and_then(|before| before.index(&field.name));

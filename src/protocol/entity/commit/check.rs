@@ -6,6 +6,7 @@ use crate::error::{Code, WireError};
 use crate::json;
 use crate::path::Path;
 use crate::tentative::Tentative;
+use crate::timer::Schedule;
 use crate::units::ENTITY_TTL;
 
 /// Leaves room for small parts beside a document of the largest size.
@@ -96,7 +97,10 @@ impl Part {
             Self::Confirm { amount: Some(..=0), .. } | Self::Refund { amount: Some(..=0), .. } => {
                 Err(invalid("`amount` must be at least 1"))
             }
-            Self::SetTimer(timer) => timer.check(),
+            Self::RestoreTimer { timer, .. } if !matches!(timer.schedule, Schedule::At(_)) => {
+                Err(invalid("only a timer with `at` has a stage to restore"))
+            }
+            Self::SetTimer(timer) | Self::RestoreTimer { timer, .. } => timer.check(),
             Self::CancelTimer(name) => crate::timer::check_name(name),
             Self::Reset { confirmed: ..0, .. } => Err(invalid("`confirmed` cannot be negative")),
             _ => Ok(()),

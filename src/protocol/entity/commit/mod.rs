@@ -80,6 +80,10 @@ pub enum Part {
     Return,
     SetTimer(Box<Timer>),
     CancelTimer(String),
+    RestoreTimer {
+        timer: Box<Timer>,
+        has_fired: bool,
+    },
 }
 
 /// The answer to a commit.
@@ -232,6 +236,17 @@ impl Commit {
         self.with(Part::CancelTimer(name.to_owned()))
     }
 
+    /// Gives one of the schema's timers the stage that it had in a backup. It needs feature level 3.
+    #[doc(hidden)]
+    pub fn restore_timer(self, timer: Timer, has_fired: bool) -> Self {
+        let timer = Box::new(timer);
+        self.with(Part::RestoreTimer { timer, has_fired })
+    }
+
+    pub(crate) fn restores_timers(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::RestoreTimer { .. }))
+    }
+
     /// The timers that it sets.
     pub fn timers(&self) -> impl Iterator<Item = &Timer> {
         self.parts.iter().filter_map(|part| match part {
@@ -308,7 +323,7 @@ impl Part {
             Self::Forget { .. } => ("forget", true),
             Self::Reset { .. } => ("reset", true),
             Self::Return => ("return", false),
-            Self::SetTimer(_) => ("timers", true),
+            Self::SetTimer(_) | Self::RestoreTimer { .. } => ("timers", true),
             Self::CancelTimer(_) => ("cancelTimers", true),
         }
     }

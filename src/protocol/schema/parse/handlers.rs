@@ -1,4 +1,4 @@
-//! Reads `[handler.NAME]`, `[timer.NAME]` and `direct_writes`.
+//! Reads `[handler.NAME]`, `[timer.NAME]`, `direct_writes` and `drop_refused`.
 use super::{Reader, read_field};
 use crate::inbox::HandlerName;
 use crate::schema::handler::{Handler, TimerRule, Trigger};
@@ -23,6 +23,7 @@ pub(super) fn read(top: &mut Reader) -> Vec<Accept> {
         top.problem("direct_writes", "a service without direct writes needs a handler");
     }
     all.extend(top.named("timer", |name, inner| Taken::Timer(Box::new(read_timer(&name, inner)))));
+    all.extend(dropped_refusals(top).map(Taken::DroppedRefusals));
     let accept = |what| Accept {
         what,
         from: None,
@@ -32,6 +33,20 @@ pub(super) fn read(top: &mut Reader) -> Vec<Accept> {
         copy: Vec::new(),
     };
     all.into_iter().map(accept).collect()
+}
+
+fn dropped_refusals(top: &mut Reader) -> Option<Vec<String>> {
+    let patterns = top.texts("drop_refused")?;
+    for pattern in patterns.iter().filter(|pattern| *pattern != "*") {
+        let example = pattern.strip_suffix(".*").map(|service| format!("{service}.any"));
+        if example.as_ref().unwrap_or(pattern).parse::<HandlerName>().is_err() {
+            top.problem(
+                "drop_refused",
+                format!("`{pattern:.140}` is not SERVICE.ACTION, SERVICE.* or *"),
+            );
+        }
+    }
+    Some(patterns)
 }
 
 fn read_handler(name: &str, inner: &mut Reader) -> Handler {
@@ -60,7 +75,11 @@ fn read_handler(name: &str, inner: &mut Reader) -> Handler {
     (handler.params, handler.reply) = (object(inner, "params"), object(inner, "reply"));
     handler.from = inner.texts("from");
     handler.clients = flag_or_true(inner, "clients") && handler.trigger.is_none();
-    handler.create = inner.flag("create");
+    handler.is_stateless = inner.flag("stateless");
+    if handler.is_stateless && inner.table.contains_key("create") {
+        inner.problem("create", "a stateless handler runs for any key, and creates nothing");
+    }
+    handler.create = inner.flag("create") || handler.is_stateless;
     handler.timeout_ms = span(inner, "timeout", TIMEOUT).unwrap_or(handler.timeout_ms);
     handler.backoff_ms = span(inner, "backoff", BACKOFF).unwrap_or(handler.backoff_ms);
     handler.max_backoff_ms =
@@ -72,8 +91,9 @@ fn read_handler(name: &str, inner: &mut Reader) -> Handler {
     }
     match inner.text("parked").as_deref() {
         Some("pass") => handler.pass_parked = true,
+        Some("refuse") => handler.refuses_after_attempts = true,
         Some("block") | None => {}
-        Some(other) => inner.problem("parked", format!("`{other}` is not block or pass")),
+        Some(other) => inner.problem("parked", format!("`{other}` is not block, pass or refuse")),
     }
     handler
 }

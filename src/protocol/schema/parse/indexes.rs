@@ -61,7 +61,10 @@ impl SchemaText {
             Some(Value::Table(relations)) => relations.values().any(|relation| relation.get("index").is_some()),
             _ => false,
         };
-        let syntax = if indexes_parent || table.contains_key("index") {
+        // Below level 3 nothing is parked by default, but an older node could not read the setting.
+        let syntax = if table.contains_key("drop_refused") {
+            level::PARKED_REFUSALS
+        } else if indexes_parent || table.contains_key("index") {
             level::QUERIES
         } else {
             level::BASE

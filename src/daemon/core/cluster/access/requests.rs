@@ -2,7 +2,6 @@
 use isx_protocol::access_list::UserScope;
 use isx_protocol::change::prefix_range;
 use isx_protocol::commit::Commit;
-use isx_protocol::inbox::InboxWrite;
 use isx_protocol::key::{KeyOrder, Position};
 use isx_protocol::operator::Question;
 use isx_protocol::request::{Change, Request, Write};
@@ -42,7 +41,9 @@ pub(super) fn check<'r>(
         {
             entity(scope, &position)?
         }
-        Request::Pull(pull) => pull.handlers.iter().try_for_each(|name| whole(scope, &name.service))?,
+        Request::Pull(pull) | Request::PullAssignments { pull, .. } => {
+            pull.handlers.iter().try_for_each(|name| whole(scope, &name.service))?
+        }
         Request::ListInboxes { from, to, .. }
         | Request::List { from, to, .. }
         | Request::Scan { from, to, .. }
@@ -92,7 +93,7 @@ fn check_write(scope: &UserScope, write: &Write) -> Checked {
         Change::Send { to, .. } => to.iter().try_for_each(|to| entity(scope, to)),
         Change::Commit(commit) => check_commit(scope, commit),
         // Only a worker, which has all of the service, may claim that a message is handled.
-        Change::Inbox(change) if matches!(**change, InboxWrite::Results { .. }) => {
+        Change::Inbox(change) if change.as_results().is_some() => {
             whole(scope, &write.service)?;
             change.commits().try_for_each(|commit| check_commit(scope, commit))
         }

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::inbox::{Front, HandlerName, HandlerStats, LastError};
+use isx_protocol::id::{NodeId, RequestId, ShardId};
+use isx_protocol::inbox::{Front, HandlerName, HandlerStats, LastError, LeaseHandover};
 use isx_protocol::key::{KeyRange, Position, work_start};
 
+use super::handover::{Handovers, Takeover};
 use crate::replica::Replica;
 use isx_state::entity::handlers::{Header, Run, header_row, view};
 use isx_state::knobs;
@@ -19,6 +20,8 @@ use isx_state::time::{Clock, Span, Time};
 const HOLDS_MAX: usize = 50_000;
 /// Work rows that one step of a scan reads.
 const SCAN_ROWS: usize = 1_000;
+/// The keys in one handover. Unit: bytes.
+const HANDOVER_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Index {
@@ -31,12 +34,15 @@ pub(crate) struct Index {
     /// Scans take turns, from this shard on.
     next_scan: ShardId,
     leases: usize,
+    handovers: Handovers,
+    /// Handovers to send, each with the nodes that have a replica of its shard.
+    outgoing: Vec<(Vec<NodeId>, LeaseHandover)>,
 }
 
 /// A shard that has had an inbox since this node leads it.
 #[derive(Debug)]
 struct Led {
-    term: u64,
+    takeover: Takeover,
     range: KeyRange,
     /// Waiting and parked messages by handler. During the first scan they cover the inboxes before the cursor.
     counts: BTreeMap<String, (u64, u64)>,
@@ -62,8 +68,43 @@ pub(crate) struct Hold {
     pub(crate) shard: ShardId,
     pub(crate) front: Front,
     until: Time,
-    /// The longest lease, if a worker has it. Unit: ms.
-    pub(crate) leased: Option<u32>,
+    pub(crate) holder: Holder,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// The inbox is backing off, or waits for its shard.
+    Leader,
+    /// A worker may have a lease that this node has no record of. It claims the inbox by renewing that lease.
+    Unknown,
+    Worker(Lease),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Lease {
+    /// The longest renewal. Unit: ms.
+    pub(crate) timeout_ms: u32,
+    /// The task's messages that are not committed yet.
+    pub(crate) messages: u64,
+    /// An expiry would use up the last attempt, although another task of the worker may be the cause.
+    pub(crate) deserves_isolation: bool,
+}
+
+impl Hold {
+    fn is_leased(&self) -> bool {
+        matches!(self.holder, Holder::Worker(_))
+    }
+}
+
+/// What has changed a header, or made the leader read it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// An entry of this leader.
+    Entry,
+    /// The same, with results whose worker runs the next message.
+    EarlyResults,
+    /// A scan, or an entry that a former leader may have applied first.
+    Inherited,
 }
 
 fn name_of(entity: &Position, handler: &str) -> HandlerName {
@@ -72,12 +113,16 @@ fn name_of(entity: &Position, handler: &str) -> HandlerName {
 
 impl Index {
     /// Starts to track a shard, unless it already does.
-    pub(crate) fn open(&mut self, replica: &Replica) {
+    pub(crate) fn open(&mut self, replica: &Replica, now: Time) {
         let (shard, range) = (replica.shard.id, &replica.shard.range);
         self.shards.entry(shard).or_insert_with(|| {
             self.counting.insert(shard);
             Led {
-                term: replica.term(),
+                takeover: Takeover {
+                    shard,
+                    term: replica.term(),
+                    since: now,
+                },
                 range: range.clone(),
                 counts: BTreeMap::new(),
                 inboxes: 0,
@@ -87,19 +132,80 @@ impl Index {
     }
 
     /// Follows a change of a replica's role or range.
-    pub(crate) fn review(&mut self, replica: &Replica) {
-        let (shard, range) = (replica.shard.id, &replica.shard.range);
-        let Some(led) = self.shards.get(&shard) else { return };
-        if !replica.is_leader() || replica.blocked().is_some() || led.term != replica.term() {
-            self.close(shard, None);
-        } else if led.range != *range {
-            self.close(shard, Some(range));
-            self.open(replica);
+    pub(crate) fn review(&mut self, replica: &Replica, now: Time) {
+        let Some(led) = self.shards.get(&replica.shard.id) else {
+            return;
+        };
+        if !replica.is_leader() || replica.blocked().is_some() || led.takeover.term != replica.term() {
+            self.hand_over(replica, now);
+        } else if led.range != replica.shard.range {
+            self.hand_over(replica, now);
+            self.open(replica, now);
         }
     }
 
-    /// Forgets a shard, except for the holds in `kept`.
-    pub(crate) fn close(&mut self, shard: ShardId, kept: Option<&KeyRange>) {
+    /// Forgets a shard, and leaves its leases to the next leader of each part of its range. That may be this node.
+    pub(crate) fn hand_over(&mut self, replica: &Replica, now: Time) {
+        let shard = replica.shard.id;
+        let Some(led) = self.shards.get(&shard) else { return };
+        let held = self.holds.range(&led.range.start..&led.range.end);
+        let (mut leases, mut bytes) = (Vec::new(), 0);
+        for (entity, hold) in held.filter(|(_, hold)| hold.shard == shard && hold.holder != Holder::Leader) {
+            bytes += entity.0.len() + size_of::<(RequestId, u64)>();
+            if bytes > HANDOVER_BYTES_MAX {
+                break;
+            }
+            leases.push((entity.clone(), hold.front.id, hold.until.since(now).as_millis() as u32));
+        }
+        let handover = LeaseHandover {
+            shard,
+            term: led.takeover.term,
+            range: led.range.clone(),
+            is_complete: bytes <= HANDOVER_BYTES_MAX && !self.counting.contains(&shard),
+            leases,
+        };
+        self.close(shard);
+        self.take_over(handover.clone(), now);
+        let nodes = replica.shard.replicas.iter().map(|replica| replica.node);
+        self.outgoing.push((nodes.collect(), handover));
+    }
+
+    pub(crate) fn take_handovers(&mut self) -> Vec<(Vec<NodeId>, LeaseHandover)> {
+        std::mem::take(&mut self.outgoing)
+    }
+
+    /// Takes in a former leader's leases. Inboxes that were kept only for want of this news become ready.
+    pub(crate) fn take_over(&mut self, handover: LeaseHandover, now: Time) {
+        let range = handover.range.clone();
+        if range.start >= range.end {
+            return;
+        }
+        self.handovers.add(handover, now);
+        let unclaimed = self.holds.range(range.start..range.end);
+        let unclaimed = unclaimed.filter(|(_, hold)| hold.holder == Holder::Unknown);
+        for entity in Vec::from_iter(unclaimed.map(|(entity, _)| entity.clone())) {
+            let Some(Hold { shard, front, .. }) = self.release(&entity) else {
+                continue;
+            };
+            match self.reserved_until(shard, &entity, &front, now) {
+                Some(until) => self.hold(entity, shard, front, until, Holder::Unknown),
+                None => self.make_ready(shard, entity, &front),
+            }
+        }
+    }
+
+    fn reserved_until(&self, shard: ShardId, entity: &Position, front: &Front, now: Time) -> Option<Time> {
+        let takeover = self.shards.get(&shard).filter(|_| !front.handler.is_empty())?.takeover;
+        let until = self.handovers.reserved_until(takeover, entity, front.id);
+        until.filter(|&until| now < until)
+    }
+
+    pub(crate) fn forget_old_handovers(&mut self, now: Time) {
+        self.handovers.expire(now);
+    }
+
+    /// Forgets a shard.
+    pub(crate) fn close(&mut self, shard: ShardId) {
         let Some(led) = self.shards.remove(&shard) else { return };
         self.counting.remove(&shard);
         for (_, queue) in self
@@ -113,7 +219,7 @@ impl Index {
         let held = self
             .holds
             .range(led.range.start..led.range.end)
-            .filter(|(entity, hold)| hold.shard == shard && !kept.is_some_and(|range| range.contains(entity)));
+            .filter(|(_, hold)| hold.shard == shard);
         for entity in Vec::from_iter(held.map(|(entity, _)| entity.clone())) {
             self.release(&entity);
         }
@@ -130,6 +236,7 @@ impl Index {
         shard: ShardId,
         entity: &Position,
         (before, after): (Option<&Header>, Option<&Header>),
+        cause: Cause,
         clock: Clock,
     ) {
         let Some(led) = self.shards.get_mut(&shard) else { return };
@@ -142,15 +249,20 @@ impl Index {
         }
         // A message that joins the end leaves the lease as it is.
         if turn(before) != turn(after) {
-            self.release(entity);
+            let held = self.release(entity).filter(|_| cause == Cause::EarlyResults);
             if let Some((front, _)) = turn(before)
                 && let Some(queue) = self.queues.get_mut(&name_of(entity, &front.handler))
             {
                 queue.ready.remove(&(front.queued_ms, entity.clone()));
             }
-            after
-                .into_iter()
-                .for_each(|header| self.offer(shard, entity, header, clock));
+            let Some(after) = after else { return };
+            if let (Some(mut hold), Some(before), Some(front)) = (held, before, &after.front) {
+                if let Holder::Worker(lease) = &mut hold.holder {
+                    lease.messages = lease.messages.saturating_sub(after.first.saturating_sub(before.first));
+                }
+                self.hold(entity.clone(), shard, front.clone(), hold.until, hold.holder);
+            }
+            self.offer(shard, entity, after, cause, clock);
         }
     }
 
@@ -159,7 +271,7 @@ impl Index {
     }
 
     /// Lists an inbox as ready, now or after its backoff.
-    fn offer(&mut self, shard: ShardId, entity: &Position, header: &Header, clock: Clock) {
+    fn offer(&mut self, shard: ShardId, entity: &Position, header: &Header, cause: Cause, clock: Clock) {
         if let Some(error) = &header.last_error {
             let last = &mut self
                 .queues
@@ -178,10 +290,18 @@ impl Index {
             return;
         };
         // A wall clock that was set back delays it by one backoff at most.
-        match front.backoff.map_or(0, |(from_ms, length_ms)| {
+        let wait_ms = front.backoff.map_or(0, |(from_ms, length_ms)| {
             length_ms.saturating_sub(clock.wall_ms.saturating_sub(from_ms))
-        }) {
-            0 => self.make_ready(shard, entity.clone(), front),
+        });
+        let wait = match wait_ms {
+            0 if cause == Cause::Entry || self.is_ready(entity, front) => None,
+            0 => self
+                .reserved_until(shard, entity, front, clock.now)
+                .zip(Some(Holder::Unknown)),
+            _ => Some((clock.now + Span::millis(wait_ms), Holder::Leader)),
+        };
+        match wait {
+            None => self.make_ready(shard, entity.clone(), front),
             _ if self.holds.len() - self.leases >= HOLDS_MAX => {
                 self.queues
                     .entry(name_of(entity, &front.handler))
@@ -189,13 +309,25 @@ impl Index {
                     .overflowed
                     .insert(shard, true);
             }
-            wait_ms => self.hold(
-                entity.clone(),
-                shard,
-                front.clone(),
-                clock.now + Span::millis(wait_ms),
-                None,
-            ),
+            Some((until, holder)) => self.hold(entity.clone(), shard, front.clone(), until, holder),
+        }
+    }
+
+    fn is_ready(&self, entity: &Position, front: &Front) -> bool {
+        let queue = self.queues.get(&name_of(entity, &front.handler));
+        queue.is_some_and(|queue| queue.ready.contains_key(&(front.queued_ms, entity.clone())))
+    }
+
+    pub(crate) fn holder(&self, entity: &Position) -> Option<Holder> {
+        self.holds.get(entity).map(|hold| hold.holder)
+    }
+
+    /// Whether a worker that says that it has this inbox may be right, although this node has no such lease.
+    pub(crate) fn may_reclaim(&self, shard: ShardId, entity: &Position, front: &Front) -> bool {
+        let is_unread = !self.shards.contains_key(&shard) || self.counting.contains(&shard);
+        match self.holder(entity) {
+            Some(holder) => holder == Holder::Unknown,
+            None => is_unread && !front.is_parked && !self.is_ready(entity, front),
         }
     }
 
@@ -211,53 +343,47 @@ impl Index {
     }
 
     /// Keeps an inbox from workers until it changes, or until this time.
-    pub(crate) fn hold(&mut self, entity: Position, shard: ShardId, front: Front, until: Time, leased: Option<u32>) {
+    pub(crate) fn hold(&mut self, entity: Position, shard: ShardId, front: Front, until: Time, holder: Holder) {
         self.release(&entity);
         if let Some(queue) = self.queues.get_mut(&name_of(&entity, &front.handler)) {
             queue.ready.remove(&(front.queued_ms, entity.clone()));
         }
-        self.leases += usize::from(leased.is_some());
+        let hold = Hold {
+            shard,
+            front,
+            until,
+            holder,
+        };
+        self.leases += usize::from(hold.is_leased());
         self.deadlines.insert((until, entity.clone()));
-        self.holds.insert(
-            entity,
-            Hold {
-                shard,
-                front,
-                until,
-                leased,
-            },
-        );
+        self.holds.insert(entity, hold);
     }
 
     fn release(&mut self, entity: &Position) -> Option<Hold> {
         let hold = self.holds.remove(entity)?;
-        self.leases -= usize::from(hold.leased.is_some());
+        self.leases -= usize::from(hold.is_leased());
         self.deadlines.remove(&(hold.until, entity.clone()));
         Some(hold)
     }
 
     /// Renews the lease on this message, or with 0 returns it. False if there is none.
     pub(crate) fn extend(&mut self, entity: &Position, id: RequestId, lease_ms: u32, now: Time) -> bool {
-        let Some(most_ms) = self
-            .holds
-            .get(entity)
-            .filter(|hold| hold.front.id == id)
-            .and_then(|hold| hold.leased)
-        else {
+        let held = self.holds.get(entity).filter(|hold| hold.front.id == id);
+        let Some(Holder::Worker(lease)) = held.map(|hold| hold.holder) else {
             return false;
         };
         if let Some(Hold {
-            shard, front, leased, ..
+            shard, front, holder, ..
         }) = self.release(entity)
         {
-            match lease_ms.min(most_ms) {
+            match lease_ms.min(lease.timeout_ms) {
                 0 => self.make_ready(shard, entity.clone(), &front),
                 lease_ms => self.hold(
                     entity.clone(),
                     shard,
                     front,
                     now + Span::millis(lease_ms.into()),
-                    leased,
+                    holder,
                 ),
             }
         }
@@ -336,7 +462,7 @@ impl Index {
         led.cursor = next.unwrap_or_else(|| work_start(&led.range.start));
         found
             .iter()
-            .for_each(|(entity, header)| self.offer(shard, entity, header, clock));
+            .for_each(|(entity, header)| self.offer(shard, entity, header, Cause::Inherited, clock));
         if ends_lap {
             self.counting.remove(&shard);
             for queue in self.queues.values_mut() {
@@ -382,7 +508,7 @@ impl Index {
             let (running, oldest_ms) = held
                 .entry((entity.parts().0, &hold.front.handler))
                 .or_insert((0, u64::MAX));
-            *running += u64::from(hold.leased.is_some());
+            *running += u64::from(hold.is_leased());
             *oldest_ms = hold.front.queued_ms.min(*oldest_ms);
         }
         all.extend(

@@ -1,6 +1,8 @@
 //! A node's memory of inboxes, workers and callers. Losing it loses no message: see docs/internals/handlers.md.
 pub(crate) mod callers;
+pub(crate) mod handover;
 pub(crate) mod index;
+pub(crate) mod suspects;
 pub(crate) mod workers;
 
 use isx_protocol::id::RequestId;
@@ -10,6 +12,7 @@ use isx_protocol::key::Position;
 #[derive(Debug, Default)]
 pub(crate) struct Handlers {
     pub(crate) index: index::Index,
+    pub(crate) suspects: suspects::Suspects,
     pub(crate) workers: workers::Workers,
     pub(crate) callers: callers::Callers,
     /// The outcomes of calls in the entry that is being applied.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::small_map::SmallMap;
 use isx_protocol::id::NodeId;
-use isx_protocol::inbox::{HandlerName, Pull};
+use isx_protocol::inbox::{Assignment, HandlerName, InboxResponse, Pull};
 use isx_protocol::message::Principal;
 
 use super::index::Index;
@@ -25,7 +25,18 @@ pub(crate) struct Puller {
     pub(crate) waiting: Waiting,
     pub(crate) principal: Principal,
     pub(crate) pull: Box<Pull>,
+    /// Set if the worker wants assignments: whether it can run a task alone.
+    pub(crate) isolates: Option<bool>,
     pub(crate) until: Time,
+}
+
+impl Puller {
+    pub(crate) fn answer(&self, assignments: Vec<Assignment>) -> InboxResponse {
+        match self.isolates {
+            Some(_) => InboxResponse::Assignments(assignments),
+            None => InboxResponse::Tasks(assignments.into_iter().map(|assignment| assignment.task).collect()),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -154,6 +165,10 @@ impl Workers {
         });
         let own = self.demand.iter().filter(|(_, demand)| demand.last_pull.is_some());
         own.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub(crate) fn has_worker(&self, name: &HandlerName) -> bool {
+        self.demand.contains_key(name)
     }
 
     /// The handlers that have a worker at any node.

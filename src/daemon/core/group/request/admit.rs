@@ -6,7 +6,7 @@ use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
 use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::inbox::{self, InboxQuery, InboxWrite, Pull};
+use isx_protocol::inbox::{self, InboxQuery, Pull};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, LIST_ITEMS_MAX, Request, STALE_ENTRIES_MAX, Write};
@@ -151,12 +151,12 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             *limit = (*limit).clamp(1, ACTIVITY_ITEMS_MAX);
             services.check_entity(service, key)
         }
-        Request::Pull(pull) => check_pull(pull, services),
+        Request::Pull(pull) | Request::PullAssignments { pull, .. } => check_pull(pull, services),
         Request::Inbox { service, key, query } => {
             match query {
                 InboxQuery::Reply { wait_ms, .. } => *wait_ms = (*wait_ms).min(inbox::WAIT_MS_MAX),
                 InboxQuery::Show { limit } => *limit = (*limit).min(inbox::LIST_MAX),
-                InboxQuery::Extend { .. } | InboxQuery::IsQueued { .. } => {}
+                InboxQuery::Extend { .. } | InboxQuery::IsQueued { .. } | InboxQuery::Progress { .. } => {}
             }
             services.check_entity(service, key)
         }
@@ -233,7 +233,7 @@ fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireErro
     }
     write.check()?;
     if let Change::Inbox(change) = &mut write.change
-        && let InboxWrite::Call { wait_ms, .. } = &mut **change
+        && let Some(wait_ms) = change.wait_ms_mut()
     {
         *wait_ms = (*wait_ms).min(inbox::WAIT_MS_MAX);
     }

@@ -100,7 +100,7 @@ impl Requests {
             reason: match asked.request {
                 Request::Changes { .. } => WaitCode::Watch,
                 Request::VerifyShard { .. } => WaitCode::Verify,
-                Request::Pull(_) => WaitCode::Forward,
+                Request::Pull(_) | Request::PullAssignments { .. } => WaitCode::Forward,
                 _ if asked.request.wait_ms() > 0 => WaitCode::Watch,
                 _ => WaitCode::Forward,
             },

@@ -17,6 +17,7 @@ impl Reader<'_> {
                 InboxResponse::Call(view::call(entity, *request, self.replica.clock.at(entity), self.rows)?)
             }
             InboxQuery::Extend { .. } => InboxResponse::Flag(false),
+            InboxQuery::Progress { .. } => InboxResponse::Progress(None),
             &InboxQuery::IsQueued {
                 ref from,
                 session,

@@ -8,9 +8,11 @@ use crate::group::shards::freeze;
 use crate::replica::Replica;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{self, KeyOrder, RowKind};
+use isx_protocol::level;
 use isx_protocol::request::{Change, Request, Write};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
+use isx_state::entity::messages::outbox;
 use isx_state::limits::{OUTBOX_SHARD_BYTES_MAX, OUTBOX_SHARD_MAX};
 use isx_state::rows::State;
 use isx_state::time::Time;
@@ -41,6 +43,10 @@ pub(crate) fn takes_no(
         return Some(error);
     }
     let (outstanding, kept) = messages.outstanding(shard);
+    let kept = match replica.level() >= level::PARKED_REFUSALS {
+        true => outbox::outstanding_bytes(outstanding, kept),
+        false => kept,
+    };
     let sends = match &write.change {
         Change::Commit(commit) => commit.receivers().next().is_some(),
         Change::Inbox(write) => write.commits().any(|commit| commit.receivers().next().is_some()),

@@ -10,13 +10,16 @@ use isx_protocol::key::{
     Position, RowKind, check_entity_key, check_key, split_partner_rest, split_row_key, work_start,
 };
 use isx_protocol::request::Response;
-use isx_protocol::schema::rebuild::{Pass, RebuildStep, RebuildTask, TASKS_MAX, TaskKind, source_and_target};
-use isx_protocol::schema::{Schema, index};
+use isx_protocol::schema::rebuild::{
+    Pass, RebuildStep, RebuildTask, TASKS_MAX, TaskKind, source_and_target, timed_service,
+};
+use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::text::RESUME_BYTES_MAX;
 use isx_protocol::{codec, level};
 use isx_state::entity::messages::message::outbox_row;
 use isx_state::entity::schemas::derived;
 use isx_state::entity::schemas::schema::ChildRow;
+use isx_state::entity::timers::{declared, schedule};
 use isx_state::entity::write::effects::Rules;
 use isx_state::entity::write::machine;
 use isx_state::rows::{State, StateError};
@@ -30,6 +33,8 @@ struct Survey<'s> {
     schema: Option<&'s Schema>,
     source: &'s str,
     target: &'s str,
+    /// The rebuild gives entities their schema's timers. That sends no messages, so it needs only one pass.
+    sets_timers: bool,
     tasks: Vec<RebuildTask>,
     /// The work so far: one unit for each message or derived row.
     work: usize,
@@ -38,7 +43,13 @@ struct Survey<'s> {
 impl Reader<'_> {
     pub(super) fn rebuild(&self, step: &RebuildStep) -> Result<Response, StateError> {
         let shard = self.replica.shard.id;
-        if self.replica.level() < level::QUERIES || self.replica.schema.revision < step.revision {
+        let sets_timers = timed_service(&step.name).is_some();
+        let needed = if sets_timers {
+            level::LASTING_TIMERS
+        } else {
+            level::QUERIES
+        };
+        if self.replica.level() < needed || self.replica.schema.revision < step.revision {
             let text = format!("{shard} does not have the newest schema yet");
             return Ok(Response::Error(WireError::new(Code::SchemaBehind, text)));
         }
@@ -53,11 +64,12 @@ impl Reader<'_> {
             schema: rules.ruleset().map(|rules| &*rules.own.schema),
             source,
             target,
+            sets_timers,
             tasks: Vec::new(),
             work: 0,
         };
         let mut next = None;
-        if step.tasks.is_empty() {
+        if step.tasks.is_empty() && (!sets_timers || step.cursor.pass == Pass::Resend) {
             next = survey.walk(step.cursor.pass, step.position())?;
         }
         for task in &step.tasks {
@@ -129,6 +141,16 @@ impl Survey<'_> {
                         self.add(Position::new(self.source, child), key, TaskKind::Check, 1);
                     }
                     Some(_) => {}
+                }
+            }
+            Pass::Resend if is(RowKind::Head) && self.sets_timers => {
+                let head = machine::decode_current(row, value)?;
+                if let (Some(schema), true, Ok(document)) = (self.schema, head.exists, Document::parse(&head.document))
+                {
+                    let known = schedule::list(&position, self.reader.rows)?;
+                    if declared::wanted(&known, schema, &document, 0) != known {
+                        self.add(position.name(), "", TaskKind::Resend, 1);
+                    }
                 }
             }
             Pass::Resend if is(RowKind::Head) => {

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use isx_protocol::activity::{Body, Returned};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CallState, InboxWrite, Origin, check_data_size};
+use isx_protocol::inbox::{CallState, Origin, check_data_size};
 use isx_protocol::key::Position;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::request::{Change, Write};
@@ -15,6 +15,7 @@ use super::{Inbox, Kind, Queued, backlog_row, view};
 use crate::entity::document::subject::Subject;
 use crate::entity::messages::message::{Letter, Partner, partner_row, read_row};
 use crate::entity::pools::outcomes;
+use crate::entity::timers::timer;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::entity::write::effects::Rules;
@@ -153,7 +154,9 @@ fn callback_for<'s>(from: &Position, body: &Body, schema: &'s Schema) -> Option<
     let service = || from.parts().0.to_owned();
     let (trigger, reservation) = match body {
         Body::Reply { action, .. } => (Trigger::Reply(service(), action.clone()), None),
+        // Session 0 is a timer's, whose message no code has sent.
         Body::Refused {
+            session: 1..,
             action,
             code,
             returned: Some(_),
@@ -233,7 +236,7 @@ pub(crate) fn delay(
         // The log is being applied again over newer rows.
         _ if header.place > context.change_at => format!("the inbox of {entity} is newer than this write"),
         Change::Inbox(call)
-            if matches!(**call, InboxWrite::Call { .. })
+            if call.as_call().is_some()
                 && header.is_full(1)
                 && view::call(entity, write.id, context.shard_time_ms, state)? == CallState::Unknown =>
         {
@@ -283,7 +286,7 @@ pub(crate) fn check_direct(change: &Change, rules: &dyn Rules) -> Result<(), Sto
 /// Queues a client's call.
 pub(super) fn call(
     subject: &Subject,
-    (request, name, data): (RequestId, &str, &Bytes),
+    (request, name, data, deadline_ms): (RequestId, &str, &Bytes, Option<u64>),
     context: Context,
     rules: &dyn Rules,
     state: &mut dyn State,
@@ -311,14 +314,12 @@ pub(super) fn call(
     };
     let mut inbox = Inbox::load(&subject.position, state)?;
     check(handler, data, subject, &inbox)?;
-    let mut queued = Queued::new(
-        &inbox,
-        context,
-        name,
-        data.clone(),
-        Origin::Call(request),
-        Kind::Handled { returns: true },
-    );
+    let kind = deadline_ms.map_or(Kind::Handled { returns: true }, |_| Kind::CallWithDeadline);
+    if let Some(deadline_ms) = deadline_ms {
+        let due_ms = context.shard_time_ms.saturating_add(deadline_ms);
+        timer::set(&subject.position, timer::of_call(request), Some(due_ms), state, delta);
+    }
+    let mut queued = Queued::new(&inbox, context, name, data.clone(), Origin::Call(request), kind);
     queued.message.trace = delta.spans.current();
     inbox.push(&queued, state)?;
     inbox.store(context, state, delta);

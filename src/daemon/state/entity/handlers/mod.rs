@@ -9,6 +9,7 @@
 //! Request bucket id r  the outcome of a call; it expires with the bucket
 //! ```
 pub(crate) mod arrival;
+pub(crate) mod cancel;
 pub mod operate;
 pub mod results;
 pub mod view;
@@ -66,6 +67,10 @@ pub enum Kind {
     Callback,
     /// It needs no worker, and waits only for its turn.
     Declarative(Letter),
+    /// A client's call that has a timer for its deadline.
+    CallWithDeadline,
+    /// The place of a call that has ended before its turn. It keeps the numbers of the queue contiguous.
+    Cancelled,
 }
 
 /// The messages of one sender that are in the queue.
@@ -84,6 +89,8 @@ pub struct News {
     pub replies: Vec<(Position, RequestId, CallState)>,
     /// The handler of each message that was handled, refused or failed.
     pub runs: Vec<(String, Run)>,
+    /// A worker has committed early results, and runs the message that is now at the front.
+    pub keeps_lease: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -180,7 +187,7 @@ impl Queued {
 
     /// `None` if it needs no worker.
     fn handler(&self) -> Option<&str> {
-        (!matches!(self.kind, Kind::Declarative(_))).then_some(&self.message.handler)
+        (!matches!(self.kind, Kind::Declarative(_) | Kind::Cancelled)).then_some(&self.message.handler)
     }
 
     /// What it counts for in the inbox's bound. Unit: bytes.

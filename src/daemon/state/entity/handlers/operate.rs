@@ -1,10 +1,10 @@
 //! The writes to an inbox that the entity remembers: calls, and an operator's retries and skips.
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{InboxMessage, InboxWrite, LIST_MAX, Selection};
+use isx_protocol::inbox::{CANCELLED, InboxMessage, InboxWrite, LIST_MAX, Selection};
 
 use super::results::Handling;
-use super::{Inbox, Queued, arrival, view};
+use super::{Inbox, Queued, arrival, cancel, view};
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Stop, refuse};
@@ -21,9 +21,30 @@ pub(crate) fn apply(
 ) -> Result<(), Stop> {
     let (selection, skipped_by) = match write {
         InboxWrite::Call { handler, data, .. } => {
-            return arrival::call(subject, (request, handler, data), context, rules, state, delta);
+            return arrival::call(subject, (request, handler, data, None), context, rules, state, delta);
         }
-        InboxWrite::Results { .. } => return refuse(Code::BadRequest, "results have no dry run"),
+        InboxWrite::CallWithDeadline {
+            handler,
+            data,
+            deadline_ms,
+            ..
+        } => {
+            let call = (request, handler.as_str(), data, Some(*deadline_ms));
+            return arrival::call(subject, call, context, rules, state, delta);
+        }
+        InboxWrite::Cancel { request } => {
+            return Ok(cancel::apply(
+                subject,
+                (*request, CANCELLED),
+                context,
+                rules,
+                state,
+                delta,
+            )?);
+        }
+        InboxWrite::Results { .. } | InboxWrite::EarlyResults { .. } => {
+            return refuse(Code::BadRequest, "results have no dry run");
+        }
         InboxWrite::Retry(selection) => (selection, None),
         InboxWrite::Skip { selection, by } => (selection, Some(by)),
         InboxWrite::Clear { by } => (&Selection::default(), Some(by)),
@@ -62,7 +83,7 @@ pub(crate) fn apply(
                 let mut bytes = 0;
                 for _ in 0..if is_clear { LIST_MAX } else { 1 } {
                     let next = inbox.pop(&front, handling.state)?;
-                    handling.refuse(&front, Code::NotAccepted, reason)?;
+                    handling.skip(&front, reason)?;
                     bytes += front.size();
                     // A declarative message is applied in its turn.
                     match next.filter(|next| next.handler().is_some() && bytes < view::SET_ASIDE_BYTES) {
@@ -77,7 +98,7 @@ pub(crate) fn apply(
     for mut parked in set_aside {
         inbox.set_aside(&parked, -1, handling.state);
         match &reason {
-            Some(reason) => handling.refuse(&parked, Code::NotAccepted, reason)?,
+            Some(reason) => handling.skip(&parked, reason)?,
             None => {
                 reset(&mut parked.message);
                 inbox.push(&parked, handling.state)?;

@@ -7,22 +7,25 @@ use bytes::Bytes;
 use isx_protocol::activity::Body;
 use isx_protocol::change::How;
 use isx_protocol::codec;
-use isx_protocol::commit::Commit;
+use isx_protocol::commit::{Commit, Part};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::inbox::{
     CallState, HandlerResult, LastError, Origin, Outcome, ResultsReceipt, invalid_result, reason_text,
 };
 use isx_protocol::key::Position;
-use isx_protocol::schema::handler::Handler;
+use isx_protocol::level;
+use isx_protocol::schema::Document;
+use isx_protocol::schema::handler::{Handler, Trigger};
 
 use super::{CALL, Inbox, Kind, Queued, Run, arrival, row};
 use crate::entity::document::subject::Subject;
-use crate::entity::messages::message::Outgoing;
+use crate::entity::messages::message::{Outgoing, Parked};
 use crate::entity::messages::{inbox, outbox};
+use crate::entity::timers::timer;
 use crate::entity::write::context::{Context, Delta};
-use crate::entity::write::draft::{Stop, outcome};
+use crate::entity::write::draft::{Draft, Stop, outcome, refuse};
 use crate::entity::write::effects::Rules;
-use crate::entity::write::machine;
+use crate::entity::write::{machine, parts};
 use crate::knobs;
 use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
@@ -70,7 +73,7 @@ pub fn apply(
 }
 
 /// A handler that the schema no longer has keeps its messages, with the default settings.
-pub(super) fn settings<'r>(rules: &'r dyn Rules, name: &str) -> Cow<'r, Handler> {
+pub fn settings<'r>(rules: &'r dyn Rules, name: &str) -> Cow<'r, Handler> {
     let declared = rules.schema().and_then(|schema| schema.handler(name));
     declared.map_or_else(|| Cow::Owned(Handler::new(name)), Cow::Borrowed)
 }
@@ -82,6 +85,23 @@ pub(super) fn needs_worker(queued: &Queued, exists: bool, rules: &dyn Rules) -> 
         .is_some_and(|name| exists || settings(rules, name).create)
 }
 
+/// Drafts the messages of a commit, and leaves the entity as it is.
+fn draft_sends(commit: &Commit, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
+    for (at, part) in commit.parts().iter().enumerate() {
+        match part {
+            Part::Send { .. } => parts::add(part, rules, draft)?,
+            // Workers add this for an entity that does not exist.
+            Part::Put(json) if Document::parse(json).is_ok_and(|document| document.is_empty()) => {}
+            _ => {
+                let text = format!("{}: a stateless handler can only reply and send", commit.place(at));
+                return refuse(Code::BadOperation, text);
+            }
+        }
+    }
+    let state = draft.state;
+    outbox::check(rules, draft, state)
+}
+
 impl Handling<'_> {
     fn commit_all(
         &mut self,
@@ -90,6 +110,7 @@ impl Handling<'_> {
         results: &[HandlerResult],
     ) -> Result<ResultsReceipt, StateError> {
         let (mut receipt, mut next) = (ResultsReceipt::default(), inbox.get(0, self.state)?);
+        let mut is_checked = false;
         for result in results {
             let is_its = |front: &Queued| {
                 front.message.id == result.id && needs_worker(front, self.subject.head.exists, self.rules)
@@ -100,7 +121,8 @@ impl Handling<'_> {
             };
             let handler = settings(self.rules, &front.message.handler);
             let is_first = receipt.committed == 0;
-            if is_first && version != self.subject.head.version && !matches!(result.outcome, Outcome::Failed(_)) {
+            let needs_version = !handler.is_stateless && !matches!(result.outcome, Outcome::Failed(_));
+            if needs_version && !std::mem::replace(&mut is_checked, true) && version != self.subject.head.version {
                 reached(Mark::ResultConflicts);
                 inbox.header.conflicts = inbox.header.conflicts.saturating_add(1);
                 if inbox.header.conflicts >= CONFLICTS_MAX {
@@ -154,7 +176,13 @@ impl Handling<'_> {
             // A handler's commit starts a new chain of messages.
             let mut draft = self.subject.draft(self.context, 0, self.state);
             (draft.id, draft.is_handler) = (message.id, true);
-            machine::draft_commit(commit, self.rules, &mut draft, self.state)?;
+            let only_sends = commit.parts().iter().all(|part| matches!(part, Part::Send { .. }));
+            if handler.is_stateless || only_sends && draft.before.is_none() && self.rules.level() >= level::CALL_CONTROL
+            {
+                draft_sends(commit, self.rules, &mut draft)?;
+            } else {
+                machine::draft_commit(commit, self.rules, &mut draft, self.state)?;
+            }
             let decided = draft.decided();
             let how = match &message.origin {
                 Origin::Message { from, number, .. } => How::Message {
@@ -198,6 +226,23 @@ impl Handling<'_> {
 
     /// Returns a refusal to the sender or the caller.
     pub(super) fn refuse(&mut self, queued: &Queued, code: Code, reason: &str) -> Result<(), StateError> {
+        self.end_with_refusal(queued, (code, reason), self.rules.level() >= level::PARKED_REFUSALS)
+    }
+
+    /// The same for an operator, who has seen the message. So its sender parks it only if it has asked for that.
+    pub(super) fn skip(&mut self, queued: &Queued, reason: &str) -> Result<(), StateError> {
+        self.end_with_refusal(queued, (Code::NotAccepted, reason), false)
+    }
+
+    fn end_with_refusal(
+        &mut self,
+        queued: &Queued,
+        (code, reason): (Code, &str),
+        always_returns: bool,
+    ) -> Result<(), StateError> {
+        if queued.kind == Kind::Cancelled {
+            return Ok(());
+        }
         let message = &queued.message;
         self.delta
             .inboxes
@@ -205,8 +250,10 @@ impl Handling<'_> {
             .extend(queued.handler().map(|name| (name.to_owned(), Run::Refused)));
         self.end_call(queued, CallState::Refused(reason.to_owned()));
         let returned = match &queued.kind {
-            Kind::Callback => return Ok(()),
-            Kind::Handled { returns } => returns.then(|| Body::named(&message.handler, message.data.clone())),
+            Kind::Callback | Kind::CallWithDeadline | Kind::Cancelled => return Ok(()),
+            Kind::Handled { returns } => {
+                (*returns || always_returns).then(|| Body::named(&message.handler, message.data.clone()))
+            }
             Kind::Declarative(letter) => letter.returns.then(|| letter.body.clone()),
         };
         let Origin::Message { from, session, number } = &message.origin else {
@@ -238,6 +285,9 @@ impl Handling<'_> {
             self.context.shard_time_ms / machine::BUCKET_MS,
         );
         self.state.put(row(&entity, CALL, &request.0.to_be_bytes()), None);
+        if queued.kind == Kind::CallWithDeadline {
+            timer::set(&entity, timer::of_call(request), None, self.state, self.delta);
+        }
         self.state.put(
             machine::reply_row(&entity, bucket, request),
             Some(codec::encode(&outcome)),
@@ -265,13 +315,46 @@ impl Handling<'_> {
             (message.failures, message.error) = (message.failures.saturating_add(1), Some(text));
             message.is_parked = may_park && message.failures >= handler.attempts;
         });
-        if front.message.is_parked && handler.pass_parked {
+        if front.message.is_parked && handler.refuses_after_attempts {
+            inbox.pop(&front, self.state)?;
+            let reason = reason_text(&format!(
+                "attempt {} was the last, and failed: {why}",
+                front.message.failures
+            ));
+            self.park_unhandled_refusal(&front)?;
+            self.refuse(&front, Code::NotAccepted, &reason)?;
+        } else if front.message.is_parked && handler.pass_parked {
             inbox.pop(&front, self.state)?;
             inbox.set_aside(&front, 1, self.state);
         } else if let Some(summary) = inbox.header.front.as_mut().filter(|summary| !summary.is_parked) {
             summary.backoff = Some((wall_ms, handler.backoff_after(summary.failures)));
         }
         Ok(())
+    }
+
+    /// If this is a callback for a refusal and it will never run, parks the message that was refused.
+    fn park_unhandled_refusal(&mut self, callback: &Queued) -> Result<(), StateError> {
+        let message = &callback.message;
+        let trigger = settings(self.rules, &message.handler).trigger.clone();
+        let (Some(Trigger::Refusal(service, action)), Origin::Message { from, .. }, Ok(data)) =
+            (trigger, &message.origin, Document::parse(&message.data))
+        else {
+            return Ok(());
+        };
+        let is_dropped = self
+            .rules
+            .schema()
+            .is_some_and(|schema| schema.drops_refused(&service, &action));
+        if self.rules.level() < level::PARKED_REFUSALS || callback.kind != Kind::Callback || is_dropped {
+            return Ok(());
+        }
+        let parked = Parked {
+            code: Code::NotAccepted,
+            reason: data.text("reason").unwrap_or_default().into_owned(),
+            wall_ms: self.context.wall_ms,
+            body: Body::named(&action, data.field("data").unwrap_or("{}").to_owned().into()),
+        };
+        outbox::park(self.subject, from, (0, 0), parked, self.state, self.delta)
     }
 
     /// Applies declarative messages at the front, refuses those whose entity does not exist, and stores the inbox.
@@ -292,12 +375,13 @@ impl Handling<'_> {
             else {
                 break;
             };
-            if outbox::is_choked(&self.subject.position, self.state)? {
+            if outbox::is_choked(&self.subject.position, self.rules.level(), self.state)? {
                 break;
             }
             inbox.pop(&front, self.state)?;
             let Kind::Declarative(letter) = front.kind else {
                 let error = arrival::absent(&self.subject.position);
+                self.park_unhandled_refusal(&front)?;
                 self.refuse(&front, error.code, &error.text)?;
                 continue;
             };

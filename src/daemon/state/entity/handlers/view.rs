@@ -30,7 +30,7 @@ pub fn task(entity: &Position, pull: &Pull, rules: &dyn Rules, state: &dyn State
         Subject::load(entity.clone(), rules.floors(), state)?.head,
     );
     let (service, key) = entity.parts();
-    let (mut messages, mut bytes, mut timeout_ms) = (Vec::<InboxMessage>::new(), 0, 0);
+    let (mut messages, mut bytes, mut timeout_ms, mut is_stateless) = (Vec::<InboxMessage>::new(), 0, 0, false);
     while let Some(queued) = inbox.get(messages.len() as u64, state)? {
         let message = &queued.message;
         let is_served = pull
@@ -38,26 +38,35 @@ pub fn task(entity: &Position, pull: &Pull, rules: &dyn Rules, state: &dyn State
             .iter()
             .any(|name| name.service == service && name.handler == message.handler);
         bytes += message.data.len() + current.document.len();
+        let handler = settings(rules, &message.handler);
+        // A task has one timeout, and one document.
+        let is_unlike = handler.timeout_ms != u64::from(timeout_ms) || handler.is_stateless;
         if !is_served
             || message.is_parked
             || !needs_worker(&queued, current.exists, rules)
-            || !messages.is_empty() && bytes > TASK_BYTES
+            || !messages.is_empty() && (bytes > TASK_BYTES || is_unlike)
         {
             break;
         }
-        timeout_ms = timeout_ms.max(settings(rules, &message.handler).timeout_ms as u32);
+        (timeout_ms, is_stateless) = (handler.timeout_ms as u32, handler.is_stateless);
         // A suspect runs alone, so that a crash counts against it. A new entity first gets its defaults.
         let is_last = message.failures > 0 || !current.exists || messages.len() + 1 >= pull.max_messages as usize;
         messages.push(queued.message);
-        if is_last {
+        if is_last || is_stateless {
             break;
         }
     }
+    // A document gets the defaults of a newer schema only at its next write.
+    let newer = rules
+        .ruleset()
+        .filter(|rules| rules.own.version != current.schema.version);
+    let complete = || newer.and_then(|rules| rules.own.schema.with_defaults(&current.document));
+    let document = (current.exists && !is_stateless).then(|| complete().unwrap_or_else(|| current.document.clone()));
     Ok((!messages.is_empty()).then(|| Task {
         service: service.to_owned(),
         key: key.unwrap_or_default().to_owned(),
         version: current.version,
-        document: current.exists.then_some(current.document),
+        document,
         lease_ms: pull.lease_ms.min(timeout_ms),
         timeout_ms,
         messages,
@@ -95,6 +104,20 @@ pub fn call(entity: &Position, request: RequestId, now_ms: u64, state: &dyn Stat
         now_ms,
         state,
     )
+}
+
+/// The message that a queued call depends on, and whether that is the call itself. Otherwise it is the front of the queue.
+pub fn blocker(
+    inbox: &Inbox,
+    request: RequestId,
+    state: &dyn State,
+) -> Result<Option<(InboxMessage, bool)>, StateError> {
+    let is_it = |queued: &Queued| queued.message.origin == Origin::Call(request);
+    let found = match set_aside(inbox, None, 1, &is_it, state)?.pop() {
+        None => inbox.get(0, state)?,
+        parked => parked,
+    };
+    Ok(found.map(|queued| (queued.message.clone(), is_it(&queued))))
 }
 
 /// The selected ones among the parked messages outside the queue.

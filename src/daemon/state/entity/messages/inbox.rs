@@ -21,13 +21,14 @@ use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::inbox::Origin;
+use isx_protocol::key::Position;
 use isx_protocol::legacy;
 use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::accept::Verdict;
-use isx_protocol::schema::{Accept, Document, Schema};
+use isx_protocol::schema::{Accept, Document, Schema, index};
 
 /// What a parcel's delivery led to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,7 +143,7 @@ pub fn deliver(
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
         if legacy::exceeds(state.made(), knobs::made_bytes_max())
-            || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, state)?
+            || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, rules.level(), state)?
         {
             break;
         }
@@ -350,23 +351,43 @@ fn take(
                     delta,
                 )?;
             }
-            remember(subject, parcel, letter.body, rules.level(), context, state, delta)?;
+            remember(subject, parcel, letter.body, rules, context, state, delta)?;
             Ok(true)
         }
         // Of what it is told itself an entity does not complain: there is no end to that. That it was told is remembered.
         Err(_) if matches!(letter.body, Body::Refused { .. } | Body::Cancelled { .. }) => {
-            remember(subject, parcel, letter.body, rules.level(), context, state, delta)?;
+            remember(subject, parcel, letter.body, rules, context, state, delta)?;
             Ok(false)
         }
         Err(error) => {
             let (action, depth) = (letter.body.action().to_owned(), letter.depth);
-            let returned = letter.returns.then(|| letter.body.into_returned());
+            let returns = letter.returns || is_always_returned(&letter.body, parcel, rules);
+            let returned = returns.then(|| letter.body.into_returned());
             tell(
                 subject, parcel, number, &action, returned, error, depth, context, state, delta,
             )?;
             Ok(false)
         }
     }
+}
+
+/// Whether a refusal carries this message back although its sender has not asked for that. The sender then decides to park it.
+fn is_always_returned(body: &Body, parcel: &Parcel, rules: &dyn Rules) -> bool {
+    let is_request = matches!(
+        body,
+        Body::Put { .. } | Body::Merge { .. } | Body::Delete | Body::Detach { .. } | Body::Call { .. }
+    );
+    is_request && rules.level() >= level::PARKED_REFUSALS && index::parts(parcel.to.parts().0).is_none()
+}
+
+/// Whether a sender drops a message that has come back: its schema says so, or has marked the refusal in the document.
+fn is_dropped(body: &Body, (sender, receiver): (&Subject, &Position), rules: &dyn Rules) -> bool {
+    let (service, action) = (receiver.parts().0, body.action());
+    let Some(schema) = rules.schema().filter(|_| rules.level() >= level::PARKED_REFUSALS) else {
+        return false;
+    };
+    let is_marked = sender.head.exists && schema.refusal_of(service, action).0.is_some();
+    (is_marked || schema.drops_refused(service, action)) && !rules.parks(receiver, body)
 }
 
 /// Queues the callback for this message, if the schema has one. A refusal that a callback takes is not parked.
@@ -394,6 +415,7 @@ fn compensation<'a>(
     rules: &'a dyn Rules,
 ) -> Option<(&'a Schema, &'a Accept, &'a [u8])> {
     let Body::Refused {
+        session: 1..,
         returned: Some(returned),
         ..
     } = body
@@ -516,7 +538,7 @@ fn remember(
     subject: &mut Subject,
     parcel: &Parcel,
     body: Body,
-    level: u32,
+    rules: &dyn Rules,
     context: Context,
     state: &mut dyn State,
     delta: &mut Delta,
@@ -541,13 +563,16 @@ fn remember(
         reason: reason.clone(),
         wall_ms: context.wall_ms,
     };
-    refusals::record(&parcel.to, subject.head.version, refusal, level, state)?;
-    let Some(body) = returned else { return Ok(()) };
+    refusals::record(&parcel.to, subject.head.version, refusal, rules.level(), state)?;
+    let returned = returned.map(|body| Body::sent_again(*body));
+    let Some(body) = returned.filter(|body| !is_dropped(body, (subject, &parcel.from), rules)) else {
+        return Ok(());
+    };
     let parked = Parked {
         code,
         reason,
         wall_ms: context.wall_ms,
-        body: Body::sent_again(*body),
+        body,
     };
     outbox::park(subject, &parcel.from, (session, number), parked, state, delta)
 }

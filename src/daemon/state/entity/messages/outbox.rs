@@ -11,14 +11,14 @@ use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::entity::write::effects::Rules;
-use crate::limits::{MADE_BYTES_MAX, MESSAGE_DEPTH_MAX, OUTBOX_ENTITY_BYTES_MAX, OUTBOX_ENTITY_MAX};
+use crate::limits::{ENTRY_BYTES_MAX, MADE_BYTES_MAX, MESSAGE_DEPTH_MAX, OUTBOX_ENTITY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 use crate::rows::{State, StateError};
 use isx_protocol::activity::{ActivityAction, Body, SENT_AGAIN_MAX, Sent};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, partner_rest, row_key};
-use isx_protocol::legacy;
 use isx_protocol::schema::index;
+use isx_protocol::{legacy, level};
 
 /// Refuses a change that would send too much, or at the end of too long a chain. What is sent learns what is to become of
 /// it if it is refused.
@@ -34,10 +34,10 @@ pub(crate) fn check(rules: &dyn Rules, draft: &mut Draft<'_>, state: &dyn State)
         sent.returns = rules.parks(&sent.to, &sent.body);
     }
     broadcast::check(draft, state)?;
-    check_bounds(draft, state)
+    check_bounds(draft, rules.level(), state)
 }
 
-pub(crate) fn check_bounds(draft: &Draft<'_>, state: &dyn State) -> Result<(), Stop> {
+pub(crate) fn check_bounds(draft: &Draft<'_>, level: u32, state: &dyn State) -> Result<(), Stop> {
     let from = draft.position;
     let (kept, made) = (kept_by(draft), made_by(draft));
     if legacy::exceeds(made, MADE_BYTES_MAX as u64) {
@@ -51,7 +51,7 @@ pub(crate) fn check_bounds(draft: &Draft<'_>, state: &dyn State) -> Result<(), S
         let text = format!("{from} would send at the end of {MESSAGE_DEPTH_MAX} messages that caused one another");
         return refuse(Code::TooDeep, text);
     }
-    let tally: Tally = read_row(&tally_row(from), state)?.unwrap_or_default();
+    let tally = bounded_tally(from, level, state)?;
     let (allowed, allowed_bytes) = match draft.depth {
         0 if !draft.is_handler => (OUTBOX_ENTITY_MAX, OUTBOX_ENTITY_BYTES_MAX),
         _ => (2 * OUTBOX_ENTITY_MAX, 2 * OUTBOX_ENTITY_BYTES_MAX),
@@ -83,12 +83,24 @@ pub(crate) fn check_bounds(draft: &Draft<'_>, state: &dyn State) -> Result<(), S
 }
 
 /// Whether an entity has so much on its way, refusals of others' messages included, that nothing may be added.
-pub(crate) fn is_choked(entity: &Position, state: &dyn State) -> Result<bool, StateError> {
-    let tally: Option<Tally> = read_row(&tally_row(entity), state)?;
-    Ok(tally.is_some_and(|tally| {
-        legacy::exceeds(tally.outstanding, 4 * OUTBOX_ENTITY_MAX)
-            || legacy::exceeds(tally.bytes, 4 * OUTBOX_ENTITY_BYTES_MAX)
-    }))
+pub(crate) fn is_choked(entity: &Position, level: u32, state: &dyn State) -> Result<bool, StateError> {
+    let tally = bounded_tally(entity, level, state)?;
+    Ok(legacy::exceeds(tally.outstanding, 4 * OUTBOX_ENTITY_MAX)
+        || legacy::exceeds(tally.bytes, 4 * OUTBOX_ENTITY_BYTES_MAX))
+}
+
+/// The part of an entity's tally that counts towards its limits.
+fn bounded_tally(entity: &Position, level: u32, state: &dyn State) -> Result<Tally, StateError> {
+    let mut tally: Tally = read_row(&tally_row(entity), state)?.unwrap_or_default();
+    if level >= level::PARKED_REFUSALS {
+        (tally.parked, tally.bytes) = (0, outstanding_bytes(tally.outstanding, tally.bytes));
+    }
+    Ok(tally)
+}
+
+/// An upper bound for the bytes of `outstanding` messages, when these and the parked ones together have `bytes`.
+pub fn outstanding_bytes(outstanding: u64, bytes: u64) -> u64 {
+    bytes.min(outstanding.saturating_mul(ENTRY_BYTES_MAX as u64))
 }
 
 /// What a draft's messages add to what the entity keeps of messages, and what all of it writes, at the most. Unit: bytes. It
@@ -457,10 +469,12 @@ fn tally_of(draft: &Draft<'_>, state: &dyn State) -> Result<Tally, StateError> {
 }
 
 /// A message came back refused, to be parked. Its pair's row is there from then on until nothing of it is parked.
+///
+/// Session 0 stands for a message without a number, such as a timer's. It gets a free one here.
 pub(crate) fn park(
     subject: &mut Subject,
     to: &Position,
-    (session, number): (u64, u64),
+    (session, mut number): (u64, u64),
     parked: Parked,
     state: &mut dyn State,
     delta: &mut Delta,
@@ -469,6 +483,12 @@ pub(crate) fn park(
     let row = partner_row(&from, to);
     let mut partner = open_session(subject, &row, state)?;
     let mut tally: Tally = read_row(&tally_row(&from), state)?.unwrap_or_default();
+    if session == 0 {
+        number = parked.wall_ms;
+        while state.get(&parked_row(&from, to, session, number))?.is_some() {
+            number += 1;
+        }
+    }
     partner.parked += 1;
     tally.parked += 1;
     keep(

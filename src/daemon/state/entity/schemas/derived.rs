@@ -3,6 +3,7 @@ use std::collections::BTreeSet;
 
 use super::index::send_entry;
 use super::schema::{RELINK, unlink};
+use crate::entity::timers::schedule;
 use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::entity::write::effects::Rules;
 use isx_protocol::activity::Body;
@@ -11,7 +12,7 @@ use isx_protocol::key::{Position, check_entity_key};
 use isx_protocol::level;
 use isx_protocol::schema::bundle::Ruleset;
 use isx_protocol::schema::column::instant_entry_of;
-use isx_protocol::schema::rebuild::LINKS;
+use isx_protocol::schema::rebuild::{LINKS, TIMERS};
 use isx_protocol::schema::{Document, Schema, index};
 
 /// The keys in `target` that an entity maintains: its entries in an index, or its parent in a service.
@@ -39,6 +40,9 @@ pub(crate) fn resend(
     stale: &[String],
     draft: &mut Draft<'_>,
 ) -> Result<(), Stop> {
+    if field == TIMERS && rules.level() >= level::LASTING_TIMERS {
+        return schedule::renew(rules, draft);
+    }
     let rebuilds = rules.level() >= level::QUERIES;
     if let (true, Some(parent), Some(ruleset)) = (rebuilds, field.strip_prefix(LINKS), rules.ruleset()) {
         return relink(ruleset, parent, stale, draft);

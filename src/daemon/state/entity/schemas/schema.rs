@@ -189,7 +189,7 @@ impl BySchema<'_> {
             && draft.level >= isx_protocol::level::BROADCASTS
             && (draft.sends.len() > crate::knobs::unpaged_sends_max()
                 || broadcast::is_pending(draft.position, None, draft.state)?
-                || outcome(outbox::check_bounds(draft, draft.state))?.is_err())
+                || outcome(outbox::check_bounds(draft, draft.level, draft.state))?.is_err())
         {
             draft.sends.truncate(earlier);
             self.record(draft, &change, true)?;

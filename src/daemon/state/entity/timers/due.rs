@@ -1,6 +1,7 @@
 //! A timer whose time has come: an entity ends, or what was set aside for an operation is given back.
 use super::timer::{Timer, of_broadcast, operation, set, timer_row};
 use crate::entity::document::subject::Subject;
+use crate::entity::handlers::cancel;
 use crate::entity::messages::broadcast;
 use crate::entity::messages::message::read_row;
 use crate::entity::pools::tentative;
@@ -10,6 +11,7 @@ use crate::entity::write::effects::Rules;
 use crate::entity::write::machine;
 use crate::rows::{State, StateError};
 use isx_protocol::change::How;
+use isx_protocol::inbox::DEADLINE_PASSED;
 
 /// Does what a timer is for, if it is still set for that time and the time has come.
 pub fn fire(
@@ -29,6 +31,12 @@ pub fn fire(
     let mut subject = Subject::load(timer.entity.clone(), rules.floors(), state)?;
     if timer.what == of_broadcast() {
         broadcast::advance(&mut subject, context, state, delta)?;
+        subject.store(state, delta);
+        return Ok(());
+    }
+    if let Some(request) = super::timer::call(&timer.what) {
+        set(&timer.entity, timer.what.clone(), None, state, delta);
+        cancel::apply(&mut subject, (request, DEADLINE_PASSED), context, rules, state, delta)?;
         subject.store(state, delta);
         return Ok(());
     }

@@ -1,4 +1,5 @@
 //! Timers: expiry, the ends of reservations, and named timers.
+pub mod declared;
 pub mod due;
 pub mod schedule;
 pub mod timer;

@@ -4,11 +4,12 @@ use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::inbox::Origin;
 use isx_protocol::key::{Position, RowKind};
+use isx_protocol::level::LASTING_TIMERS;
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::timer::{Schedule, TIMERS_MAX, Timer};
 use serde::{Deserialize, Serialize};
 
-use super::timer;
+use super::{declared, timer};
 use crate::cron;
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers as queue;
@@ -74,7 +75,7 @@ impl NamedTimer {
     }
 }
 
-fn drafted(draft: &Draft<'_>) -> Result<Vec<NamedTimer>, StateError> {
+pub(super) fn drafted(draft: &Draft<'_>) -> Result<Vec<NamedTimer>, StateError> {
     let Some(value) = draft.row(RowKind::Queued, &[TIMERS])? else {
         return Ok(Vec::new());
     };
@@ -88,7 +89,8 @@ fn replace(name: &str, new: Option<Timer>, is_declared: bool, draft: &mut Draft<
         draft.set_timer(old.purpose(), None);
     }
     if let Some(timer) = new {
-        if all.len() >= TIMERS_MAX {
+        let pending = || all.iter().filter(|named| named.stage != Stage::Fired).count();
+        if all.len() >= TIMERS_MAX && (draft.level < LASTING_TIMERS || pending() >= TIMERS_MAX) {
             return refuse(
                 Code::TooLarge,
                 format!("{} already has {TIMERS_MAX} timers", draft.position),
@@ -110,10 +112,13 @@ fn replace(name: &str, new: Option<Timer>, is_declared: bool, draft: &mut Draft<
         draft.set_timer(named.purpose(), Some(due_ms));
         all.push(named);
     }
-    draft
-        .rows
-        .insert(list_row(draft.position), (!all.is_empty()).then(|| codec::encode(&all)));
+    store(&all, draft);
     Ok(())
+}
+
+pub(super) fn store(all: &[NamedTimer], draft: &mut Draft<'_>) {
+    let value = (!all.is_empty()).then(|| codec::encode(&all));
+    draft.rows.insert(list_row(draft.position), value);
 }
 
 /// Drafts a commit's part that sets or cancels a timer.
@@ -134,12 +139,44 @@ pub(crate) fn set(name: &str, new: Option<&Timer>, rules: &dyn Rules, draft: &mu
             ),
         );
     }
+    draft.level = rules.level();
     replace(name, new.cloned(), false, draft)
+}
+
+/// Drafts a commit's part that gives a declared timer its stage from a backup. A timer that the schema no longer has is ignored.
+pub(crate) fn restore(timer: &Timer, has_fired: bool, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
+    let is_declared = |schema: &Schema| schema.timers().any(|rule| rule.timer.name == timer.name);
+    let (Schedule::At(at_ms), true) = (&timer.schedule, rules.schema().is_some_and(is_declared)) else {
+        return Ok(());
+    };
+    let known = drafted(draft)?;
+    let mut all = Vec::from_iter(known.iter().filter(|old| old.timer.name != timer.name).cloned());
+    all.push(NamedTimer {
+        timer: timer.clone(),
+        stage: if has_fired { Stage::Fired } else { Stage::Due(*at_ms) },
+        is_declared: true,
+    });
+    declared::rewrite(&known, &all, draft);
+    Ok(())
+}
+
+/// Drafts the timers that the current schema gives to an entity that is not being changed.
+pub(crate) fn renew(rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
+    draft.level = rules.level();
+    match (rules.schema(), draft.before.map(|json| Document::parse(json))) {
+        (Some(schema), Some(Ok(document))) => follow(schema, &document, draft),
+        _ => Ok(()),
+    }
 }
 
 /// Makes the entity's declared timers those that the schema gives to this document.
 pub(crate) fn follow(schema: &Schema, document: &Document<'_>, draft: &mut Draft<'_>) -> Result<(), Stop> {
     let known = drafted(draft)?;
+    if draft.level >= LASTING_TIMERS {
+        let wanted = declared::wanted(&known, schema, document, draft.context.wall_ms);
+        declared::rewrite(&known, &wanted, draft);
+        return Ok(());
+    }
     for old in known.iter().filter(|old| old.is_declared) {
         if !schema.timers().any(|rule| rule.timer.name == old.timer.name) {
             replace(&old.timer.name, None, true, draft)?;
@@ -256,7 +293,7 @@ pub fn fire(
             returns: false,
             body: named.timer.body(),
         };
-        let arrival = match outbox::is_choked(entity, state)? {
+        let arrival = match outbox::is_choked(entity, rules.level(), state)? {
             true => Arrival::Later,
             false => arrival::arrive(&subject, (origin.clone(), &letter), context, rules, state, delta)?,
         };
@@ -300,15 +337,18 @@ fn adopt_schema(
     let (Some(schema), Ok(document)) = (rules.schema(), Document::parse(&bytes)) else {
         return Ok(true);
     };
-    let mut rules = schema.timers().filter(|rule| rule.timer.name == named.timer.name);
-    if rules.any(|rule| rule.timer_for(&document).as_ref() == Some(&named.timer)) {
+    let mut same_name = schema.timers().filter(|rule| rule.timer.name == named.timer.name);
+    if same_name.any(|rule| rule.timer_for(&document).as_ref() == Some(&named.timer)) {
         return Ok(true);
     }
     let mut draft = subject.draft(context, 0, state);
-    // A new timer that does not fit is left out. The outdated one goes in any case.
-    let _ = crate::entity::write::draft::outcome(
-        replace(&named.timer.name, None, true, &mut draft).and_then(|()| follow(schema, &document, &mut draft)),
-    )?;
+    // Below level 3, a new timer that does not fit is left out, and the outdated one goes in any case.
+    let _ = crate::entity::write::draft::outcome(match rules.level() >= LASTING_TIMERS {
+        true => renew(rules, &mut draft),
+        false => {
+            replace(&named.timer.name, None, true, &mut draft).and_then(|()| follow(schema, &document, &mut draft))
+        }
+    })?;
     let decided = draft.decided();
     subject.commit(decided, Default::default(), None, context, state, delta)?;
     Ok(false)

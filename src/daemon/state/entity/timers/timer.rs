@@ -10,6 +10,7 @@ use crate::entity::write::context::Delta;
 pub use crate::entity::write::context::TimerNews;
 use crate::rows::State;
 use isx_protocol::codec;
+use isx_protocol::id::RequestId;
 use isx_protocol::key::{Position, RowKind, message_rest, split_partner_rest, work_key};
 
 /// A timer as a leader knows it from the rows, and proposes when it is due.
@@ -38,6 +39,17 @@ pub(crate) fn of_operation(requester: &Position, operation: u64) -> Bytes {
     let mut what = vec![OPERATION];
     what.extend_from_slice(&message_rest(requester, operation));
     what.into()
+}
+
+/// The deadline of a call.
+pub(crate) fn of_call(request: RequestId) -> Bytes {
+    [&[CALL][..], &request.0.to_be_bytes()].concat().into()
+}
+
+/// The call that a timer is for, if it is a deadline.
+pub(crate) fn call(what: &[u8]) -> Option<RequestId> {
+    let id = what.strip_prefix(&[CALL])?.try_into().ok()?;
+    Some(RequestId(u128::from_be_bytes(id)))
 }
 
 /// A named timer, of the wall clock or of the shard's.
@@ -84,6 +96,7 @@ const OPERATION: u8 = 1;
 const BROADCAST: u8 = 2;
 const NAMED: u8 = 3;
 const NAMED_WALL: u8 = 4;
+const CALL: u8 = 5;
 
 #[doc(hidden)]
 pub use super::due::fire;

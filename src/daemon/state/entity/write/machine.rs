@@ -188,9 +188,9 @@ pub fn respond(
 ) -> Result<Response, StateError> {
     let written = match outcome {
         Ok(written) if returns_document(write) => written,
-        Ok(_) if matches!(&write.change, Change::Inbox(call) if matches!(**call, InboxWrite::Call { .. })) => {
+        Ok(_) if let Some(call) = call_of(write) => {
             let entity = context.order.position(&write.service, &write.key);
-            return Ok(InboxResponse::Call(view::call(&entity, write.id, context.shard_time_ms, state)?).into());
+            return Ok(InboxResponse::Call(view::call(&entity, call, context.shard_time_ms, state)?).into());
         }
         other => return Ok(other.map_or_else(Response::Error, Response::Written)),
     };
@@ -205,6 +205,15 @@ pub fn respond(
         None => None,
     };
     Ok(Response::Committed(Box::new(Committed::new(written, document))))
+}
+
+/// The call whose state is the answer to this write.
+fn call_of(write: &Write) -> Option<RequestId> {
+    match &write.change {
+        Change::Inbox(change) if let InboxWrite::Cancel { request } = **change => Some(request),
+        Change::Inbox(change) => change.as_call().map(|_| write.id),
+        _ => None,
+    }
 }
 
 fn returns_document(write: &Write) -> bool {
@@ -597,9 +606,9 @@ fn digest(write: &Write) -> u32 {
         }
         Change::Inbox(change) => {
             // A retry may wait for another time.
-            sent = match &**change {
-                InboxWrite::Call { handler, data, .. } => codec::encode(&(handler, data)),
-                other => codec::encode(&("", other)),
+            sent = match change.as_call() {
+                Some(call) => codec::encode(&call),
+                None => codec::encode(&("", change)),
             };
             (12, &sent)
         }

@@ -97,7 +97,7 @@ fn editor<'a>(document: &'a [u8], rules: &'a dyn Rules) -> Result<Editor<'a>, St
 }
 
 /// Drafts a part that does not concern the document.
-fn add(part: &Part, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
+pub(crate) fn add(part: &Part, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
     match *part {
         Part::Ttl(ttl_ms) => draft.lasts = ttl_ms.map_or(Lasts::ForEver, Lasts::For),
         Part::ExpireAt(wall_ms) => {
@@ -123,6 +123,7 @@ fn add(part: &Part, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop
         Part::Forget { reservation } => outcomes::forget(reservation, draft)?,
         Part::SetTimer(ref timer) => schedule::set(&timer.name, Some(timer), rules, draft)?,
         Part::CancelTimer(ref name) => schedule::set(name, None, rules, draft)?,
+        Part::RestoreTimer { ref timer, has_fired } => schedule::restore(timer, has_fired, rules, draft)?,
         Part::Reset {
             ref resource,
             confirmed,

@@ -1,0 +1,94 @@
+//! Gives an entity the timers that it had in a backup.
+use isx_protocol::commit::Commit;
+use isx_protocol::inbox::TimerView;
+use isx_protocol::level;
+use isx_protocol::schema::Schema;
+use isx_protocol::timer::Schedule;
+use isx_state::entity::timers::schedule::{NamedTimer, Stage};
+
+use crate::render::text::now_ms;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct TimerCounts {
+    /// Timers that had not fired in the backup.
+    pub(super) restored: u64,
+    /// Those of them whose time has passed since.
+    pub(super) overdue: u64,
+    /// Timers that were set after the backup.
+    pub(super) cancelled: u64,
+    /// Timers of the schema that had fired, and fire again because the cluster's feature level cannot record that.
+    pub(super) repeated: u64,
+}
+
+/// The parts of a commit that turn the `live` timers into the `saved` ones.
+pub(super) fn restore(
+    saved: &[NamedTimer],
+    live: &[TimerView],
+    schema: Option<&Schema>,
+    level: u32,
+) -> (Commit, TimerCounts) {
+    let (mut commit, mut counts, now_ms) = (Commit::new(), TimerCounts::default(), now_ms());
+    let has_rule = |name: &str| schema.is_some_and(|schema| schema.timers().any(|rule| rule.timer.name == name));
+    for name in live
+        .iter()
+        .filter(|view| !view.is_declared)
+        .map(|view| &view.timer.name)
+    {
+        if !has_rule(name) && saved.iter().all(|named| named.is_declared || named.timer.name != *name) {
+            commit = commit.cancel_timer(name);
+            counts.cancelled += 1;
+        }
+    }
+    for named in saved
+        .iter()
+        .filter(|named| named.is_declared == has_rule(&named.timer.name))
+    {
+        let (mut timer, has_fired) = (named.timer.clone(), named.stage == Stage::Fired);
+        let is_cron = matches!(timer.schedule, Schedule::Cron { .. });
+        counts.restored += u64::from(!has_fired);
+        counts.overdue += u64::from(!is_cron && matches!(named.stage, Stage::Due(due_ms) if due_ms <= now_ms));
+        if let (Schedule::After(delay_ms), Stage::Due(due_ms)) = (&mut timer.schedule, named.stage) {
+            *delay_ms = due_ms.saturating_sub(now_ms).min(*delay_ms);
+        }
+        // The write itself sets the schema's timers, as if none had fired.
+        match named.is_declared {
+            false => commit = commit.set_timer(timer),
+            true if is_cron => {}
+            true if level >= level::LASTING_TIMERS => commit = commit.restore_timer(timer, has_fired),
+            true => counts.repeated += u64::from(has_fired),
+        }
+    }
+    (commit, counts)
+}
+
+impl TimerCounts {
+    pub(super) fn add(&mut self, other: Self) {
+        self.restored += other.restored;
+        self.overdue += other.overdue;
+        self.cancelled += other.cancelled;
+        self.repeated += other.repeated;
+    }
+
+    /// The lines of a plan, or with `tense` 1 those of a run.
+    pub(super) fn text(self, tense: usize) -> String {
+        let lines = [
+            (self.restored, ["to be restored", "restored"][tense]),
+            (self.overdue, "of them overdue, which fire at once"),
+            (
+                self.cancelled,
+                [
+                    "set since the backup, to be cancelled",
+                    "set since the backup, cancelled",
+                ][tense],
+            ),
+            (
+                self.repeated,
+                "that had fired may fire again; feature level 3 prevents that",
+            ),
+        ];
+        let lines = lines.into_iter().filter(|&(count, _)| count > 0);
+        lines
+            .map(|(count, words)| format!("timers    {count} {words}\n"))
+            .collect()
+    }
+}
