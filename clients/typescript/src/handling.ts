@@ -16,7 +16,7 @@ export class Refuse extends Error {
 /**
  * Change or replace `state`. That and everything requested here is committed when the handler returns.
  *
- * If the entity does not exist, `state` starts as `{}`, and any change or request creates the entity.
+ * If the entity does not exist, `state` starts with the schema's defaults, and any change or request creates it.
  */
 export class HandlerEntity<D = JsonObject> extends Effects {
   readonly service: string;
@@ -59,12 +59,12 @@ export class HandlerEntity<D = JsonObject> extends Effects {
     return super.addItem(name, copy(item));
   }
 
-  /** @internal `before` and `after` are parsed JSON, which the handler cannot reach. */
-  commit(before: JsonObject | null, after: unknown): JsonObject {
+  /** @internal The arguments are parsed JSON, which the handler cannot reach. */
+  commit(before: JsonObject | null, after: unknown, defaults: JsonObject = {}): JsonObject {
     if (this.#isDeleted) return before ? { ...this.body, delete: true } : this.body;
     if (!isObject(after)) throw new TypeError("state must be an object");
     if (!before) {
-      const isCreated = !isEmpty(after) || !isEmpty(this.body) || this.state !== this.#given;
+      const isCreated = stringify(after) !== stringify(defaults) || !isEmpty(this.body) || this.state !== this.#given;
       return isCreated ? { ...this.body, put: after } : {};
     }
     // A put would remove the time to live, and a merge patch cannot store null.

@@ -1,3 +1,4 @@
+export { CallHandle, CallPending } from "./calls.js";
 export { Client } from "./client.js";
 export {
   call,

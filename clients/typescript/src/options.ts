@@ -37,9 +37,13 @@ export interface RequestOptions {
 export interface CallOptions {
   /** Within ten minutes, the same call under the same key is queued once. Default: a random key. */
   idempotencyKey?: string;
-  /** Wait up to this long (0 to 50) for the reply. Default: 20. */
+  /** Wait up to this long (0 to 50) for the reply. Default: 20. With `invoke` it has no upper limit. */
   waitSeconds?: number;
+  /** The cluster refuses the call if it has no outcome after this time. */
+  deadlineSeconds?: number;
 }
+
+export type SubmitOptions = Omit<CallOptions, "waitSeconds">;
 
 export interface WorkerOptions {
   /** The number of entities that are handled at once. Default: 16. */

@@ -49,6 +49,8 @@ export interface HandlerMessage<Data = JsonObject> {
   from: string | null;
   timer: { name: string; due: string } | null;
   traceparent: string | null;
+  /** In a worker, aborted when the call is cancelled, its deadline or timeout passes, or the lease is lost. */
+  signal?: AbortSignal;
 }
 
 export interface Inbox {

@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { getMany } from "./bulk.js";
+import { CallHandle, deadlineOf, POLL_SECONDS } from "./calls.js";
 import { Commit, type HandlerCall } from "./commit.js";
 import {
   AccessDenied,
@@ -26,6 +27,7 @@ import type {
   Query,
   ReadOptions,
   RequestOptions,
+  SubmitOptions,
   WatchOptions,
 } from "./options.js";
 import {
@@ -58,6 +60,8 @@ import type {
 } from "./results.js";
 import type { Request, Transport } from "./transport.js";
 import { Watch } from "./watch.js";
+
+type CallArguments = [key: string | HandlerCall, handler?: string | CallOptions, data?: object, options?: CallOptions];
 
 /** The entities of one service. Any call may throw `NotApplied`, and a write also `UnknownOutcome`. */
 export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
@@ -138,20 +142,16 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
   /** Queues a message for a handler, and waits for its reply. A refusal throws `Refused`. */
   call<Reply>(message: HandlerCall<Reply>, options?: CallOptions): Promise<CallResult<Reply>>;
   call<Reply = unknown>(key: string, handler: string, data?: object, options?: CallOptions): Promise<CallResult<Reply>>;
-  async call(
-    key: string | HandlerCall,
-    handler?: string | CallOptions,
-    data: object = {},
-    options: CallOptions = {},
-  ): Promise<CallResult> {
-    if (typeof key !== "string") {
-      const [service, ...rest] = String(key.to).split("/");
-      if (service !== this.name) throw new TypeError(`${service}.${key.action} is not a handler of ${this.name}`);
-      return this.call(rest.join("/"), key.action, key.data, handler as CallOptions);
+  async call(...parts: CallArguments): Promise<CallResult> {
+    const [key, handler, data, options] = this.#callParts(parts);
+    checkNames(options, ["idempotencyKey", "waitSeconds", "deadlineSeconds"]);
+    const { waitSeconds, deadlineSeconds } = options;
+    if (deadlineSeconds !== undefined && !(Number.isFinite(deadlineSeconds) && deadlineSeconds > 0)) {
+      throw new RangeError(`deadlineSeconds must be a number above 0, not ${deadlineSeconds}`);
     }
-    checkNames(options, ["idempotencyKey", "waitSeconds"]);
-    const { headers, waitMs } = replyWait(options.waitSeconds ?? 20);
-    const request = writeRequest("POST", pathOf(this.name, key, "call", handler as string), data, options, decodeCall);
+    const { headers, waitMs } = replyWait(waitSeconds ?? 20);
+    const path = withQuery(pathOf(this.name, key, "call", handler), { deadlineSeconds });
+    const request = writeRequest("POST", path, data, options, decodeCall);
     try {
       return await this.#call([key], { ...request, headers: { ...request.headers, ...headers }, waitMs });
     } catch (error) {
@@ -159,6 +159,36 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
       if (error instanceof UnknownOutcome) error.retry = undefined;
       throw error;
     }
+  }
+
+  /** Calls a handler and returns its reply. Throws `Refused`, or `CallPending` if there is no reply in time. */
+  invoke<Reply>(message: HandlerCall<Reply>, options?: CallOptions): Promise<Reply>;
+  invoke<Reply = unknown>(key: string, handler: string, data?: object, options?: CallOptions): Promise<Reply>;
+  async invoke(...parts: CallArguments): Promise<unknown> {
+    const [key, handler, data, options] = this.#callParts(parts);
+    const deadline = deadlineOf(options.waitSeconds);
+    const waitSeconds = Math.ceil(Math.min(options.waitSeconds ?? POLL_SECONDS, POLL_SECONDS));
+    const known = await this.call(key, handler, data, { ...options, waitSeconds });
+    return this.callHandle(key, known.request).finish(known, deadline);
+  }
+
+  /** Queues a call, and returns without waiting for its handler. */
+  submit<Reply>(message: HandlerCall<Reply>, options?: SubmitOptions): Promise<CallHandle<Reply>>;
+  submit<Reply = unknown>(
+    key: string,
+    handler: string,
+    data?: object,
+    options?: SubmitOptions,
+  ): Promise<CallHandle<Reply>>;
+  async submit(...parts: CallArguments): Promise<CallHandle> {
+    const [key, handler, data, options] = this.#callParts(parts);
+    checkNames(options, ["idempotencyKey", "deadlineSeconds"]);
+    return this.callHandle(key, (await this.call(key, handler, data, { ...options, waitSeconds: 0 })).request);
+  }
+
+  /** The handle of an earlier call, by its request id or its idempotency key. */
+  callHandle<Reply = unknown>(key: string, request: string): CallHandle<Reply> {
+    return new CallHandle(this.#transport, this, key, request);
   }
 
   /** Fetches the result of an earlier call, or throws its refusal. Null means unknown or expired. */
@@ -250,6 +280,13 @@ export class Service<D = JsonObject, Input = D, Patch = JsonObject> {
 
   history(key: string): Promise<History> {
     return this.#collect([key, "history"], "versions");
+  }
+
+  #callParts([key, handler, data = {}, options = {}]: CallArguments): [string, string, object, CallOptions] {
+    if (typeof key === "string") return [key, handler as string, data, options];
+    const [service, ...rest] = String(key.to).split("/");
+    if (service !== this.name) throw new TypeError(`${service}.${key.action} is not a handler of ${this.name}`);
+    return this.#callParts([rest.join("/"), key.action, key.data, handler as CallOptions]);
   }
 
   async *#follow(segments: string[], member: string): AsyncGenerator<JsonObject, void> {

@@ -1,4 +1,4 @@
-// Runs a task: one entity's messages in order, under a lease, and then one write with their results.
+// Runs a task: one entity's messages in order, under a lease, and the writes with their results.
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { fromProblem, InvalidRequest, type Problem, Unavailable } from "./errors.js";
@@ -7,23 +7,55 @@ import { type JsonObject, stringify } from "./json.js";
 import { MAX_BODY_BYTES } from "./requests.js";
 import type { HandlerMessage } from "./results.js";
 import type { Transport } from "./transport.js";
-import { Batcher, type Task } from "./work.js";
+import { Batcher, decodeLostLeases, decodeReceipts, type Task } from "./work.js";
 
 // A document of the largest size, and a reply.
 const RESULTS_BYTES = MAX_BODY_BYTES + (64 << 10);
-// No further message of a task starts after this time, so that the earlier results do not wait.
+// No further message of a task starts after this time, so that other entities get their turn.
 const BATCH_MS = 1000;
+// A result waits at most this long for those of later messages.
+const RESULT_DELAY_MS = 50;
 
 interface Receipt {
   committed?: number;
+  version?: number;
   error?: string | null;
   problem?: Problem;
 }
 
-/** A task whose results the cluster has answered. */
-interface Settled {
-  task: Task;
-  committed: number;
+/** How far a task is. */
+class Run {
+  version: number;
+  committed = 0;
+  /** Those that are not sent yet, or not answered. */
+  results: string[] = [];
+  isSending = false;
+  isLost = false;
+  /** Of the message that is running. */
+  cancellation?: AbortController;
+  /** The first message of the last write that was answered, and the version. */
+  answered?: { first: HandlerMessage; version: number };
+
+  constructor(readonly task: Task) {
+    this.version = task.version;
+  }
+
+  /** Its id names the lease. */
+  get front(): HandlerMessage {
+    return this.task.messages[this.committed] ?? this.task.messages[0];
+  }
+
+  loseLease(): void {
+    this.isLost = true;
+    this.cancellation?.abort(new Error("the call has ended, or the worker has lost its lease"));
+  }
+
+  /** Whether `other` was handed out before the results arrived. They have then ended its lease too. */
+  covers({ messages: [its], version }: Task): boolean {
+    const ours = this.answered?.version === version ? this.answered.first : undefined;
+    const isSameRun = ours?.id === its.id && ours.attempt === its.attempt;
+    return isSameRun || this.task.messages.slice(0, this.committed).some(({ id }) => id === its.id);
+  }
 }
 
 interface Step {
@@ -36,7 +68,7 @@ export class TaskRunner {
   readonly #results: Batcher<Receipt>;
   readonly #leases: Batcher<boolean>;
   /** The outcome of the last task that has begun, for each entity that has one running. */
-  readonly #latest = new Map<string, Promise<Settled | undefined>>();
+  readonly #latest = new Map<string, Promise<Run | undefined>>();
 
   constructor(
     private readonly transport: Transport,
@@ -44,41 +76,52 @@ export class TaskRunner {
     private readonly isStopping: () => boolean,
     private readonly report: (text: string, cause?: unknown) => void,
   ) {
-    this.#results = new Batcher(transport, "results", "receipts");
-    this.#leases = new Batcher(transport, "extend", "extended");
+    this.#results = new Batcher(transport, "results", decodeReceipts<Receipt>);
+    this.#leases = new Batcher(transport, "extend", decodeLostLeases);
   }
 
-  /** Waits for the entity's running task: a cluster that has lost a lease hands its messages out again. */
-  async run(task: Task): Promise<void> {
-    const own = this.#runAfter(this.#latest.get(task.entity), task);
+  /** Waits for `after`, and for the entity's running task: a cluster that has lost a lease hands it out again. */
+  async run(task: Task, after: Promise<void>[]): Promise<void> {
+    const own = this.#runAfter(this.#latest.get(task.entity), after, new Run(task));
     this.#latest.set(task.entity, own);
     await own;
     if (this.#latest.get(task.entity) === own) this.#latest.delete(task.entity);
   }
 
-  async #runAfter(earlier: Promise<Settled | undefined> | undefined, task: Task): Promise<Settled | undefined> {
-    const stopRenewing = this.#renew(task);
+  async #runAfter(
+    earlier: Promise<Run | undefined> | undefined,
+    after: Promise<void>[],
+    run: Run,
+  ): Promise<Run | undefined> {
+    const stopRenewing = this.#renew(run);
+    if (after.length > 0) await Promise.allSettled(after);
     const settled = await earlier;
     try {
-      if (settled && covers(settled, task)) return settled;
-      const results = await this.#handleAll(task);
-      if (results.length > 0) return { task, committed: await this.#commit(task, results) };
-      stopRenewing();
-      await this.#extend(task, 0);
+      if (settled?.covers(run.task)) return settled;
+      await this.#handleAll(run);
+      if (run.results.length > 0) await this.#commit(run, false);
+      else if (!run.answered) {
+        stopRenewing();
+        await this.#extend(run, 0);
+      }
     } catch (error) {
-      this.report(`${task.entity}: the results may not be committed, so the messages may run again`, error);
+      this.report(`${run.task.entity}: the results may not be committed, so the messages may run again`, error);
     } finally {
       stopRenewing();
     }
-    return settled;
+    return run.answered ? run : settled;
   }
 
   /** Renews the lease until the returned function is called. A failure does not prove that the lease is lost. */
-  #renew(task: Task): () => void {
+  #renew(run: Run): () => void {
     const timer = setTimeout(async () => {
-      await Promise.allSettled([this.#extend(task, task.leaseSeconds)]);
-      if (!isEnded) timer.refresh();
-    }, 250 * task.leaseSeconds);
+      const { committed } = run;
+      const isLost = await this.#extend(run, run.task.leaseSeconds).catch(() => false);
+      if (isEnded) return;
+      // Early results move the lease to another id.
+      if (isLost && !run.isSending && run.committed === committed) run.loseLease();
+      timer.refresh();
+    }, 250 * run.task.leaseSeconds);
     let isEnded = false;
     return () => {
       isEnded = true;
@@ -86,46 +129,80 @@ export class TaskRunner {
     };
   }
 
-  #extend({ entity, messages }: Task, seconds: number): Promise<boolean> {
-    return this.#leases.send(stringify({ entity, id: messages[0].id, seconds }));
+  /** Returns whether the lease is lost. */
+  #extend({ task, front }: Run, seconds: number): Promise<boolean> {
+    return this.#leases.send(stringify({ entity: task.entity, id: front.id, seconds }));
   }
 
-  async #handleAll(task: Task): Promise<string[]> {
-    const results: string[] = [];
-    const deadline = performance.now() + BATCH_MS;
-    let [state, bytes] = [task.state, 0];
-    for (const message of task.messages) {
-      const name = `${task.entity.split("/", 1)[0]}.${message.handler}`;
-      const handle = this.functions.get(name);
-      if (!handle || this.isStopping() || performance.now() > deadline) break;
-      const step = await run(handle, task, state, message).catch((error: unknown): Step => {
-        this.report(`${name} failed for ${task.entity}, attempt ${message.attempt}`, error);
-        return { result: result(message, { error: text(error) }), state, isLast: true };
-      });
-      if ((bytes += Buffer.byteLength(step.result)) > RESULTS_BYTES) break;
-      results.push(step.result);
-      if (step.isLast) break;
-      state = step.state;
+  async #handleAll(run: Run): Promise<void> {
+    const [task, deadline] = [run.task, performance.now() + BATCH_MS];
+    let state = task.state;
+    let timer: NodeJS.Timeout | undefined;
+    let early: Promise<boolean> | undefined;
+    try {
+      for (const message of task.messages) {
+        const name = `${task.entity.split("/", 1)[0]}.${message.handler}`;
+        const handle = this.functions.get(name);
+        if (!handle || this.isStopping() || performance.now() > deadline || run.isLost) break;
+        run.cancellation = new AbortController();
+        const step = await attempt(handle, task, state, message, run.cancellation).catch((error: unknown): Step => {
+          this.report(`${name} failed for ${task.entity}, attempt ${message.attempt}`, error);
+          return { result: result(message, { error: text(error) }), state, isLast: true };
+        });
+        run.cancellation = undefined;
+        if (early) {
+          if (!(await early)) break;
+          early = timer = undefined;
+        }
+        const bytes = [...run.results, step.result].reduce((sum, each) => sum + Buffer.byteLength(each), 0);
+        if (bytes > RESULTS_BYTES) break;
+        run.results.push(step.result);
+        if (step.isLast) break;
+        state = step.state;
+        if (task.earlyResults) timer ??= setTimeout(() => void (early = this.#commitEarly(run)), RESULT_DELAY_MS);
+      }
+    } finally {
+      clearTimeout(timer);
     }
-    return results;
   }
 
-  /** Returns how many results were committed. */
-  async #commit(task: Task, results: string[]): Promise<number> {
-    const { error, committed = 0 } = await this.#send(task, results).catch((cause: unknown) => {
-      if (!(cause instanceof InvalidRequest)) throw cause;
-      // Without the later results, the failure is counted for the message that causes it.
-      return this.#send(
-        task,
-        results.length > 1 ? results.slice(0, 1) : [result(task.messages[0], { error: text(cause) })],
-      );
-    });
-    if (error) this.report(`${task.entity}: an attempt failed: ${error}`);
-    return committed;
+  /** Returns whether the task can continue. */
+  async #commitEarly(run: Run): Promise<boolean> {
+    const expected = run.committed + run.results.length;
+    try {
+      await this.#commit(run, true);
+    } catch {
+      // The results stay, and are sent again when the running message has ended.
+      return false;
+    }
+    if (run.committed !== expected) run.loseLease();
+    return run.committed === expected;
   }
 
-  async #send({ entity, version }: Task, results: string[]): Promise<Receipt> {
-    const item = `${stringify({ entity, version }).slice(0, -1)},"messages":[${results.join()}]}`;
+  async #commit(run: Run, keepsLease: boolean): Promise<void> {
+    const { front: first, results, version } = run;
+    run.isSending = true;
+    const receipt = await this.#send(run, results, keepsLease)
+      .catch((cause: unknown) => {
+        if (!(cause instanceof InvalidRequest)) throw cause;
+        // Without the later results, the failure is counted for the message that causes it.
+        return this.#send(
+          run,
+          results.length > 1 ? results.slice(0, 1) : [result(first, { error: text(cause) })],
+          false,
+        );
+      })
+      .finally(() => (run.isSending = false));
+    if (receipt.error) this.report(`${run.task.entity}: an attempt failed: ${receipt.error}`);
+    run.results = [];
+    run.answered = { first, version };
+    run.committed += receipt.committed ?? 0;
+    run.version = receipt.version ?? version;
+  }
+
+  async #send({ task: { entity }, version }: Run, results: string[], keepsLease: boolean): Promise<Receipt> {
+    const head = stringify({ entity, version, keepLease: keepsLease || undefined }).slice(0, -1);
+    const item = `${head},"messages":[${results.join()}]}`;
     const deadline = performance.now() + this.transport.settings.timeoutMs;
     for (let pause = 100; ; pause = Math.min(2 * pause, 1000)) {
       const receipt = await this.#results.send(item);
@@ -137,25 +214,27 @@ export class TaskRunner {
   }
 }
 
-/** Whether `other` was handed out before the results arrived. They have then ended its lease too. */
-function covers({ task, committed }: Settled, other: Task): boolean {
-  const [ours, its] = [task.messages[0], other.messages[0]];
-  const isSameRun = ours.id === its.id && ours.attempt === its.attempt && task.version === other.version;
-  return isSameRun || task.messages.slice(0, committed).some(({ id }) => id === its.id);
-}
-
-async function run(
+async function attempt(
   handle: HandlerFunction,
   task: Task,
   before: JsonObject | null,
   message: HandlerMessage,
+  cancellation: AbortController,
 ): Promise<Step> {
   const entity = new HandlerEntity(task.entity, copy(before));
+  if (!before && task.defaults)
+    Object.defineProperties(entity.state, Object.getOwnPropertyDescriptors(copy(task.defaults)));
+  // Not enumerable, so that a message is encoded and compared without it.
+  Object.defineProperty(message, "signal", { get: () => cancellation.signal });
   let timer: NodeJS.Timeout | undefined;
   let reply: unknown;
   try {
     reply = await new Promise((resolve, reject) => {
-      const timeOut = () => reject(new Error(`the handler ran for more than ${task.timeoutSeconds} s`));
+      const timeOut = (): void => {
+        const error = new Error(`the handler ran for more than ${task.timeoutSeconds} s`);
+        reject(error);
+        cancellation.abort(error);
+      };
       timer = setTimeout(timeOut, 1000 * task.timeoutSeconds);
       Promise.resolve(handle(entity, message)).then(resolve, reject);
     });
@@ -166,7 +245,7 @@ async function run(
     clearTimeout(timer);
   }
   const after = entity.deleted ? null : copy(entity.state);
-  const commit = entity.commit(before, after);
+  const commit = entity.commit(before, after, task.defaults);
   const done = result(message, { commit: isEmpty(commit) ? undefined : commit, reply: reply ?? undefined });
   const bytes = Buffer.byteLength(done);
   if (bytes > RESULTS_BYTES) throw new RangeError(`the result has ${bytes} bytes; the limit is ${RESULTS_BYTES}`);

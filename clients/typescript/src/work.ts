@@ -18,6 +18,9 @@ export interface Task {
   leaseSeconds: number;
   timeoutSeconds: number;
   messages: [HandlerMessage, ...HandlerMessage[]];
+  defaults?: JsonObject;
+  alone?: boolean;
+  earlyResults?: boolean;
 }
 
 export function pull(transport: Transport, handlers: string[], maxTasks: number, maxMessages: number): Promise<Task[]> {
@@ -30,11 +33,22 @@ export function pull(transport: Transport, handlers: string[], maxTasks: number,
   };
   return transport.call({
     ...WORK,
+    headers: { ...WORK.headers, prefer: "isolation" },
     body: stringify({ handlers, maxTasks, maxMessages, ...TIMES }),
     waitMs: 1000 * TIMES.waitSeconds,
     decode: ({ body }) =>
       shaped<{ tasks: unknown[] }>(body, { tasks: "array" }).tasks.map((task) => shaped<Task>(task, members)),
   });
+}
+
+export function decodeReceipts<T>(body?: JsonObject): T[] {
+  return shaped<{ receipts: T[] }>(body, { receipts: "array" }).receipts;
+}
+
+/** False in `extended` proves nothing, because the leader may not have answered. */
+export function decodeLostLeases(body?: JsonObject): boolean[] {
+  const { extended, lost } = shaped<{ extended: boolean[]; lost?: boolean[] }>(body, { extended: "array" });
+  return extended.map((_, at) => lost?.[at] === true);
 }
 
 interface Item<T> {
@@ -51,7 +65,7 @@ export class Batcher<T> {
   constructor(
     private readonly transport: Transport,
     private readonly member: string,
-    private readonly answers: string,
+    private readonly decode: (body?: JsonObject) => T[],
   ) {}
 
   send(json: string): Promise<T> {
@@ -80,9 +94,9 @@ export class Batcher<T> {
         ...WORK,
         body: `{"${this.member}":[${group.map(({ json }) => json).join()}]}`,
         decode: ({ body }) => {
-          const answers = shaped(body, { [this.answers]: "array" })[this.answers] as T[];
+          const answers = this.decode(body);
           if (answers.length !== group.length)
-            throw new TypeError(`${answers.length} ${this.answers} for ${group.length} items`);
+            throw new TypeError(`${answers.length} answers for ${group.length} items`);
           return answers;
         },
       });

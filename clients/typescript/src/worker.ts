@@ -80,12 +80,14 @@ export class Worker {
       }
       try {
         const tasks = await pull(transport, [...this.#functions.keys()], concurrency - running.size, batch);
-        for (const task of tasks) {
-          const handling = runner.run(task).finally(() => {
+        for (const task of [...tasks.filter(({ alone }) => !alone), ...tasks.filter(({ alone }) => alone)]) {
+          const handling = runner.run(task, task.alone ? [...running] : []).finally(() => {
             running.delete(handling);
             onFreeSlot();
           });
           running.add(handling);
+          // It may crash this process, so no other task is pulled meanwhile.
+          if (task.alone) await handling;
         }
         pause = 50;
         if (tasks.length === 0) await sleep(10);

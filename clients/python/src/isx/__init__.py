@@ -1,6 +1,7 @@
 """Client for isx. Start with `Client` or `AsyncClient`, `Commit` and `Worker`."""
 
 from ._async import AsyncClient, AsyncService
+from ._calls import AsyncCallHandle, CallHandle, CallPending
 from ._commit import Call, Commit, Condition, Handler, HandlerCall, Message
 from ._errors import (
     AccessDenied,
@@ -20,7 +21,16 @@ from ._errors import (
 from ._fake import FakeEntity
 from ._handling import HandlerEntity, HandlerMessage, Refuse, TimerTick
 from ._json import Number, Object, dumps
-from ._options import CallOptions, ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
+from ._options import (
+    CallOptions,
+    ClientOptions,
+    PutOptions,
+    Query,
+    RequestOptions,
+    SubmitOptions,
+    WatchOptions,
+    WriteOptions,
+)
 from ._results import (
     CallResult,
     Change,
@@ -42,11 +52,14 @@ from ._worker import Worker
 
 __all__ = [
     "AccessDenied",
+    "AsyncCallHandle",
     "AsyncClient",
     "AsyncService",
     "AsyncWatch",
     "Call",
+    "CallHandle",
     "CallOptions",
+    "CallPending",
     "CallResult",
     "CertificateError",
     "Change",
@@ -85,6 +98,7 @@ __all__ = [
     "Reservation",
     "Reservations",
     "Service",
+    "SubmitOptions",
     "Timer",
     "TimerTick",
     "Unavailable",

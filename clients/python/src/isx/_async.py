@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import builtins
 import inspect
+import math
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from msgspec import convert
 
 from ._bulk import Batch, get_many
+from ._calls import POLL_SECONDS, AsyncCallHandle, check_wait
 from ._commit import Commit, HandlerCall
 from ._errors import (
     NO_ENTITY,
@@ -32,6 +35,7 @@ from ._options import (
     PutOptions,
     Query,
     RequestOptions,
+    SubmitOptions,
     WatchOptions,
     WriteOptions,
     check_names,
@@ -39,6 +43,7 @@ from ._options import (
 from ._requests import (
     MAX_ITEMS,
     comma_list,
+    deadline_seconds,
     decode_call,
     decode_entity,
     decode_written,
@@ -166,12 +171,12 @@ class AsyncService(Generic[D, Input, Patch]):
         self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]
     ) -> CallResult[Any]:
         check_names(options, CallOptions)
-        if isinstance(key, HandlerCall):
-            service, _, rest = str(key.to).partition("/")
-            if service != self.name:
-                raise ValueError(f"{service}.{key.action} is not a handler of {self.name}")
-            key, handler, data = rest, key.action, key.data
-        wait, path = reply_wait(options.get("wait", 20)), path_of(self.name, key, "call", handler)
+        key, handler, data = self._call_parts(key, handler, data)
+        wait, parameters = (
+            reply_wait(options.get("wait", 20)),
+            {"deadlineSeconds": deadline_seconds(options.get("deadline"))},
+        )
+        path = with_query(path_of(self.name, key, "call", handler), parameters)
         request = write_request("POST", path, {} if data is None else data, {**options, "wait": wait}, decode_call)
         request.headers["prefer"] = f"wait={wait}"
         try:
@@ -180,6 +185,36 @@ class AsyncService(Generic[D, Input, Patch]):
             # `resolve` returns the result of a write. The caller repeats a call with its idempotency key instead.
             unknown._retry = None
             raise
+
+    @overload
+    async def invoke(self, key: HandlerCall[R], /, *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R: ...
+    @overload
+    async def invoke(
+        self, key: str, handler: str, data: object = None, *, wait: float = 20, **options: Unpack[SubmitOptions]
+    ) -> Any: ...
+    async def invoke(
+        self, key: Any, handler: str = "", data: Any = None, *, wait: float = 20, **options: Unpack[SubmitOptions]
+    ) -> Any:
+        check_names(options, SubmitOptions)
+        deadline, (key, handler, data) = time.monotonic() + check_wait(wait), self._call_parts(key, handler, data)
+        known = await self.call(key, handler, data, wait=math.ceil(min(wait, POLL_SECONDS)), **options)
+        return await self.call_handle(key, known.request)._finish(known, deadline)
+
+    @overload
+    async def submit(self, key: HandlerCall[R], /, **options: Unpack[SubmitOptions]) -> AsyncCallHandle[R]: ...
+    @overload
+    async def submit(
+        self, key: str, handler: str, data: object = None, **options: Unpack[SubmitOptions]
+    ) -> AsyncCallHandle[Any]: ...
+    async def submit(
+        self, key: Any, handler: str = "", data: Any = None, **options: Unpack[SubmitOptions]
+    ) -> AsyncCallHandle[Any]:
+        check_names(options, SubmitOptions)
+        key, handler, data = self._call_parts(key, handler, data)
+        return self.call_handle(key, (await self.call(key, handler, data, wait=0, **options)).request)
+
+    def call_handle(self, key: str, request: str) -> AsyncCallHandle[Any]:
+        return AsyncCallHandle(self, key, request)
 
     async def call_result(self, key: str, request: str, *, wait: int = 0) -> CallResult[Any] | None:
         read = Request("GET", path_of(self.name, key, "calls", request), decode_call, wait=reply_wait(wait))
@@ -242,6 +277,14 @@ class AsyncService(Generic[D, Input, Patch]):
 
     async def history(self, key: str) -> Object:
         return await self._collect([key, "history"], "versions")
+
+    def _call_parts(self, key: HandlerCall[Any] | str, handler: str, data: Any) -> tuple[str, str, Any]:
+        if not isinstance(key, HandlerCall):
+            return key, handler, data
+        service, _, rest = str(key.to).partition("/")
+        if service != self.name:
+            raise ValueError(f"{service}.{key.action} is not a handler of {self.name}")
+        return rest, key.action, key.data
 
     async def _pages(self, query: Query) -> AsyncIterator[Sequence[Entity[D]]]:
         left = query.get("limit")

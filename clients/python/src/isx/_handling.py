@@ -47,11 +47,27 @@ class HandlerMessage(Struct, Generic[Data], frozen=True, rename="camel"):
     def get(self, name: str, default: Any = None) -> Any:
         return cast(Object, self.data).get(name, default)
 
+    @property
+    def cancelled(self) -> bool:
+        """The call was cancelled, its deadline or timeout has passed, or the lease is lost. The handler may stop."""
+        return False
+
+
+class LeasedMessage(HandlerMessage[Any], frozen=True, dict=True):
+    """The flag is not a field, so that a message is encoded and compared without it."""
+
+    @property
+    def cancelled(self) -> bool:
+        return "is_cancelled" in vars(self)
+
+    def _cancel(self) -> None:
+        vars(self)["is_cancelled"] = True
+
 
 class HandlerEntity(Effects, Generic[D]):
     """Change or replace `state`. That and everything requested here is committed when the handler returns.
 
-    If the entity does not exist, `state` starts as `{}`, and any change or request creates the entity.
+    If the entity does not exist, `state` starts with the schema's defaults, and any change or request creates it.
     """
 
     def __init__(self, name: str, state: D | None = None) -> None:
@@ -83,14 +99,16 @@ class HandlerEntity(Effects, Generic[D]):
         return super()._add(name, copy.deepcopy(item))
 
 
-def commit_of(entity: HandlerEntity[Any], before: Object | None, after: object) -> Object:
-    """`before` and `after` are parsed JSON, which the handler cannot reach."""
+def commit_of(
+    entity: HandlerEntity[Any], before: Object | None, after: object, defaults: Object | None = None
+) -> Object:
+    """`before`, `after` and `defaults` are parsed JSON, which the handler cannot reach."""
     if entity.deleted:
         return entity.body | ({} if before is None else {"delete": True})
     if not isinstance(after, dict):
         raise TypeError(f"state must be a dict, not {type(after).__name__}")
     if before is None:
-        is_created = after or entity.body or entity.state is not entity._given
+        is_created = dumps(after) != dumps(defaults or {}) or entity.body or entity.state is not entity._given
         return entity.body | {"put": after} if is_created else {}
     # A put would remove the time to live, and a merge patch cannot store null.
     patch = _merge_patch(before, after)

@@ -1,6 +1,7 @@
 """Keyword arguments that the sync and async clients share."""
 
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from os import PathLike
 from typing import Literal, TypedDict
 
@@ -39,6 +40,15 @@ class CallOptions(TypedDict, total=False):
     """Within ten minutes, the same call under the same key is queued once. Default: a random key."""
     wait: int
     """Wait up to this many seconds (0 to 50) for the reply. Default: 20."""
+    deadline: float | timedelta | None
+    """The cluster refuses the call if it has no outcome after this many seconds."""
+
+
+class SubmitOptions(TypedDict, total=False):
+    idempotency_key: str | None
+    """Within ten minutes, the same call under the same key is queued once. Default: a random key."""
+    deadline: float | timedelta | None
+    """The cluster refuses the call if it has no outcome after this many seconds."""
 
 
 class WriteOptions(RequestOptions, total=False):

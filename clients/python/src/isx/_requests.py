@@ -1,8 +1,10 @@
 """Turns arguments into paths, headers and bodies."""
 
+import math
 import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -89,6 +91,13 @@ def reply_wait(wait: int) -> int:
     if isinstance(wait, bool) or wait not in range(51):
         raise ValueError(f"wait must be a whole number of seconds up to 50, not {wait!r}")
     return int(wait)
+
+
+def deadline_seconds(deadline: float | timedelta | None) -> float | None:
+    seconds = deadline.total_seconds() if isinstance(deadline, timedelta) else deadline
+    if seconds is not None and (isinstance(seconds, bool) or not 0 < seconds < math.inf):
+        raise ValueError(f"deadline must be a number of seconds above 0, not {deadline!r}")
+    return seconds
 
 
 def decode_call(answer: Answer, _key: str = "") -> CallResult[Any]:

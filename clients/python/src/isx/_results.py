@@ -82,6 +82,9 @@ class CallResult(Struct, Generic[R], frozen=True):
     state: Literal["replied", "queued"]
     version: int | None = None
     reply: R | None = None
+    cause: str | None = None
+    """Why it is still queued, if the cluster has said so."""
+    parked: bool = False
 
 
 class Timer(Struct, frozen=True, rename="camel"):

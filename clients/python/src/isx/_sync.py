@@ -11,10 +11,20 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Se
 from typing import Any, Generic, Self, Unpack, overload
 
 from ._async import AsyncClient, AsyncService, Input, Patch, T, key_list
+from ._calls import CallHandle, blocking_handles
 from ._commit import Commit, HandlerCall
 from ._errors import ConfigurationError, Conflict, IsxError, NotFound, UnknownOutcome
 from ._json import Object
-from ._options import CallOptions, ClientOptions, PutOptions, Query, RequestOptions, WatchOptions, WriteOptions
+from ._options import (
+    CallOptions,
+    ClientOptions,
+    PutOptions,
+    Query,
+    RequestOptions,
+    SubmitOptions,
+    WatchOptions,
+    WriteOptions,
+)
 from ._results import CallResult, Change, Child, D, Details, Entity, LedgerItem, Page, R, Reservations, Timer, Written
 from ._runner import Runner
 from ._update import Update
@@ -138,6 +148,36 @@ class Service(Generic[D, Input, Patch]):
     def call(self, key: Any, handler: str = "", data: Any = None, **options: Unpack[CallOptions]) -> CallResult[Any]:
         """Queue a message for a handler, and wait for its reply. A refusal raises `Refused`."""
         return self._run(self._async.call(key, handler, data, **options))
+
+    @overload
+    def invoke(self, key: HandlerCall[R], /, *, wait: float = 20, **options: Unpack[SubmitOptions]) -> R: ...
+    @overload
+    def invoke(
+        self, key: str, handler: str, data: object = None, *, wait: float = 20, **options: Unpack[SubmitOptions]
+    ) -> Any: ...
+    def invoke(
+        self, key: Any, handler: str = "", data: Any = None, *, wait: float = 20, **options: Unpack[SubmitOptions]
+    ) -> Any:
+        """Call a handler and return its reply. Raise `Refused`, or `CallPending` if there is no reply in time."""
+        with blocking_handles(self):
+            return self._run(self._async.invoke(key, handler, data, wait=wait, **options))
+
+    @overload
+    def submit(self, key: HandlerCall[R], /, **options: Unpack[SubmitOptions]) -> CallHandle[R]: ...
+    @overload
+    def submit(
+        self, key: str, handler: str, data: object = None, **options: Unpack[SubmitOptions]
+    ) -> CallHandle[Any]: ...
+    def submit(
+        self, key: Any, handler: str = "", data: Any = None, **options: Unpack[SubmitOptions]
+    ) -> CallHandle[Any]:
+        """Queue a call, and return without waiting for its handler."""
+        handle = self._run(self._async.submit(key, handler, data, **options))
+        return self.call_handle(handle.key, handle.request)
+
+    def call_handle(self, key: str, request: str) -> CallHandle[Any]:
+        """The handle of an earlier call, by its request id or its idempotency key."""
+        return CallHandle(self, key, request)
 
     def call_result(self, key: str, request: str, *, wait: int = 0) -> CallResult[Any] | None:
         """Fetch the result of an earlier call, or raise its refusal. None means unknown or expired."""

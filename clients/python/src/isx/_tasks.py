@@ -1,4 +1,4 @@
-"""Runs a task: one entity's messages in order, under a lease, and then one write with their results."""
+"""Runs a task: one entity's messages in order, under a lease, and the writes with their results."""
 
 import asyncio
 import contextlib
@@ -6,16 +6,16 @@ import inspect
 import logging
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ._errors import InvalidRequest, IsxError, Unavailable, from_problem
-from ._handling import HandlerEntity, HandlerMessage, Refuse, commit_of
+from ._handling import HandlerEntity, HandlerMessage, LeasedMessage, Refuse, commit_of
 from ._json import Object, dumps, loads
 from ._requests import MAX_BODY_BYTES
 from ._threads import HandlerThreads
 from ._transport import Transport
-from ._work import Batcher, Task
+from ._work import Batcher, Task, decode_lost_leases, decode_receipts
 
 Function = Callable[[HandlerEntity[Any], HandlerMessage[Any]], Any]
 
@@ -23,22 +23,39 @@ log = logging.getLogger("isx.worker")
 
 # A document of the largest size, and a reply.
 _RESULTS_BYTES = MAX_BODY_BYTES + (64 << 10)
-# No further message of a task starts after this time, so that the earlier results do not wait.
+# No further message of a task starts after this time, so that other entities get their turn.
 _BATCH_SECONDS = 1
+# A result waits at most this long for those of later messages.
+_RESULT_DELAY_SECONDS = 0.05
 
 
-@dataclass(frozen=True)
-class _Settled:
-    """A task whose results the cluster has answered."""
+@dataclass
+class _Run:
+    """How far a task is."""
 
     task: Task
-    committed: int
+    version: int
+    committed: int = 0
+    results: list[bytes] = field(default_factory=list)
+    """Those that are not sent yet, or not answered."""
+    is_sending: bool = False
+    answered: tuple[str, int, int] | None = None
+    """The first message of the last write that was answered, its attempt, and the version."""
+
+    @property
+    def front(self) -> LeasedMessage:
+        """Its id names the lease."""
+        return self.task.messages[min(self.committed, len(self.task.messages) - 1)]
+
+    def lose_lease(self) -> None:
+        for message in self.task.messages[self.committed :]:
+            message._cancel()
 
     def covers(self, other: Task) -> bool:
         """Whether `other` was handed out before these results arrived. They have then ended its lease too."""
-        ours, its = self.task.messages[0], other.messages[0]
-        is_same_run = (ours.id, ours.attempt, self.task.version) == (its.id, its.attempt, other.version)
-        return is_same_run or any(message.id == its.id for message in self.task.messages[: self.committed])
+        first = other.messages[0]
+        is_same_run = self.answered == (first.id, first.attempt, other.version)
+        return is_same_run or any(message.id == first.id for message in self.task.messages[: self.committed])
 
 
 class TaskRunner:
@@ -47,10 +64,10 @@ class TaskRunner:
     ) -> None:
         self._settings, self._functions, self._is_stopping = transport.settings, functions, is_stopping
         self._threads = HandlerThreads()
-        self._latest: dict[str, asyncio.Future[_Settled | None]] = {}
+        self._latest: dict[str, asyncio.Future[_Run | None]] = {}
         """The outcome of the last task that has begun, for each entity that has one running."""
-        self._results = Batcher(transport, "results", "receipts", list[Object])
-        self._leases = Batcher(transport, "extend", "extended", list[bool])
+        self._results = Batcher(transport, "results", decode_receipts)
+        self._leases = Batcher(transport, "extend", decode_lost_leases)
         self.overdue: set[asyncio.Future[Any]] = set()
         """Handlers that are past their timeout and still occupy a thread."""
 
@@ -59,76 +76,106 @@ class TaskRunner:
         await self._results.close()
         await self._leases.close()
 
-    async def run(self, task: Task) -> None:
-        """Waits for the entity's running task: a cluster that has lost a lease hands its messages out again."""
-        earlier, settled = self._latest.get(task.entity), None
+    async def run(self, task: Task, after: set[asyncio.Task[None]]) -> None:
+        """Waits for `after`, and for the entity's running task: a cluster that has lost a lease hands it out again."""
+        earlier, settled, run = self._latest.get(task.entity), None, _Run(task, task.version)
         own = self._latest[task.entity] = asyncio.get_running_loop().create_future()
-        renewal = asyncio.create_task(self._renew(task))
+        renewal = asyncio.create_task(self._renew(run))
         try:
+            if after:
+                await asyncio.wait(after)
             settled = await asyncio.shield(earlier) if earlier else None
             if settled and settled.covers(task):
                 return
-            if results := await self._handle_all(task):
-                settled = _Settled(task, await self._commit(task, results))
-            else:
+            await self._handle_all(run)
+            if run.results:
+                await self._commit(run)
+            elif not run.answered:
                 renewal.cancel()
-                await self._extend(task, 0)
+                await self._extend(run, 0)
         except IsxError as error:
             log.warning("%s: the results may not be committed, so the messages may run again: %s", task.entity, error)
         finally:
             renewal.cancel()
-            own.set_result(settled)
+            own.set_result(run if run.answered else settled)
             if self._latest.get(task.entity) is own:
                 del self._latest[task.entity]
 
-    async def _renew(self, task: Task) -> None:
+    async def _renew(self, run: _Run) -> None:
         """A renewal can fail although the lease is held, so it continues. A late result is harmless."""
         while True:
-            await asyncio.sleep(task.lease_seconds / 4)
+            await asyncio.sleep(run.task.lease_seconds / 4)
             with contextlib.suppress(IsxError):
-                await self._extend(task, task.lease_seconds)
+                committed, is_lost = run.committed, await self._extend(run, run.task.lease_seconds)
+                # Early results move the lease to another id.
+                if is_lost and not run.is_sending and run.committed == committed:
+                    run.lose_lease()
 
-    async def _extend(self, task: Task, seconds: float) -> None:
-        await self._leases.send(dumps({"entity": task.entity, "id": task.messages[0].id, "seconds": seconds}).encode())
+    async def _extend(self, run: _Run, seconds: float) -> bool:
+        """Returns whether the lease is lost."""
+        item = {"entity": run.task.entity, "id": run.front.id, "seconds": seconds}
+        return bool(await self._leases.send(dumps(item).encode()))
 
-    async def _handle_all(self, task: Task) -> list[bytes]:
-        results: list[bytes] = []
-        state, size, deadline = task.state, 0, time.monotonic() + _BATCH_SECONDS
+    async def _handle_all(self, run: _Run) -> None:
+        task, send_at = run.task, None
+        state, deadline = task.state, time.monotonic() + _BATCH_SECONDS
         for message in task.messages:
             name = f"{task.entity.partition('/')[0]}.{message.handler}"
-            if self._is_stopping() or time.monotonic() > deadline or name not in self._functions:
+            if self._is_stopping() or time.monotonic() > deadline or name not in self._functions or message.cancelled:
                 break
-            try:
-                result, state, is_last = await self._handle(self._functions[name], task, state, message)
-                if len(result) > _RESULTS_BYTES:
-                    raise ValueError(f"the result has {len(result)} bytes; the limit is {_RESULTS_BYTES}")
-            except Exception as error:
-                log.exception("%s failed for %s, attempt %d", name, task.entity, message.attempt)
-                result, is_last = _failure(message, error), True
-            if (size := size + len(result)) > _RESULTS_BYTES:
+            step = self._attempt(name, task, state, message)
+            if send_at is None:
+                result, state, is_last = await step
+            else:
+                running, is_whole = asyncio.create_task(step), True
+                try:
+                    await asyncio.wait([running], timeout=send_at - time.monotonic())
+                    if not running.done():
+                        send_at, is_whole = None, await self._commit_early(run)
+                    result, state, is_last = await running
+                finally:
+                    running.cancel()
+                if not is_whole:
+                    break
+            if sum(map(len, run.results)) + len(result) > _RESULTS_BYTES:
                 break
-            results.append(result)
+            run.results.append(result)
             if is_last:
                 break
-        return results
+            if task.early_results and send_at is None:
+                send_at = time.monotonic() + _RESULT_DELAY_SECONDS
+
+    async def _attempt(
+        self, name: str, task: Task, state: Object | None, message: LeasedMessage
+    ) -> tuple[bytes, Object | None, bool]:
+        try:
+            result, state, is_last = await self._handle(self._functions[name], task, state, message)
+            if len(result) > _RESULTS_BYTES:
+                raise ValueError(f"the result has {len(result)} bytes; the limit is {_RESULTS_BYTES}")
+        except Exception as error:
+            log.exception("%s failed for %s, attempt %d", name, task.entity, message.attempt)
+            return _failure(message, error), state, True
+        return result, state, is_last
 
     async def _handle(
-        self, function: Function, task: Task, before: Object | None, message: HandlerMessage[Any]
+        self, function: Function, task: Task, before: Object | None, message: LeasedMessage
     ) -> tuple[bytes, Object | None, bool]:
         """Returns the result, the new state, and whether the batch ends here."""
         entity = HandlerEntity(task.entity, self._copy(before))
+        if before is None and task.defaults:
+            entity.state.update(self._copy(task.defaults))
         try:
             reply = await self._invoke(function, entity, message, task.timeout_seconds)
         except Refuse as refusal:
             return _result(message, refuse=_text(str(refusal))), before, False
         after = None if entity.deleted else self._copy(entity.state)
-        commit = commit_of(entity, before, after)
+        commit = commit_of(entity, before, after, task.defaults)
         result = _result(message, commit=commit or None, reply=reply)
         # The cluster adds defaults to a new document, and the next message must see them.
         return result, None if before is None else after, entity.deleted or "put" in commit
 
     async def _invoke(
-        self, function: Function, entity: HandlerEntity[Any], message: HandlerMessage[Any], timeout_seconds: float
+        self, function: Function, entity: HandlerEntity[Any], message: LeasedMessage, timeout_seconds: float
     ) -> object:
         async def run() -> object:
             if inspect.iscoroutinefunction(function):
@@ -146,6 +193,7 @@ class TaskRunner:
         try:
             await asyncio.wait([running], timeout=timeout_seconds)
             if not running.done():
+                message._cancel()
                 raise TimeoutError(f"the handler ran for more than {timeout_seconds:g} s")
         finally:
             running.cancel()
@@ -153,20 +201,36 @@ class TaskRunner:
             raise RuntimeError("the handler was cancelled")
         return running.result()
 
-    async def _commit(self, task: Task, results: list[bytes]) -> int:
-        """Returns how many results were committed."""
+    async def _commit_early(self, run: _Run) -> bool:
+        """Returns whether the task can continue."""
+        expected = run.committed + len(run.results)
         try:
-            receipt = await self._send(task, results)
+            await self._commit(run, keeps_lease=True)
+        except IsxError:
+            # The results stay, and are sent again when the running message has ended.
+            return False
+        if run.committed != expected:
+            run.lose_lease()
+        return run.committed == expected
+
+    async def _commit(self, run: _Run, keeps_lease: bool = False) -> None:
+        first, results, run.is_sending = run.front, run.results, True
+        try:
+            receipt = await self._send(run, results, keeps_lease)
         except InvalidRequest as error:
             # Without the later results, the failure is counted for the message that causes it.
-            receipt = await self._send(task, results[:1] if len(results) > 1 else [_failure(task.messages[0], error)])
+            receipt = await self._send(run, results[:1] if len(results) > 1 else [_failure(first, error)], False)
+        finally:
+            run.is_sending = False
         if receipt.get("error"):
-            log.warning("%s: an attempt failed: %s", task.entity, receipt["error"])
-        return int(receipt.get("committed", 0))
+            log.warning("%s: an attempt failed: %s", run.task.entity, receipt["error"])
+        run.results, run.answered = [], (first.id, first.attempt, run.version)
+        run.committed += int(receipt.get("committed", 0))
+        run.version = int(receipt.get("version", run.version))
 
-    async def _send(self, task: Task, results: list[bytes]) -> Object:
-        head = dumps({"entity": task.entity, "version": task.version}).encode()[:-1]
-        item = b'%s,"messages":[%s]}' % (head, b",".join(results))
+    async def _send(self, run: _Run, results: list[bytes], keeps_lease: bool) -> Object:
+        members = {"entity": run.task.entity, "version": run.version} | ({"keepLease": True} if keeps_lease else {})
+        item = b'%s,"messages":[%s]}' % (dumps(members).encode()[:-1], b",".join(results))
         deadline, pause = time.monotonic() + self._settings.timeout, 0.05
         while "problem" in (receipt := await self._results.send(item)):
             error = from_problem(receipt["problem"])

@@ -144,7 +144,7 @@ class Transport:
         # The node must give up first, so that its reason arrives.
         headers = {**request.headers, "isx-timeout-ms": str(math.ceil(1000 * min(60, limit - patience / 5)))}
         if request.wait:
-            headers["prefer"] = f"wait={request.wait}"
+            headers.setdefault("prefer", f"wait={request.wait}")
         try:
             async with asyncio.timeout(limit):
                 if request.needs_current_node:

@@ -2,13 +2,13 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from msgspec import Struct, convert
 
 from ._errors import InvalidRequest
-from ._handling import HandlerMessage
+from ._handling import LeasedMessage
 from ._http import Answer
 from ._json import Object, dumps
 from ._requests import MAX_BODY_BYTES, MAX_ITEMS
@@ -27,13 +27,27 @@ class Task(Struct, rename="camel"):
     state: Object | None
     lease_seconds: float
     timeout_seconds: float
-    messages: list[HandlerMessage[Any]]
+    messages: list[LeasedMessage]
+    defaults: Object | None = None
+    alone: bool = False
+    early_results: bool = False
 
 
 async def pull(transport: Transport, handlers: Sequence[str], tasks: int, messages: int) -> list[Task]:
     limits = {"maxTasks": tasks, "maxMessages": messages, "leaseSeconds": LEASE_SECONDS, "waitSeconds": _WAIT_SECONDS}
     body = dumps({"handlers": handlers, **limits}).encode()
-    return await transport.call(_request(body, lambda answer: convert(answer.body["tasks"], list[Task]), _WAIT_SECONDS))
+    request = _request(body, lambda answer: convert(answer.body["tasks"], list[Task]), _WAIT_SECONDS)
+    request.headers["prefer"] = "isolation"
+    return await transport.call(request)
+
+
+def decode_receipts(body: Object) -> list[Object]:
+    return convert(body["receipts"], list[Object])
+
+
+def decode_lost_leases(body: Object) -> list[bool]:
+    """False in `extended` proves nothing, because the leader may not have answered."""
+    return convert(body.get("lost") or [False for _ in body["extended"]], list[bool])
 
 
 def _request(body: bytes, decode: Any, wait: int = 0) -> Request[list[Any]]:
@@ -46,8 +60,8 @@ _Item = tuple[bytes, asyncio.Future[Any]]
 class Batcher:
     """Sends the items of many tasks in one list of a request, and returns each item's answer."""
 
-    def __init__(self, transport: Transport, member: str, answers: str, kind: Any) -> None:
-        self._transport, self._member, self._answers, self._kind = transport, member, answers, kind
+    def __init__(self, transport: Transport, member: str, decode: Callable[[Object], list[Any]]) -> None:
+        self._transport, self._member, self._decode = transport, member, decode
         self._queue: deque[_Item] = deque()
         self._senders: set[asyncio.Task[None]] = set()
 
@@ -74,9 +88,9 @@ class Batcher:
 
     async def _exchange(self, group: list[_Item]) -> None:
         def decode(answer: Answer) -> list[Any]:
-            answers: list[Any] = convert(answer.body[self._answers], self._kind)
+            answers = self._decode(answer.body)
             if len(answers) != len(group):
-                raise ValueError(f"{len(answers)} {self._answers} for {len(group)} items")
+                raise ValueError(f"{len(answers)} answers for {len(group)} items")
             return answers
 
         if not (group := [item for item in group if not item[1].cancelled()]):

@@ -100,8 +100,11 @@ class Worker:
                 log.warning("cannot pull tasks, and will try again: %s", error)
                 await asyncio.sleep(random.uniform(0, pause := min(2 * pause, 2)))
                 continue
-            for task in tasks:
-                running.add(handling := asyncio.create_task(runner.run(task)))
+            for task in sorted(tasks, key=lambda task: task.alone):
+                running.add(handling := asyncio.create_task(runner.run(task, set(running) if task.alone else set())))
                 handling.add_done_callback(running.discard)
+                if task.alone:
+                    # It may crash this process, so no other task is pulled meanwhile.
+                    await asyncio.wait([handling])
             if not tasks:
                 await asyncio.sleep(0.01)
