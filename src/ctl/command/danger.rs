@@ -33,7 +33,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("dev start", Mild, false), ("dev status", Read, true), ("dev time", Mild, true), ("dev up", Moderate, false),
     ("doctor", Read, true),
     ("entity call", Mild, true), ("entity commit", Moderate, true), ("entity inbox", Read, true),
-    ("entity reply", Read, true), ("entity timers", Read, true),
+    ("entity cancel", Mild, true), ("entity reply", Read, true), ("entity timers", Read, true),
     ("entity delete", Moderate, true), ("entity export", Read, true), ("entity get", Read, true),
     ("entity history", Read, true), ("entity import", Mild, true), ("entity list", Read, true),
     ("entity patch", Mild, true), ("entity post", Mild, true), ("entity put", Mild, true),

@@ -101,10 +101,22 @@ pub(super) async fn cancel(env: &Environment, service: &str, key: &str, request:
         id: RequestId::random(),
         ..Write::new(service, key, InboxWrite::Cancel { request }.into())
     };
-    let response = client.request(Request::Write(write)).await;
+    let lookup = Request::Inbox {
+        service: service.to_owned(),
+        key: key.to_owned(),
+        query: InboxQuery::Reply { request, wait_ms: 0 },
+    };
+    // A write that finds nothing to cancel would count as a change.
+    let state = async {
+        match call_state(client.request(lookup).await?)? {
+            CallState::Queued => call_state(client.request(Request::Write(write)).await?),
+            ended => Ok(ended),
+        }
+    };
+    let state = state.await;
     client.close().await;
     let (name, dry_run) = (format!("{service}/{}", visible::cell(key)), env.global.dry_run);
-    match call_state(response?)? {
+    match state? {
         CallState::Refused(reason) if reason == CANCELLED => {}
         CallState::Unknown => {
             let text = format!("{name} has no call {request}: it was never queued, or its reply has expired");
