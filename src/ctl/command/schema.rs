@@ -247,11 +247,15 @@ fn difference_text(difference: &Difference) -> String {
         _ => format!("{service}   v{version} -> v{}\n", version + 1),
     };
     for change in &difference.changes {
-        let breaking = match &change.breaking {
+        let remark = match &change.breaking {
             Some(why) => format!("   breaking: {why}"),
+            None if *version > 0 && change.path.starts_with("timer.") && change.text == "new" => {
+                "   also for existing entities; it fires at once where it is overdue, unless it is only renamed"
+                    .to_owned()
+            }
             None => String::new(),
         };
-        text += &format!("  {}   {}{breaking}\n", change.path, change.text);
+        text += &format!("  {}   {}{remark}\n", change.path, change.text);
     }
     text
 }

@@ -287,6 +287,28 @@ fn a_timer_that_has_fired_stays_fired_through_schema_changes() {
 }
 
 #[test]
+fn a_removed_timer_stands_in_for_one_new_timer_with_its_message() {
+    let mut app = App::one_node();
+    app.commit("a", json!({"patch": {"ends": PAST}}));
+    app.cluster.run(4);
+    let rule = |name: &str, params: &str| format!("timer.{name} = {{ at = 'ends', call = 'ring'{params} }}\n");
+    let steps = [
+        (rule("end", ", params.x = 1"), 1),
+        (rule("renamed", ", params.x = 1"), 1),
+        (rule("first", ", params.x = 1") + &rule("second", ", params.x = 1"), 2),
+        (rule("other", ", params.x = 2"), 3),
+    ];
+    for (version, (rules, fired)) in (1..).zip(steps) {
+        app.set_schema(
+            &SCHEMA.replace(r#"timer.end = { at = "ends", call = "count" }"#, &rules),
+            version,
+        );
+        app.cluster.run(200);
+        assert_eq!(app.n("a") + app.queued("a").len() as i64, fired, "{rules}");
+    }
+}
+
+#[test]
 fn a_pending_timer_keeps_its_time_and_takes_the_new_settings() {
     let mut app = App::one_node();
     let due_ms = app.wall_ms() + 60_000;

@@ -10,29 +10,31 @@ use crate::entity::write::draft::Draft;
 pub fn wanted(known: &[NamedTimer], schema: &Schema, document: &Document<'_>, wall_ms: u64) -> Vec<NamedTimer> {
     let has_rule = |named: &NamedTimer| schema.timers().any(|rule| rule.timer.name == named.timer.name);
     let is_retired = |named: &NamedTimer| named.is_declared && !has_rule(named);
-    let mut declared = Vec::new();
+    let (mut declared, mut renamed) = (Vec::new(), Vec::new());
     for timer in schema.timers().filter_map(|rule| rule.timer_for(document)) {
         let same_time = || {
             known
                 .iter()
                 .filter(|old| old.is_declared && has_same_time(&old.timer, &timer))
         };
+        let is_former = |old: &&NamedTimer| {
+            let has_same_message = (&old.timer.action, &old.timer.data) == (&timer.action, &timer.data);
+            is_retired(old) && has_same_message && !renamed.contains(old)
+        };
         let same_name = same_time().find(|old| old.timer.name == timer.name);
-        let renamed = || same_time().find(|old| is_retired(old) && old.timer.action == timer.action);
-        declared.push(match same_name {
-            // Its settings no longer matter, so a schema change need not write the entity.
-            Some(old) if old.stage == Stage::Fired => old.clone(),
-            _ => NamedTimer {
-                stage: same_name
-                    .or_else(renamed)
-                    .map_or_else(|| first_stage(&timer, wall_ms), |old| old.stage),
-                timer,
-                is_declared: true,
-            },
+        let former = same_time().find(is_former).filter(|_| same_name.is_none());
+        renamed.extend(former);
+        declared.push(NamedTimer {
+            stage: same_name
+                .or(former)
+                .map_or_else(|| first_stage(&timer, wall_ms), |old| old.stage),
+            timer,
+            is_declared: true,
         });
     }
     // A timer that has fired is remembered after its rule is removed, because a rollback of the schema may bring the rule back.
-    let is_remembered = |named: &NamedTimer| is_retired(named) && named.stage == Stage::Fired;
+    let is_remembered =
+        |named: &NamedTimer| is_retired(named) && named.stage == Stage::Fired && !renamed.contains(&named);
     let mut surplus = known
         .iter()
         .filter(|old| is_remembered(old))
