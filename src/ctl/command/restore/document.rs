@@ -27,6 +27,8 @@ pub(super) struct Saved {
     /// The confirmed amount of each pool. A delete clears it, and without it a spent budget could be spent again.
     pub(super) spent: Vec<(String, i64)>,
     pub(super) timers: Vec<NamedTimer>,
+    /// Messages waited in its inbox. They are not restored, because they may have been handled since.
+    pub(super) had_inbox: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

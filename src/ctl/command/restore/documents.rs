@@ -41,6 +41,8 @@ struct Report {
     verdicts: BTreeMap<Verdict, (u64, Vec<(String, String)>)>,
     messages: usize,
     timers: TimerCounts,
+    /// Entities that are written, and had messages in their inboxes in the backup.
+    inboxes: u64,
 }
 
 struct Job<'a> {
@@ -249,6 +251,7 @@ impl Job<'_> {
                                 expires_ms: expires.map(|expires| expires.wall_ms),
                                 spent: Vec::new(),
                                 timers: Vec::new(),
+                                had_inbox: false,
                             });
                         }
                         (Data::Pool { resource, sums }, Some(saved))
@@ -257,6 +260,7 @@ impl Job<'_> {
                             saved.spent.push((resource, sums.confirmed));
                         }
                         (Data::NamedTimers(timers), Some(saved)) => saved.timers = timers,
+                        (Data::InboxMessage { .. }, Some(saved)) => saved.had_inbox = true,
                         _ => {}
                     }
                 }
@@ -299,6 +303,7 @@ impl Report {
             *count += 1;
             self.messages += messages;
             self.timers.add(timers);
+            self.inboxes += u64::from(saved.had_inbox && [Verdict::Missing, Verdict::Changed].contains(&verdict));
             if listed.len() < LISTED.0 && ![Verdict::Same, Verdict::Kept].contains(&verdict) {
                 listed.push((format!("{}/{}", restorer.service, saved.key), detail));
             }
@@ -327,6 +332,12 @@ impl Report {
             }
         }
         text += &self.timers.text(tense);
+        if self.inboxes > 0 {
+            text += &format!(
+                "inboxes   {} not restored: messages waited there in the backup, and may have been handled or refused since\n",
+                self.inboxes
+            );
+        }
         match self.messages {
             0 if text.is_empty() => "the backup has no such entities; `--backup ID` chooses an older one\n".to_owned(),
             0 => text,
@@ -346,7 +357,7 @@ impl Report {
         }
         json!({
             "schema": "isx.restore.documents/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "restored": is_restored,
-            "counts": counts, "messages": self.messages, "items": items,
+            "counts": counts, "messages": self.messages, "inboxesLeftOut": self.inboxes, "items": items,
             "timers": {"restored": timers.restored, "overdue": timers.overdue, "cancelled": timers.cancelled, "repeated": timers.repeated},
         })
     }
