@@ -150,6 +150,12 @@ impl Parking {
         Ok(())
     }
 
+    /// How many messages a sender has parked.
+    pub fn parked_by(&self, sender: &Position) -> u64 {
+        let own = self.messages.iter().filter(|((from, ..), _)| from == sender);
+        own.filter(|(_, message)| message.parked.is_some()).count() as u64
+    }
+
     /// What is parked now.
     pub fn open(&self) -> Vec<Name> {
         let open = self.messages.iter().filter(|(_, message)| message.ended.is_none());

@@ -202,6 +202,7 @@ impl Client {
     pub(super) fn go_on(&mut self, turn: &mut Turn<'_>, kind: Kind, request: Request) {
         let role = match kind {
             Kind::Split | Kind::Ids { .. } | Kind::MapForSplit { .. } | Kind::Op(_) => Role::Admin,
+            Kind::Call(_) => request.role(),
             _ => Role::Viewer,
         };
         self.begin(turn, kind, request, role);

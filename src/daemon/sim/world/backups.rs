@@ -324,7 +324,9 @@ impl World {
         if !is_bank {
             return self.run_until(Property::CatchUp, Span::secs(60), World::laggard);
         }
-        self.run_until_drained(Span::secs(120), |world| world.laggard().or_else(|| world.mail_left()))?;
+        self.run_until_drained(Property::Drain, Span::secs(120), |world| {
+            world.laggard().or_else(|| world.mail_left())
+        })?;
         self.check_ledger()
     }
 }

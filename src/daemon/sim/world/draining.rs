@@ -74,7 +74,7 @@ impl World {
                 self.judges.mail.told(from, sent)?;
             }
         }
-        self.run_until_drained(DRAIN, World::mail_left)?;
+        self.run_until_drained(Property::Drain, DRAIN, World::mail_left)?;
         self.repeat_mail()?;
         if self.seed.is_multiple_of(8) {
             for machine in 0..self.machines.len() {
@@ -87,9 +87,10 @@ impl World {
         Ok(())
     }
 
-    /// Waits for L2 DRAIN. A refused message stays parked until an operator decides, so one gives up each that appears.
+    /// Like `run_until`. A refused message stays parked until an operator decides, so one gives up each that appears.
     pub(super) fn run_until_drained(
         &mut self,
+        property: Property,
         span: Span,
         lacks: impl Fn(&World) -> Option<String>,
     ) -> Result<(), Violation> {
@@ -101,7 +102,7 @@ impl World {
             } else {
                 until.since(self.schedule.now())
             };
-            self.run_until(Property::Drain, left, |world| {
+            self.run_until(property, left, |world| {
                 lacks(world).filter(|_| is_over || world.parked_rows().is_empty())
             })?;
             let drop = |(from, to, session, number): Name| about(&from, &to, ActivityAction::Drop { session, number });

@@ -284,10 +284,10 @@ impl World {
                     // Restored messages were recorded in another cluster.
                     if !self.backups.is_target {
                         self.judges.mail.see(&event)?;
+                        self.judges.parking.see(&event)?;
                     }
                     if self.stage.has_families {
                         self.judges.family.see(&event)?;
-                        self.judges.parking.see(&event)?;
                     }
                     // `Ledger` does not model commits and refunds, so `judge_bank` checks bank runs.
                     if !self.stage.is_bank

@@ -72,7 +72,7 @@ impl World {
 
     pub(super) fn drain_inboxes(&mut self) -> Result<(), Violation> {
         self.workers.clone().for_each(|client| self.tell(client, Mode::WorkOut));
-        self.run_until_drained(DRAIN, World::mail_left)?;
+        self.run_until_drained(Property::Drain, DRAIN, World::mail_left)?;
         self.workers.clone().for_each(|client| self.tell(client, Mode::Quiet));
         self.run_until(Property::Back, DRAIN, |world| {
             let busy = world

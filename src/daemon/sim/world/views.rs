@@ -255,7 +255,13 @@ impl World {
             };
             // A reclaimed sender has no count, or starts again from its shard's.
             let is_reclaimed = self.stage.reclaims && (view.sessions == 0 || view.sessions > sessions);
-            let sessions = if is_reclaimed { view.sessions } else { sessions };
+            // A refusal that returns after its session has ended opens a new one to be parked in, which may never carry a message.
+            let has_parked = (sessions..=sessions + self.judges.parking.parked_by(&sender)).contains(&view.sessions);
+            let sessions = if is_reclaimed || has_parked {
+                view.sessions
+            } else {
+                sessions
+            };
             shows(
                 &request,
                 (view.sessions, view.outstanding, view.pairs),

@@ -32,7 +32,7 @@ impl World {
             })?;
         }
         self.tell(operator, Mode::DropOut);
-        self.run_until(Property::CatchUp, DROPPED, |world| {
+        self.run_until_drained(Property::CatchUp, DROPPED, |world| {
             is_busy(world).then(|| format!("{VISITED} is not dropped: {}", world.clients[operator].in_the_way()))
         })?;
         visitors.clone().for_each(|client| self.tell(client, Mode::Quiet));
