@@ -146,7 +146,7 @@ export class TaskRunner {
         if (!handle || this.isStopping() || performance.now() > deadline || run.isLost) break;
         run.cancellation = new AbortController();
         const step = await attempt(handle, task, state, message, run.cancellation).catch((error: unknown): Step => {
-          this.report(`${name} failed for ${task.entity}, attempt ${message.attempt}`, error);
+          if (!run.isLost) this.report(`${name} failed for ${task.entity}, attempt ${message.attempt}`, error);
           return { result: result(message, { error: text(error) }), state, isLast: true };
         });
         run.cancellation = undefined;

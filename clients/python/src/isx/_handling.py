@@ -86,7 +86,7 @@ class HandlerEntity(Effects, Generic[D]):
     ) -> Self:
         """Send a message exactly once. `action` is a handler, a call, put, merge or delete."""
         if not isinstance(service, Message) and not (key and isinstance(action, str) and action):
-            raise TypeError("send takes a service, a key, an action and optionally data")
+            raise TypeError("send takes a service, a key, an action and optionally data; none of them may be empty")
         message = service if isinstance(service, Message) else Message(f"{service}/{key}", action, data)
         return self._item("send", to=message.to, action=message.action, data=message.data)
 

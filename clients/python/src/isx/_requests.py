@@ -95,7 +95,7 @@ def reply_wait(wait: int) -> int:
 
 def deadline_seconds(deadline: float | timedelta | None) -> float | None:
     seconds = deadline.total_seconds() if isinstance(deadline, timedelta) else deadline
-    if seconds is not None and (isinstance(seconds, bool) or not 0 < seconds < math.inf):
+    if seconds is not None and (isinstance(seconds, bool | str) or not 0 < seconds < math.inf):
         raise ValueError(f"deadline must be a number of seconds above 0, not {deadline!r}")
     return seconds
 

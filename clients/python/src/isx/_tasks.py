@@ -153,7 +153,8 @@ class TaskRunner:
             if len(result) > _RESULTS_BYTES:
                 raise ValueError(f"the result has {len(result)} bytes; the limit is {_RESULTS_BYTES}")
         except Exception as error:
-            log.exception("%s failed for %s, attempt %d", name, task.entity, message.attempt)
+            if isinstance(error, TimeoutError) or not message.cancelled:
+                log.exception("%s failed for %s, attempt %d", name, task.entity, message.attempt)
             return _failure(message, error), state, True
         return result, state, is_last
 
