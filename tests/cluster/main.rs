@@ -19,4 +19,5 @@ mod limits;
 mod places;
 mod process;
 mod sight;
+mod survival;
 mod sweep;

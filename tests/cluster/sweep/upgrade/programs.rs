@@ -196,3 +196,9 @@ fn the_generated_typescript_client_works() {
            node use.js "$@""#,
     );
 }
+
+#[test]
+#[ignore = "sweep"]
+fn every_kind_of_state_survives_an_upgrade() {
+    crate::survival::check_upgrade_from(Release::named("6edffc8"));
+}
