@@ -423,7 +423,8 @@ fn every_change_that_no_program_asks_for_is_for_nodes_only() {
     for sample in requests {
         let needle = format!("Request::{}", sample.variant);
         let asks = |line: &str| has(line, &needle) && !line.contains("matches!");
-        let is_asked = texts.iter().any(|text| text.lines().any(asks));
+        // The workers of 0.2.0 send `Pull`.
+        let is_asked = sample.variant == "Pull" || texts.iter().any(|text| text.lines().any(asks));
         let role = sample.value.role();
         match role {
             Role::Node => {

@@ -9,6 +9,7 @@ mod notices;
 #[path = "../support/ports.rs"]
 mod ports;
 mod reference;
+mod rust_examples;
 
 /// Compares a generated file of the repository with its expected text, or rewrites it on request.
 fn check_generated(file: &str, expected: &str) {

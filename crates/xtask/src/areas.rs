@@ -226,6 +226,7 @@ fn http(settings: Settings) -> Result<Vec<Part>> {
     Ok(vec![
         script("pytest", "packages/sweep.py", "-s"),
         script("pytest", "packages/sweep_orders.py", "-s"),
+        script("pytest", "packages/sweep_handlers.py", "-s"),
         script("python3", "outside/api.py", &seconds).timed(true),
         script("python3", "outside/console.py", ""),
         script("python3", "outside/proxy.py", ""),

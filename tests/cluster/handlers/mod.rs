@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::support::{Cluster, PATIENCE, test, until};
+use crate::support::{Cluster, PATIENCE, Sandbox, test, until};
 
 mod sweep;
 
@@ -319,4 +319,60 @@ fn a_handler_sets_timers_and_sends_messages() {
         );
         worker.stop().await;
     });
+}
+
+#[test]
+fn a_caller_gets_the_cause_and_a_running_handler_learns_of_a_cancel() {
+    test(async {
+        let (_cluster, client) = start().await;
+        let call = || client.call("account", "a", "add", &Amount { amount: 1 });
+        let unserved = call().wait(Duration::ZERO).invoke::<i64>().await;
+        let Err(CallError::Pending(pending)) = unserved else {
+            panic!("{unserved:?}")
+        };
+        assert!(pending.to_string().contains("no worker"), "{pending}");
+
+        let steps = Arc::new(AtomicU32::new(0));
+        let counted = steps.clone();
+        let endless = async move |account: &mut Entity<Account>, message: Message<Amount>| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            message.cancellation.cancelled().await;
+            counted.fetch_add(1, Ordering::Relaxed);
+            add(account, message).await
+        };
+        let worker = Running::start(Worker::new(client.clone()).handler("account", "add", endless));
+        until("the handler to start", async || steps.load(Ordering::Relaxed) == 1).await;
+        assert!(pending.handle.cancel().await.unwrap());
+        until("the handler to stop", async || steps.load(Ordering::Relaxed) == 2).await;
+        let late = call().deadline(Duration::from_millis(300)).invoke::<i64>().await;
+        assert!(
+            matches!(&late, Err(CallError::Refused(why)) if why.contains("deadline")),
+            "{late:?}"
+        );
+        worker.stop().await;
+        assert_eq!(document(&client, "a").await, Value::Null);
+    });
+}
+
+#[test]
+fn isxctl_checks_schemas_against_stored_work_and_cancels_calls() {
+    let script = r#"isxctl dev up --nodes 1 > /dev/null; await serving
+        schema() { printf '%s\n' 'service = "job"' "$@" > job.toml; }
+        apply() { isxctl schema apply -f job.toml --timeout 60s "$@"; }
+        schema 'handler.run.params.old.type = "integer"' 'handler.ring = {}' 'handler.unused = {}'
+        isxctl service create job --replicas 1 --schema job.toml --timeout 60s
+        isxctl entity job commit a --data '{"put":{},"timers":[{"name":"ring","afterSeconds":86400}]}'
+        for n in 1 2; do isxctl entity job call a run --data '{"old":1}' --no-wait; done
+
+        schema 'handler.run.params = { old.type = "integer", new.type = "integer" }' 'handler.ring = {}'; apply
+        schema 'handler.run.params.old.type = "integer"'; fails 5 '1 timer would not fit' apply
+        schema 'handler.run.params.new.type = "integer"' 'handler.ring = {}'
+        fails 5 '2 waiting messages would not fit' apply
+        apply --allow-breaking --yes
+        [ "$(isxctl entity job inbox a -o name | wc -l)" = 2 ]
+
+        id=r-00000000000000000000000010; isxctl entity job call a ring --no-wait --request-id $id
+        isxctl entity job cancel a $id --dry-run; fails 8 'stays queued' isxctl entity job reply a $id --no-wait
+        isxctl entity job cancel a $id; fails 5 cancelled isxctl entity job reply a $id --no-wait"#;
+    Sandbox::empty().sh(script);
 }

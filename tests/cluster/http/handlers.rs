@@ -269,7 +269,7 @@ async fn a_lease_is_renewed_or_returned(web: &Web) {
     });
     assert_eq!(
         work(web, renew).await,
-        json!({"receipts": [], "extended": [true, false], "tasks": []})
+        json!({"receipts": [], "extended": [true, false], "lost": [false, true], "tasks": []})
     );
     // A returned task costs no attempt, and an expired lease costs one.
     let mut again = Value::Null;
@@ -405,7 +405,7 @@ async fn bad_input_changes_nothing(web: &Web) {
     for (path, body, status, detail) in [
         ("deposit", r#"{"amount":"5"}"#, 422, "amount"),
         ("deposit", "[]", 400, "object"),
-        ("deposit?dryRun=true", r#"{"amount":5}"#, 400, "no parameters"),
+        ("deposit?dryRun=true", r#"{"amount":5}"#, 400, "no parameter"),
         ("a.b", "{}", 400, "not a name"),
         ("absent", "{}", 409, "no handler"),
         ("internal", "{}", 409, "no calls from clients"),

@@ -1,7 +1,12 @@
 import asyncio
+import contextlib
+import queue
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import isx
 import pytest
+from waiting import until
 
 
 async def add(tally, message):
@@ -60,3 +65,72 @@ def test_a_worker_for_an_unknown_service_ends(client):
     worker.handler("absent", "add")(add)
     with pytest.raises(isx.NotFound, match="absent"):
         worker.run()
+
+
+@contextlib.contextmanager
+def serving(client, **functions):
+    worker = isx.Worker(client)
+    for name, function in functions.items():
+        worker.handler("tally", name)(function)
+    with ThreadPoolExecutor(1) as thread:
+        running = thread.submit(worker.run)
+        try:
+            yield client.service("tally")
+        finally:
+            worker.stop()
+            running.result(60)
+
+
+def test_a_call_without_a_reply_raises_with_its_cause(client):
+    with pytest.raises(isx.CallPending, match="no worker") as unserved:
+        client.service("tally").invoke("cause", "broken", wait=1)
+    with serving(client, broken=lambda *_: 1 / 0), pytest.raises(isx.CallPending, match="ZeroDivision") as failed:
+        unserved.value.handle.result(wait=60)
+    assert failed.value.parked and failed.value.handle.cancel()
+    with pytest.raises(isx.Refused, match="cancelled"):
+        failed.value.handle.result()
+
+
+def test_a_running_handler_learns_of_a_cancel_and_a_deadline(client):
+    started, stopped = queue.Queue(), queue.Queue()
+
+    def slow(tally, message):
+        started.put(tally.key)
+        until(lambda: message.cancelled)
+        tally.state["n"] = 1
+        stopped.put(tally.key)
+
+    with serving(client, slow=slow) as tallies:
+        handle = tallies.submit("cancelled", "slow")
+        assert started.get(timeout=60) == "cancelled" and handle.cancel() and stopped.get(timeout=60)
+        with pytest.raises(isx.Refused, match="deadline"):
+            tallies.invoke("late", "slow", deadline=1, wait=60)
+    assert tallies.get_many(["cancelled", "late"]) == [None, None]
+
+
+def test_a_quick_result_does_not_wait_for_a_slow_one(client):
+    tallies, release, runs = client.service("tally"), threading.Event(), []
+
+    def slow(tally, message):
+        runs.append(message.id)
+        assert not message["waits"] or release.wait(120)
+        tally.state["n"] += 1
+        return tally.state["n"]
+
+    tallies.put("early", {})
+    quick, late = [tallies.submit("early", "slow", {"waits": waits}) for waits in (False, True)]
+    with serving(client, slow=slow):
+        assert quick.result(wait=60) == 1
+        release.set()
+        assert late.result(wait=60) == 2 and not late.cancel()
+    assert len(runs) == 2
+
+
+def test_a_stateless_handler_stores_nothing_and_a_new_entity_has_its_defaults(client):
+    def forward(tally, _):
+        tally.send("tally", "target", "slow", {})
+
+    with serving(client, forward=forward, slow=lambda tally, _: tally.state.update(note=tally.state["n"])) as tallies:
+        tallies.invoke("relay", "forward", wait=60)
+        until(lambda: tallies.get("target"))
+    assert (tallies.get("relay"), tallies.get("target").document) == (None, {"n": 0, "note": 0})

@@ -1,9 +1,10 @@
 // Calls every route through generated types. The argument lists credentials that must be rejected.
 import assert from "node:assert/strict";
+import { EventEmitter, once } from "node:events";
 
-import { Commit, Decimal, Refuse, Worker } from "isx-client";
+import { CallPending, Commit, Decimal, Refuse, Worker } from "isx-client";
 
-import { batch_add, Client, tally_add } from "./schema.js";
+import { batch_add, Client, tally_add, tally_slow } from "./schema.js";
 import * as standalone from "./standalone.js";
 
 async function all<T>(items: AsyncIterable<T>): Promise<T[]> {
@@ -43,7 +44,7 @@ const calls = await Promise.all(
 assert.equal((await client.tally.inbox("ts")).waiting, 4);
 const worker = new Worker(client).handler(tally_add, ({ state }, { data }) => {
   if (data.by === 0) throw new Refuse("zero");
-  state.n = Number(state.n) + data.by;
+  state.n += data.by;
   state.note = { was: null, price };
   return { n: state.n };
 });
@@ -59,6 +60,37 @@ assert.deepEqual(
 );
 const tally = await client.tally.get("ts");
 assert.deepEqual([tally?.document, Boolean(tally?.expires)], [{ n: 10, note: { was: null, price } }, true]);
+
+const unserved = await client.tally
+  .invoke(tally_slow("ts-slow", {}), { waitSeconds: 1 })
+  .catch((error: unknown) => error);
+assert(unserved instanceof CallPending && unserved.cause?.includes("no worker"));
+const quick = unserved.handle;
+await client.tally.put("ts-slow", {});
+const endless = await client.tally.submit(tally_slow("ts-slow", { endless: true }));
+const events = new EventEmitter();
+const [started, aborted] = [once(events, "started"), once(events, "aborted")];
+const slow = new Worker(client).handler(tally_slow, async ({ state }, { data, signal }) => {
+  state.n += 1;
+  if (data.endless && signal) {
+    events.emit("started");
+    await once(signal, "abort");
+    events.emit("aborted");
+  }
+  return { n: state.n };
+});
+const serving = slow.run();
+// Both calls are in one batch.
+assert.deepEqual(await quick.result(wait), { n: 1 });
+await started;
+assert.deepEqual([await endless.cancel(), await quick.cancel()], [true, false]);
+await aborted;
+const late = client.tally.invoke(tally_slow("ts-slow", { endless: true }), { deadlineSeconds: 0.5, ...wait });
+await assert.rejects(late, { name: "Refused", message: /deadline/ });
+slow.stop();
+await serving;
+assert.equal((await client.tally.get("ts-slow"))?.document.n, 1);
+
 // @ts-expect-error: the reply is a number.
 new Worker(client).handler(tally_add, () => ({ n: "1" }));
 // @ts-expect-error: the parameter is required.

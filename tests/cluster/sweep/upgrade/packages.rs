@@ -47,3 +47,43 @@ fn the_typescript_package_of_6edffc8_works() {
         ),
     );
 }
+
+/// Runs the release's example applications, with its `isxctl`, on a cluster that it founded and that now runs this build.
+fn runs_the_applications_of_6edffc8(level: u32) {
+    let old_programs = Release::named("6edffc8").path("");
+    with_source_of(
+        "6edffc8",
+        &format!(
+            r#"trap 'isxctl dev down' EXIT; set -o pipefail; released() {{ PATH={old_programs:?}:$PATH "$@"; }}
+               released isxctl dev up; await serving; isxctl dev down; isxctl dev up; await serving
+               [ {level} = 2 ] || isxctl upgrade finalize --confirm dev --timeout 60s
+               [ "$(isxctl upgrade status -o plain --columns ACTIVE | sort -u)" = {level} ]
+               cp -r "$old"/examples/apps/* .; export PYTHONPATH=$old/clients/python/src PYTHONDONTWRITEBYTECODE=1
+               for app in bank orders; do ln -s "$tools" $app/.venv; done
+               says 'total before: 800, after: 800' released bank/run
+               says 'charges: 7 captured, 3 voided' released orders/run
+
+               mkdir ads/node_modules; ln -s "$tools"/node_modules/{{.bin,@types,smol-toml,undici-types}} ads/node_modules
+               cp -r "$old"/clients/typescript ads/node_modules/isx-client; tsc --project ads/node_modules/isx-client
+               PATH={old_programs:?}:$PATH PORT=0 ads/run > ads.log & server=$!; trap 'kill $server; isxctl dev down' EXIT
+               await 'grep ^Listening ads.log'; ads=$(grep -om1 'http://[^ ]*' ads.log)
+               await 'shown=$(curl -fsX POST $ads/show/hiking | grep -o "/click/[^\"]*")'
+               says confirmed curl -fsX POST "$ads$shown"
+               isxctl entity ad patch boots --set ends_at=2020-01-01T00:00:00Z; await 'grep "boots: ended" ads.log'
+               says ends_at curl -fsX POST $ads/extend/boots
+               if finding PARKED; then exit 1; fi"#
+        ),
+    );
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_applications_of_6edffc8_work_at_level_2() {
+    runs_the_applications_of_6edffc8(2);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_applications_of_6edffc8_work_at_level_3() {
+    runs_the_applications_of_6edffc8(3);
+}

@@ -1,0 +1,65 @@
+"""Runs the manual's Python and compiles its TypeScript. `test_projects.py` runs the tutorial."""
+
+import threading
+
+import cluster
+import isx
+import pytest
+from manual import blocks
+from waiting import until
+
+PAGES = ["README.md", "docs/clients.md", "clients/python/README.md", "clients/typescript/README.md"]
+WITHDRAW = """handler.withdraw.params.amount = { type = "integer", required = true }
+handler.withdraw.reply.balance = { type = "integer" }"""
+
+
+@pytest.fixture(scope="module")
+def bank():
+    with cluster.running(1, REPO=str(cluster.REPO)) as local, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("ISX_CONFIG", str(local.home / ".config/isx/contexts.toml"))
+        patch.delenv("ISX_CONTEXT", raising=False)
+        (local.home / "account.toml").write_text(blocks("README.md", "toml")[0] + WITHDRAW)
+        local.sh("isxctl service create account --replicas 1 --schema account.toml --timeout 60s")
+        yield local
+
+
+def test_no_page_is_left_out():
+    pages = [str(path.relative_to(cluster.REPO)) for path in cluster.REPO.glob("docs/**/*.md")]
+    with_code = {page for page in pages if blocks(page, "(?:python|typescript)")}
+    assert with_code <= {*PAGES, "docs/app-tutorial.md"}
+
+
+def test_the_python_examples_run(bank, monkeypatch, capsys):
+    workers, run = [], isx.Worker.run
+
+    def run_in_background(worker):
+        workers.append((worker, thread := threading.Thread(target=run, args=[worker])))
+        thread.start()
+
+    monkeypatch.setattr(isx.Worker, "run", run_in_background)
+    accounts, names = isx.Client(timeout=60).service("account"), {}
+    for key in "a", "b":
+        accounts.put(key, {"balance": 100})
+    try:
+        for block in (block for page in PAGES for block in blocks(page, "python")):
+            program = compile(block, "<manual>", "exec")
+            # The standalone client's example names a host that does not exist.
+            if "10.0.0.1" not in block:
+                exec(program, names)
+        assert capsys.readouterr().out.splitlines()[1:] == ["{'balance': 40}", "{'balance': 39}", "{'visits': 1}"]
+        for to in "b", "missing":
+            accounts.invoke("a", "transfer", {"to": to, "amount": 9}, wait=60)
+        until(lambda: [entity.document["balance"] for entity in accounts.list()] == [30, 139])
+    finally:
+        for worker, thread in workers:
+            worker.stop()
+            thread.join()
+
+
+def test_the_typescript_examples_compile(bank):
+    for number, block in enumerate(block for page in PAGES for block in blocks(page, "typescript")):
+        (bank.home / f"example{number}.ts").write_text(block)
+    bank.sh("""isxctl client generate --lang typescript --package > schema.ts; echo '{"type":"module"}' > package.json
+        mkdir node_modules; ln -s "$REPO/clients/typescript" node_modules/isx-client
+        ln -s "$REPO/clients/typescript/node_modules/@types" node_modules
+        tsc --noEmit --strict --skipLibCheck --module nodenext --target es2022 --lib es2023 --types node example*.ts""")
