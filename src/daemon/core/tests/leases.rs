@@ -53,9 +53,9 @@ impl App {
 fn a_lease_survives_planned_changes_and_other_inboxes_do_not_wait() {
     let changes: [fn(&mut App); 4] = [
         |app| app.move_leader("b"),
-        |app| _ = app.cluster.split("b", 9_000),
+        |app| app.cluster.split("b", 9_000),
         |app| app.move_leader("b"),
-        |app| _ = app.cluster.merge("a", "b", 9_100),
+        |app| app.cluster.merge("a", "b", 9_100),
     ];
     let mut app = App::three_nodes();
     app.call("b", "add");
