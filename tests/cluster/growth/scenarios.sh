@@ -41,7 +41,8 @@ drop_with_data() {
     isxctl rule set keep --service big.by-state --zones 1 --yes --confirm keep
     for how in --dry-run '--confirm big'; do fails 5 'rule keep' isxctl service drop big --with-data $how; done
     isxctl rule rm keep --yes --confirm keep
-    isxctl service create sender --replicas 1; isxctl entity sender put s --data '{}'
+    printf '%s\n' 'service = "sender"' 'drop_refused = ["*"]' > sender.toml
+    isxctl service create sender --replicas 1 --schema sender.toml --timeout 60s; isxctl entity sender put s --data '{}'
     await 'isxctl entity sender send s --to big/absent --action ping; isxctl activity park sender/s big/absent --because test'
     for how in --dry-run '--confirm big'; do fails 5 'are parked' isxctl service drop big --with-data $how; done
     isxctl activity unpark sender/s big/absent

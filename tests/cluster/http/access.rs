@@ -45,7 +45,12 @@ async fn routes(site: &Site) -> Vec<(String, String, Needs)> {
                 (_, "commit") => r#"{"patch":{},"return":true}"#,
                 _ => "{}",
             };
-            let dry_run = if method == "get" { "" } else { "?dryRun=true" };
+            // Cancelling has no dry run, and changes nothing here because the call does not exist.
+            let dry_run = if method == "get" || path.contains("/calls/") {
+                ""
+            } else {
+                "?dryRun=true"
+            };
             let needs = if path.contains("KEY") {
                 Needs::Key
             } else {
