@@ -9,6 +9,7 @@ use crate::check::{Property, Violation};
 use crate::fault::Fault;
 use isx_core::state::LogSeq;
 use isx_core::time::Span;
+use isx_state::local::{AcceptedLoss, LocalRow};
 
 #[derive(Debug, Default)]
 pub(super) struct Tails {
@@ -126,8 +127,28 @@ impl World {
             self.run_to(self.schedule.now() + Span::secs(2))?;
             self.counts.accepted_losses += self.recovering().len() as u64;
             self.accept_losses();
+            if self.stage.rots {
+                self.wait_until_voters_are_named()?;
+            }
         }
         Ok(())
+    }
+
+    /// If rot has hit the record of the missing voters, the node spends ten seconds on finding them again. L1 BACK counts from then.
+    fn wait_until_voters_are_named(&mut self) -> Result<(), Violation> {
+        self.run_to(self.schedule.now() + Span::millis(1))?;
+        self.run_until(Property::Back, Span::secs(12), |world| {
+            let mut processes = world.living().flat_map(|machine| &machine.process);
+            let is_unnamed = |accepted: AcceptedLoss| accepted.missing.is_none();
+            processes
+                .any(|process| {
+                    AcceptedLoss::load(&process.store)
+                        .ok()
+                        .flatten()
+                        .is_some_and(is_unnamed)
+                })
+                .then(|| "a node has not named the voters that it gave up".to_owned())
+        })
     }
 
     /// The operator gives up on the nodes that are down, and restarts those that wait for them.
