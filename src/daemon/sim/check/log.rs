@@ -85,6 +85,7 @@ impl Log {
                 (durable.term, durable.vote) = (hard.term, hard.vote);
                 // Writes are synced in order: the last one says how far it is, for a new copy too that begins again.
                 durable.committed = durable.applied.max(hard.commit);
+                durable.logged = (hard.term, hard.vote != 0);
             }
             if let Some(last) = write.entries.last() {
                 durable.last_index = last.index;
@@ -213,6 +214,11 @@ impl Log {
     pub fn restarted(&mut self, node: NodeId, replica: &Replica<'_>) -> Result<(), Violation> {
         let progress = self.replicas.entry((node, replica.shard.id)).or_default();
         progress.found_commit = replica.committed;
+        // A start takes a checkpoint's hard state if that is newer than the log's. It commits only what was synced when the checkpoint began.
+        if (replica.term, replica.vote != 0) > progress.durable.logged {
+            progress.committed = progress.committed.min(replica.committed).max(progress.durable.applied);
+            progress.durable.committed = progress.committed;
+        }
         let durable = &mut progress.durable;
         // A replica with a new id does not inherit its predecessor's log.
         if progress.id == replica.id && replica.last_index < durable.last_index {

@@ -11,6 +11,8 @@ use isx_protocol::message::RaftMessage;
 /// What a restart finds of one replica.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Durable {
+    /// The term of the last synced log write, and whether it has a vote.
+    pub(super) logged: (u64, bool),
     pub(super) term: u64,
     pub(super) vote: u64,
     pub(super) committed: u64,

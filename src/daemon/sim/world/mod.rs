@@ -384,6 +384,9 @@ impl World {
                     Some(upgrade) => upgrade.declare(*request),
                     None => *request,
                 };
+                if let Some(audited) = self.audited.get_mut(&(client, tag)).filter(|_| !deletes) {
+                    audited.call = request.call().name;
+                }
                 self.input(
                     machine,
                     Input::Asked {
