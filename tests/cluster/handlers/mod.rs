@@ -373,6 +373,6 @@ fn isxctl_checks_schemas_against_stored_work_and_cancels_calls() {
 
         id=r-00000000000000000000000010; isxctl entity job call a ring --no-wait --request-id $id
         isxctl entity job cancel a $id --dry-run; fails 8 'stays queued' isxctl entity job reply a $id --no-wait
-        isxctl entity job cancel a $id; fails 5 cancelled isxctl entity job reply a $id --no-wait"#;
+        isxctl entity job cancel a $(isxctl entity job inbox a -o name | tail -1); fails 5 cancelled isxctl entity job reply a $id --no-wait"#;
     Sandbox::empty().sh(script);
 }

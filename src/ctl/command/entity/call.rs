@@ -10,7 +10,7 @@ use super::document::{Document, read_document};
 use crate::command::why::handlers::why_queued;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::handlers::{inbox_response, query};
+use crate::link::handlers::{inbox, inbox_response, query};
 use crate::link::unexpected;
 use crate::render::shell::command;
 use crate::render::table::Format;
@@ -20,7 +20,7 @@ use crate::{exit, journal};
 use isx_client::Client;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE, InboxQuery, InboxResponse, InboxWrite};
+use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE, InboxQuery, InboxResponse, InboxWrite, LIST_MAX, Origin};
 use isx_protocol::request::{Condition, Request, Response, Write};
 use isx_protocol::units::millis;
 
@@ -95,25 +95,36 @@ pub(super) async fn reply(env: &Environment, service: &str, key: &str, id: Reque
     ended
 }
 
-pub(super) async fn cancel(env: &Environment, service: &str, key: &str, request: RequestId) -> Ended {
-    let client = env.connect().await?;
-    let write = Write {
-        id: RequestId::random(),
-        ..Write::new(service, key, InboxWrite::Cancel { request }.into())
+/// Cancels the call with this request id or message id, and returns its state.
+async fn cancel_queued(client: &Client, service: &str, key: &str, id: RequestId) -> Result<CallState, CtlError> {
+    let listed = inbox(client, service, key, LIST_MAX).await?.messages;
+    let request = match listed
+        .iter()
+        .find(|message| message.id == id)
+        .map(|message| &message.origin)
+    {
+        Some(&Origin::Call(request)) => request,
+        _ => id,
     };
     let lookup = Request::Inbox {
         service: service.to_owned(),
         key: key.to_owned(),
         query: InboxQuery::Reply { request, wait_ms: 0 },
     };
-    // A write that finds nothing to cancel would count as a change.
-    let state = async {
-        match call_state(client.request(lookup).await?)? {
-            CallState::Queued => call_state(client.request(Request::Write(write)).await?),
-            ended => Ok(ended),
-        }
+    let write = Write {
+        id: RequestId::random(),
+        ..Write::new(service, key, InboxWrite::Cancel { request }.into())
     };
-    let state = state.await;
+    // A write that finds nothing to cancel would count as a change.
+    match call_state(client.request(lookup).await?)? {
+        CallState::Queued => call_state(client.request(Request::Write(write)).await?),
+        ended => Ok(ended),
+    }
+}
+
+pub(super) async fn cancel(env: &Environment, service: &str, key: &str, request: RequestId) -> Ended {
+    let client = env.connect().await?;
+    let state = cancel_queued(&client, service, key, request).await;
     client.close().await;
     let (name, dry_run) = (format!("{service}/{}", visible::cell(key)), env.global.dry_run);
     match state? {

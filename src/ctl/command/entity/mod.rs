@@ -298,13 +298,14 @@ pub enum EntityCommand {
     #[command(
         before_help = "Examples:\n  isxctl entity order cancel o-1 r-77ab...",
         after_help = "No result of the call is committed afterwards, and a handler that is running learns of it. The command exits \
-                      with 4 if the call already has an outcome, and with 3 if it is unknown."
+                      with 4 if the call already has another outcome, and with 3 if it is unknown."
     )]
     Cancel {
         /// Entity key
         key: String,
-        /// Request id printed by the call
-        request_id: RequestId,
+        /// Request id printed by the call, or its id in `inbox`
+        #[arg(value_name = "REQUEST_ID")]
+        call: RequestId,
     },
 }
 
@@ -459,7 +460,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             request_id,
             no_wait,
         } => call::reply(env, service, &key, request_id, no_wait).await,
-        EntityCommand::Cancel { key, request_id } => call::cancel(env, service, &key, request_id).await,
+        EntityCommand::Cancel { key, call } => call::cancel(env, service, &key, call).await,
         EntityCommand::Inbox { key, limit } => inbox::inbox(env, service, &key, limit).await,
         EntityCommand::Timers { key, cancel: None } => inbox::timers(env, service, &key).await,
         EntityCommand::Timers {
