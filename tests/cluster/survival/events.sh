@@ -63,6 +63,7 @@ event_export_and_import() {
 }
 event_restore_of_documents() {
     isxctl backup create --to backups
+    sed -i 's/^.timer.late./[timer.later]\ncall = "late"/' item.toml; apply
     delete_where_possible
     await '! isxctl entity part list -o name | grep .'
     says 'inboxes +2 not restored' isxctl restore plan --from backups --only-missing

@@ -3,7 +3,7 @@ use isx_protocol::commit::Commit;
 use isx_protocol::inbox::TimerView;
 use isx_protocol::level;
 use isx_protocol::schema::Schema;
-use isx_protocol::timer::Schedule;
+use isx_protocol::timer::{Schedule, Timer};
 use isx_state::entity::timers::schedule::{NamedTimer, Stage};
 
 use crate::render::text::now_ms;
@@ -16,7 +16,7 @@ pub(super) struct TimerCounts {
     pub(super) overdue: u64,
     /// Timers that were set after the backup.
     pub(super) cancelled: u64,
-    /// Timers of the schema that had fired, and fire again because the cluster's feature level cannot record that.
+    /// Timers of the schema that had fired, and may fire again: under a new name and message, or below feature level 3.
     pub(super) repeated: u64,
 }
 
@@ -39,10 +39,12 @@ pub(super) fn restore(
             counts.cancelled += 1;
         }
     }
-    for named in saved
-        .iter()
-        .filter(|named| named.is_declared == has_rule(&named.timer.name))
-    {
+    let rules = || schema.into_iter().flat_map(Schema::timers).map(|rule| &rule.timer);
+    let has_new_rule = rules().any(|rule| saved.iter().all(|named| named.timer.name != rule.name));
+    // The record of a fired timer outlasts its rule.
+    let is_wanted =
+        |named: &&NamedTimer| named.is_declared == has_rule(&named.timer.name) || named.stage == Stage::Fired;
+    for named in saved.iter().filter(is_wanted) {
         let (mut timer, has_fired) = (named.timer.clone(), named.stage == Stage::Fired);
         let is_cron = matches!(timer.schedule, Schedule::Cron { .. });
         counts.restored += u64::from(!has_fired);
@@ -54,7 +56,13 @@ pub(super) fn restore(
         match named.is_declared {
             false => commit = commit.set_timer(timer),
             true if is_cron => {}
-            true if level >= level::LASTING_TIMERS => commit = commit.restore_timer(timer, has_fired),
+            true if level >= level::LASTING_TIMERS => {
+                let is_same = |rule: &Timer| {
+                    rule.name == timer.name || (&rule.action, &rule.data) == (&timer.action, &timer.data)
+                };
+                counts.repeated += u64::from(has_new_rule && !rules().any(is_same));
+                commit = commit.restore_timer(timer, has_fired);
+            }
             true => counts.repeated += u64::from(has_fired),
         }
     }
@@ -83,7 +91,7 @@ impl TimerCounts {
             ),
             (
                 self.repeated,
-                "that had fired may fire again; feature level 3 prevents that",
+                "that had fired may fire again, because the schema has changed or the feature level is below 3",
             ),
         ];
         let lines = lines.into_iter().filter(|&(count, _)| count > 0);

@@ -297,6 +297,7 @@ fn a_removed_timer_stands_in_for_one_new_timer_with_its_message() {
         (rule("renamed", ", params.x = 1"), 1),
         (rule("first", ", params.x = 1") + &rule("second", ", params.x = 1"), 2),
         (rule("other", ", params.x = 2"), 3),
+        (rule("end", ""), 3),
     ];
     for (version, (rules, fired)) in (1..).zip(steps) {
         app.set_schema(

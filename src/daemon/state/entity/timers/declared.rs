@@ -6,6 +6,9 @@ use isx_protocol::timer::{Schedule, TIMERS_MAX, Timer};
 use super::schedule::{self, NamedTimer, Stage};
 use crate::entity::write::draft::Draft;
 
+/// The data of a fired timer that was renamed. It then matches no further new timer, and can still come back under its own name.
+const RENAMED: &str = r#"{"isx.renamed":true}"#;
+
 /// The timers that an entity with this document should have, given those that it has.
 pub fn wanted(known: &[NamedTimer], schema: &Schema, document: &Document<'_>, wall_ms: u64) -> Vec<NamedTimer> {
     let has_rule = |named: &NamedTimer| schema.timers().any(|rule| rule.timer.name == named.timer.name);
@@ -33,8 +36,7 @@ pub fn wanted(known: &[NamedTimer], schema: &Schema, document: &Document<'_>, wa
         });
     }
     // A timer that has fired is remembered after its rule is removed, because a rollback of the schema may bring the rule back.
-    let is_remembered =
-        |named: &NamedTimer| is_retired(named) && named.stage == Stage::Fired && !renamed.contains(&named);
+    let is_remembered = |named: &NamedTimer| is_retired(named) && named.stage == Stage::Fired;
     let mut surplus = known
         .iter()
         .filter(|old| is_remembered(old))
@@ -47,7 +49,11 @@ pub fn wanted(known: &[NamedTimer], schema: &Schema, document: &Document<'_>, wa
         } else if is_remembered(old) && surplus > 0 {
             surplus -= 1;
         } else if is_remembered(old) || !old.is_declared && !has_rule(old) {
-            all.push(old.clone());
+            let mut kept = old.clone();
+            if renamed.contains(&old) {
+                kept.timer.data = RENAMED.into();
+            }
+            all.push(kept);
         }
     }
     all.extend(declared);

@@ -143,13 +143,19 @@ pub(crate) fn set(name: &str, new: Option<&Timer>, rules: &dyn Rules, draft: &mu
     replace(name, new.cloned(), false, draft)
 }
 
-/// Drafts a commit's part that gives a declared timer its stage from a backup. A timer that the schema no longer has is ignored.
+/// Drafts a commit's part that gives a declared timer its stage from a backup.
 pub(crate) fn restore(timer: &Timer, has_fired: bool, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
     let is_declared = |schema: &Schema| schema.timers().any(|rule| rule.timer.name == timer.name);
-    let (Schedule::At(at_ms), true) = (&timer.schedule, rules.schema().is_some_and(is_declared)) else {
+    let known = drafted(draft)?;
+    // A timer that the schema no longer has matters only if it has fired: it may have been renamed, or come back.
+    let is_name_free = known.iter().all(|old| old.is_declared || old.timer.name != timer.name);
+    let is_remembered = has_fired && is_name_free && known.len() < 3 * TIMERS_MAX;
+    let is_wanted = rules
+        .schema()
+        .is_some_and(|schema| is_declared(schema) || is_remembered);
+    let (Schedule::At(at_ms), true) = (&timer.schedule, is_wanted) else {
         return Ok(());
     };
-    let known = drafted(draft)?;
     let mut all = Vec::from_iter(known.iter().filter(|old| old.timer.name != timer.name).cloned());
     all.push(NamedTimer {
         timer: timer.clone(),
