@@ -204,7 +204,8 @@ fn flags(matches: &ArgMatches) -> Vec<String> {
 /// The first argument of a command or of those below it that is a request id.
 fn named(matches: &ArgMatches) -> Option<RequestId> {
     let of = |id: &clap::Id| matches.try_get_one::<RequestId>(id.as_str()).ok().flatten().copied();
-    let here = matches.ids().find_map(of);
+    // The id that `cancel` takes is that of another request.
+    let here = matches.ids().filter(|id| *id != "call").find_map(of);
     here.or_else(|| matches.subcommand().and_then(|(_, below)| named(below)))
 }
 
