@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use isx_core::time::Time;
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE_PASSED, InboxMessage};
+use isx_protocol::inbox::{CallState, InboxMessage};
 use serde_json::Value;
 
 use super::{Property, Violation};
@@ -46,8 +46,10 @@ pub struct Job {
     pub hops: u32,
     /// Its handler fails until an operator retries it.
     pub is_poison: bool,
-    /// An operator has requested to skip it, or its caller has cancelled it or given it a deadline.
-    pub may_be_skipped: bool,
+    /// How the reason of its refusal may start, because an operator has skipped it, or its caller has cancelled it or set a deadline.
+    pub allowed_reasons: Vec<&'static str>,
+    /// It was refused in the cluster that this one was restored from, because its entity did not exist.
+    was_absent: bool,
     /// The run whose commit contains it.
     parent: Option<u64>,
     /// A node has acknowledged it, or shown it in an inbox.
@@ -107,7 +109,8 @@ impl Work {
             via,
             hops: 0,
             is_poison: false,
-            may_be_skipped: false,
+            allowed_reasons: Vec::new(),
+            was_absent: false,
             parent,
             is_accepted: false,
             id: None,
@@ -198,13 +201,7 @@ impl Work {
         let known = &self.jobs[&job];
         match run_in(reason) {
             Some(run) => self.end(job, End::Number(run)),
-            None if known.may_be_skipped
-                && ["skipped by", CANCELLED, DEADLINE_PASSED]
-                    .iter()
-                    .any(|text| reason.starts_with(text)) =>
-            {
-                self.end(job, End::Skipped)
-            }
+            None if known.allowed_reasons.iter().any(|text| reason.starts_with(text)) => self.end(job, End::Skipped),
             None if reason.starts_with("there is no") && !self.existing.contains(&known.key) => {
                 self.end(job, End::Absent)
             }
@@ -245,7 +242,7 @@ impl Work {
         work.existing.clear();
         for job in work.jobs.values_mut() {
             // Its callback may have run before the backup.
-            job.may_be_skipped |= job.end == Some(End::Absent);
+            job.was_absent |= job.end == Some(End::Absent);
             (job.is_accepted, job.id, job.end) = (false, None, None);
             if let Via::Timer(earliest) = &mut job.via {
                 *earliest = Time(0);
@@ -274,7 +271,7 @@ impl Work {
                 Some(End::Number(number)) => !places.contains_key(&number) && !is_silent(number),
                 Some(End::Skipped | End::Absent) => false,
                 // A caller may not have fetched the outcome. A message's outcome is seen with its callback.
-                None if silent.contains(number) || job.may_be_skipped => false,
+                None if silent.contains(number) || job.was_absent || !job.allowed_reasons.is_empty() => false,
                 None => job.is_accepted || was_sent(job) == Some(true),
             };
             if is_lost {

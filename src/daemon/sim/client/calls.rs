@@ -1,7 +1,7 @@
 //! A client that calls handlers, and competes with them by direct writes. `check/work.rs` judges the result.
 use isx_protocol::commit::Commit;
 use isx_protocol::error::Code;
-use isx_protocol::inbox::{CallState, InboxQuery, InboxResponse, InboxWrite};
+use isx_protocol::inbox::{CANCELLED, CallState, DEADLINE_PASSED, InboxQuery, InboxResponse, InboxWrite};
 use isx_protocol::message::Role;
 use isx_protocol::request::{Change, Condition, Request, Response, Write};
 use serde_json::json;
@@ -60,7 +60,7 @@ impl Client {
                 draw => draw.saturating_sub(15) / 14,
             };
             let deadline_ms = (self.rng.u32(..12) == 0).then(|| self.rng.u64(1..600));
-            known.may_be_skipped = deadline_ms.is_some();
+            known.allowed_reasons.extend(deadline_ms.map(|_| DEADLINE_PASSED));
             Change::from(InboxWrite::call(
                 if self.rng.u32(..4) == 0 { "loose" } else { "start" }.to_owned(),
                 json!({"job": job}).to_string().into(),
@@ -98,7 +98,7 @@ impl Client {
                     && self.rng.u32(..if *state == CallState::Queued { 2 } else { 10 }) == 0
                 {
                     if self.rng.u32(..6) == 0 {
-                        turn.work.job(job).may_be_skipped = true;
+                        turn.work.job(job).allowed_reasons.push(CANCELLED);
                         let cancel = self.write_to(&write.key, InboxWrite::Cancel { request: write.id }.into());
                         return Ok(Next::Then(Kind::Call(job), cancel));
                     }

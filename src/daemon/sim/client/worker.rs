@@ -281,7 +281,7 @@ impl Client {
             id: Some(message.id),
         };
         let write = if job.is_poison && self.errs(2) {
-            job.may_be_skipped = true;
+            job.allowed_reasons.push("skipped by");
             let by = String::new();
             InboxWrite::Skip { selection, by }
         } else {
