@@ -358,7 +358,10 @@ impl Report {
         json!({
             "schema": "isx.restore.documents/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "restored": is_restored,
             "counts": counts, "messages": self.messages, "inboxesLeftOut": self.inboxes, "items": items,
-            "timers": {"restored": timers.restored, "overdue": timers.overdue, "cancelled": timers.cancelled, "repeated": timers.repeated},
+            "timers": {
+                "restored": timers.restored, "overdue": timers.overdue, "cancelled": timers.cancelled,
+                "repeated": timers.repeated, "leftOut": timers.displaced,
+            },
         })
     }
 }

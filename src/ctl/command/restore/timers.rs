@@ -18,6 +18,8 @@ pub(super) struct TimerCounts {
     pub(super) cancelled: u64,
     /// Timers of the schema that had fired, and may fire again: under a new name and message, or below feature level 3.
     pub(super) repeated: u64,
+    /// Timers that a commit had set under a name that the schema has taken since.
+    pub(super) displaced: u64,
 }
 
 /// The parts of a commit that turn the `live` timers into the `saved` ones.
@@ -44,6 +46,8 @@ pub(super) fn restore(
     // The record of a fired timer outlasts its rule.
     let is_wanted =
         |named: &&NamedTimer| named.is_declared == has_rule(&named.timer.name) || named.stage == Stage::Fired;
+    let is_displaced = |named: &&NamedTimer| !named.is_declared && has_rule(&named.timer.name);
+    counts.displaced = saved.iter().filter(is_displaced).count() as u64;
     for named in saved.iter().filter(is_wanted) {
         let (mut timer, has_fired) = (named.timer.clone(), named.stage == Stage::Fired);
         let is_cron = matches!(timer.schedule, Schedule::Cron { .. });
@@ -75,6 +79,7 @@ impl TimerCounts {
         self.overdue += other.overdue;
         self.cancelled += other.cancelled;
         self.repeated += other.repeated;
+        self.displaced += other.displaced;
     }
 
     /// The lines of a plan, or with `tense` 1 those of a run.
@@ -93,10 +98,33 @@ impl TimerCounts {
                 self.repeated,
                 "that had fired may fire again, because the schema has changed or the feature level is below 3",
             ),
+            (
+                self.displaced,
+                "left out, because the schema now has a timer of that name",
+            ),
         ];
         let lines = lines.into_iter().filter(|&(count, _)| count > 0);
         lines
             .map(|(count, words)| format!("timers    {count} {words}\n"))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timer_whose_name_the_schema_has_taken_is_counted() {
+        let text = "service = 'a'\nhandler.fee = {}\ntimer.fee.cron = '@daily'";
+        let schema = Schema::parse(text).unwrap();
+        let saved = NamedTimer {
+            timer: schema.timers().next().unwrap().timer.clone(),
+            stage: Stage::Due(1),
+            is_declared: false,
+        };
+        let (commit, counts) = restore(&[saved], &[], Some(&schema), level::NEWEST);
+        assert!(commit.parts().is_empty());
+        assert!(counts.text(0).starts_with("timers    1 left out"));
     }
 }
