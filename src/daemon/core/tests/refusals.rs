@@ -114,6 +114,35 @@ fn each_refused_timer_is_parked_and_none_is_compensated() {
 }
 
 #[test]
+fn a_timer_that_its_handler_refuses_is_parked_unless_its_entity_is_gone() {
+    let ring = "handler.ring = { from = [], attempts = 1, parked = 'refuse' }";
+    let timer = json!({"timers": [{"name": "t", "action": "ring", "data": {"n": 5}, "afterSeconds": 0}]});
+    for (settings, expected) in [("", 2), ("drop_refused = ['campaign.ring']", 0)] {
+        let mut app = app(&format!("{settings}\n{ring}"));
+        for outcome in [Outcome::Refused("no".into()), Outcome::Failed("boom".into())] {
+            app.commit("a", timer.clone());
+            app.cluster.run(20);
+            let task = app.task();
+            app.submit(&task, vec![outcome]);
+        }
+        assert_eq!(app.parked(), expected);
+        if expected > 0 {
+            app.check_backup();
+            app.hold("a", "a", ActivityAction::Retry);
+            assert_eq!(app.parked(), 0);
+            let task = app.task();
+            assert!(task.messages.len() == 2 && task.messages.iter().all(|message| message.data == r#"{"n":5}"#));
+            app.submit(&task, vec![done(json!({})); 2]);
+        }
+        app.commit("a", timer.clone());
+        app.cluster.run(20);
+        app.write("a", Change::Delete);
+        assert!(app.tasks().is_empty());
+        assert_eq!((app.parked(), app.queued("a").len()), (0, 0));
+    }
+}
+
+#[test]
 fn parked_messages_do_not_stop_their_sender() {
     let mut app = app("");
     let many = json!({"send": [{"to": vec!["campaign/missing"; 1_000], "action": "add"}]});

@@ -2,8 +2,8 @@
 use bytes::Bytes;
 
 use isx_protocol::codec::encode;
-use isx_protocol::generation;
 use isx_protocol::key::{RowKind, split_row_key};
+use isx_protocol::{generation, level};
 
 use super::json;
 use super::record::Record;
@@ -63,7 +63,9 @@ pub(crate) fn put(row: &Bytes, value: &Bytes, shard: &mut ShardState, state: &mu
         return Ok(());
     };
     let mut tally: Tally = read_row(&tally_row(&entity), state)?.unwrap_or_default();
-    tally.bytes += (row.len() + value.len()) as u64;
+    if kind != RowKind::Parked || shard.level() < level::PARKED_REFUSALS {
+        tally.bytes += (row.len() + value.len()) as u64;
+    }
     match kind {
         RowKind::Outbox => tally.outstanding += 1,
         RowKind::Parked => tally.parked += 1,

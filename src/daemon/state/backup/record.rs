@@ -164,6 +164,11 @@ pub enum Data {
         id: RequestId,
         due_ms: u64,
     },
+    /// A call that was queued at feature level 3, with the number of its message.
+    NumberedCall {
+        id: RequestId,
+        number: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -398,6 +403,10 @@ impl Record {
             Data::QueuedCall(id) => (
                 queue::row(at, queue::CALL, &id.0.to_be_bytes()),
                 Bytes::from_static(&[1]),
+            ),
+            Data::NumberedCall { id, number } => (
+                queue::row(at, queue::CALL, &id.0.to_be_bytes()),
+                Bytes::copy_from_slice(&number.to_be_bytes()),
             ),
             Data::QueuedFrom { from, backlog } => (
                 queue::row(at, queue::SENDER, &key::partner_rest(&from)),

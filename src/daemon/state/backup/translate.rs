@@ -113,7 +113,10 @@ pub(crate) fn queued(rest: &Bytes, value: &Bytes) -> Option<Data> {
             number: number(&rest),
             queued: decode(value)?,
         },
-        queue::CALL => Data::QueuedCall(RequestId(u128::from_be_bytes(rest[..].try_into().ok()?))),
+        queue::CALL => {
+            let id = RequestId(u128::from_be_bytes(rest[..].try_into().ok()?));
+            number(value).map_or(Data::QueuedCall(id), |number| Data::NumberedCall { id, number })
+        }
         queue::SENDER => partner(&rest, value).map(|(from, _, backlog)| Data::QueuedFrom { from, backlog })?,
         schedule::TIMERS => Data::NamedTimers(decode(value)?),
         _ => return None,

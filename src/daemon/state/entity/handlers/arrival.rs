@@ -5,6 +5,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Origin, check_data_size};
 use isx_protocol::key::Position;
+use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::request::{Change, Write};
 use isx_protocol::reservation::Settlement;
@@ -64,7 +65,11 @@ pub(crate) fn arrive(
     let mut inbox = Inbox::load(&subject.position, state)?;
     let (data, kind) = match &letter.body {
         Body::Call { action, params } if let Some(handler) = schema.handler(action) => {
-            let service = sender.map(|from| from.parts().0);
+            // A timer's parked message is retried as a message from the entity itself, which can set any timer anyway.
+            let is_own = |from: &Position| {
+                rules.level() >= level::PARKED_REFUSALS && handler.trigger.is_none() && *from == subject.position.name()
+            };
+            let service = sender.filter(|from| !is_own(from)).map(|from| from.parts().0);
             if let Some(service) = service.filter(|service| !handler.takes_from(service)) {
                 let text = format!("{}.{action} takes no messages from {service}", schema.service);
                 return Ok(Arrival::Refused(WireError::new(Code::NotAccepted, text)));
@@ -99,7 +104,7 @@ pub(crate) fn arrive(
     }
     let mut queued = Queued::new(&inbox, context, letter.body.action(), data, origin, kind);
     queued.message.trace = delta.spans.current();
-    inbox.push(&queued, state)?;
+    inbox.push(&queued, rules.level(), state)?;
     inbox.store(context, state, delta);
     Ok(Arrival::Queued)
 }
@@ -215,7 +220,7 @@ pub(crate) fn call_back(
     let mut inbox = Inbox::load(entity, state)?;
     let mut queued = Queued::new(&inbox, context, &handler.name, data.into(), origin, Kind::Callback);
     queued.message.trace = delta.spans.current();
-    inbox.push(&queued, state)?;
+    inbox.push(&queued, rules.level(), state)?;
     inbox.store(context, state, delta);
     Ok(true)
 }
@@ -321,7 +326,7 @@ pub(super) fn call(
     }
     let mut queued = Queued::new(&inbox, context, name, data.clone(), Origin::Call(request), kind);
     queued.message.trace = delta.spans.current();
-    inbox.push(&queued, state)?;
+    inbox.push(&queued, rules.level(), state)?;
     inbox.store(context, state, delta);
     Ok(())
 }

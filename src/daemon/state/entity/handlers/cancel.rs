@@ -6,7 +6,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::inbox::Origin;
 
 use super::results::Handling;
-use super::{CALL, Inbox, Kind, Queued, row, view};
+use super::{CALL, Header, Inbox, Kind, Queued, row, view};
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::Rules;
@@ -25,14 +25,13 @@ pub(crate) fn apply(
     delta: &mut Delta,
 ) -> Result<(), StateError> {
     let mut inbox = Inbox::load(&subject.position, state)?;
-    let is_queued = state
-        .get(&row(&inbox.entity, CALL, &request.0.to_be_bytes()))?
-        .is_some();
+    let mark = state.get(&row(&inbox.entity, CALL, &request.0.to_be_bytes()))?;
     // With a later place, the log is being applied again over newer rows.
-    if !is_queued || inbox.header.place > context.change_at {
+    let Some(mark) = mark.filter(|_| inbox.header.place <= context.change_at) else {
         return Ok(());
-    }
-    let Some(call) = remove(&mut inbox, request, state)? else {
+    };
+    let number = mark[..].try_into().ok().map(u64::from_be_bytes);
+    let Some(call) = remove(&mut inbox, request, number, state)? else {
         return Ok(());
     };
     let mut handling = Handling {
@@ -46,9 +45,17 @@ pub(crate) fn apply(
     handling.advance(inbox)
 }
 
-fn remove(inbox: &mut Inbox, request: RequestId, state: &mut dyn State) -> Result<Option<Queued>, StateError> {
+/// Takes a call out of the inbox. A call that was queued below level 3 has no `number`, so the queue is searched.
+fn remove(
+    inbox: &mut Inbox,
+    request: RequestId,
+    number: Option<u64>,
+    state: &mut dyn State,
+) -> Result<Option<Queued>, StateError> {
     let is_it = |queued: &Queued| queued.message.origin == Origin::Call(request) && queued.kind != Kind::Cancelled;
-    for index in 0.. {
+    let Header { first, next, .. } = inbox.header;
+    for number in number.map_or(first..next, |number| number.max(first)..number + 1) {
+        let index = number - first;
         let Some(call) = inbox.get(index, state)? else { break };
         if !is_it(&call) {
             continue;
@@ -62,10 +69,7 @@ fn remove(inbox: &mut Inbox, request: RequestId, state: &mut dyn State) -> Resul
             (Kind::Cancelled, PLACEHOLDER.to_owned(), Bytes::from_static(b"{}"));
         inbox.header.count(&call, -1);
         inbox.header.count(&place, 1);
-        state.put(
-            inbox.message_row(inbox.header.first + index),
-            Some(codec::encode(&place)),
-        );
+        state.put(inbox.message_row(number), Some(codec::encode(&place)));
         return Ok(Some(call));
     }
     let parked = view::set_aside(inbox, None, 1, &is_it, state)?.pop();

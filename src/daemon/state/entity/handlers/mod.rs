@@ -4,7 +4,7 @@
 //! work: Inbox          the header, while the inbox is not empty
 //! Queued m number      a message; the numbers are contiguous, and start again when the inbox was empty
 //! Queued p id          a parked message that others may pass
-//! Queued c request     marks a call that is in the inbox
+//! Queued c request     marks a call that is in the inbox; from level 3 on with the number that it was queued under
 //! Queued s sender      how many messages of that sender are in the queue
 //! Request bucket id r  the outcome of a call; it expires with the bucket
 //! ```
@@ -19,6 +19,7 @@ use isx_protocol::codec;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Front, HandlerCount, InboxMessage, InboxSummary, LastError, Origin};
 use isx_protocol::key::{Position, RowKind, partner_rest, row_key, work_key};
+use isx_protocol::level;
 use serde::{Deserialize, Serialize};
 
 use super::messages::message::{Letter, read_row};
@@ -246,12 +247,15 @@ impl Inbox {
     }
 
     /// Adds a message to the end.
-    fn push(&mut self, queued: &Queued, state: &mut dyn State) -> Result<(), StateError> {
+    fn push(&mut self, queued: &Queued, level: u32, state: &mut dyn State) -> Result<(), StateError> {
         match queued.message.origin {
-            Origin::Call(request) => state.put(
-                row(&self.entity, CALL, &request.0.to_be_bytes()),
-                Some(Bytes::from_static(&[1])),
-            ),
+            Origin::Call(request) => {
+                let mark = match level >= level::CALL_CONTROL {
+                    true => Bytes::copy_from_slice(&self.header.next.to_be_bytes()),
+                    false => Bytes::from_static(&[1]),
+                };
+                state.put(row(&self.entity, CALL, &request.0.to_be_bytes()), Some(mark));
+            }
             Origin::Message {
                 ref from,
                 session,

@@ -101,7 +101,7 @@ pub(crate) fn apply(
             Some(reason) => handling.skip(&parked, reason)?,
             None => {
                 reset(&mut parked.message);
-                inbox.push(&parked, handling.state)?;
+                inbox.push(&parked, rules.level(), handling.state)?;
             }
         }
     }

@@ -256,19 +256,22 @@ impl Handling<'_> {
             }
             Kind::Declarative(letter) => letter.returns.then(|| letter.body.clone()),
         };
-        let Origin::Message { from, session, number } = &message.origin else {
-            return Ok(());
+        let (from, session, number) = match &message.origin {
+            Origin::Message { from, session, number } => (from.clone(), *session, *number),
+            // A timer sends as its entity, and ends with it.
+            Origin::Timer { .. } if always_returns && self.subject.head.exists => (self.subject.position.name(), 0, 0),
+            _ => return Ok(()),
         };
         let body = Arc::new(Body::Refused {
-            session: *session,
-            number: *number,
+            session,
+            number,
             action: message.handler.clone(),
             code,
             reason: reason_text(reason),
             returned: returned.map(|body| Box::new(body.into_returned())),
         });
         let answer = Outgoing {
-            to: from.clone(),
+            to: from,
             body,
             returns: false,
         };
@@ -354,7 +357,15 @@ impl Handling<'_> {
             wall_ms: self.context.wall_ms,
             body: Body::named(&action, data.field("data").unwrap_or("{}").to_owned().into()),
         };
-        outbox::park(self.subject, from, (0, 0), parked, self.state, self.delta)
+        outbox::park(
+            self.subject,
+            from,
+            (0, 0),
+            parked,
+            self.rules.level(),
+            self.state,
+            self.delta,
+        )
     }
 
     /// Applies declarative messages at the front, refuses those whose entity does not exist, and stores the inbox.

@@ -1,7 +1,7 @@
 //! Each child gets the same messages in the same order, with pages or without.
 use std::collections::BTreeMap;
 
-use super::message::{Acknowledgement, Known, Letter};
+use super::message::{Acknowledgement, Known, Letter, Parked, Tally, read_row, tally_row};
 use super::{broadcast, inbox, outbox};
 use crate::backup::record::Record;
 use crate::entity::document::subject::Subject;
@@ -14,6 +14,7 @@ use crate::entity::write::machine;
 use crate::knobs;
 use crate::testing::Rows;
 use isx_protocol::activity::Body;
+use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
 use isx_protocol::parcel::{Content, Parcel};
@@ -102,7 +103,7 @@ fn act(step: u64, choice: u8, key: &str, rules: &Newest, rows: &mut Rows, delta:
         }
         _ => {
             let mut subject = Subject::load(parent, Default::default(), rows).unwrap();
-            broadcast::advance(&mut subject, CONTEXT, rows, delta).unwrap();
+            broadcast::advance(&mut subject, level::NEWEST, CONTEXT, rows, delta).unwrap();
             return subject.store(rows, delta);
         }
     };
@@ -163,4 +164,37 @@ fn pages_change_no_message_and_no_order() {
         pending += paged.1;
     }
     assert!(pending > 1_000, "{pending}");
+}
+
+/// Whether a parent that has parked this many messages of this size sends the next page.
+fn sends_a_page(level: u32, count: u64, bytes: usize) -> bool {
+    knobs::set(knobs::tiny(&["UNPAGED_SENDS_MAX", "BROADCAST_PAGE"]));
+    let (rules, rows, delta) = (rules(), &mut Rows::default(), &mut Delta::default());
+    act(1, 4, "1", &rules, rows, delta);
+    (2..10).for_each(|step| act(step, 9, &step.to_string(), &rules, rows, delta));
+    act(10, 0, "", &rules, rows, delta);
+    let mut parent = Subject::load(Position::new("parent", "p"), Default::default(), rows).unwrap();
+    let message = Parked {
+        code: Code::NotAccepted,
+        reason: String::new(),
+        wall_ms: 0,
+        body: Body::named("ask", vec![b'1'; bytes].into()),
+    };
+    let receiver = Position::new("child", "gone");
+    for number in 1..=count {
+        outbox::park(&mut parent, &receiver, (1, number), message.clone(), level, rows, delta).unwrap();
+    }
+    let tally: Tally = read_row(&tally_row(&parent.position), rows).unwrap().unwrap();
+    assert!(level < 3 || tally.bytes < 1_000, "{tally:?}");
+    let page = &mut Delta::default();
+    broadcast::advance(&mut parent, level, CONTEXT, rows, page).unwrap();
+    !page.pairs.is_empty()
+}
+
+#[test]
+fn parked_messages_stop_pages_only_below_level_3() {
+    assert!(sends_a_page(2, 1, 1));
+    for (count, bytes) in [(10_000, 1), (33, 1 << 20)] {
+        assert!(!sends_a_page(2, count, bytes) && sends_a_page(3, count, bytes));
+    }
 }

@@ -574,5 +574,13 @@ fn remember(
         wall_ms: context.wall_ms,
         body,
     };
-    outbox::park(subject, &parcel.from, (session, number), parked, state, delta)
+    outbox::park(
+        subject,
+        &parcel.from,
+        (session, number),
+        parked,
+        rules.level(),
+        state,
+        delta,
+    )
 }

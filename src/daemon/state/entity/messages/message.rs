@@ -90,7 +90,7 @@ pub struct Tally {
     pub outstanding: u64,
     /// Messages that were refused and are parked.
     pub parked: u64,
-    /// Rows of both, and of bodies that they share. Unit: bytes.
+    /// Rows of outstanding messages, of bodies that they share, and of messages parked below feature level 3. Unit: bytes.
     #[serde(deserialize_with = "codec::or_default")]
     pub bytes: u64,
     /// Number of the last body that messages shared.

@@ -90,7 +90,7 @@ pub(crate) fn is_choked(entity: &Position, level: u32, state: &dyn State) -> Res
 }
 
 /// The part of an entity's tally that counts towards its limits.
-fn bounded_tally(entity: &Position, level: u32, state: &dyn State) -> Result<Tally, StateError> {
+pub(super) fn bounded_tally(entity: &Position, level: u32, state: &dyn State) -> Result<Tally, StateError> {
     let mut tally: Tally = read_row(&tally_row(entity), state)?.unwrap_or_default();
     if level >= level::PARKED_REFUSALS {
         (tally.parked, tally.bytes) = (0, outstanding_bytes(tally.outstanding, tally.bytes));
@@ -98,7 +98,7 @@ fn bounded_tally(entity: &Position, level: u32, state: &dyn State) -> Result<Tal
     Ok(tally)
 }
 
-/// An upper bound for the bytes of `outstanding` messages, when these and the parked ones together have `bytes`.
+/// An upper bound for the bytes of `outstanding` messages. A tally's `bytes` also include messages that were parked below level 3.
 pub fn outstanding_bytes(outstanding: u64, bytes: u64) -> u64 {
     bytes.min(outstanding.saturating_mul(ENTRY_BYTES_MAX as u64))
 }
@@ -327,8 +327,10 @@ pub(crate) fn operate(
     to: &Position,
     action: ActivityAction,
     by: String,
+    level: u32,
     state: &dyn State,
 ) -> Result<(), Stop> {
+    draft.level = level;
     let from = draft.position;
     let row = partner_row(from, to);
     let Some(mut partner) = read_row::<Partner>(&row, state)? else {
@@ -435,7 +437,10 @@ fn unpark(
     let length = row.len() + state.get(&row)?.map_or(0, |value| value.len());
     let mut tally = tally_of(draft, state)?;
     tally.parked = tally.parked.saturating_sub(1);
-    tally.bytes = tally.bytes.saturating_sub(length as u64);
+    tally.bytes = match draft.level >= level::PARKED_REFUSALS {
+        true => outstanding_bytes(tally.outstanding, tally.bytes),
+        false => tally.bytes.saturating_sub(length as u64),
+    };
     partner.parked = partner.parked.saturating_sub(1);
     draft.rows.insert(row, None);
     draft.rows.insert(tally_row(from), tally.row());
@@ -476,6 +481,7 @@ pub(crate) fn park(
     to: &Position,
     (session, mut number): (u64, u64),
     parked: Parked,
+    level: u32,
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<(), StateError> {
@@ -491,12 +497,11 @@ pub(crate) fn park(
     }
     partner.parked += 1;
     tally.parked += 1;
-    keep(
-        parked_row(&from, to, session, number),
-        codec::encode(&parked),
-        &mut tally,
-        state,
-    );
+    let (parked_at, value) = (parked_row(&from, to, session, number), codec::encode(&parked));
+    match level >= level::PARKED_REFUSALS {
+        true => state.put(parked_at, Some(value)),
+        false => keep(parked_at, value, &mut tally, state),
+    }
     state.put(row, Some(codec::encode(&partner)));
     put_tally(&from, tally, state, delta);
     delta.parked.push(ParkNews {

@@ -328,7 +328,7 @@ fn decide(
             because,
         } => {
             let by = format!("{by}: {because}");
-            return outbox::operate(draft, with, *action, by, state);
+            return outbox::operate(draft, with, *action, by, rules.level(), state);
         }
         Change::Reindex { field, indexed, stale } => {
             crate::entity::schemas::derived::resend(rules, field, *indexed, stale, draft)?;
