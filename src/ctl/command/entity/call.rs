@@ -95,8 +95,13 @@ pub(super) async fn reply(env: &Environment, service: &str, key: &str, id: Reque
     ended
 }
 
-/// Cancels the call with this request id or message id, and returns its state.
-async fn cancel_queued(client: &Client, service: &str, key: &str, id: RequestId) -> Result<CallState, CtlError> {
+/// Cancels the call with this request id or message id, and returns its request id and its state.
+async fn cancel_queued(
+    client: &Client,
+    service: &str,
+    key: &str,
+    id: RequestId,
+) -> Result<(RequestId, CallState), CtlError> {
     let listed = inbox(client, service, key, LIST_MAX).await?.messages;
     let request = match listed
         .iter()
@@ -104,7 +109,12 @@ async fn cancel_queued(client: &Client, service: &str, key: &str, id: RequestId)
         .map(|message| &message.origin)
     {
         Some(&Origin::Call(request)) => request,
-        _ => id,
+        Some(_) => {
+            let text =
+                format!("message {id} comes from a timer or an entity, and only a client's call can be cancelled");
+            return Err(CtlError::new(exit::CONFLICT, text).next("isxctl handler skip --help"));
+        }
+        None => id,
     };
     let lookup = Request::Inbox {
         service: service.to_owned(),
@@ -117,8 +127,8 @@ async fn cancel_queued(client: &Client, service: &str, key: &str, id: RequestId)
     };
     // A write that finds nothing to cancel would count as a change.
     match call_state(client.request(lookup).await?)? {
-        CallState::Queued => call_state(client.request(Request::Write(write)).await?),
-        ended => Ok(ended),
+        CallState::Queued => Ok((request, call_state(client.request(Request::Write(write)).await?)?)),
+        ended => Ok((request, ended)),
     }
 }
 
@@ -127,10 +137,14 @@ pub(super) async fn cancel(env: &Environment, service: &str, key: &str, request:
     let state = cancel_queued(&client, service, key, request).await;
     client.close().await;
     let (name, dry_run) = (format!("{service}/{}", visible::cell(key)), env.global.dry_run);
-    match state? {
+    let (request, state) = state?;
+    match state {
         CallState::Refused(reason) if reason == CANCELLED => {}
         CallState::Unknown => {
-            let text = format!("{name} has no call {request}: it was never queued, or its reply has expired");
+            let text = format!(
+                "{name} has no call {request}: it was never queued, its reply has expired, or this is the inbox id of a call \
+                 that has ended"
+            );
             return Err(CtlError::new(exit::NOT_FOUND, text));
         }
         _ => {
