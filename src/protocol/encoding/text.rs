@@ -104,6 +104,9 @@ rules! {
     "BodyOf::Reply" "params": 0, DOCUMENT_BYTES_MAX, Any;
     "BodyOf::Reply" "reply": 0, crate::inbox::REPLY_BYTES_MAX, Any;
     "BodyOf::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Timer" "action": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Timer" "name": 0, NAME_BYTES_MAX, Line;
+    "BodyOf::Timer" "params": 0, DOCUMENT_BYTES_MAX, Any;
     "Change::Activity" "because": 0, REASON_BYTES_MAX, Line;
     "Change::Activity" "by": 0, REASON_BYTES_MAX, Line;
     "Change::Patch" "0": 0, DOCUMENT_BYTES_MAX, Any;

@@ -132,6 +132,17 @@ pub enum BodyOf<R> {
         /// Any JSON value.
         reply: Bytes,
     },
+    /// A timer's message for a handler, while it is parked and when it is retried. Only nodes see it.
+    Timer {
+        /// The timer.
+        name: String,
+        /// When it was due. Unit: ms since 1970.
+        due_ms: u64,
+        /// The handler.
+        action: String,
+        /// A JSON object.
+        params: Bytes,
+    },
 }
 
 /// What became of a tentative operation.
@@ -394,6 +405,9 @@ impl Body {
         if let Self::Reply { reply, .. } = &self {
             return Self::named("reply", [br#"{"reply":"#, &reply[..], b"}"].concat().into());
         }
+        if let Self::Timer { action, params, .. } = self {
+            return Self::Call { action, params };
+        }
         let Self::Settlement(message) = &self else { return self };
         let (action, number, amount) = message.summary();
         Self::named(
@@ -465,6 +479,17 @@ impl<R> BodyOf<R> {
             Self::Cancelled { by } => BodyOf::Cancelled { by },
             Self::Settlement(message) => BodyOf::Settlement(message),
             Self::Reply { action, params, reply } => BodyOf::Reply { action, params, reply },
+            Self::Timer {
+                name,
+                due_ms,
+                action,
+                params,
+            } => BodyOf::Timer {
+                name,
+                due_ms,
+                action,
+                params,
+            },
         }
     }
 
@@ -475,7 +500,7 @@ impl<R> BodyOf<R> {
             Self::Merge { .. } => "merge",
             Self::Delete => "delete",
             Self::Detach { .. } => "detach",
-            Self::Call { action, .. } => action,
+            Self::Call { action, .. } | Self::Timer { action, .. } => action,
             Self::Attach { .. } => "attach",
             Self::Leave { .. } => "leave",
             Self::Reserve { .. } => "reserve",
@@ -524,6 +549,9 @@ impl<R> BodyOf<R> {
             Self::Decided { reason, .. } => reason.len() + 30,
             Self::Settlement(_) => NAME_BYTES_MAX + 40,
             Self::Reply { action, params, reply } => action.len() + params.len() + reply.len(),
+            Self::Timer {
+                name, action, params, ..
+            } => name.len() + action.len() + params.len() + 10,
             Self::Delete | Self::Confirm { .. } | Self::Cancel { .. } => 20,
         }
     }
@@ -561,7 +589,11 @@ impl Body {
                     self.action()
                 ),
             ),
-            Body::Decided { .. } | Body::Refused { .. } | Body::Cancelled { .. } | Body::Reply { .. } => bad(
+            Body::Decided { .. }
+            | Body::Refused { .. }
+            | Body::Cancelled { .. }
+            | Body::Reply { .. }
+            | Body::Timer { .. } => bad(
                 Code::BadRequest,
                 format!("`{}` is said by entities themselves and not by hand", self.action()),
             ),

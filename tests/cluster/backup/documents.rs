@@ -38,3 +38,28 @@ fn deleted_documents_return_with_their_links_and_spent_budgets() {
         says '"b"' isxctl campaign get c-3"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_timer_whose_message_is_parked_does_not_fire_again() {
+    let script = r#"
+        new_cluster a 1
+        echo 'service = "bill"
+              fields = { n = { type = "integer" }, open = { type = "boolean" } }
+              accept = [{ call = "fee", from = "bill", if = ["open = true"], ops = [{ op = "inc", path = "n", value = 1 }] }]' > bill.toml
+        isxctl service create bill --replicas 1 --schema bill.toml --timeout 60s
+        timer='{"name":"t","action":"fee","afterSeconds":4}'
+        isxctl entity bill commit b --data '{"put":{"n":0,"open":true},"timers":['$timer']}'
+        isxctl backup create --to b
+        isxctl entity bill patch b --set open=false
+        await '[ "$(isxctl entity bill timers b -o name)" = "" ] && delivered'
+        isxctl restore run --from b --service bill --yes
+        # On a slow machine the timer fires before the patch, and nothing is parked.
+        if isxctl activity list --parked | grep bill/b; then
+            says '^$' isxctl entity bill timers b -o name
+            says '"n": 0' isxctl entity bill get b
+            isxctl activity retry bill/b bill/b
+        fi
+        await 'isxctl entity bill get b | grep "\"n\": 1"'"#;
+    on(&Sandbox::empty(), "a", script);
+}

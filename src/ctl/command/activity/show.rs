@@ -378,7 +378,7 @@ pub(crate) fn brings(body: &Body) -> String {
         } => format!("msg {session}.{number}: {reason}"),
         Body::Cancelled { by } => format!("taken back by {by}"),
         Body::Reply { reply, .. } => String::from_utf8_lossy(reply).into_owned(),
-        Body::Delete | Body::Settlement(_) => String::new(),
+        Body::Delete | Body::Settlement(_) | Body::Timer { .. } => String::new(),
     };
     let mut short: String = text.chars().take(BRINGS_CHARS_MAX).collect();
     if short.len() < text.len() {
@@ -407,7 +407,8 @@ pub(crate) async fn show_pair(env: &Environment, entity: &Position, partner: &Po
         env.print_json(&object)?;
     } else {
         let now = now_ms();
-        let text: Vec<String> = both.iter().map(|direction| direction.text(now)).collect();
+        let directions = if entity == partner { &both[..1] } else { &both };
+        let text: Vec<String> = directions.iter().map(|direction| direction.text(now)).collect();
         env.print(&text.join("\n"))?;
     }
     Ok(match (differs, unknown) {

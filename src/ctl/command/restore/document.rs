@@ -7,10 +7,12 @@ use isx_protocol::error::{Code, Proof};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::InboxView;
 use isx_protocol::key::Position;
-use isx_protocol::request::{Change, Condition, Request, Response, Write};
+use isx_protocol::level;
+use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, Condition, Request, Response, Write};
 use isx_protocol::schema::{Document, Schema};
 use isx_protocol::tentative::Stage;
-use isx_state::entity::timers::schedule::NamedTimer;
+use isx_protocol::timer::{Schedule, reason_prefix};
+use isx_state::entity::timers::schedule::{NamedTimer, Stage as TimerStage};
 
 use super::timers::{self, TimerCounts};
 use crate::backup::Link;
@@ -122,7 +124,10 @@ impl Restorer<'_> {
             return plain(Verdict::Reserved, "it has messages in its inbox");
         }
         let (parts, timers) = match self.restores_timers {
-            true => timers::restore(&saved.timers, &live.timers, self.schema, self.level),
+            true => match self.without_parked(&key, &saved.timers).await? {
+                Some(saved) => timers::restore(&saved, &live.timers, self.schema, self.level),
+                None => return plain(Verdict::Reserved, "too many messages of its timers are parked"),
+            },
             false => Default::default(),
         };
         let write = Write {
@@ -157,6 +162,41 @@ impl Restorer<'_> {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// A timer whose message is parked has fired, and a retry would repeat it. `None` if not all parked messages could be read.
+    async fn without_parked(&self, key: &str, saved: &[NamedTimer]) -> Result<Option<Vec<NamedTimer>>, CtlError> {
+        let overdue = |named: &NamedTimer| match (named.stage, &named.timer.schedule) {
+            (TimerStage::Due(due_ms), Schedule::At(_) | Schedule::After(_)) if due_ms <= now_ms() => Some(due_ms),
+            _ => None,
+        };
+        let mut saved = saved.to_vec();
+        if self.level < level::PARKED_REFUSALS || saved.iter().all(|named| overdue(named).is_none()) {
+            return Ok(Some(saved));
+        }
+        let request = Request::Activities {
+            service: self.service.to_owned(),
+            key: key.to_owned(),
+            with: Some(Position::new(self.service, key)),
+            after: None,
+            limit: ACTIVITY_ITEMS_MAX,
+        };
+        let Response::Activities(view) = self.ask(request).await? else {
+            return Err(unexpected());
+        };
+        saved.retain_mut(|named| {
+            let prefix = overdue(named).map(|due_ms| reason_prefix(&named.timer.name, due_ms));
+            if prefix.is_some_and(|prefix| view.parked.iter().any(|parked| parked.reason.starts_with(&prefix))) {
+                named.stage = TimerStage::Fired;
+            }
+            named.is_declared || named.stage != TimerStage::Fired
+        });
+        let parked = view
+            .pairs
+            .iter()
+            .flat_map(|pair| &pair.sends)
+            .map(|sends| sends.parked as usize);
+        Ok((parked.sum::<usize>() <= view.parked.len()).then_some(saved))
     }
 
     async fn has_reservations(&self, key: &str) -> Result<bool, CtlError> {

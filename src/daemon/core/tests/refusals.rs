@@ -113,32 +113,72 @@ fn each_refused_timer_is_parked_and_none_is_compensated() {
     assert_eq!((app.parked(), app.n("a")), (0, 3));
 }
 
+fn timer(action: &str) -> Value {
+    json!({"timers": [{"name": "t", "action": action, "data": {"n": 5}, "afterSeconds": 0}]})
+}
+
 #[test]
-fn a_timer_that_its_handler_refuses_is_parked_unless_its_entity_is_gone() {
+fn a_timer_that_its_handler_refuses_is_parked_and_retried_as_that_timer() {
     let ring = "handler.ring = { from = [], attempts = 1, parked = 'refuse' }";
-    let timer = json!({"timers": [{"name": "t", "action": "ring", "data": {"n": 5}, "afterSeconds": 0}]});
-    for (settings, expected) in [("", 2), ("drop_refused = ['campaign.ring']", 0)] {
+    for (settings, parks) in [("", true), ("drop_refused = ['campaign.ring']", false)] {
         let mut app = app(&format!("{settings}\n{ring}"));
-        for outcome in [Outcome::Refused("no".into()), Outcome::Failed("boom".into())] {
-            app.commit("a", timer.clone());
-            app.cluster.run(20);
-            let task = app.task();
-            app.submit(&task, vec![outcome]);
-        }
-        assert_eq!(app.parked(), expected);
-        if expected > 0 {
+        app.commit("a", timer("ring"));
+        app.cluster.run(20);
+        let first = app.handle(Outcome::Refused("no".into())).messages.remove(0);
+        assert_eq!(app.parked(), usize::from(parks));
+        for outcome in [Outcome::Failed("boom".into()), done(json!({}))]
+            .into_iter()
+            .filter(|_| parks)
+        {
+            assert_eq!(app.parked(), 1);
             app.check_backup();
             app.hold("a", "a", ActivityAction::Retry);
             assert_eq!(app.parked(), 0);
             let task = app.task();
-            assert!(task.messages.len() == 2 && task.messages.iter().all(|message| message.data == r#"{"n":5}"#));
-            app.submit(&task, vec![done(json!({})); 2]);
+            assert_eq!(
+                (&task.messages[0].origin, &task.messages[0].data),
+                (&first.origin, &first.data)
+            );
+            app.submit(&task, vec![outcome]);
         }
-        app.commit("a", timer.clone());
-        app.cluster.run(20);
-        app.write("a", Change::Delete);
-        assert!(app.tasks().is_empty());
         assert_eq!((app.parked(), app.queued("a").len()), (0, 0));
+    }
+}
+
+#[test]
+fn the_messages_of_timers_end_with_their_entity_however_it_is_deleted() {
+    let deletes: [fn(&mut App); 4] = [
+        |app| _ = app.write("a", Change::Delete),
+        |app| _ = app.commit("a", json!({"ttlSeconds": 1})),
+        |app| _ = app.commit("b", send("a", &["delete"])),
+        |app| {
+            let task = app.task();
+            app.submit(&task, vec![done(json!({"delete": true}))]);
+        },
+    ];
+    for (at, delete) in deletes.into_iter().enumerate() {
+        let schema = SCHEMA.replace("accept = [", "accept = [{ on = 'delete', from = 'campaign' }, ");
+        let handlers = "handler.loose = { attempts = 1, parked = 'pass' }\nhandler.open.create = true";
+        let mut app = App::with(Cluster::with(1, true), &format!("{handlers}\n{schema}"));
+        app.commit("a", timer("loose"));
+        app.cluster.run(20);
+        let task = app.task();
+        app.submit(&task, vec![Outcome::Failed("boom".into())]);
+        for _ in 0..2 {
+            app.commit("a", timer("add"));
+            app.cluster.run(20);
+            app.call("a", "open");
+        }
+        assert_eq!(app.queued("a").len(), 5);
+        delete(&mut app);
+        app.cluster.run(100);
+        app.check_backup();
+        for _ in 0..2 {
+            let task = app.task();
+            assert_eq!(task.messages[0].handler, "open", "delete {at}");
+            app.submit(&task, vec![done(json!({"put": {}}))]);
+        }
+        assert_eq!((app.parked(), app.queued("a").len()), (0, 0), "delete {at}");
     }
 }
 

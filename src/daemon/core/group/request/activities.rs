@@ -223,7 +223,7 @@ fn parked(from: &Position, to: &Position, limit: usize, state: &dyn State) -> Re
                     code: parked.code,
                     reason: parked.reason,
                     wall_ms: parked.wall_ms,
-                    body: parked.body,
+                    body: parked.body.for_clients(),
                 });
             }
             Err(error) => bad = Some(error),

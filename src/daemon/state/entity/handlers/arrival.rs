@@ -5,7 +5,6 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Origin, check_data_size};
 use isx_protocol::key::Position;
-use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::request::{Change, Write};
 use isx_protocol::reservation::Settlement;
@@ -65,11 +64,7 @@ pub(crate) fn arrive(
     let mut inbox = Inbox::load(&subject.position, state)?;
     let (data, kind) = match &letter.body {
         Body::Call { action, params } if let Some(handler) = schema.handler(action) => {
-            // A timer's parked message is retried as a message from the entity itself, which can set any timer anyway.
-            let is_own = |from: &Position| {
-                rules.level() >= level::PARKED_REFUSALS && handler.trigger.is_none() && *from == subject.position.name()
-            };
-            let service = sender.filter(|from| !is_own(from)).map(|from| from.parts().0);
+            let service = sender.map(|from| from.parts().0);
             if let Some(service) = service.filter(|service| !handler.takes_from(service)) {
                 let text = format!("{}.{action} takes no messages from {service}", schema.service);
                 return Ok(Arrival::Refused(WireError::new(Code::NotAccepted, text)));

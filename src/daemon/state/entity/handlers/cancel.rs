@@ -1,9 +1,10 @@
-//! Ends a call before its handler has a result: at the caller's request, or at its deadline.
+//! Ends a message before its handler has a result: a call at the caller's request or at its deadline, and a timer's with its entity.
 use bytes::Bytes;
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::Origin;
+use isx_protocol::key::Position;
 
 use super::results::Handling;
 use super::{CALL, Header, Inbox, Kind, Queued, row, view};
@@ -64,15 +65,62 @@ fn remove(
             inbox.pop(&call, state)?;
             return Ok(Some(call));
         }
-        let mut place = call.clone();
-        (place.kind, place.message.handler, place.message.data) =
-            (Kind::Cancelled, PLACEHOLDER.to_owned(), Bytes::from_static(b"{}"));
-        inbox.header.count(&call, -1);
-        inbox.header.count(&place, 1);
-        state.put(inbox.message_row(number), Some(codec::encode(&place)));
+        leave_placeholder(inbox, number, &call, state);
         return Ok(Some(call));
     }
     let parked = view::set_aside(inbox, None, 1, &is_it, state)?.pop();
     parked.iter().for_each(|call| inbox.set_aside(call, -1, state));
     Ok(parked)
+}
+
+fn leave_placeholder(inbox: &mut Inbox, number: u64, queued: &Queued, state: &mut dyn State) {
+    let mut place = queued.clone();
+    (place.kind, place.message.handler, place.message.data) =
+        (Kind::Cancelled, PLACEHOLDER.to_owned(), Bytes::from_static(b"{}"));
+    inbox.header.count(queued, -1);
+    inbox.header.count(&place, 1);
+    state.put(inbox.message_row(number), Some(codec::encode(&place)));
+}
+
+/// Removes the messages of timers from the inbox of an entity that was deleted. They must not reach a new entity of its key.
+/// The search is bounded; messages beyond it are refused in their turn, like all others.
+pub(super) fn timers(inbox: &mut Inbox, state: &mut dyn State) -> Result<(), StateError> {
+    let is_it =
+        |queued: &Queued| matches!(queued.message.origin, Origin::Timer { .. }) && queued.kind != Kind::Cancelled;
+    let mut bytes = 0;
+    for number in (inbox.header.first..inbox.header.next).take(view::SEARCH_MAX as usize) {
+        let Some(queued) = inbox.get(number - inbox.header.first, state)? else {
+            break;
+        };
+        match is_it(&queued) {
+            true if number == inbox.header.first => drop(inbox.pop(&queued, state)?),
+            true => leave_placeholder(inbox, number, &queued, state),
+            false => {}
+        }
+        bytes += queued.size();
+        if bytes >= view::SET_ASIDE_BYTES {
+            break;
+        }
+    }
+    let parked = view::set_aside(inbox, None, view::SEARCH_MAX as usize, &|_| true, state)?;
+    for queued in parked.iter().filter(|queued| is_it(queued)) {
+        inbox.set_aside(queued, -1, state);
+    }
+    Ok(())
+}
+
+/// The same where no inbox is loaded, which is everywhere but in a handler's commit.
+pub(crate) fn timers_of(
+    entity: &Position,
+    context: Context,
+    state: &mut dyn State,
+    delta: &mut Delta,
+) -> Result<(), StateError> {
+    let mut inbox = Inbox::load(entity, state)?;
+    // With a later place, the log is being applied again over newer rows.
+    if inbox.header.place <= context.change_at {
+        timers(&mut inbox, state)?;
+        inbox.store(context, state, delta);
+    }
+    Ok(())
 }

@@ -17,11 +17,11 @@ use isx_protocol::level;
 use isx_protocol::schema::Document;
 use isx_protocol::schema::handler::{Handler, Trigger};
 
-use super::{CALL, Inbox, Kind, Queued, Run, arrival, row};
+use super::{CALL, Inbox, Kind, Queued, Run, arrival, cancel, row};
 use crate::entity::document::subject::Subject;
 use crate::entity::messages::message::{Outgoing, Parked};
 use crate::entity::messages::{inbox, outbox};
-use crate::entity::timers::timer;
+use crate::entity::timers::{messages, timer};
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, outcome, refuse};
 use crate::entity::write::effects::Rules;
@@ -120,7 +120,7 @@ impl Handling<'_> {
                 break;
             };
             let handler = settings(self.rules, &front.message.handler);
-            let is_first = receipt.committed == 0;
+            let (is_first, existed) = (receipt.committed == 0, self.subject.head.exists);
             let needs_version = !handler.is_stateless && !matches!(result.outcome, Outcome::Failed(_));
             if needs_version && !std::mem::replace(&mut is_checked, true) && version != self.subject.head.version {
                 reached(Mark::ResultConflicts);
@@ -157,6 +157,10 @@ impl Handling<'_> {
             }
             next = inbox.pop(&front, self.state)?;
             receipt.committed += 1;
+            if existed && !self.subject.head.exists && self.rules.level() >= level::LASTING_TIMERS {
+                cancel::timers(inbox, self.state)?;
+                next = inbox.get(0, self.state)?;
+            }
         }
         Ok(receipt)
     }
@@ -256,22 +260,41 @@ impl Handling<'_> {
             }
             Kind::Declarative(letter) => letter.returns.then(|| letter.body.clone()),
         };
-        let (from, session, number) = match &message.origin {
-            Origin::Message { from, session, number } => (from.clone(), *session, *number),
-            // A timer sends as its entity, and ends with it.
-            Origin::Timer { .. } if always_returns && self.subject.head.exists => (self.subject.position.name(), 0, 0),
-            _ => return Ok(()),
+        let Origin::Message { from, session, number } = &message.origin else {
+            if always_returns && self.subject.head.exists {
+                let call = Body::Call {
+                    action: message.handler.clone(),
+                    params: message.data.clone(),
+                };
+                let Self {
+                    subject,
+                    context,
+                    rules,
+                    state,
+                    delta,
+                } = self;
+                messages::park(
+                    subject,
+                    (&message.origin, &call),
+                    (code, reason),
+                    *context,
+                    *rules,
+                    *state,
+                    delta,
+                )?;
+            }
+            return Ok(());
         };
         let body = Arc::new(Body::Refused {
-            session,
-            number,
+            session: *session,
+            number: *number,
             action: message.handler.clone(),
             code,
             reason: reason_text(reason),
             returned: returned.map(|body| Box::new(body.into_returned())),
         });
         let answer = Outgoing {
-            to: from,
+            to: from.clone(),
             body,
             returns: false,
         };

@@ -21,7 +21,7 @@ const TASK_BYTES: usize = 512 << 10;
 /// One write retries or skips parked messages of about this size. Unit: bytes.
 pub(super) const SET_ASIDE_BYTES: usize = 4 << 20;
 /// A search for one message reads at most so many others.
-const SEARCH_MAX: u64 = 1_000;
+pub(super) const SEARCH_MAX: u64 = 1_000;
 
 /// The entity with its first messages. `None` if the front needs no worker, or is not for this one.
 pub fn task(entity: &Position, pull: &Pull, rules: &dyn Rules, state: &dyn State) -> Result<Option<Task>, StateError> {

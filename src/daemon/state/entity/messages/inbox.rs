@@ -11,6 +11,7 @@ use crate::entity::handlers::arrival::{self, Arrival};
 use crate::entity::pools::settlement;
 use crate::entity::pools::tentative;
 use crate::entity::schemas::schema;
+use crate::entity::timers;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Lasts, Stop, outcome, refuse};
 use crate::entity::write::effects::Rules;
@@ -29,6 +30,7 @@ use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::accept::Verdict;
 use isx_protocol::schema::{Accept, Document, Schema, index};
+use isx_protocol::timer;
 
 /// What a parcel's delivery led to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -139,7 +141,11 @@ pub fn deliver(
     let (mut number, mut refused, mut lags_ms) = (last, Vec::new(), Vec::new());
     for letter in &letters[skip..] {
         let (trace, letter) = split_trace(letter);
-        let letter: Option<Letter> = codec::decode(letter).ok();
+        let mut letter: Option<Letter> = codec::decode(letter).ok();
+        let sender = letter
+            .as_mut()
+            .and_then(timers::messages::unwrap)
+            .unwrap_or_else(|| origin(parcel, number + 1));
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
         if legacy::exceeds(state.made(), knobs::made_bytes_max())
@@ -149,14 +155,7 @@ pub fn deliver(
         }
         delta.spans.begin_message(trace, parcel, number + 1, letter.as_ref());
         let arrival = match &letter {
-            Some(letter) => arrival::arrive(
-                &subject,
-                (origin(parcel, number + 1), letter),
-                context,
-                rules,
-                state,
-                delta,
-            )?,
+            Some(letter) => arrival::arrive(&subject, (sender.clone(), letter), context, rules, state, delta)?,
             None => Arrival::Apply,
         };
         if matches!(arrival, Arrival::Later) {
@@ -169,11 +168,25 @@ pub fn deliver(
                 .as_ref()
                 .map(|letter| context.wall_ms.saturating_sub(letter.wall_ms)),
         );
+        if let (Arrival::Refused(error), Some(letter)) = (&arrival, &letter)
+            && timers::messages::park(
+                &mut subject,
+                (&sender, &letter.body),
+                (error.code, &error.text),
+                context,
+                rules,
+                state,
+                delta,
+            )?
+        {
+            delta.spans.end(false);
+            continue;
+        }
         let is_taken = take(
             &mut subject,
             parcel,
             number,
-            (letter, arrival),
+            (letter, arrival, ""),
             context,
             rules,
             state,
@@ -212,6 +225,7 @@ fn may_cause(letter: &Letter) -> bool {
         | Body::Delete
         | Body::Detach { .. }
         | Body::Call { .. }
+        | Body::Timer { .. }
         | Body::Attach { .. }
         | Body::Reserve { .. } => true,
         Body::Leave { .. }
@@ -242,6 +256,12 @@ pub(crate) fn take_from(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<bool, StateError> {
+    let reason_prefix = match &origin {
+        Origin::Timer { name, due_ms } if rules.level() >= level::PARKED_REFUSALS => {
+            timer::reason_prefix(name, *due_ms)
+        }
+        _ => String::new(),
+    };
     let (from, session, number) = match origin {
         Origin::Message { from, session, number } => (from, session, number),
         Origin::Call(_) | Origin::Timer { .. } => (subject.position.name(), 0, 0),
@@ -257,7 +277,7 @@ pub(crate) fn take_from(
         subject,
         &parcel,
         number,
-        (Some(letter), arrival),
+        (Some(letter), arrival, &reason_prefix),
         context,
         rules,
         state,
@@ -271,7 +291,7 @@ fn take(
     subject: &mut Subject,
     parcel: &Parcel,
     number: u64,
-    (letter, arrival): (Option<Letter>, Arrival),
+    (letter, arrival, reason_prefix): (Option<Letter>, Arrival, &str),
     context: Context,
     rules: &dyn Rules,
     state: &mut dyn State,
@@ -359,7 +379,8 @@ fn take(
             remember(subject, parcel, letter.body, rules, context, state, delta)?;
             Ok(false)
         }
-        Err(error) => {
+        Err(mut error) => {
+            error.text.insert_str(0, reason_prefix);
             let (action, depth) = (letter.body.action().to_owned(), letter.depth);
             let returns = letter.returns || is_always_returned(&letter.body, parcel, rules);
             let returned = returns.then(|| letter.body.into_returned());

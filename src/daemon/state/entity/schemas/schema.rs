@@ -135,6 +135,7 @@ impl Rules for BySchema<'_> {
             | Body::Decided { .. }
             | Body::Settlement(_)
             | Body::Reply { .. }
+            | Body::Timer { .. }
             | Body::Cancelled { .. } => receive_plainly(body, draft),
         }
     }

@@ -9,7 +9,7 @@ use isx_protocol::schema::{Document, Schema};
 use isx_protocol::timer::{Schedule, TIMERS_MAX, Timer};
 use serde::{Deserialize, Serialize};
 
-use super::{declared, timer};
+use super::{declared, messages, timer};
 use crate::cron;
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers as queue;
@@ -323,8 +323,22 @@ pub fn fire(
     state.put(list_row(entity), (!all.is_empty()).then(|| codec::encode(&all)));
     timer::set(entity, due.what.clone(), next_ms, state, delta);
     // Last, because the message may delete the entity or move this timer.
-    if let Some(message) = to_apply {
-        inbox::take_from(&mut subject, message, context, rules, state, delta)?;
+    if let Some((origin, letter, arrival)) = to_apply {
+        let is_parked = match &arrival {
+            Arrival::Refused(error) => messages::park(
+                &mut subject,
+                (&origin, &letter.body),
+                (error.code, &error.text),
+                context,
+                rules,
+                state,
+                delta,
+            )?,
+            _ => false,
+        };
+        if !is_parked {
+            inbox::take_from(&mut subject, (origin, letter, arrival), context, rules, state, delta)?;
+        }
     }
     subject.store(state, delta);
     Ok(())

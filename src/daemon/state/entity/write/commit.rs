@@ -14,6 +14,7 @@ use crate::rows::{State, StateError};
 use isx_protocol::activity::Sent;
 use isx_protocol::change::{How, Version};
 
+use crate::entity::handlers::cancel;
 use crate::entity::messages::broadcast;
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
@@ -31,6 +32,8 @@ pub(crate) struct Decided {
     opened: Vec<(Position, i32)>,
     timers: Vec<(Bytes, Option<u64>)>,
     depth: u8,
+    /// Whether a delete has to remove the messages of timers from the inbox. A handler's results do that themselves.
+    clears_inbox: bool,
 }
 
 impl Draft<'_> {
@@ -47,6 +50,7 @@ impl Draft<'_> {
             opened: self.opened,
             timers: self.timers,
             depth: self.depth,
+            clears_inbox: self.level >= isx_protocol::level::LASTING_TIMERS && !self.is_handler,
         }
     }
 }
@@ -124,6 +128,9 @@ impl Subject {
         }
         if deletes && isx_protocol::schema::index::parts(self.position.parts().0).is_none() {
             schedule::clear(&self.position, state, delta)?;
+            if decided.clears_inbox {
+                cancel::timers_of(&self.position, context, state, delta)?;
+            }
         }
         if has_tally {
             outbox::note_kept(&self.position, state, delta)?;

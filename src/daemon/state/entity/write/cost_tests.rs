@@ -232,6 +232,12 @@ fn a_parcel_makes_no_more_than_its_bound() {
             params: object(),
             reply: object(),
         },
+        Body::Timer {
+            name: name.clone(),
+            due_ms: 1,
+            action: name.clone(),
+            params: object(),
+        },
     ];
     let seen: BTreeSet<u8> = bodies.iter().map(kind).collect();
     assert_eq!(seen, kinds::<Body>(), "each kind of message has a case");

@@ -142,6 +142,7 @@ pub fn receive_plainly(body: &Body, draft: &mut Draft<'_>) -> Result<(), Stop> {
         Body::Delete | Body::Refused { .. } | Body::Cancelled { .. } | Body::Decided { .. } | Body::Reply { .. } => {}
         Body::Detach { .. }
         | Body::Call { .. }
+        | Body::Timer { .. }
         | Body::Attach { .. }
         | Body::Leave { .. }
         | Body::Reserve { .. }
