@@ -171,7 +171,12 @@ fn replace_codes(response: &mut request::Response) {
 fn replace_in_body(body: &mut Body) {
     *body = body.clone().for_clients();
     if let BodyOf::Refused { code, returned, .. } = body {
-        returned.take_if(|returned| matches!(**returned, BodyOf::Settlement(_) | BodyOf::Reply { .. }));
+        returned.take_if(|body| {
+            matches!(
+                **body,
+                BodyOf::Settlement(_) | BodyOf::Reply { .. } | BodyOf::Timer { .. }
+            )
+        });
         replace_code(code);
         if let Some(BodyOf::Refused { code, .. }) = returned.as_deref_mut() {
             replace_code(code);
