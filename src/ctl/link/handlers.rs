@@ -10,7 +10,7 @@ use crate::error::CtlError;
 use isx_client::{Client, ClientError};
 use isx_protocol::change::prefix_range;
 use isx_protocol::error::Code;
-use isx_protocol::id::NodeId;
+use isx_protocol::id::{NodeId, RequestId};
 use isx_protocol::inbox::{HandlerStats, InboxQuery, InboxResponse, InboxSummary, InboxView, LIST_MAX};
 use isx_protocol::key::KeyOrder;
 use isx_protocol::level::{self, NodeLevels};
@@ -106,6 +106,15 @@ pub(crate) async fn inbox(client: &Client, service: &str, key: &str, limit: u32)
             InboxResponse::View(view) => Ok(view),
             _ => Err(unexpected()),
         },
+    }
+}
+
+/// What the first message of an inbox is doing. `None` if it has left, or if the shard cannot say, as below feature level 3.
+pub(crate) async fn progress(client: &Client, service: &str, key: &str, id: RequestId) -> Option<String> {
+    let answer = client.request(query(service, key, InboxQuery::Progress { request: id }));
+    match inbox_response(answer.await.ok()?) {
+        Ok(InboxResponse::Progress(progress)) => progress.map(|progress| progress.cause),
+        _ => None,
     }
 }
 

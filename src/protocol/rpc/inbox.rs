@@ -277,7 +277,7 @@ pub enum InboxQuery {
     Show { limit: u32 },
     /// Whether this message is still in the inbox. Answered with [`InboxResponse::Flag`].
     IsQueued { from: Position, session: u64, number: u64 },
-    /// Why this call is still queued. Answered with [`InboxResponse::Progress`].
+    /// Why this call, or the first message if this is its id, is still queued. Answered with [`InboxResponse::Progress`].
     Progress { request: RequestId },
 }
 

@@ -252,7 +252,7 @@ fn a_hot_entity_is_handled_in_order_and_in_batches() {
 #[test]
 fn a_slow_handler_keeps_its_lease_and_finishes_during_a_shutdown() {
     test(async {
-        let (_cluster, client) = start().await;
+        let (cluster, client) = start().await;
         client.put("account", "a", "{}").await.unwrap();
         let (first, second) = (queue_add(&client, "a", 1).await, queue_add(&client, "a", 2).await);
         let (runs, gate) = (Arc::new(AtomicU32::new(0)), Arc::new(Semaphore::new(0)));
@@ -268,6 +268,9 @@ fn a_slow_handler_keeps_its_lease_and_finishes_during_a_shutdown() {
         let Running { shutdown, ended } = Running::start(Worker::new(client.clone()).handler("account", "add", slow));
         until("the lease to be outlasted", async || runs.load(Ordering::Relaxed) > 10).await;
         assert_eq!(inbox(&client, "account", "a").await.messages[0].failures, 0);
+        let why = tokio::task::spawn_blocking(move || (cluster.home.run("isxctl why account/a").out, cluster));
+        let (why, _cluster) = why.await.unwrap();
+        assert!(why.contains("is for account.add: the message is running"), "{why}");
 
         drop(shutdown);
         // The open pull may still receive this one.

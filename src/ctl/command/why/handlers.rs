@@ -9,13 +9,14 @@ use crate::command::handler::parked::blocked;
 use crate::command::health::handlers::{NO_WORKER, PARKED, START_A_WORKER, lacks_worker, no_worker};
 use crate::environment::Environment;
 use crate::link::Cluster;
-use crate::link::handlers::inbox;
+use crate::link::handlers::{inbox, progress};
 use crate::render::shell::command;
 use crate::render::text::{counted, span};
 use isx_client::Client;
 use isx_protocol::inbox::{Front, HandlerName, HandlerStats, InboxSummary};
 
 const BACKOFF: &str = "HANDLER_BACKOFF";
+const INBOX: &str = "INBOX";
 /// The most handlers whose latest failure is looked up.
 const FOLLOWED_MAX: usize = 10;
 
@@ -38,7 +39,14 @@ pub(super) async fn of_entity(
     let error = first
         .and_then(|message| message.error)
         .or_else(|| summary.last_error.clone().map(|error| error.text));
-    Some(of_inbox(cluster, service, &summary, &error.unwrap_or_default()))
+    let mut causes = of_inbox(cluster, service, &summary, &error.unwrap_or_default());
+    if let Some(front) = summary.front.filter(|front| !front.handler.is_empty())
+        && let Some(cause) = causes.iter_mut().find(|cause| cause.code == INBOX)
+        && let Ok(Some(progress)) = timeout(patience, progress(client, service, key, front.id)).await
+    {
+        cause.what += &format!(": {progress}");
+    }
+    Some(causes)
 }
 
 fn of_inbox(cluster: &Cluster, service: &str, inbox: &InboxSummary, error: &str) -> Vec<Cause> {
@@ -116,7 +124,7 @@ fn of_front(cluster: &Cluster, service: &str, inbox: &InboxSummary, front: &Fron
             format!("for {name}")
         };
         let cause = Cause::new(
-            "INBOX",
+            INBOX,
             &entity,
             format!("has {count} in its inbox; the first is {first}"),
         );

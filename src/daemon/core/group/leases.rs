@@ -177,7 +177,7 @@ impl ShardGroup {
         }
     }
 
-    /// Says why a call is still queued.
+    /// Says why a call or the first message is still queued.
     pub(super) fn progress(
         &self,
         shard: ShardId,
@@ -188,14 +188,14 @@ impl ShardGroup {
         let Some(replica) = self.shards.replicas.get(&shard).filter(|replica| replica.is_readable()) else {
             return Ok(not_current(shard));
         };
-        let blocker = match view::call(entity, request, replica.clock.at(entity), state)? {
-            CallState::Queued => view::blocker(&Inbox::load(entity, state)?, request, state)?,
-            _ => None,
-        };
+        let is_queued_call = view::call(entity, request, replica.clock.at(entity), state)? == CallState::Queued;
+        let blocker = view::blocker(&Inbox::load(entity, state)?, request, state)?;
+        let blocker = blocker.filter(|(message, _)| is_queued_call || message.id == request);
         let progress = blocker.map(|(message, is_the_call)| {
             let name = HandlerName::new(entity.parts().0, &message.handler);
             let subject = match is_the_call {
                 true => "the call".to_owned(),
+                false if message.id == request => "the message".to_owned(),
                 false => format!("an earlier message for {name}"),
             };
             let mut cause = match self.handlers.index.holder(entity) {

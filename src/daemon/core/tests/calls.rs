@@ -109,6 +109,8 @@ fn a_waiting_call_has_a_cause() {
     );
     let task = app.task();
     assert_eq!(app.cause(first), Some(("the call is running".into(), false)));
+    let by_id = app.cause(task.messages[0].id);
+    assert_eq!(by_id, Some(("the message is running".into(), false)));
     app.submit(&task, vec![Outcome::Failed("boom".into())]);
     let behind = "an earlier message for campaign.add is parked; attempt 1 failed: boom";
     assert_eq!(app.cause(second), Some((behind.into(), true)));
