@@ -5,7 +5,7 @@ use isx_client::ClientError;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof};
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::InboxView;
+use isx_protocol::inbox::{InboxView, LIST_MAX, Origin};
 use isx_protocol::key::Position;
 use isx_protocol::level;
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, Condition, Request, Response, Write};
@@ -29,7 +29,7 @@ pub(super) struct Saved {
     /// The confirmed amount of each pool. A delete clears it, and without it a spent budget could be spent again.
     pub(super) spent: Vec<(String, i64)>,
     pub(super) timers: Vec<NamedTimer>,
-    /// Messages waited in its inbox. They are not restored, because they may have been handled since.
+    /// Messages for it waited in its inbox, or were parked by itself. They are not restored, because they may have been handled since.
     pub(super) had_inbox: bool,
 }
 
@@ -41,7 +41,7 @@ pub(super) enum Verdict {
     Kept,
     Same,
     Expired,
-    /// It has open reservations, or messages in its inbox.
+    /// It has open reservations, or messages that wait.
     Reserved,
     Refused,
 }
@@ -124,9 +124,9 @@ impl Restorer<'_> {
             return plain(Verdict::Reserved, "it has messages in its inbox");
         }
         let (parts, timers) = match self.restores_timers {
-            true => match self.without_parked(&key, &saved.timers).await? {
-                Some(saved) => timers::restore(&saved, &live.timers, self.schema, self.level),
-                None => return plain(Verdict::Reserved, "too many messages of its timers are parked"),
+            true => match self.without_pending(&key, &saved.timers).await? {
+                Ok(saved) => timers::restore(&saved, &live.timers, self.schema, self.level),
+                Err(why) => return plain(Verdict::Reserved, why),
             },
             false => Default::default(),
         };
@@ -164,15 +164,20 @@ impl Restorer<'_> {
         }
     }
 
-    /// A timer whose message is parked has fired, and a retry would repeat it. `None` if not all parked messages could be read.
-    async fn without_parked(&self, key: &str, saved: &[NamedTimer]) -> Result<Option<Vec<NamedTimer>>, CtlError> {
+    /// Marks the timers whose messages still exist as fired, because those messages would repeat them. The error says why that
+    /// cannot be decided.
+    async fn without_pending(
+        &self,
+        key: &str,
+        saved: &[NamedTimer],
+    ) -> Result<Result<Vec<NamedTimer>, &'static str>, CtlError> {
         let overdue = |named: &NamedTimer| match (named.stage, &named.timer.schedule) {
             (TimerStage::Due(due_ms), Schedule::At(_) | Schedule::After(_)) if due_ms <= now_ms() => Some(due_ms),
             _ => None,
         };
         let mut saved = saved.to_vec();
         if self.level < level::PARKED_REFUSALS || saved.iter().all(|named| overdue(named).is_none()) {
-            return Ok(Some(saved));
+            return Ok(Ok(saved));
         }
         let request = Request::Activities {
             service: self.service.to_owned(),
@@ -184,19 +189,28 @@ impl Restorer<'_> {
         let Response::Activities(view) = self.ask(request).await? else {
             return Err(unexpected());
         };
+        // The view does not say whether an outstanding message is a timer's that was retried.
+        if !view.messages.is_empty() {
+            return Ok(Err("it has outstanding messages to itself"));
+        }
+        let sends = view.pairs.iter().flat_map(|pair| &pair.sends);
+        if sends.map(|sends| sends.parked as usize).sum::<usize>() > view.parked.len() {
+            return Ok(Err("too many messages of its timers are parked"));
+        }
+        let queued = inbox(&self.link.client, self.service, key, LIST_MAX).await?.messages;
         saved.retain_mut(|named| {
-            let prefix = overdue(named).map(|due_ms| reason_prefix(&named.timer.name, due_ms));
-            if prefix.is_some_and(|prefix| view.parked.iter().any(|parked| parked.reason.starts_with(&prefix))) {
-                named.stage = TimerStage::Fired;
+            if let Some(due_ms) = overdue(named) {
+                let (name, prefix) = (named.timer.name.clone(), reason_prefix(&named.timer.name, due_ms));
+                let origin = Origin::Timer { name, due_ms };
+                if view.parked.iter().any(|parked| parked.reason.starts_with(&prefix))
+                    || queued.iter().any(|message| message.origin == origin)
+                {
+                    named.stage = TimerStage::Fired;
+                }
             }
             named.is_declared || named.stage != TimerStage::Fired
         });
-        let parked = view
-            .pairs
-            .iter()
-            .flat_map(|pair| &pair.sends)
-            .map(|sends| sends.parked as usize);
-        Ok((parked.sum::<usize>() <= view.parked.len()).then_some(saved))
+        Ok(Ok(saved))
     }
 
     async fn has_reservations(&self, key: &str) -> Result<bool, CtlError> {

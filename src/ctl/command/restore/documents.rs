@@ -41,7 +41,7 @@ struct Report {
     verdicts: BTreeMap<Verdict, (u64, Vec<(String, String)>)>,
     messages: usize,
     timers: TimerCounts,
-    /// Entities that are written, and had messages in their inboxes in the backup.
+    /// Entities that are written, and had waiting or parked messages in the backup.
     inboxes: u64,
 }
 
@@ -261,6 +261,11 @@ impl Job<'_> {
                         }
                         (Data::NamedTimers(timers), Some(saved)) => saved.timers = timers,
                         (Data::InboxMessage { .. }, Some(saved)) => saved.had_inbox = true,
+                        (Data::Parked { to, .. } | Data::Message { to, .. }, Some(saved))
+                            if to.parts() == (shard.range.service(), Some(&record.key)) =>
+                        {
+                            saved.had_inbox = true;
+                        }
                         _ => {}
                     }
                 }
@@ -334,7 +339,7 @@ impl Report {
         text += &self.timers.text(tense);
         if self.inboxes > 0 {
             text += &format!(
-                "inboxes   {} not restored: messages waited there in the backup, and may have been handled or refused since\n",
+                "inboxes   {} not restored: messages were waiting or parked in the backup, and may have been handled or refused since\n",
                 self.inboxes
             );
         }
