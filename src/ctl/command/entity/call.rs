@@ -253,7 +253,10 @@ impl Call<'_> {
         let (word, code, remark) = match state {
             CallState::Unknown => {
                 let text = format!("{name} has no call {id}: it was never queued, or its reply has expired");
-                return Err(CtlError::new(exit::NOT_FOUND, text));
+                let mut error = CtlError::new(exit::NOT_FOUND, text);
+                let hint = "the id must be the call's request id, which `inbox -o wide` shows as REQUEST";
+                error.causes.push(hint.to_owned());
+                return Err(error);
             }
             CallState::Replied { version, reply } => {
                 document["version"] = json!(version);

@@ -58,11 +58,11 @@ pub(super) async fn run(env: &Environment, client: &Client, target: &Target, pre
         .with(&found);
     listing.about.push(("service", target.service.clone().into()));
     let parked: u64 = found.iter().map(|inbox| target.parked_in(inbox)).sum();
-    env.print_summed_up(
-        &mut listing,
-        limit,
-        &format!("{target}: {}", counted(parked as usize, "parked message")),
-    )
+    let mut summary = format!("{target}: {}", counted(parked as usize, "parked message"));
+    if parked == 0 {
+        summary += "; `isxctl activity list --parked` shows refused messages, also those of timers";
+    }
+    env.print_summed_up(&mut listing, limit, &summary)
 }
 
 /// The messages that wait behind a parked one.
