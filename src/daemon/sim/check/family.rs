@@ -94,6 +94,10 @@ impl Family {
         }
         let is_new = self.seen.insert((from.clone(), to.clone(), *session, *number));
         let (service, key) = to.parts();
+        // A child that has left gets no message when its parent resumes, and may return before the next pause.
+        if is_new && !refused && key == Some(RARE) && matches!(letter.body, Body::Leave { .. }) {
+            self.paused.remove(from);
+        }
         let mut by_messages = CHILDREN.iter().chain(&RARE_CHILDREN);
         let is_ours = service == "profile" && by_messages.any(|known| Some(*known) == key);
         if is_new && is_ours && !refused {
