@@ -38,7 +38,10 @@ async fn put_on(
         let done = written(&client, "campaign", &campaign, combined(round, &profiles), &full).await;
         assert_eq!(done.version, round, "one version for each update");
         let to = |action: &str| done.sent.iter().filter(|sent| sent.action == action).count();
-        assert_eq!((to("put"), to("hear")), (profiles.len(), profiles.len()));
+        // An outbox with space for the puts alone sends the action in pages, and the answer has one message for all children.
+        let is_paged = done.sent.iter().any(|sent| sent.to == Position::new("profile", "*"));
+        let actions = if is_paged { 1 } else { profiles.len() };
+        assert_eq!((to("put"), to("hear")), (profiles.len(), actions));
         rounds.fetch_add(1, Ordering::Relaxed);
     }
     eprintln!(
