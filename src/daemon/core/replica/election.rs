@@ -113,15 +113,28 @@ impl Replica {
 
     /// This copy has just said that it would vote for a candidate: for as long as that one may take to ask for the vote itself it does
     /// not come forward too. Among far copies it nearly always would, and no candidate would win.
-    pub(super) fn give_way(&mut self) {
+    pub(super) fn give_way(&mut self, candidate: (u64, u64, u64)) {
         let answer = self.raft.raft.msgs.last();
         match answer.filter(|answer| answer.msg_type == MessageType::MsgRequestPreVoteResponse) {
-            Some(answer) if !answer.reject => self.way_given = VOTE_TICKS,
+            Some(answer) if !answer.reject => {
+                self.way_given = VOTE_TICKS;
+                self.break_tie(candidate);
+            }
             // The candidate lacks entries. If it keeps asking, no other voter has elected it either, and to hold back is in vain.
             Some(_) if self.held_back > 0 => {
                 self.held_back = QUARANTINED_WAITS.min(self.held_back + QUARANTINED_WAITS / 2)
             }
             _ => {}
+        }
+    }
+
+    /// Two far pre-candidates that grant each other's pre-vote would split the vote, and the next round takes seconds. So the one
+    /// with the lower last term, last index and id withdraws. It stays in its term and keeps its vote, which is always safe.
+    fn break_tie(&mut self, rival: (u64, u64, u64)) {
+        let raft = &mut self.raft.raft;
+        let own = (raft.raft_log.last_term(), raft.raft_log.last_index(), raft.id);
+        if self.pace > 1 && raft.state == StateRole::PreCandidate && own < rival {
+            raft.become_follower(raft.term, raft::INVALID_ID);
         }
     }
 

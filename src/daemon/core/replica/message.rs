@@ -56,10 +56,11 @@ impl Replica {
             self.way_given = 0;
         }
         let (kind, said) = (message.msg_type, self.raft.raft.msgs.len());
+        let sender = (message.log_term, message.index, message.from);
         self.pace_commits();
         let result = self.raft.step(message);
         match kind {
-            MessageType::MsgRequestPreVote => self.give_way(),
+            MessageType::MsgRequestPreVote => self.give_way(sender),
             MessageType::MsgHeartbeatResponse => self.drop_repeated_probe(said),
             _ => {}
         }

@@ -75,6 +75,20 @@ fn a_copy_gives_way_to_one_that_has_come_forward() {
     assert!(stands(Some(ELECTION_TICKS_MIN)) > alone);
 }
 
+#[test]
+fn of_two_far_pre_candidates_one_withdraws() {
+    for (rival, role) in [(1, StateRole::PreCandidate), (4, StateRole::Follower)] {
+        let mut replica = copy(&[1, 3, 4]);
+        replica.set_pace(4);
+        replica.campaign();
+        let (mut asks, term) = (raft::eraftpb::Message::default(), replica.term());
+        (asks.msg_type, asks.from, asks.to) = (MessageType::MsgRequestPreVote, rival, 3);
+        (asks.term, (asks.index, asks.log_term)) = (term + 1, LOG_BASE);
+        replica.receive(NodeId(rival), asks).expect("it is taken");
+        assert_eq!((replica.role(), replica.term()), (role, term));
+    }
+}
+
 /// A leader whose log is 600 entries long, of which it keeps no more than ten for followers; a snapshot as of entry 300,
 /// of 1 GiB, is on its way to copy 1.
 fn sender() -> Replica {

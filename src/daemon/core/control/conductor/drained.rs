@@ -107,8 +107,11 @@ fn is_sound_voter(shard: &ShardDescriptor, node: NodeId) -> bool {
 impl Seen<'_> {
     /// A transfer has had its time after this: the question, the election, and the report of it come and go.
     pub(super) fn hands_over_within(&self) -> Span {
+        Span(HAND_OVER_EVERY.0 + 4 * self.longest_round_trip().0)
+    }
+
+    pub(super) fn longest_round_trip(&self) -> Span {
         let round_trip = |node: &NodeId| self.nodes.get(node).map(|seen| seen.round_trip);
-        let trips = self.map.nodes.keys().filter_map(round_trip);
-        Span(HAND_OVER_EVERY.0 + 4 * trips.max().unwrap_or_default().0)
+        self.map.nodes.keys().filter_map(round_trip).max().unwrap_or_default()
     }
 }

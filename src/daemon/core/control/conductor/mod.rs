@@ -106,6 +106,8 @@ pub(crate) struct Conductor {
     transfers: Vec<(ShardId, NodeId)>,
     /// Leaders that were asked to hand over, when, and to whom.
     handed_over: BTreeMap<ShardId, (Time, NodeId)>,
+    /// Transfers for balance that wait for a settled leader: its term, and since when the transfer is planned.
+    deferred_transfers: BTreeMap<ShardId, (u64, Time)>,
     /// Requests per second of each shard, over about half a minute: what happens within seconds is no reason to move
     /// anything. Unit: 1/32 request per second.
     smooth: BTreeMap<ShardId, u64>,

@@ -13,7 +13,12 @@ use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_state::directory::ledger::LedgerCommand;
-use isx_state::time::Time;
+use isx_state::time::{Span, Time};
+
+/// From this round trip on, nodes count as far apart.
+const FAR_ROUND_TRIP: Span = Span::millis(100);
+/// The round trips for which a far leader must have lasted before its leadership moves for balance.
+const SETTLED_ROUND_TRIPS: u64 = 10;
 
 impl Conductor {
     pub(super) fn plan_round(&mut self, see: &Seen<'_>, out: &mut Asks) {
@@ -105,7 +110,7 @@ impl Conductor {
         // The directory lays down what a shard is to have, and a part has nothing of its whole before the directory has heard of it.
         let is_heard = |shard: ShardId| see.map.shard(shard).is_none_or(|shard| directory.knows(shard));
         steps.retain(|step| is_heard(step.shard));
-        let mut spread_left = under_way;
+        let mut spread_left = under_way + self.defer_transfers(see, &mut steps);
         for step in &steps {
             let is_for_evenness = self.begin_step(see, step, &view, None, out);
             spread_left += u64::from(is_for_evenness || step.why > Why::Drain);
@@ -126,6 +131,28 @@ impl Conductor {
             }
             running.extend(steps);
         }
+    }
+
+    /// Among far nodes, an election and a transfer each stop a shard's writes for over a second. So that they do not add up, a
+    /// transfer for balance waits until the leader has lasted. Returns the number of steps that wait.
+    fn defer_transfers(&mut self, see: &Seen<'_>, steps: &mut Vec<Step>) -> u64 {
+        let (trip, now) = (see.longest_round_trip(), see.now());
+        let (earlier, planned) = (std::mem::take(&mut self.deferred_transfers), steps.len());
+        steps.retain(|step| {
+            let is_for_balance = step.why >= Why::Leaders && matches!(step.kind, StepKind::TransferLeader { .. });
+            let Some((term, _)) = see
+                .map
+                .leader(step.shard)
+                .filter(|_| is_for_balance && trip >= FAR_ROUND_TRIP)
+            else {
+                return true;
+            };
+            let same_leader = earlier.get(&step.shard).filter(|(known, _)| *known == term);
+            let since = same_leader.map_or(now, |&(_, since)| since);
+            self.deferred_transfers.insert(step.shard, (term, since));
+            now.since(since).0 >= SETTLED_ROUND_TRIPS * trip.0
+        });
+        (planned - steps.len()) as u64
     }
 
     /// Operations that name their shards themselves.
