@@ -33,6 +33,11 @@ impl Body {
         }
     }
 
+    /// The bytes of a body that is there as a whole.
+    pub(super) fn whole(&self) -> &[u8] {
+        &self.rest
+    }
+
     /// Counts against its caller until what is there is handed to the connection.
     pub(crate) fn hold(&mut self, mut held: Vec<Held>) {
         held.append(&mut self.held);

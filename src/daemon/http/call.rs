@@ -311,18 +311,25 @@ fn attempt(request: &Request, since: Instant) -> Request {
     attempt
 }
 
-/// Whether an `Accept` value names `kind`, as a type or in a parameter, with a weight above zero (RFC 9110, 12.5.1).
+/// Whether an `Accept` value names `kind`, as a type or in a parameter, with a weight above zero and not below that of JSON
+/// (RFC 9110, 12.5.1).
 fn lists_media_type(accept: &str, kind: &str) -> bool {
-    MediaTypeList::new(accept).any(|range| match range {
-        Ok(range) => {
-            let is_refused = range
-                .get_param(names::Q)
-                .is_some_and(|weight| weight.as_str().parse() == Ok(0.0));
-            !is_refused && range.to_string().contains(kind)
-        }
+    // JSON is the other choice on every route.
+    let (mut own, mut json) = (0.0_f32, 0.0_f32);
+    for range in MediaTypeList::new(accept) {
         // Callers with a malformed header still get what it mentions.
-        Err(_) => accept.contains(kind),
-    })
+        let Ok(range) = range else { return accept.contains(kind) };
+        let weight = range
+            .get_param(names::Q)
+            .and_then(|weight| weight.as_str().parse().ok())
+            .unwrap_or(1.0);
+        match range.essence().to_string() {
+            _ if range.to_string().contains(kind) => own = own.max(weight),
+            essence if essence == "application/json" => json = json.max(weight),
+            _ => {}
+        }
+    }
+    own > 0.0 && own >= json
 }
 
 fn text_of(headers: &HeaderMap, name: impl AsHeaderName + Display + Copy) -> Result<Option<&str>, Problem> {
@@ -425,9 +432,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_media_type_with_weight_zero_is_not_accepted() {
+    fn a_media_type_with_weight_zero_or_below_json_is_not_accepted() {
         let accepts = |header| lists_media_type(header, "text/event-stream");
-        assert!(accepts("application/json, text/event-stream;q=0.5"));
+        assert!(accepts("application/json, text/event-stream"));
+        assert!(accepts("text/html, text/event-stream;q=0.5"));
+        assert!(!accepts("application/json, text/event-stream;q=0.5"));
         assert!(accepts("text/event-stream; malformed"));
         assert!(!accepts("application/json, text/event-stream;q=0"));
         assert!(!accepts("*/*"));

@@ -167,6 +167,22 @@ pub(crate) fn refuse(method: &Method, headers: &HeaderMap, problem: Problem) -> 
     response
 }
 
+/// The whole answer, with its head, to a request that is not valid HTTP.
+pub(crate) fn answer_to_malformed() -> Bytes {
+    let text = "the request is not valid HTTP; in a URL, write `<` as %3C, `>` as %3E, `\"` as %22 and a space as %20, or use \
+                `curl -G --data-urlencode`";
+    let (head, body) = refuse(&Method::GET, &HeaderMap::new(), Problem::bad_request(text)).into_parts();
+    let mut answer = format!(
+        "HTTP/1.1 {}\r\nconnection: close\r\ncontent-length: {}\r\n",
+        head.status,
+        body.whole().len()
+    );
+    for (name, value) in &head.headers {
+        answer += &format!("{name}: {}\r\n", value.to_str().unwrap_or_default());
+    }
+    [answer.as_bytes(), b"\r\n", body.whole()].concat().into()
+}
+
 async fn dispatch(
     call: &mut Call<'_, impl Node>,
     method: &Method,

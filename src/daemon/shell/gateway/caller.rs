@@ -78,9 +78,11 @@ impl Caller {
     pub(super) async fn answer(self: Arc<Self>, request: HttpRequest<Incoming>) -> HttpResponse<Body> {
         let (head, mut body) = request.into_parts();
         let mut holding = Holding::new(&self.session.account, Held::Frames);
-        let read = read(&mut body, http::body_bytes_max(&head.uri), &mut holding).await;
+        let bytes_max = http::body_bytes_max(&head.uri);
+        let is_unsent = awaits_continue(&head.headers) && body.size_hint().lower() > bytes_max as u64;
+        let read = read(&mut body, bytes_max, &mut holding).await;
         let is_whole = read.is_ok();
-        if !is_whole {
+        if !is_whole && !is_unsent {
             discard(&mut body).await;
         }
         let first = self.next.load(Ordering::Relaxed);
@@ -293,6 +295,12 @@ async fn read(body: &mut Incoming, bytes_max: usize, holding: &mut Holding) -> R
             Err(Problem::request(StatusCode::REQUEST_TIMEOUT, text))
         }
     }
+}
+
+/// Whether the client sends its body only after `100 Continue`, which hyper writes when the body is first read.
+pub(super) fn awaits_continue(headers: &hyper::HeaderMap) -> bool {
+    let expected = headers.get(hyper::header::EXPECT);
+    expected.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
 }
 
 /// Takes the rest of a body that is not wanted, as far as that is little. Many clients read no answer until they have sent it all.

@@ -19,7 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::caller::{Caller, deliver, discard, last};
+use super::caller::{Caller, awaits_continue, deliver, discard, last};
+use super::malformed::Explained;
 use crate::http::{self, Body, Problem};
 use crate::shell::Shared;
 use crate::shell::clients::session::{Line, Session};
@@ -127,7 +128,7 @@ pub(super) async fn serve(
         .max_buf_size(HEAD_BYTES_MAX)
         .writev(false)
         .max_headers(HEADERS_MAX)
-        .serve_connection(TokioIo::new(Steady::new(stream)), answer);
+        .serve_connection(TokioIo::new(Explained::new(Steady::new(stream))), answer);
     // Answers are passed on first, so that they leave in the same poll.
     tokio::select! {
         biased;
@@ -173,6 +174,9 @@ impl Connection {
                 }
             },
         };
+        if awaits_continue(request.headers()) {
+            return last(answer);
+        }
         discard(&mut request.into_body()).await;
         match **self.lock() {
             Standing::New(_) => last(answer),
