@@ -64,6 +64,10 @@ def _rank(problem: dict[str, Any]) -> tuple[bool, ...]:
     return "code" in problem, problem.get("status") != 504, "certificate" in problem
 
 
+def _with_ttl(path: str, seconds: int | None) -> str:
+    return path if seconds is None else f"{path}?{urlencode({'ttlSeconds': seconds})}"
+
+
 @dataclass
 class _Request:
     method: str
@@ -100,16 +104,16 @@ class Transport:
         except IndexError:
             return None
 
-    def _connect(self, timeout: float) -> http.client.HTTPConnection:
-        plain = socket.create_connection(self._addresses[self._turn % len(self._addresses)], timeout)
+    def _connect(self, turn: int, timeout: float) -> http.client.HTTPConnection:
+        plain = socket.create_connection(self._addresses[turn % len(self._addresses)], timeout)
         plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection = http.client.HTTPConnection(_SERVER_NAME)
         connection.auto_open = 0  # It would reconnect without TLS.
         connection.sock = self._tls.wrap_socket(plain, server_hostname=_SERVER_NAME)
         return connection
 
-    def _attempt(self, request: _Request, timeout: float) -> tuple[http.client.HTTPResponse, Any]:
-        connection = self._take_idle() or self._connect(timeout)
+    def _attempt(self, request: _Request, turn: int, timeout: float) -> tuple[http.client.HTTPResponse, Any]:
+        connection = self._take_idle() or self._connect(turn, timeout)
         request.may_be_applied = request.method != "GET"
         try:
             connection.sock.settimeout(timeout)
@@ -132,9 +136,9 @@ class Transport:
         problem: dict[str, Any] = {"detail": "its time is up"}
         best, unreachable = problem, 0
         while (left := min(deadline - time.monotonic(), request.expires - time.time())) > 0:
-            was_open, pause = request.may_be_applied, random.uniform(0.02, 0.2)
+            turn, was_open, pause = self._turn, request.may_be_applied, random.uniform(0.02, 0.2)
             try:
-                response, body = self._attempt(request, min(left, _ATTEMPT_SECONDS))
+                response, body = self._attempt(request, turn, min(left, _ATTEMPT_SECONDS))
             except (OSError, http.client.HTTPException, ValueError) as error:
                 problem = {"detail": f"no answer: {error}"}
                 if isinstance(error, ssl.SSLError) and _BAD_CERTIFICATE.search(str(error)):
@@ -158,8 +162,10 @@ class Transport:
             best = max(problem, best, key=_rank)
             if "certificate" in best and unreachable >= len(self._addresses):
                 break
-            self._turn += 1
-            self.close()
+            # Threads that failed at the same gateway move on by one, not by one each.
+            if self._turn == turn:
+                self._turn = turn + 1
+                self.close()
             time.sleep(max(0, min(pause, deadline - time.monotonic())))
         if request.may_be_applied:
             raise UnknownOutcome(best["detail"], lambda: self._write(request), best.get("code"))
@@ -196,13 +202,13 @@ class Service(Generic[D, P]):
                 return
             query["continue"] = body["continue"]
 
-    def post(self, document: D) -> Written:
-        """Creates an entity under a new key."""
-        return self._write("POST", self._path, document)
+    def post(self, document: D, *, ttl_seconds: int | None = None) -> Written:
+        """Creates an entity under a new key. It expires after `ttl_seconds`, if given."""
+        return self._write("POST", _with_ttl(self._path, ttl_seconds), document)
 
-    def put(self, key: str, document: D, *, if_version: int | None = None, if_absent: bool = False) -> Written:
-        """Replaces or creates an entity."""
-        return self._write("PUT", self._at(key), document, if_version, if_absent)
+    def put(self, key: str, document: D, *, if_version: int | None = None, if_absent: bool = False, ttl_seconds: int | None = None) -> Written:
+        """Replaces or creates an entity. Without `ttl_seconds`, it removes a time to live."""
+        return self._write("PUT", _with_ttl(self._at(key), ttl_seconds), document, if_version, if_absent)
 
     def patch(self, key: str, patch: P, *, if_version: int | None = None) -> Written:
         """Changes some fields. None removes a field."""

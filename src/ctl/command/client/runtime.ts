@@ -21,6 +21,8 @@ export interface Written { key: string; version: number; repeated: boolean }
 /** Paths of PEM files, and the time for all attempts of a call. */
 export interface Options { ca: string; certificate: string; key: string; timeoutMs?: number }
 export interface Condition { ifVersion?: number; ifAbsent?: boolean }
+/** The entity expires after this time. */
+export interface Lifetime { ttlSeconds?: number }
 
 interface Problem { detail: string; code?: string; version?: number; outcome?: string; requestId?: string; status?: number; badCertificate?: boolean }
 interface Call { method: string; path: string; headers?: Record<string, string>; body?: string; expires?: number; mayBeApplied?: boolean }
@@ -161,13 +163,13 @@ export class Service<D, P> {
   }
 
   /** Creates an entity under a new key. */
-  post(document: D): Promise<Written> {
-    return this.#write("POST", this.#path, document);
+  post(document: D, lifetime?: Lifetime): Promise<Written> {
+    return this.#write("POST", withTtl(this.#path, lifetime), document);
   }
 
-  /** Replaces or creates an entity. */
-  put(key: string, document: D, condition?: Condition): Promise<Written> {
-    return this.#write("PUT", this.#at(key), document, condition);
+  /** Replaces or creates an entity. Without `ttlSeconds`, it removes a time to live. */
+  put(key: string, document: D, options?: Condition & Lifetime): Promise<Written> {
+    return this.#write("PUT", withTtl(this.#at(key), options), document, options);
   }
 
   /** Changes some fields. Null removes a field. */
@@ -192,6 +194,10 @@ export class Service<D, P> {
     const call = { method, path, headers, body: JSON.stringify(document, onlyFinite), expires: Date.now() + REPEAT_MS };
     return (await this.#transport._call(call)).body;
   }
+}
+
+function withTtl(path: string, { ttlSeconds }: Lifetime = {}): string {
+  return ttlSeconds === undefined ? path : `${path}?ttlSeconds=${encodeURIComponent(ttlSeconds)}`;
 }
 
 /** Orders problems by how much they explain. */

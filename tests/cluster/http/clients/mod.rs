@@ -28,13 +28,16 @@ pub fn proxy(gateway: SocketAddr, cut: PathBuf) -> SocketAddr {
     std::thread::spawn(move || {
         for caller in listener.incoming().flatten() {
             let (node, sent) = (TcpStream::connect(gateway).expect("the gateway"), AtomicUsize::new(0));
-            let count = |length| {
-                sent.fetch_add(length, Ordering::SeqCst);
-                true
-            };
-            std::thread::scope(|scope| {
-                scope.spawn(|| pipe(&caller, &node, count));
-                pipe(&node, &caller, |_| sent.load(Ordering::SeqCst) < LARGE || !cut.exists());
+            let cut = cut.clone();
+            std::thread::spawn(move || {
+                let count = |length| {
+                    sent.fetch_add(length, Ordering::SeqCst);
+                    true
+                };
+                std::thread::scope(|scope| {
+                    scope.spawn(|| pipe(&caller, &node, count));
+                    pipe(&node, &caller, |_| sent.load(Ordering::SeqCst) < LARGE || !cut.exists());
+                });
             });
         }
     });
@@ -48,7 +51,8 @@ fn resolves_a_lost_write(script: &str) {
         let address = proxy(site.gateways[0], site.cluster.home.path("cut"));
         site.sh(&format!(
             r#"isxctl service create class; cp "$REPO"/tests/cluster/http/clients/use.* .; touch cut
-               set -- https://{address} c/ca.pem c/admin.pem c/admin.key; {script}"#
+               set -- https://{address} c/ca.pem c/admin.pem c/admin.key; {script}
+               [ "$(isxctl entity class export | grep -c '"expires"')" = 2 ]"#
         ));
         let web = &site.web;
         until("the profile arrives", async || {

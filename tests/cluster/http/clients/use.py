@@ -1,6 +1,8 @@
 """Uses the generated Python client. Arguments: a gateway behind a proxy that cuts large writes while the file `cut` exists, and PEM files."""
 import os
+import socket
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import isx
 
@@ -41,4 +43,13 @@ try:
     sys.exit("a closed port answered")
 except isx.NotApplied as refused:
     assert refused.code is None
+
+client.class_.put("brief", {}, ttl_seconds=3600)
+client.class_.post({}, ttl_seconds=3600)
+
+# The first gateway accepts connections and never answers.
+with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(14) as threads:
+    shared = isx.Client([f"https://127.0.0.1:{silent.getsockname()[1]}", address], ca=ca, certificate=certificate, key=key)
+    assert all(threads.map(shared.campaign.get, [NAME] * 14))
+    shared.close()
 client.close()

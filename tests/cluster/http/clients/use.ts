@@ -28,6 +28,8 @@ async function main() {
   for (const n of [0, 1, 2]) await client.class_.put(`k +${n}`, { n }, { ifAbsent: true });
   for await (const entity of client.class_.list("k +", { page: 2 })) listed.push(entity.document.n);
   assert.deepEqual(listed, [0, 1, 2]);
+  await client.class_.put("brief", {}, { ttlSeconds: 3600 });
+  await client.class_.post({}, { ttlSeconds: 3600 });
 
   // @ts-expect-error
   await assert.rejects(client.campaign.patch(NAME, { status: "lost" }), NotApplied);
