@@ -118,7 +118,9 @@ pub enum ClientError {
     #[error("the request can't be sent: {0}")]
     Encode(#[from] isx_protocol::codec::CodecError),
     /// A continuation that this client did not make.
-    #[error("`{0}` is not where a listing stopped: use the value printed by the listing before")]
+    #[error(
+        "`{0}` is not where this listing stopped; a continuation works only with the keys, conditions and order that it came from"
+    )]
     Continuation(String),
     /// A token with which no watch can go on.
     #[error("the watch can't go on: {0}")]

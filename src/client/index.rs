@@ -12,7 +12,7 @@ use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::key::Position;
 use isx_protocol::path::Path;
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, ListItem, Request, Response};
-use isx_protocol::schema::{Field, Schema, index};
+use isx_protocol::schema::{Field, FieldType, Raw, Schema, index};
 
 /// Entities that have a value.
 #[derive(Debug, Clone, Default)]
@@ -88,7 +88,14 @@ impl Client {
 
     /// Looks up one value, even in an index that is still being built. [`Client::query`] is the general form.
     pub async fn find(&self, query: &FindQuery) -> Result<FindPage, ClientError> {
-        let condition = format!("{}={}", Path::field(&query.field), query.value);
+        // A text that could be read as anything else gets quotes.
+        let needs_quotes = query
+            .value
+            .contains(|c: char| c.is_whitespace() || "\"'=<>".contains(c));
+        let condition = match needs_quotes && self.is_string(&query.service, &query.field).await? {
+            true => format!("{} = {}", Path::field(&query.field), Raw::text(&query.value)),
+            false => format!("{}={}", Path::field(&query.field), query.value),
+        };
         let mut general = Query::new(&query.service).filter(condition).limit(query.limit);
         general.resume.clone_from(&query.resume);
         general.allow_partial = true;
@@ -98,6 +105,15 @@ impl Client {
             skipped: page.skipped,
             next: page.next,
         })
+    }
+
+    async fn is_string(&self, service: &str, field: &str) -> Result<bool, ClientError> {
+        let schema = self.schema_of(service).await?;
+        let kind = schema
+            .as_ref()
+            .and_then(|schema| schema.field(field))
+            .map(|field| &field.kind);
+        Ok(matches!(kind, Some(FieldType::String { .. } | FieldType::Enum(_))))
     }
 
     /// Whether an index is still to be built: entities that are older than it may have no entry.

@@ -1,8 +1,7 @@
 //! Listings, page by page, over as many shards as it takes.
 use super::{ClientError, unexpected};
-use isx_protocol::change::prefix_range;
 use isx_protocol::key::Position;
-use isx_protocol::listing::{ENTITY_CONTINUATION, Listing, continuation_at};
+use isx_protocol::listing::{ENTITY_CONTINUATION, Listing, bind, continuation_at, scope};
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Request, Response};
 
 /// What a listing should hold.
@@ -45,16 +44,14 @@ pub(crate) async fn list<F>(query: &ListQuery, ask: impl Fn(Request) -> F) -> Re
 where
     F: Future<Output = Result<Response, ClientError>>,
 {
-    let mut keys = prefix_range(&query.service, &query.prefix);
-    keys.start = keys.start.max(Position::new(&query.service, &query.from));
-    if let Some(key) = &query.to {
-        keys.end = keys.end.min(Position::new(&query.service, key));
-    }
-    let mut listing = Listing::new(keys);
-    if let Some(token) = &query.resume {
-        let resumed = listing.resume(token, CONTINUATION);
-        listing = resumed.ok_or_else(|| ClientError::Continuation(token.clone()))?;
-    }
+    let (prefix, from, to) = (&*query.prefix, &*query.from, query.to.as_deref());
+    let listing = Listing::of(
+        &query.service,
+        (prefix, from, to),
+        query.resume.as_deref(),
+        CONTINUATION,
+    );
+    let mut listing = listing.ok_or_else(|| ClientError::Continuation(query.resume.clone().unwrap_or_default()))?;
     let mut page = ListPage::default();
     let mut room = match query.limit {
         0 => LIST_ITEMS_MAX,
@@ -74,7 +71,9 @@ where
             room = 0;
         }
     }
-    page.next = listing.continuation(CONTINUATION);
+    page.next = listing
+        .continuation(CONTINUATION)
+        .map(|token| bind(token, &scope(prefix, from, to)));
     Ok(page)
 }
 

@@ -31,6 +31,8 @@ use self::cluster::{policy, shard};
 #[doc(hidden)]
 pub use self::encoding::raft_codec;
 pub use self::encoding::{codec, decode, sample, text, walk};
+#[doc(hidden)]
+pub use self::entity::grammar;
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
 pub use self::entity::{commit, generation, outcome, path, predicate, reclaim, reservation, timer};
 use self::entity::{scan, write};

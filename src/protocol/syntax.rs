@@ -1,4 +1,6 @@
 //! Names the typing mistake behind a JSON or TOML syntax error. The parsers' own texts cannot change, because replicas store them.
+use serde::de::IgnoredAny;
+
 use crate::activity;
 use crate::error::{Code, WireError};
 use crate::schema::Document;
@@ -9,6 +11,9 @@ pub fn check_document(document: &[u8]) -> Result<(), WireError> {
         let text = str::from_utf8(document).ok().filter(|_| error.code != Code::TooLarge);
         match text.and_then(json_mistake) {
             Some(mistake) => WireError::new(error.code, format!("{mistake}; nothing was changed")),
+            None if text.is_some_and(|text| serde_json::from_str::<IgnoredAny>(text).is_err()) => {
+                WireError::new(error.code, format!("the document is not valid JSON: {}", error.text))
+            }
             None => error,
         }
     })

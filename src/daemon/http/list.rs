@@ -14,13 +14,12 @@ use super::entity::unexpected;
 use super::find;
 use super::problem::Problem;
 use super::target::{Target, encode};
-use isx_protocol::change::prefix_range;
-use isx_protocol::key::Position;
-use isx_protocol::listing::Listing;
+use isx_protocol::listing::{Listing, bind, scope};
 use isx_protocol::query::Query;
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Response};
 use isx_protocol::schema::document::Document;
 use isx_protocol::units::instant_text;
+use isx_protocol::{grammar, level};
 
 /// No further shard is asked behind so many bytes of documents: its answer may have twice as many. Unit: bytes.
 pub(super) const BYTES_ENOUGH: usize = 256 << 10;
@@ -63,16 +62,14 @@ pub(super) fn bad_continuation(token: &str) -> Problem {
 
 /// Lists entities as they are stored.
 async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Result<Page, Problem> {
-    let mut range = prefix_range(&query.service, &query.prefix);
-    range.start = range.start.max(Position::new(&query.service, &query.from));
-    if let Some(to) = &query.to {
-        range.end = range.end.min(Position::new(&query.service, to));
-    }
-    let mut listing = Listing::new(range);
-    if let Some(token) = &query.resume {
-        let resumed = listing.resume(token, "").filter(Listing::is_in_range);
-        listing = resumed.ok_or_else(|| bad_continuation(token))?;
-    }
+    let (prefix, from, to, token) = (
+        &*query.prefix,
+        &*query.from,
+        query.to.as_deref(),
+        query.resume.as_deref(),
+    );
+    let listing = Listing::of(&query.service, (prefix, from, to), token, "");
+    let mut listing = listing.ok_or_else(|| bad_continuation(token.unwrap_or_default()))?;
     let (mut found, mut bytes) = (Vec::new(), 0);
     while found.len() < query.limit as usize && bytes < BYTES_ENOUGH {
         let room = query.limit - found.len() as u32;
@@ -97,9 +94,12 @@ async fn page(call: &mut Call<'_, impl Node>, query: &Query) -> Result<Page, Pro
             break;
         }
     }
+    // Another node may get the continuation, and an older one could not read a bound one.
+    let binds = call.node().required_level() >= level::ONE_GRAMMAR;
+    let scope = if binds { scope(prefix, from, to) } else { String::new() };
     Ok(Page {
         items: found,
-        next: listing.continuation(""),
+        next: listing.continuation("").map(|token| bind(token, &scope)),
         held: Vec::new(),
     })
 }
@@ -154,7 +154,13 @@ pub(super) async fn list(
 pub(super) fn only(fields: &BTreeSet<&str>, document: &[u8]) -> Bytes {
     let whole = Document::parse(document).unwrap_or_else(|_| Document::empty());
     let mut part = Document::empty();
-    for (name, value) in whole.fields().filter(|(name, _)| fields.contains(name)) {
+    // A path selects its top-level field.
+    let nested = fields
+        .iter()
+        .filter(|name| name.contains(['.', '[']) && whole.field(name).is_none());
+    let paths = Vec::from_iter(nested.filter_map(|name| grammar::loose_path(name).ok()));
+    let is_wanted = |name: &str| fields.contains(name) || paths.iter().any(|path| path.root().0 == name);
+    for (name, value) in whole.fields().filter(|(name, _)| is_wanted(name)) {
         part.set(name, value);
     }
     part.encode()

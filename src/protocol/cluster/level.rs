@@ -78,6 +78,8 @@ pub const BACKUP_REPORTS: u32 = 3;
 pub const PARKED_REFUSALS: u32 = 3;
 /// A timer keeps its stage through schema changes and restores, and a new schema timer reaches existing entities.
 pub const LASTING_TIMERS: u32 = 3;
+/// A condition on a member of a list is refused, new schedules follow crontab, and a continuation names its listing.
+pub const ONE_GRAMMAR: u32 = 3;
 /// A leader hands its leases to its successor, and a worker can commit results without ending its lease.
 pub const LASTING_LEASES: u32 = 3;
 /// A call can be cancelled or have a deadline, and a handler can be stateless or refuse after its last attempt.

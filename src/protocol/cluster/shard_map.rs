@@ -86,7 +86,7 @@ impl NodeInfo {
 pub fn check_copies(replicas: u32) -> Result<(), String> {
     match replicas {
         1 | 3 | 5 | 7 => Ok(()),
-        _ => Err(format!("{replicas} copies: 1, 3, 5 or 7 can be kept")),
+        _ => Err(format!("the number of replicas must be 1, 3, 5 or 7, not {replicas}")),
     }
 }
 

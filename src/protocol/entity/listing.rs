@@ -2,6 +2,7 @@
 //!
 //! It takes the service for ordered until a shard says otherwise. In a hashed one it goes through all entities, and leaves out those
 //! whose keys are not wanted.
+use crate::change::prefix_range;
 use crate::error::Code;
 use crate::id::base32;
 use crate::key::{KeyOrder, KeyRange, Position};
@@ -36,6 +37,28 @@ impl Listing {
             resume: None,
             was_ordered: false,
         }
+    }
+
+    /// Lists the keys with a prefix from `from` to before `to`, and continues after `token`, which [`bind`] may have marked.
+    /// `None` if that is the continuation of another listing.
+    #[doc(hidden)]
+    pub fn of(
+        service: &str,
+        (prefix, from, to): (&str, &str, Option<&str>),
+        token: Option<&str>,
+        token_prefix: &str,
+    ) -> Option<Self> {
+        let mut keys = prefix_range(service, prefix);
+        keys.start = keys.start.max(Position::new(service, from));
+        if let Some(key) = to {
+            keys.end = keys.end.min(Position::new(service, key));
+        }
+        let Some(token) = token else {
+            return Some(Self::new(keys));
+        };
+        let resumed = Self::new(keys).resume(unbind(token, &scope(prefix, from, to))?, token_prefix)?;
+        // A program chooses the entity that such a continuation names.
+        (resumed.is_in_range() || token.starts_with(ENTITY_CONTINUATION) && !token_prefix.is_empty()).then_some(resumed)
     }
 
     /// Goes on where [`Listing::continuation`] says, with the same `prefix`. `None` if the text is none of this service.
@@ -129,6 +152,33 @@ impl Listing {
     }
 }
 
+/// Identifies the keys of a listing, for [`bind`]. It is empty for all keys.
+#[doc(hidden)]
+pub fn scope(prefix: &str, from: &str, to: Option<&str>) -> String {
+    match (prefix, from, to) {
+        ("", "", None) => String::new(),
+        _ => format!("{prefix}\0{from}\0{}", to.unwrap_or("\0")),
+    }
+}
+
+/// Marks a continuation as that of a listing which leaves entities out. In another listing, it would skip those.
+#[doc(hidden)]
+pub fn bind(token: String, scope: &str) -> String {
+    match scope {
+        "" => token,
+        _ => format!("{token}.{:08x}", crc32c::crc32c(scope.as_bytes())),
+    }
+}
+
+/// Reverses [`bind`]. `None` if the continuation is bound to another scope.
+#[doc(hidden)]
+pub fn unbind<'t>(token: &'t str, scope: &str) -> Option<&'t str> {
+    match token.rsplit_once('.') {
+        Some((plain, _)) => (bind(plain.to_owned(), scope) == token).then_some(plain),
+        None => Some(token),
+    }
+}
+
 /// The continuation that begins at a position. `prefix` begins it unless that is a place in a hashed service.
 pub fn continuation_at(position: &Position, prefix: &str) -> String {
     let prefix = if position.is_hashed() {
@@ -142,7 +192,6 @@ pub fn continuation_at(position: &Position, prefix: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::prefix_range;
     use crate::key::even_hashes;
 
     /// One page from a service of three shards, as their leaders would answer.

@@ -4,6 +4,8 @@ pub mod change;
 pub mod commit;
 pub mod export;
 pub mod generation;
+#[doc(hidden)]
+pub mod grammar;
 pub mod json;
 pub mod key;
 pub mod listing;

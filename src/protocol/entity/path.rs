@@ -56,6 +56,40 @@ impl Path {
         descend(json, &self.0)
     }
 
+    /// Explains why the path cannot exist in this document: it names a member of a value that is not an object.
+    #[doc(hidden)]
+    pub fn obstacle(&self, json: &str) -> Option<String> {
+        self.obstacle_in(child(json, self.0.first()?)?, |found| found != "null")
+    }
+
+    /// The same, given the value of the top-level field, and only for the values that `counts`.
+    pub(crate) fn obstacle_in<'a>(&self, mut found: &'a str, counts: fn(&str) -> bool) -> Option<String> {
+        for (at, segment) in self.0.iter().enumerate().skip(1) {
+            if let Segment::Field(name) = segment
+                && !found.starts_with('{')
+                && counts(found)
+            {
+                let outer = Self(self.0[..at].to_vec());
+                if !found.starts_with('[') {
+                    return Some(format!("`{outer:.100}` is {found:.60}, not an object"));
+                }
+                if name == "length" {
+                    return Some(format!(
+                        "`{outer:.100}` is a list, which has no `length`; `{outer:.100}[0] exists` holds unless it is empty"
+                    ));
+                }
+                let (mut meant, index) = (self.clone(), name.parse().ok());
+                meant.0.splice(
+                    at..at + usize::from(index.is_some()),
+                    [Segment::Index(index.unwrap_or(0))],
+                );
+                return Some(format!("`{outer:.100}` is a list, not an object; write {meant:.200}"));
+            }
+            found = child(found, segment)?;
+        }
+        None
+    }
+
     /// Reads the path at the start of `text`, and returns the text after it.
     pub fn parse_prefix(text: &str) -> Result<(Self, &str), String> {
         let invalid = || format!("`{text:.100}` has no valid path; write it like a.b, list[0] or map[\"a.b\"]");

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::json;
 use crate::path::Path;
 use crate::schema::document::{self, kind_of};
 use crate::schema::{Raw, number};
+use crate::{grammar, json};
 
 /// A condition such as `spend <= 95`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +51,7 @@ pub enum Operator {
 }
 
 /// A spelling stands before its own prefixes.
-const SPELLINGS: [(&str, Operator); 10] = [
+pub(crate) const SPELLINGS: [(&str, Operator); 10] = [
     ("=", Operator::Eq),
     ("!=", Operator::Ne),
     ("<=", Operator::Le),
@@ -64,7 +64,7 @@ const SPELLINGS: [(&str, Operator); 10] = [
     ("missing", Operator::Missing),
 ];
 
-fn choices() -> String {
+pub(crate) fn choices() -> String {
     SPELLINGS.map(|(name, _)| name).join(" ")
 }
 
@@ -105,6 +105,15 @@ impl Predicate {
     pub fn new(path: Path, op: Operator, value: impl Into<String>) -> Self {
         let value = value.into();
         Self { path, op, value }
+    }
+
+    /// Reads conditions that are joined with `and`, such as `status = 'open' and spend <= 95`.
+    ///
+    /// # Errors
+    /// If the text is malformed or ambiguous. The error names the column and a spelling to use.
+    pub fn parse_all(text: &str) -> Result<Vec<Self>, String> {
+        let all = grammar::conditions(text, &|_, _| false)?;
+        Ok(all.into_iter().map(|condition| condition.predicate).collect())
     }
 
     /// Whether the document satisfies it. With `instants`, texts are compared as timestamps.
@@ -201,21 +210,32 @@ impl FromStr for Predicate {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (path, op, value) = split(text)?;
-        let value = value.trim_ascii();
-        // `==`, `=>` and `<>` would otherwise compare with a text that starts with their second character.
-        if op.takes_value() && (value.is_empty() || value.starts_with(['=', '<', '>'])) {
-            return Err(format!(
-                "`{text:.100}` needs a value after `{op}`; the operators are {}",
-                choices()
-            ));
+        match <[Self; 1]>::try_from(Self::parse_all(text)?) {
+            Ok([only]) => Ok(only),
+            Err(_) => Err(format!(
+                "`{text:.100}` is several conditions; `Predicate::parse_all` reads those"
+            )),
         }
-        Ok(Self::new(
-            path,
-            op,
-            literal(if op.takes_value() { value } else { "null" })?,
-        ))
     }
+}
+
+/// Reads a condition of a stored schema, in which everything after the operator is one value. This is part of the state's format.
+#[doc(hidden)]
+pub fn stored(text: &str) -> Result<Predicate, String> {
+    let (path, op, value) = split(text)?;
+    let value = value.trim_ascii();
+    // `==`, `=>` and `<>` would otherwise compare with a text that starts with their second character.
+    if op.takes_value() && (value.is_empty() || value.starts_with(['=', '<', '>'])) {
+        return Err(format!(
+            "`{text:.100}` needs a value after `{op}`; the operators are {}",
+            choices()
+        ));
+    }
+    Ok(Predicate::new(
+        path,
+        op,
+        literal(if op.takes_value() { value } else { "null" })?,
+    ))
 }
 
 impl fmt::Display for Operator {

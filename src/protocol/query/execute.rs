@@ -3,13 +3,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use super::candidates::Candidates;
+use super::filter::two_readings;
 use super::plan::{Plan, starting_with};
 use super::{Failure, IndexState, Query, QueryPage, Reader, SORTED_MAX};
 use crate::error::Code;
-use crate::level;
 use crate::request::{Entity, ListItem, Request, Response};
 use crate::schema::column::{INDEXED_ITEMS_MAX, OVERFLOW};
 use crate::schema::index;
+use crate::{level, listing};
 
 /// Most entries in one request.
 const ENTRIES_MAX: usize = 1_000;
@@ -54,7 +55,43 @@ pub async fn index_state<R: Reader>(reader: &mut R, service: &str) -> Result<Ind
 /// Returns one page of a query.
 pub async fn run<R: Reader>(reader: &mut R, query: &Query) -> Result<QueryPage, Failure<R::Error>> {
     let state = index_state(reader, &query.service).await?;
-    let plan = Plan::new(query, &state, R::TOKEN_PREFIX)?;
+    let found = page(reader, query, &state).await?;
+    if found.items.is_empty() && found.next.is_none() && query.resume.is_none() {
+        check_other_reading(reader, query, &state).await?;
+    }
+    Ok(found)
+}
+
+/// `name='a'` looks for a text with quotes. That is an error if it finds nothing, and the text without them would.
+async fn check_other_reading<R: Reader>(
+    reader: &mut R,
+    query: &Query,
+    state: &IndexState,
+) -> Result<(), Failure<R::Error>> {
+    let is_plain = |text: &String| {
+        !text.contains(['\'', '"']) && !text.contains("==") && !text.contains("= ") && !text.ends_with(' ')
+    };
+    let schema = state.schema.as_ref().filter(|_| !query.conditions.iter().all(is_plain));
+    let Some(schema) = schema.and_then(|text| text.parse().ok()) else {
+        return Ok(());
+    };
+    let (mut other, mut error) = (query.clone().limit(1), None);
+    for text in &mut other.conditions {
+        if let Some([literal, usual]) = two_readings(text, &schema) {
+            error = Some(format!(
+                "`{text:.100}` is ambiguous; write `{usual:.100}`, or `{literal:.100}`, which finds nothing"
+            ));
+            *text = usual;
+        }
+    }
+    match error {
+        Some(error) if !page(reader, &other, state).await?.items.is_empty() => Err(Failure::Invalid(error)),
+        _ => Ok(()),
+    }
+}
+
+async fn page<R: Reader>(reader: &mut R, query: &Query, state: &IndexState) -> Result<QueryPage, Failure<R::Error>> {
+    let plan = Plan::new(query, state, R::TOKEN_PREFIX)?;
     let name = &plan.access.service;
     if plan.access.is_unbuilt && !query.allow_partial {
         return Err(Failure::Unbuilt(if state.level < level::QUERIES {
@@ -117,9 +154,16 @@ pub async fn run<R: Reader>(reader: &mut R, query: &Query) -> Result<QueryPage, 
         }
     }
     let (items, end) = candidates.finish(cut);
+    let next = end.map(|cut| format!("{}{}", R::TOKEN_PREFIX, plan.token(&cut)));
+    // Another node may get the continuation, and an older one could not read a bound one.
+    let scope = if state.level >= level::ONE_GRAMMAR {
+        plan.scope(query)
+    } else {
+        String::new()
+    };
     Ok(QueryPage {
         items,
-        next: end.map(|cut| format!("{}{}", R::TOKEN_PREFIX, plan.token(&cut))),
+        next: next.map(|token| listing::bind(token, &scope)),
         skipped,
         is_partial: plan.access.is_unbuilt,
     })

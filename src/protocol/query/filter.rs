@@ -1,5 +1,6 @@
 //! A query's conditions, checked against the schema.
-use crate::json;
+use crate::grammar;
+use crate::path::Path;
 use crate::predicate::{self, Operator, Predicate};
 use crate::schema::column::encode;
 use crate::schema::validate::{check_value, tell};
@@ -12,39 +13,41 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    pub(super) fn parse(text: &str, schema: &Schema) -> Result<Self, String> {
-        // `FIELD=TEXT` takes a string verbatim, with its quotes and spaces.
-        let is_string =
-            |name: &str| matches!(schema.field(name), Some(field) if matches!(field.kind, FieldType::String { .. }));
-        let is_member = |name: &str, value: &str| match schema.field(name).map(|field| &field.kind) {
-            Some(FieldType::Enum(values)) => values.iter().any(|known| known == value),
-            _ => false,
-        };
-        if let Some((name, value)) = text.split_once('=')
-            && (is_string(name) || is_member(name, value))
-        {
-            return Self::parse(&format!("{name} = {}", Raw::text(value)), schema);
+    /// Reads conditions that are joined with `and`.
+    pub(super) fn parse(text: &str, schema: &Schema) -> Result<Vec<Self>, String> {
+        if let Some((name, value)) = verbatim(text, schema) {
+            let predicate = Predicate::new(Path::field(name), Operator::Eq, Raw::text(value).0);
+            return Ok(vec![Self::check(predicate, schema)?]);
         }
-        let (path, op, value) = predicate::split(text)?;
-        let Some(kind) = schema.type_at(&path).cloned() else {
+        let is_text = |path: &Path, op: Operator| {
+            let kind = schema
+                .type_at(path)
+                .map(|kind| if op.takes_item() { kind.item() } else { kind });
+            matches!(
+                kind,
+                Some(FieldType::String { .. } | FieldType::Enum(_) | FieldType::Timestamp)
+            )
+        };
+        let all = grammar::conditions(text, &is_text)?.into_iter();
+        all.map(|condition| Self::check(condition.predicate, schema)).collect()
+    }
+
+    fn check(predicate: Predicate, schema: &Schema) -> Result<Self, String> {
+        let Predicate { path, op, value, .. } = &predicate;
+        let Some(kind) = schema.type_at(path).cloned() else {
             return Err(format!("{} has no field `{path}`", schema.service));
         };
-        if value.starts_with(['=', '<', '>']) {
-            // Reports a mistyped operator, such as `==`.
-            text.parse::<Predicate>()?;
-        }
         let is_json = kind == FieldType::Json;
-        let value = match op {
-            Operator::Exists | Operator::Missing => "null".to_owned(),
-            Operator::Eq | Operator::Ne => operand(&path.to_string(), &kind, value, true)?,
+        match op {
+            Operator::Exists | Operator::Missing => {}
+            Operator::Eq | Operator::Ne => check_operand(path, &kind, value, true)?,
             Operator::Contains | Operator::Lacks if is_json || matches!(kind, FieldType::List { .. }) => {
-                operand(&path.to_string(), kind.item(), value, true)?
+                check_operand(path, kind.item(), value, true)?;
             }
-            Operator::Contains | Operator::Lacks => return Err(format!("`{text}`: `{path}` is not a list")),
-            _ if is_json || kind.is_scalar() => operand(&path.to_string(), &kind, value, false)?,
-            _ => return Err(format!("`{text}`: the type {} has no ranges", kind.name())),
-        };
-        let predicate = Predicate::new(path, op, value);
+            Operator::Contains | Operator::Lacks => return Err(format!("`{predicate:.100}`: `{path}` is not a list")),
+            _ if is_json || kind.is_scalar() => check_operand(path, &kind, value, false)?,
+            _ => return Err(format!("`{predicate:.100}`: the type {} has no ranges", kind.name())),
+        }
         Ok(Self { predicate, kind })
     }
 
@@ -74,24 +77,30 @@ impl Filter {
     }
 }
 
-/// Turns a value as typed into JSON of the field's type. The end of a range need not be within the field's bounds.
-fn operand(name: &str, kind: &FieldType, text: &str, checks_bounds: bool) -> Result<String, String> {
-    let is_json = json::value(text).is_ok();
-    let is_bare = match kind {
-        FieldType::String { .. } | FieldType::Enum(_) | FieldType::Timestamp => !is_json || !text.starts_with('"'),
-        FieldType::Json => !is_json,
-        _ if is_json => false,
-        _ => return Err(format!("`{text}` is no value of `{name}`")),
-    };
-    let value = if is_bare {
-        Raw::text(text).to_string()
-    } else {
-        text.trim_ascii().to_owned()
-    };
-    let violations = check_value(name, kind, &value);
-    if violations.is_empty() || !checks_bounds && encode(kind, &value).is_some() {
-        Ok(value)
-    } else {
-        Err(tell(&violations))
+/// `FIELD=TEXT` takes a string as it is, with its quotes and spaces.
+fn verbatim<'t>(text: &'t str, schema: &Schema) -> Option<(&'t str, &'t str)> {
+    text.split_once('=')
+        .filter(|(name, value)| match schema.field(name).map(|field| &field.kind) {
+            Some(FieldType::String { .. }) => !grammar::has_second_condition(value),
+            Some(FieldType::Enum(values)) => values.iter().any(|known| known == value),
+            _ => false,
+        })
+}
+
+/// For a condition that takes its text as it is: its spelling with that meaning, and with the meaning that it has elsewhere, if
+/// these differ.
+pub(super) fn two_readings(text: &str, schema: &Schema) -> Option<[String; 2]> {
+    let (name, value) = verbatim(text, schema)?;
+    let literal = format!("{name} = {}", Raw::text(value));
+    let usual = Filter::parse(&format!("{name} = {}", value.trim_start_matches('=')), schema).ok()?;
+    Some([literal, usual.first()?.predicate.to_string()]).filter(|[literal, usual]| literal != usual)
+}
+
+/// The end of a range need not be within the field's bounds.
+fn check_operand(path: &Path, kind: &FieldType, value: &str, checks_bounds: bool) -> Result<(), String> {
+    let violations = check_value(&path.to_string(), kind, value);
+    match violations.is_empty() || !checks_bounds && encode(kind, value).is_some() {
+        true => Ok(()),
+        false => Err(tell(&violations)),
     }
 }

@@ -3,16 +3,17 @@
 //! The result is ordered by *rank*, a byte string that is computed from a document. If the index provides the order, the rank is
 //! the key that the entity's entry would have without truncation. A *cut* is a boundary between ranks; a continuation holds one.
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::filter::Filter;
 use super::{CONDITIONS_MAX, Failure, IndexState, Query};
 use crate::id::base32;
 use crate::key::{ENTITY_KEY_BYTES_MAX, Position};
-use crate::level;
 use crate::predicate::Operator;
 use crate::schema::column::{COLUMNS_MAX, Column, INSTANT, encode, stored};
 use crate::schema::{Document, Field, FieldType, Schema, index};
+use crate::{level, listing};
 
 /// Truncation leaves at least this many bytes of a value in its entry.
 const STEM_BYTES: usize = index::VALUE_BYTES_MAX - 4;
@@ -95,10 +96,10 @@ impl Plan {
                     plan.access.service
                 )));
             }
-            plan.resume = query
-                .resume
-                .as_ref()
-                .and_then(|token| plan.cut_of(token.strip_prefix(token_prefix)?));
+            plan.resume = query.resume.as_ref().and_then(|token| {
+                let token = listing::unbind(token, &plan.scope(query))?;
+                plan.cut_of(token.strip_prefix(token_prefix)?)
+            });
             if plan.resume.is_some() == query.resume.is_some() {
                 return Ok(plan);
             }
@@ -275,6 +276,19 @@ impl Plan {
         rest.strip_prefix(&[0]).map(<[u8]>::to_vec)
     }
 
+    /// What a continuation is bound to. The ends of ranges are left out, because a program may compute them from the clock.
+    pub(super) fn scope(&self, query: &Query) -> String {
+        let condition = |Filter { predicate, .. }: &Filter| match predicate.op {
+            Operator::Lt | Operator::Le | Operator::Gt | Operator::Ge => format!("{} {}", predicate.path, predicate.op),
+            _ => predicate.to_string(),
+        };
+        let conditions = BTreeSet::from_iter(self.filters.iter().map(condition));
+        let keys = listing::scope(&query.prefix, &query.from, query.to.as_deref());
+        conditions
+            .into_iter()
+            .fold(keys, |scope, condition| scope + "\n" + &condition)
+    }
+
     pub(super) fn token(&self, cut: &[u8]) -> String {
         base32().encode(&self.position(cut).0) + &self.fingerprint()
     }
@@ -382,14 +396,19 @@ impl Order {
 
 fn parse(query: &Query, schema: Option<&Schema>) -> Result<(Vec<Filter>, Order), String> {
     let typed = || schema.ok_or_else(|| format!("{} has no schema, so no index", query.service));
-    if query.conditions.len() > CONDITIONS_MAX {
-        return Err(format!(
-            "where: {} conditions exceed the limit of {CONDITIONS_MAX}",
-            query.conditions.len()
-        ));
+    let mut filters = Vec::new();
+    for (at, text) in query.conditions.iter().enumerate() {
+        let count = filters.len() + query.conditions.len() - at;
+        if count <= CONDITIONS_MAX {
+            filters.extend(Filter::parse(text, typed()?)?);
+        }
+        let count = count.max(filters.len());
+        if count > CONDITIONS_MAX {
+            return Err(format!(
+                "where: {count} conditions exceed the limit of {CONDITIONS_MAX}"
+            ));
+        }
     }
-    let filters = query.conditions.iter().map(|text| Filter::parse(text, typed()?));
-    let filters: Vec<Filter> = filters.collect::<Result<_, String>>()?;
     if matches!(query.sort.as_str(), "key" | "-key") && schema.is_none_or(|schema| schema.field("key").is_none()) {
         let descending = query.sort.starts_with('-');
         return Ok((filters, Order::Key { descending }));

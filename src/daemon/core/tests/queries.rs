@@ -391,8 +391,8 @@ fn bad_queries_name_the_place() {
     for (query, text) in [
         (matching("spent>5"), "no field `spent`"),
         (matching("top=5"), "no field `top`"),
-        (matching("spend>much"), "`much` is no value of `spend`"),
-        (matching("spend==5"), "needs a value"),
+        (matching("spend>much"), "is a string, not an integer"),
+        (matching("spend==5"), "`==` is written `=`"),
         (matching("spend>5"), "there is one over (advertiser, status, -spend)"),
         (top().filter("status contains a"), "`status` is not a list"),
         (top().sort("-spent"), "sort: campaign has no field `spent`"),

@@ -97,8 +97,8 @@ impl Part {
             Self::Confirm { amount: Some(..=0), .. } | Self::Refund { amount: Some(..=0), .. } => {
                 Err(invalid("`amount` must be at least 1"))
             }
-            Self::RestoreTimer { timer, .. } if !matches!(timer.schedule, Schedule::At(_)) => {
-                Err(invalid("only a timer with `at` has a stage to restore"))
+            Self::RestoreTimer { timer, .. } if matches!(timer.schedule, Schedule::After(_)) => {
+                Err(invalid("a timer with a delay has no stage to restore"))
             }
             Self::SetTimer(timer) | Self::RestoreTimer { timer, .. } => timer.check(),
             Self::CancelTimer(name) => crate::timer::check_name(name),

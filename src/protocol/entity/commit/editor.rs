@@ -48,6 +48,12 @@ impl<'a> Editor<'a> {
         Ok((!holds).then(|| format!("the value is {:.60}", found.unwrap_or("missing"))))
     }
 
+    /// Fails for a path such as `lines.0` into a list, which [`Editor::test`] takes for a missing field.
+    pub fn check_path(&self, path: &Path) -> Result<(), String> {
+        let obstacle = |field| path.obstacle_in(field, |found| found.starts_with('['));
+        self.field(path).and_then(obstacle).map_or(Ok(()), Err)
+    }
+
     /// Applies one operation.
     pub fn apply(&mut self, edit: &Edit) -> Result<(), String> {
         let Edit { op, path, value } = edit;

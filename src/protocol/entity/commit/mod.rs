@@ -236,7 +236,8 @@ impl Commit {
         self.with(Part::CancelTimer(name.to_owned()))
     }
 
-    /// Gives one of the schema's timers the stage that it had in a backup. It needs feature level 3.
+    /// Gives one of the schema's timers the stage that it had in a backup, or sets a commit's cron timer as it was. It needs
+    /// feature level 3.
     #[doc(hidden)]
     pub fn restore_timer(self, timer: Timer, has_fired: bool) -> Self {
         let timer = Box::new(timer);
@@ -251,6 +252,15 @@ impl Commit {
     pub fn timers(&self) -> impl Iterator<Item = &Timer> {
         self.parts.iter().filter_map(|part| match part {
             Part::SetTimer(timer) => Some(&**timer),
+            _ => None,
+        })
+    }
+
+    /// The same, for a node that respells their schedules.
+    #[doc(hidden)]
+    pub fn timers_mut(&mut self) -> impl Iterator<Item = &mut Timer> {
+        self.parts.iter_mut().filter_map(|part| match part {
+            Part::SetTimer(timer) => Some(&mut **timer),
             _ => None,
         })
     }

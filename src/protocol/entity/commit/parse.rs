@@ -7,7 +7,9 @@ use super::check::invalid;
 use super::{Commit, Edit, EditOp, Part, RESERVATION_TTL_S};
 use crate::activity::{Body, check_document};
 use crate::error::WireError;
+use crate::grammar;
 use crate::key::{Position, check_entity_key, check_service};
+use crate::path::Path;
 use crate::predicate::{Operator, Predicate, list};
 use crate::request::Condition;
 use crate::schema::{Document, document};
@@ -90,12 +92,17 @@ fn parts(top: &mut Object<'_>) -> Parsed<Vec<Part>> {
     let mut parts: Vec<Part> = settings.into_iter().flatten().collect();
     for (name, read) in LISTS {
         for (at, item) in top.optional(name, list)?.into_iter().flatten().enumerate() {
+            let placed = |why| format!("{name}[{at}]: {why}");
             let part = match (name, item.starts_with('"')) {
-                ("if", true) => parsed(item).map(Part::If),
+                ("if", true) => {
+                    let all = text(item).and_then(|text| Predicate::parse_all(&text));
+                    parts.extend(all.map_err(placed)?.into_iter().map(Part::If));
+                    continue;
+                }
                 ("cancelTimers", true) => text(item).map(Part::CancelTimer),
                 _ => Object::read(item.as_bytes(), read),
             };
-            parts.push(part.map_err(|why| format!("{name}[{at}]: {why}"))?);
+            parts.push(part.map_err(placed)?);
         }
     }
     Ok(parts)
@@ -104,7 +111,7 @@ fn parts(top: &mut Object<'_>) -> Parsed<Vec<Part>> {
 fn condition(item: &mut Object<'_>) -> Parsed<Part> {
     let op: Operator = item.required("op", parsed)?;
     Ok(Part::If(Predicate::new(
-        item.required("path", parsed)?,
+        item.required("path", path)?,
         op,
         item.operand(op.takes_value())?,
     )))
@@ -114,7 +121,7 @@ fn operation(item: &mut Object<'_>) -> Parsed<Part> {
     let op: EditOp = item.required("op", parsed)?;
     Ok(Part::Edit(Edit::new(
         op,
-        item.required("path", parsed)?,
+        item.required("path", path)?,
         item.operand(op != EditOp::Remove)?,
     )))
 }
@@ -254,6 +261,10 @@ fn text(json: &str) -> Parsed<String> {
 
 fn parsed<T: FromStr<Err = String>>(json: &str) -> Parsed<T> {
     text(json)?.parse()
+}
+
+fn path(json: &str) -> Parsed<Path> {
+    grammar::path(&text(json)?)
 }
 
 fn entity(json: &str) -> Parsed<Position> {

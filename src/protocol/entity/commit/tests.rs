@@ -126,7 +126,7 @@ fn conditions_compare_values() {
         "n",
         "n=",
         "n<a",
-        "s!='a b'",
+        "s!='a b",
         "n contains 1",
         "n exists 1",
     ] {

@@ -57,7 +57,7 @@ fn read_condition(text: &str) -> Result<(Predicate, Option<String>), String> {
     if let Some(name) = name.filter(|name| !crate::schema::coherent::is_name(name)) {
         return Err(format!("`${name}` is not the name of a parameter"));
     }
-    Ok((text.parse()?, name.map(str::to_owned)))
+    Ok((predicate::stored(text)?, name.map(str::to_owned)))
 }
 
 fn read_edit(inner: &mut Reader) -> Option<(Edit, Option<String>)> {
