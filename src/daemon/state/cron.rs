@@ -1,11 +1,18 @@
 //! Cron schedules. Only a leader computes ticks, because replicas may have different time zone data.
+mod dialects;
+
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Year};
 use isx_protocol::schema::Schema;
 use isx_protocol::timer::{Missed, Schedule};
 use jiff::Timestamp;
-use jiff::tz::TimeZoneDatabase;
+use jiff::tz::{TimeZone, TimeZoneDatabase};
 
+#[doc(hidden)]
+pub use self::dialects::standardize;
+
+/// The parser searches until the year 5000. From here on, that is one cycle of the calendar. Unit: s since 1970.
+const LAST_CYCLE: i64 = 94_702_000_000;
 /// With [`Missed::Skip`], a later tick does not fire. Unit: ms.
 const LATE_MS: u64 = 60_000;
 
@@ -22,9 +29,22 @@ pub fn next_tick(expression: &str, zone: &str, after_ms: u64) -> Result<u64, Str
     let time_zone = TimeZoneDatabase::bundled().get(zone);
     let time_zone = time_zone.map_err(|_| format!("`{zone}` is not a time zone, such as UTC or Europe/Berlin"))?;
     let after = Timestamp::from_second((after_ms / 1_000) as i64).map_err(|error| error.to_string())?;
-    let next = parse(expression)?.find_next_occurrence(&after.to_zoned_datetime(time_zone), false);
+    let (cron, last_cycle) = (parse(expression)?, Timestamp::constant(LAST_CYCLE, 0));
+    let next = cron
+        .find_next_occurrence(&last_cycle.to_zoned_datetime(TimeZone::UTC), false)
+        .and_then(|_| cron.find_next_occurrence(&after.to_zoned_datetime(time_zone), false));
     let next = next.map_err(|_| format!("`{expression}` never fires"))?;
     Ok(next.timestamp().as_millisecond() as u64)
+}
+
+/// The next three ticks of a cron schedule after this time. Other schedules have none.
+#[doc(hidden)]
+pub fn preview(schedule: &Schedule, after_ms: u64) -> Vec<u64> {
+    let Schedule::Cron { expression, zone, .. } = schedule else {
+        return Vec::new();
+    };
+    let next = |&after_ms: &u64| next_tick(expression, zone, after_ms).ok();
+    std::iter::successors(next(&after_ms), next).take(3).collect()
 }
 
 /// Checks that a cron schedule has a tick after `now_ms`. Other schedules pass.

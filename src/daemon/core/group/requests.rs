@@ -50,10 +50,17 @@ impl ShardGroup {
         if let Some(id) = request.id() {
             waiting.id = id;
         }
+        let level = self.cluster.levels.progress().active;
+        if let Request::TryWrite(write) = &mut request
+            && hops == 0
+        {
+            admit::standardize_schedules(write, level);
+        }
         if let Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) = &mut request
             && hops == 0
         {
-            self.prepare_write(write, &principal);
+            admit::standardize_schedules(write, level);
+            self.prepare_write(write, &principal, level);
         }
         self.requests
             .asked(waiting.waiter, &principal, &request, &mut turn!(self, effects));
@@ -66,7 +73,7 @@ impl ShardGroup {
         // A peer that hands a request on has checked it already.
         if hops == 0
             && let Err(error) = admit::check(&mut request, &self.cluster.map, &self.config)
-                .and_then(|()| admit::check_schedules(&request, self.clock.wall_ms))
+                .and_then(|()| admit::check_schedules(&request, level, self.clock.wall_ms))
         {
             self.counters.add("refused", 1);
             return self.reply(waiting, Response::Error(error), None, None, effects);
@@ -99,7 +106,7 @@ impl ShardGroup {
     }
 
     /// Names the operator in a write, and turns a worker's invalid result into a failed attempt.
-    fn prepare_write(&mut self, write: &mut Write, principal: &Principal) {
+    fn prepare_write(&mut self, write: &mut Write, principal: &Principal, level: u32) {
         let change = match &mut write.change {
             Change::Activity { by, .. } => return principal.name.clone_into(by),
             Change::Inbox(change) => &mut **change,
@@ -110,7 +117,7 @@ impl ShardGroup {
             InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. } => {
                 inbox::screen(results, &mut |commit| {
                     admit::check_receivers(commit, &self.cluster.map, &self.config)?;
-                    admit::check_timers(commit, self.clock.wall_ms)?;
+                    admit::check_timers(commit, level, self.clock.wall_ms)?;
                     self.cluster
                         .access
                         .check_result(principal, &write.service, commit, &self.cluster.map)

@@ -6,14 +6,14 @@ use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
 use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::inbox::{self, InboxQuery, Pull};
+use isx_protocol::inbox::{self, InboxQuery, InboxWrite, Outcome, Pull};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, LIST_ITEMS_MAX, Request, STALE_ENTRIES_MAX, Write};
 use isx_protocol::schema::{Schema, index};
 use isx_protocol::shard_map::ShardMap;
-use isx_protocol::timer::TIMERS_MAX;
-use isx_protocol::{tentative, text};
+use isx_protocol::timer::{CRON_BYTES_MAX, Schedule, TIMERS_MAX};
+use isx_protocol::{level, tentative, text};
 use isx_state::cron;
 use isx_state::limits::{ENTRY_BYTES_MAX, OUTBOX_ENTITY_MAX};
 
@@ -53,7 +53,7 @@ pub(crate) fn check(request: &mut Request, map: &ShardMap, config: &NodeConfig) 
 }
 
 /// Checks the cron expressions and time zones of a request. Apply cannot, because nodes may know different zones.
-pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), WireError> {
+pub(crate) fn check_schedules(request: &Request, level: u32, now_ms: u64) -> Result<(), WireError> {
     match request {
         Request::Write(write)
         | Request::TracedWrite(write, _)
@@ -61,7 +61,7 @@ pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), Wire
         | Request::TryWrite(write)
             if let Change::Commit(commit) = &write.change =>
         {
-            check_timers(commit, now_ms)
+            check_timers(commit, level, now_ms)
         }
         // Only an admin gets here. The directory reports a text that does not parse.
         Request::SetSchemas { schemas, .. } => {
@@ -76,10 +76,43 @@ pub(crate) fn check_schedules(request: &Request, now_ms: u64) -> Result<(), Wire
     }
 }
 
-pub(crate) fn check_timers(commit: &Commit, now_ms: u64) -> Result<(), WireError> {
+/// Respells the schedules of a write. [`check_timers`] refuses those that have no right spelling.
+pub(crate) fn standardize_schedules(write: &mut Write, level: u32) {
+    let commits = match &mut write.change {
+        _ if level < level::ONE_GRAMMAR => return,
+        Change::Commit(commit) => vec![commit],
+        Change::Inbox(change) => {
+            let (InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. }) = &mut **change else {
+                return;
+            };
+            let results = results.iter_mut().take(inbox::BATCH_MAX as usize);
+            Vec::from_iter(results.filter_map(|result| match &mut result.outcome {
+                Outcome::Done { commit, .. } => Some(commit),
+                _ => None,
+            }))
+        }
+        _ => return,
+    };
+    for timer in commits
+        .into_iter()
+        .flat_map(|commit| commit.timers_mut().take(TIMERS_MAX))
+    {
+        if let Schedule::Cron { expression, .. } = &mut timer.schedule
+            && expression.len() <= CRON_BYTES_MAX
+            && let Ok(standard) = cron::standardize(expression)
+        {
+            *expression = standard;
+        }
+    }
+}
+
+pub(crate) fn check_timers(commit: &Commit, level: u32, now_ms: u64) -> Result<(), WireError> {
     commit.timers().enumerate().try_for_each(|(at, timer)| {
-        let checked = match at {
-            ..TIMERS_MAX => cron::check(&timer.schedule, now_ms),
+        let checked = match (at, &timer.schedule) {
+            (..TIMERS_MAX, Schedule::Cron { expression, .. }) if level >= level::ONE_GRAMMAR => {
+                cron::standardize(expression).and_then(|_| cron::check(&timer.schedule, now_ms))
+            }
+            (..TIMERS_MAX, schedule) => cron::check(schedule, now_ms),
             _ => Err(format!("an entity has at most {TIMERS_MAX} timers")),
         };
         checked.map_err(|why| WireError::new(Code::BadRequest, format!("timers[{at}]: {why}")))

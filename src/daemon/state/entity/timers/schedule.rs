@@ -145,6 +145,9 @@ pub(crate) fn set(name: &str, new: Option<&Timer>, rules: &dyn Rules, draft: &mu
 
 /// Drafts a commit's part that gives a declared timer its stage from a backup.
 pub(crate) fn restore(timer: &Timer, has_fired: bool, rules: &dyn Rules, draft: &mut Draft<'_>) -> Result<(), Stop> {
+    if matches!(timer.schedule, Schedule::Cron { .. }) {
+        return set(&timer.name, Some(timer), rules, draft);
+    }
     let is_declared = |schema: &Schema| schema.timers().any(|rule| rule.timer.name == timer.name);
     let known = drafted(draft)?;
     // A timer that the schema no longer has matters only if it has fired: it may have been renamed, or come back.

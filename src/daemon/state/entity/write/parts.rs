@@ -10,6 +10,7 @@ use crate::entity::pools::{outcomes, settlement, tentative};
 use crate::entity::timers::schedule;
 use isx_protocol::commit::{Commit, Editor, Part};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::level;
 use isx_protocol::schema::{ChangeKind, Document};
 use isx_protocol::units::ENTITY_TTL;
 
@@ -52,7 +53,13 @@ fn check_conditions(commit: &Commit, document: &[u8], rules: &dyn Rules, draft: 
     for (at, part) in commit.parts().iter().enumerate() {
         let Part::If(predicate) = part else { continue };
         let place = || format!("{}: {} `{predicate:.200}`", draft.position, commit.place(at));
-        match editor.test(predicate) {
+        let tested = editor
+            .test(predicate)
+            .and_then(|found| match rules.level() >= level::ONE_GRAMMAR {
+                true => editor.check_path(&predicate.path).map(|()| found),
+                false => Ok(found),
+            });
+        match tested {
             Ok(None) => {}
             Ok(Some(found)) => return refuse(Code::ConditionFailed, format!("{} is false: {found}", place())),
             Err(why) => return refuse(Code::BadOperation, format!("{}: {why}", place())),
