@@ -128,6 +128,8 @@ pub struct Record {
 pub struct Detected {
     /// Whether it is CSV or a sheet.
     pub is_table: bool,
+    /// Whether the source cannot have a key twice, so that a repeat means a wrong key or a lost record.
+    pub has_unique_keys: bool,
     /// Pairs such as `("separator", ";")`.
     pub facts: Vec<(&'static str, String)>,
     /// Assumptions that the user should see in every run.
@@ -140,6 +142,8 @@ pub trait Sink {
     fn detected(&mut self, detected: Detected);
     /// An error stops the reading.
     fn record(&mut self, record: Record) -> Result<()>;
+    /// Reports something that the user must see, such as a flag without effect.
+    fn warn(&mut self, _warning: String) {}
 }
 
 /// Reads all records in order, and returns the number of lines. An error means that the rest of the input is unreadable.
@@ -149,6 +153,7 @@ pub fn read(input: Stream, options: &Options, schema: Option<&Schema>, sink: &mu
         .facts
         .extend(decoded.is_gzip.then(|| ("compression", "gzip".to_owned())));
     let Some(encoding) = decoded.encoding else {
+        options.report_unused(Format::Xlsx, sink);
         return table::xlsx::read(decoded.stream, options, schema, detected, sink);
     };
     detected.facts.push(("encoding", encoding.name().to_owned()));
@@ -159,6 +164,7 @@ pub fn read(input: Stream, options: &Options, schema: Option<&Schema>, sink: &mu
         Some(Format::Xlsx) => return Err("it is not an xlsx workbook".into()),
         Some(format) => !matches!(format, Format::Csv | Format::Tsv),
     };
+    options.report_unused(if is_json { Format::Json } else { Format::Csv }, sink);
     match is_json {
         true => json::read(window, options, schema, detected, sink),
         false => table::csv::read(window, options, schema, detected, sink),
@@ -174,6 +180,10 @@ struct EncodingCheck<'a> {
 impl Sink for EncodingCheck<'_> {
     fn detected(&mut self, detected: Detected) {
         self.sink.detected(detected);
+    }
+
+    fn warn(&mut self, warning: String) {
+        self.sink.warn(warning);
     }
 
     fn record(&mut self, mut record: Record) -> Result<()> {

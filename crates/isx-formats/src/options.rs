@@ -2,6 +2,7 @@
 use clap::{Args, ValueEnum};
 use jiff::tz::TimeZone;
 
+use crate::Sink;
 use isx_text::Encoding;
 
 /// How to read a file. Whatever is not set is detected.
@@ -12,6 +13,9 @@ pub struct Options {
     /// Take the key from this column, field or path such as user.id; several are joined with a colon (repeatable)
     #[arg(long, value_name = "FIELD")]
     pub key_field: Vec<String>,
+    /// Change only the fields that the file has, instead of replacing entities
+    #[arg(long)]
+    pub merge: bool,
     /// Format of the input; detected by default
     #[arg(long, value_enum)]
     pub format: Option<Format>,
@@ -63,6 +67,40 @@ pub struct Options {
     /// Tables: keep spaces around text, and accept what looks like a total, a note, a header or a rounded id
     #[arg(long)]
     pub(crate) verbatim: bool,
+}
+
+impl Options {
+    /// Reports the flags that are meant for another format than JSON, CSV or xlsx, whichever the file has.
+    pub(crate) fn report_unused(&self, format: Format, sink: &mut dyn Sink) {
+        use Format::{Csv, Json, Xlsx};
+        let flags: [(&str, bool, &[Format]); 14] = [
+            ("--encoding", self.encoding.is_some(), &[Json, Csv]),
+            ("--records", self.records.is_some(), &[Json]),
+            ("--sheet", self.sheet.is_some(), &[Xlsx]),
+            ("--separator", self.separator.is_some(), &[Csv]),
+            ("--no-quotes", self.no_quotes, &[Csv]),
+            ("--header-row", self.header_row.is_some(), &[Csv, Xlsx]),
+            ("--header", !self.header.is_empty(), &[Csv, Xlsx]),
+            ("--decimal", self.decimal.is_some(), &[Csv, Xlsx]),
+            ("--date-order", self.date_order.is_some(), &[Csv, Xlsx]),
+            ("--time-zone", self.time_zone.is_some(), &[Csv, Xlsx]),
+            ("--epoch", self.epoch.is_some(), &[Csv, Xlsx]),
+            ("--list-separator", self.list_separator.is_some(), &[Csv, Xlsx]),
+            ("--null", !self.null.is_empty(), &[Csv, Xlsx]),
+            ("--verbatim", self.verbatim, &[Csv, Xlsx]),
+        ];
+        let name = match format {
+            Json => "JSON",
+            Xlsx => "a workbook",
+            _ => "CSV",
+        };
+        for (flag, ..) in flags
+            .iter()
+            .filter(|(_, is_given, formats)| *is_given && !formats.contains(&format))
+        {
+            sink.warn(format!("{flag} has no effect, because the file is {name}"));
+        }
+    }
 }
 
 /// The format of an input.

@@ -1,3 +1,4 @@
+mod cases;
 mod json;
 mod round_trip;
 mod tables;
@@ -41,13 +42,17 @@ impl io::Read for Trickle {
     }
 }
 
-fn records(input: &[u8], flags: &str, schema: Option<&str>) -> (Vec<Record>, Result<u64>) {
+fn options(flags: &str) -> Options {
     #[derive(Parser)]
     struct Flags {
         #[command(flatten)]
         options: Options,
     }
-    let options = Flags::parse_from(["import"].into_iter().chain(flags.split_whitespace())).options;
+    Flags::parse_from(["import"].into_iter().chain(flags.split_whitespace())).options
+}
+
+fn records(input: &[u8], flags: &str, schema: Option<&str>) -> (Vec<Record>, Result<u64>) {
+    let options = options(flags);
     let (schema, mut all) = (schema.map(|text| Schema::parse(text).unwrap()), Vec::new());
     let end = read(
         Box::new(Trickle(io::Cursor::new(input.to_vec()))),

@@ -97,7 +97,50 @@ interruptions() {
             await '(($(isxctl entity $file export -q | wc -l) >= wanted))'
             kill -$signal $!; wait $! || (($? > 128))
         done
+        fails 4 'had other options' $import --merge
         fails 10 '10 records were rejected' $import
         [ "$(isxctl entity $file export -q | wc -l) $(sort -u $file.rejects | wc -l) $(wc -l < $file.rejects)" = '590 10 10' ]
     done
+}
+
+some_columns() {
+    lines 'service = "ad"' '[fields]' 'name = { type = "string", required = true }' 'budget.type = "integer"' \
+        'status = { type = "enum", values = ["active", "paused"], default = "active" }' | create ad --schema -
+    isxctl entity ad put a --data '{"name":"Spring","budget":100,"status":"paused"}' --ttl 1h
+    lines id,budget a,200 > budgets.csv
+    fails 17 'or --merge' isxctl entity ad import budgets.csv
+    says '0 new, 1 updated' isxctl entity ad import budgets.csv --merge
+    holds ad a '{"name":"Spring","budget":200,"status":"paused"}'
+    says expires isxctl entity ad export
+    lines id,budget typo,1 | fails 10 'line 2.*name' isxctl entity ad import - --merge
+
+    lines id,name a,Summer b,Autumn > names.csv
+    says 'would remove.*`budget` \(1 entity\), .*`status` \(1 entity\)' isxctl entity ad import names.csv --dry-run -q
+    says 'to keep them: isxctl entity ad import names.csv .*--merge' isxctl entity ad import names.csv --dry-run
+    says 'removed.*`budget`.*`isx.expires`' isxctl entity ad import names.csv -q
+    holds ad a '{"name":"Summer","status":"active"}'
+    isxctl entity ad import names.csv -o jsonl | grep -F '"removedFields":[]'
+
+    isxctl campaign put m --data '{"n":7}'
+    lines id,n m,0 | says 'would turn.*`n`' isxctl campaign import - --merge --dry-run
+}
+
+merges_beside_pools_and_children() {
+    lines 'service = "fund"' 'fields.cash.type = "integer"' '[pool.cash]' | create fund --schema -
+    spent() { lines '{"key":"f","document":{"cash":200},"confirmed":{"cash":'$1'}}' | isxctl entity fund import - --merge; }
+    spent 160; spent 60
+    says '"confirmed":."cash":160' isxctl entity fund export
+
+    cp "$REPO"/examples/schemas/*.toml .
+    create advertiser; isxctl schema apply -f advertiser.toml -f campaign.toml -f profile.toml --allow-breaking
+    lines '{"key":"p","document":{"profiles":[{"key":"c"}]}}' | fails 10 'would replace children' isxctl campaign import - --merge
+}
+
+lost_items() {
+    lines '{"Item":{"pk":{"S":"a:b"},"sk":{"S":"c"}}}' '{"Item":{"pk":{"S":"a"},"sk":{"S":"b:c"}}}' > joined
+    fails 10 'line 2.*`a:b:c`' isxctl campaign import joined --key-field pk --key-field sk
+    lines '{"Item":{"user":{"S":"u1"},"id":{"N":"1"}}}' '{"Item":{"user":{"S":"u2"},"id":{"N":"1"}}}' > orders
+    fails 10 'check --key-field' isxctl campaign import orders --key-field id
+    lines '{"Items":[{"pk":{"S":"a"}}],"LastEvaluatedKey":{"pk":{"S":"a"}}}' > scan
+    says 'only a part' isxctl campaign import scan --key-field pk -q
 }

@@ -1,7 +1,8 @@
 //! Removes the type tags of MongoDB Extended JSON and DynamoDB JSON.
-use jiff::Timestamp;
+use data_encoding::{BASE64, HEXLOWER};
+use jiff::SignedDuration;
 
-use crate::table::number;
+use crate::table::{date, number};
 use crate::{Result, object, quote};
 use isx_protocol::json::DEPTH_MAX;
 use isx_protocol::schema::Document;
@@ -11,7 +12,7 @@ const DYNAMODB_TAGS: [&str; 10] = ["S", "N", "B", "BOOL", "NULL", "L", "M", "SS"
 
 type Convert = fn(&str, usize) -> Result<String>;
 
-/// Tags without a counterpart in JSON, such as `$binary` and `$regularExpression`, stay as they are.
+/// Tags without a counterpart in JSON, such as `$regularExpression`, stay as they are.
 pub(super) fn from_mongodb(value: &str, depth: usize) -> Result<String> {
     if value.starts_with('[') {
         return convert_items(value, depth, from_mongodb);
@@ -27,13 +28,38 @@ pub(super) fn from_mongodb(value: &str, depth: usize) -> Result<String> {
             let time = from_mongodb(inner, depth + 1)?
                 .parse()
                 .ok()
-                .and_then(|ms| Timestamp::from_millisecond(ms).ok());
-            Ok(quote(
-                &time.ok_or_else(|| format!("{value:.60} is not a date"))?.to_string(),
-            ))
+                .and_then(|ms| date::after_1970(SignedDuration::from_millis(ms)));
+            Ok(quote(&format!(
+                "{}Z",
+                time.ok_or_else(|| format!("{value:.60} is not a date"))?
+            )))
         }
+        Some(("$binary", inner)) if let Some(uuid) = uuid(inner) => Ok(quote(&uuid)),
         _ => convert_members(&members, depth, from_mongodb),
     }
+}
+
+/// Binary data of subtype 4 is a UUID.
+fn uuid(binary: &str) -> Option<String> {
+    let members = Document::parse(binary.as_bytes()).ok()?;
+    members.text("subType").filter(|kind| ["04", "4"].contains(&&**kind))?;
+    let bytes: [u8; 16] = BASE64
+        .decode(members.text("base64")?.as_bytes())
+        .ok()?
+        .try_into()
+        .ok()?;
+    Some(
+        [0..4, 4..6, 6..8, 8..10, 10..16]
+            .map(|part| HEXLOWER.encode(&bytes[part]))
+            .join("-"),
+    )
+}
+
+pub(super) fn is_incremental(record: &Document<'_>) -> bool {
+    let keys = record
+        .field("Keys")
+        .and_then(|keys| Document::parse(keys.as_bytes()).ok());
+    record.field("Metadata").is_some() && keys.is_some_and(|keys| is_dynamodb(&keys))
 }
 
 pub(super) fn is_dynamodb(record: &Document<'_>) -> bool {

@@ -10,8 +10,8 @@ use crate::{
 };
 use isx_protocol::schema::document::{self, kind_of};
 use isx_protocol::schema::{Document, FieldType, Schema};
-use isx_protocol::syntax;
 use isx_protocol::units::parse_instant;
+use isx_protocol::{grammar, syntax};
 
 /// The members of a line of `export`.
 const ENVELOPE: [&str; 4] = ["key", "document", "expires", "confirmed"];
@@ -40,18 +40,27 @@ pub(crate) fn read(
         records.path.push(name);
     }
     let mut reader = None;
+    let renamed = options.rename.iter().map(|(name, _)| ("--rename", name));
+    let mut unmatched = Vec::from_iter(options.ignore.iter().map(|name| ("--ignore", name)).chain(renamed));
     while let Some((place, text)) = records.next_record()? {
         if text.as_ref().is_ok_and(|text| text.trim().is_empty()) {
             continue;
         }
-        let entity = text.as_deref().map(str::trim).map_err(Clone::clone).and_then(|text| {
-            let members = syntax::parse_object(text)?;
-            let reader = reader.get_or_insert_with(|| {
-                let reader = Reader::detect(&members, options, schema);
-                sink.detected(reader.describe(text, std::mem::take(&mut detected)));
-                reader
-            });
-            reader.entity(text, &members)
+        let object = text.as_deref().map(str::trim).map_err(Clone::clone);
+        let object = object.and_then(|text| Ok((text, syntax::parse_object(text)?)));
+        if let (None, Ok((text, first))) = (&reader, &object) {
+            if options.format != Some(Format::Json) && dialects::is_incremental(first) {
+                return Err(
+                    "it is an incremental export of DynamoDB, whose records include deletes; import a full export"
+                        .into(),
+                );
+            }
+            let reader = reader.insert(Reader::detect(first, options, schema));
+            sink.detected(reader.describe(text, std::mem::take(&mut detected)));
+        }
+        let entity = object.and_then(|(text, members)| {
+            let reader: &Reader<'_> = reader.as_ref().expect("the first object has made it");
+            reader.entity(text, &members, &mut unmatched)
         });
         sink.record(Record {
             place,
@@ -59,7 +68,27 @@ pub(crate) fn read(
             entity,
         })?;
     }
+    for (flag, name) in unmatched {
+        sink.warn(format!(
+            "{flag} had no effect, because no record has the member `{name:.60}`"
+        ));
+    }
+    if records.has_next_page {
+        sink.warn("the file is only a part of a scan: its last page says that another follows".to_owned());
+    }
     Ok(records.window.lines())
+}
+
+/// The flags whose names no record has had so far.
+type Unmatched<'a> = Vec<(&'static str, &'a String)>;
+
+/// Whether a flag names this member. Case does not count, unless the record has the flag's own spelling.
+fn is_named(flag: &str, name: &str, members: &Document<'_>) -> bool {
+    flag == name || flag.eq_ignore_ascii_case(name) && members.field(flag).is_none()
+}
+
+fn note_matches(members: &Document<'_>, unmatched: &mut Unmatched<'_>) {
+    unmatched.retain(|(_, flag)| members.fields().all(|(name, _)| !is_named(flag, name, members)));
 }
 
 struct Reader<'a> {
@@ -103,6 +132,7 @@ impl<'a> Reader<'a> {
             self.key_paths.join(KEY_SEPARATOR)
         };
         detected.facts.extend([("format", format.to_owned()), ("key", key)]);
+        detected.has_unique_keys = self.dialect != Format::Json || self.key_paths.len() > 1;
         if self.dialect == Format::Json
             && !self.key_paths.is_empty()
             && ["\"$oid\"", "\"$date\"", "\"$number"]
@@ -116,14 +146,18 @@ impl<'a> Reader<'a> {
         detected
     }
 
-    fn entity(&self, text: &str, original: &Document<'_>) -> Result<Entity> {
+    fn entity(&self, text: &str, original: &Document<'_>, unmatched: &mut Unmatched<'_>) -> Result<Entity> {
         let plain = match self.dialect {
             Format::Mongodb => dialects::from_mongodb(text, 0)?,
             Format::Dynamodb => dialects::from_dynamodb(original)?,
-            _ if self.key_paths.is_empty() => return self.envelope(original),
+            _ if self.key_paths.is_empty() => {
+                note_matches(original, unmatched);
+                return self.envelope(original, unmatched);
+            }
             _ => text.to_owned(),
         };
         let members = Document::parse(plain.as_bytes())?;
+        note_matches(&members, unmatched);
         let part = |path: &&str| match find(&members, path)
             .or_else(|| find(&members, dialects::attribute(path)).filter(|_| self.dialect != Format::Json))
             .or_else(|| find(original, path))
@@ -151,12 +185,13 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A schema has no null, and need not declare the field that the key comes from.
+    /// A schema has no null except to remove a field in a merge, and need not declare the field that the key comes from.
     fn is_stored(&self, name: &str, value: &str) -> bool {
         let Some(schema) = self.schema else { return true };
         match crate::table::columns::declared(schema).any(|(field, _)| field == name) {
             true => {
                 value != "null"
+                    || self.options.merge
                     || (self.dialect == Format::Json
                         && schema.field(name).is_none_or(|field| field.kind == FieldType::Json))
             }
@@ -168,19 +203,34 @@ impl<'a> Reader<'a> {
     }
 
     fn renamed<'m>(&'m self, members: &'m Document<'_>) -> impl Iterator<Item = (&'m str, &'m str)> {
-        let Options { ignore, rename, .. } = self.options;
-        let kept = members
+        members
             .fields()
-            .filter(|(name, _)| !ignore.iter().any(|ignored| ignored == name));
-        kept.map(|(name, value)| {
-            (
-                rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new),
-                value,
-            )
-        })
+            .filter_map(|(name, value)| Some((self.new_name(name, members)?, value)))
     }
 
-    fn envelope(&self, members: &Document<'_>) -> Result<Entity> {
+    /// `None` if the member is ignored.
+    fn new_name<'m>(&'m self, name: &'m str, members: &Document<'_>) -> Option<&'m str> {
+        let Options { ignore, rename, .. } = self.options;
+        let renamed = rename.iter().find(|(old, _)| is_named(old, name, members));
+        (!ignore.iter().any(|ignored| is_named(ignored, name, members))).then(|| renamed.map_or(name, |(_, new)| new))
+    }
+
+    /// A name that the envelope lacks is one of its document.
+    fn inner_document(&self, text: &str, envelope: &Document<'_>, unmatched: &mut Unmatched<'_>) -> String {
+        let has_flags = !self.options.ignore.is_empty() || !self.options.rename.is_empty();
+        let Some(Ok(members)) = has_flags.then(|| Document::parse(text.as_bytes())) else {
+            return text.to_owned();
+        };
+        note_matches(&members, unmatched);
+        let is_outer = |name: &str| ENVELOPE.contains(&name) || envelope.field(name).is_some();
+        let kept = members.fields().filter_map(|(name, value)| match is_outer(name) {
+            true => Some((name, value)),
+            false => Some((self.new_name(name, &members)?, value)),
+        });
+        object(kept)
+    }
+
+    fn envelope(&self, members: &Document<'_>, unmatched: &mut Unmatched<'_>) -> Result<Entity> {
         let [key, document, expires, confirmed] = ENVELOPE.map(|wanted| {
             self.renamed(members)
                 .find_map(|(name, value)| (name == wanted).then_some(value))
@@ -210,7 +260,7 @@ impl<'a> Reader<'a> {
         };
         Ok(Entity {
             key: key_text("key", key.ok_or("no field `key`")?)?,
-            document: document.to_owned(),
+            document: self.inner_document(document, members, unmatched),
             expires_ms: expires.filter(|value| *value != "null").map(expiry).transpose()?,
             confirmed: parse_confirmed(confirmed.unwrap_or("{}"))?,
         })
@@ -220,8 +270,15 @@ impl<'a> Reader<'a> {
 /// A name that contains a dot wins over a path.
 fn find(members: &Document<'_>, path: &str) -> Option<String> {
     members.field(path).map(str::to_owned).or_else(|| {
-        let (name, rest) = path.split_once('.')?;
-        find(&Document::parse(members.field(name)?.as_bytes()).ok()?, rest)
+        let by_dots = || {
+            let (name, rest) = path.split_once('.')?;
+            find(&Document::parse(members.field(name)?.as_bytes()).ok()?, rest)
+        };
+        let by_subscripts = || {
+            let path = grammar::path(path).ok().filter(|_| path.contains('['))?;
+            path.get(str::from_utf8(&members.encode()).ok()?).map(str::to_owned)
+        };
+        by_dots().or_else(by_subscripts)
     })
 }
 

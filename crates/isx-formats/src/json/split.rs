@@ -75,6 +75,8 @@ pub struct JsonRecords {
     /// The closing brackets of the containers around the next record.
     open: Vec<u8>,
     is_array: bool,
+    /// The latest page of a DynamoDB scan says that another follows.
+    pub(super) has_next_page: bool,
 }
 
 impl JsonRecords {
@@ -95,6 +97,7 @@ impl JsonRecords {
             has_found_path: false,
             open: Vec::new(),
             is_array,
+            has_next_page: false,
         })
     }
 
@@ -128,6 +131,7 @@ impl JsonRecords {
                     if (byte == b'[' && self.is_array && self.path.is_empty())
                         || (byte == b'{' && !self.path.is_empty()) =>
                 {
+                    self.has_next_page = false;
                     self.enter(byte);
                     None
                 }
@@ -145,7 +149,9 @@ impl JsonRecords {
     }
 
     fn follow_path(&mut self) -> Result<()> {
-        let is_wanted = self.member_name()? == self.path[self.open.len() - 1];
+        let name = self.member_name()?;
+        let is_wanted = name == self.path[self.open.len() - 1];
+        self.has_next_page |= ["LastEvaluatedKey", "NextToken"].contains(&&*name) && self.window.byte(0)? != Some(b'n');
         let is_last = self.open.len() == self.path.len();
         let bracket = if is_last { b'[' } else { b'{' };
         if !is_wanted || self.window.byte(0)? != Some(bracket) {

@@ -215,7 +215,7 @@ pub(super) fn of_header<'s>(
         }
     };
     let columns = Vec::from_iter(names.iter().enumerate().map(column));
-    check_fields(&columns, schema.filter(|_| !is_export))?;
+    check_fields(&columns, schema.filter(|_| !is_export && !options.merge))?;
     Ok((columns, keys))
 }
 
@@ -242,7 +242,7 @@ fn check_fields(columns: &[Column<'_>], schema: Option<&Schema>) -> Result<()> {
         .filter(|field| field.required && field.default.is_none());
     match required.find(|field| paths.iter().all(|(path, _)| path[0] != field.name)) {
         Some(field) => Err(format!(
-            "no column is the required field `{0}`; pass --rename COLUMN={0}",
+            "no column is the required field `{0}`; pass --rename COLUMN={0}, or --merge to change existing entities",
             field.name
         )
         .into()),

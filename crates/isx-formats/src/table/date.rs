@@ -1,7 +1,7 @@
 //! Dates and times as people write them, to RFC 3339.
-use jiff::Timestamp;
+use jiff::SignedDuration;
 use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::{Offset, TimeZone};
+use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 
 use super::number::is_digits;
 use crate::Result;
@@ -43,9 +43,15 @@ impl Moment {
     pub(super) fn to_rfc3339(self, zone: Option<&TimeZone>) -> Result<String> {
         let local = self.local;
         let offset = match (self.offset, zone) {
-            (None, Some(zone)) => zone.to_offset(zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| {
-                format!("{local} is skipped or repeated when the clocks change; write its offset, such as +01:00")
-            })?),
+            (None, Some(zone)) => match zone.to_ambiguous_timestamp(local).offset() {
+                AmbiguousOffset::Unambiguous { offset } => offset,
+                _ => {
+                    return Err(format!(
+                        "{local} is skipped or repeated when the clocks change; write its offset, such as +01:00"
+                    )
+                    .into());
+                }
+            },
             (offset, _) => offset.unwrap_or(Offset::UTC),
         };
         Ok(match offset.seconds() / 60 {
@@ -156,6 +162,11 @@ pub(crate) fn offset(text: &str) -> Option<Offset> {
     Offset::from_seconds((hours * 60 + minutes) * if signed.starts_with('+') { 60 } else { -60 }).ok()
 }
 
+/// The time in UTC. Unlike a `jiff::Timestamp`, it reaches 9999-12-31, which often stands for "never".
+pub(crate) fn after_1970(since: SignedDuration) -> Option<DateTime> {
+    DateTime::constant(1970, 1, 1, 0, 0, 0, 0).checked_add(since).ok()
+}
+
 /// A timestamp that is a JSON number.
 pub(super) fn from_epoch(number: &str, epoch: Epoch) -> Option<Moment> {
     let number: f64 = number.parse().ok()?;
@@ -167,7 +178,7 @@ pub(super) fn from_epoch(number: &str, epoch: Epoch) -> Option<Moment> {
         Epoch::Excel => (((number - EXCEL_UNIX_EPOCH) * 86_400.0).round() * 1e6, None),
     };
     Some(Moment {
-        local: Offset::UTC.to_datetime(Timestamp::from_microsecond(microseconds.round() as i64).ok()?),
+        local: after_1970(SignedDuration::from_micros(microseconds.round() as i64))?,
         offset,
     })
 }

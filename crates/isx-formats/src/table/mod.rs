@@ -4,16 +4,17 @@ pub(crate) mod csv;
 pub(crate) mod date;
 pub(crate) mod export;
 pub(crate) mod number;
+mod styles;
 mod value;
 pub(crate) mod xlsx;
 
 use self::columns::{Column, Role};
-use crate::options::Decimal;
+use self::styles::{is_numeric, is_timestamp};
 use crate::{
     Detected, Entity, KEY_SEPARATOR, Options, Place, Problem, Record, Result, Sink, listed, normalize, object,
     parse_confirmed, quote,
 };
-use isx_protocol::schema::{FieldType, Schema};
+use isx_protocol::schema::Schema;
 use isx_protocol::syntax;
 use isx_protocol::units::parse_instant;
 
@@ -146,8 +147,19 @@ fn read(
         keys,
         is_export,
         widths,
+        first_row: body.first().and_then(|row| row.cells.clone().ok()).unwrap_or_default(),
     };
-    table.learn_styles(&body, separator == Some(b','));
+    let is_data = |row: &&Row| {
+        !table.is_decoration(row)
+            && row
+                .cells
+                .as_ref()
+                .is_ok_and(|cells| table.check_shape(row, cells).is_ok())
+    };
+    let data = Vec::from_iter(body.iter().filter(is_data));
+    detected
+        .notes
+        .extend(table.learn_styles(&data, separator == Some(b','))?);
     for row in body.iter().filter(|row| !table.is_decoration(row)) {
         table.check_same_table(row)?;
         if let Some(problem) = table.entity(row).err().filter(|problem| problem.needs_decision) {
@@ -160,13 +172,18 @@ fn read(
             header.place.line
         )
     }));
-    sink.detected(table.describe(&body, detected));
+    sink.detected(table.describe(&data, detected));
+    table.report_unused(sink);
     for row in body.into_iter().map(Ok).chain(rows) {
         let row = row?;
         if !table.is_decoration(&row) {
             table.check_same_table(&row)?;
+            let entity = table.entity(&row);
+            if entity.is_ok() {
+                table.settle_styles(&row);
+            }
             sink.record(Record {
-                entity: table.entity(&row),
+                entity,
                 place: row.place,
                 text: row.text,
             })?;
@@ -184,58 +201,12 @@ struct Table<'a> {
     is_export: bool,
     /// How many cells a line of CSV may have. Any other number means a cut line, or a separator inside a value.
     widths: Option<std::ops::RangeInclusive<usize>>,
-}
-
-fn is_numeric(kind: &FieldType) -> bool {
-    matches!(kind, FieldType::Integer { .. } | FieldType::Number { .. })
-}
-
-fn is_timestamp(kind: &FieldType) -> bool {
-    *kind == FieldType::Timestamp
-}
-
-fn only<T: Copy>(all: &[T]) -> Option<T> {
-    all.first().copied().filter(|_| all.len() == 1)
+    first_row: Vec<Cell>,
 }
 
 impl Table<'_> {
-    /// The sampled texts of each column, or none if the column has another type.
-    fn samples<'r>(&self, rows: &'r [Row], is_wanted: fn(&FieldType) -> bool) -> Vec<Vec<&'r str>> {
-        let of_column = |(at, column): (usize, &Column<'_>)| {
-            let rows = if column.kind.is_some_and(is_wanted) { rows } else { &[] };
-            let cells = rows.iter().filter_map(|row| row.cells.as_ref().ok()?.get(at));
-            cells
-                .filter(|cell| cell.kind == CellKind::Text)
-                .map(|cell| cell.text.trim())
-                .collect()
-        };
-        self.columns.iter().enumerate().map(of_column).collect()
-    }
-
-    /// A flag wins over the evidence of the column, and that over the evidence of all columns.
-    fn learn_styles(&mut self, rows: &[Row], has_commas: bool) {
-        let (numbers, dates) = (self.samples(rows, is_numeric), self.samples(rows, is_timestamp));
-        let (decimals, orders) = (
-            value::fitting_decimals(&numbers.concat()),
-            value::fitting_orders(&dates.concat()),
-        );
-        for (at, Column { style, .. }) in self.columns.iter_mut().enumerate() {
-            style.decimal = self
-                .options
-                .decimal
-                .or(only(&value::fitting_decimals(&numbers[at])))
-                .or(only(&decimals));
-            style.order = self
-                .options
-                .date_order
-                .or(only(&value::fitting_orders(&dates[at])))
-                .or(only(&orders));
-            style.prefers_point = has_commas && decimals.contains(&Decimal::Point);
-        }
-    }
-
-    fn describe(&self, rows: &[Row], mut detected: Detected) -> Detected {
-        detected.is_table = true;
+    fn describe(&self, rows: &[&Row], mut detected: Detected) -> Detected {
+        (detected.is_table, detected.has_unique_keys) = (true, true);
         let key = Vec::from_iter(self.keys.iter().map(|&at| self.columns[at].name.as_str())).join(KEY_SEPARATOR);
         detected.facts.extend([("header", self.header.name()), ("key", key)]);
         for Column {
@@ -360,11 +331,39 @@ impl Table<'_> {
             rest.peek().is_none() && (self.columns.len() > 2 || first.starts_with('(')) && first.contains(' ');
         let is_total = first.split(' ').nth(2).is_none()
             && first.split(' ').any(|word| TOTALS.contains(&normalize(word).as_str()))
-            && rest.all(|text| !text.contains(char::is_alphabetic));
+            && rest.all(|text| !text.contains(char::is_alphabetic))
+            || self.is_labelled_total(first, cells);
         match (is_note || is_total) && self.is_suspicious() {
             true => Err(format!("`{first:.60}` looks like a total or a note; --verbatim imports such rows").into()),
             false => Ok(()),
         }
+    }
+
+    /// A row such as `Total: Account,--,1000,EUR`. Its other cells are amounts, or units that the first row has too.
+    fn is_labelled_total(&self, label: &str, cells: &[Cell]) -> bool {
+        let label = label.strip_prefix("Grand ").unwrap_or(label);
+        let (word, rest) = label.split_at(label.find([' ', ':']).unwrap_or(label.len()));
+        let is_qualified = rest.is_empty()
+            || [":", " :", " (", " -", " for ", " of ", " all"]
+                .iter()
+                .any(|start| rest.starts_with(start));
+        if !is_qualified || word.len() > 16 || !TOTALS.contains(&word.to_lowercase().as_str()) {
+            return false;
+        }
+        let is_name = |(at, cell): (usize, &Cell)| {
+            let text = cell.text.trim();
+            let is_unit = self.first_row.get(at).is_some_and(|first| first.text == cell.text) && text.len() <= 3;
+            text.contains(char::is_alphabetic)
+                && !text.contains(|c: char| c.is_ascii_digit())
+                && !is_unit
+                && !value::looks_empty(text)
+        };
+        let mut others = cells
+            .iter()
+            .enumerate()
+            .filter(|(_, cell)| !cell.text.trim().is_empty())
+            .skip(1);
+        !others.any(is_name)
     }
 
     fn is_empty(&self, cell: &Cell) -> bool {
@@ -393,7 +392,7 @@ impl Table<'_> {
             _ if cell.text == "\\N" && self.is_suspicious() => {
                 Err(Problem::undecided("`\\N` is how databases write null".to_owned()).suggest("--null", "\\N"))
             }
-            None => value::untyped(cell, self.options.verbatim),
+            None => value::untyped(cell, column.style, self.options.verbatim),
             Some(_) if self.is_export && cell.text.starts_with('\'') => Ok(quote(&export::unescape(&cell.text))),
             Some(kind) if self.is_export => {
                 let text = export::unescape(&cell.text);

@@ -8,7 +8,9 @@ use isx_protocol::units::parse_instant;
 
 const DECIMALS: [Decimal; 2] = [Decimal::Point, Decimal::Comma];
 const ORDERS: [DateOrder; 3] = [DateOrder::Dmy, DateOrder::Mdy, DateOrder::Ymd];
-const NULLS: [&str; 9] = ["null", "\\n", "na", "n/a", "#n/a", "nan", "none", "nil", "-"];
+const NULLS: [&str; 12] = [
+    "null", "\\n", "na", "n/a", "#n/a", "nan", "none", "nil", "-", "--", "–", "—",
+];
 
 /// How numbers and dates are written in a column. Where that is `None`, a value must have only one reading.
 #[derive(Debug, Clone, Copy, Default)]
@@ -17,6 +19,12 @@ pub(super) struct Style {
     pub(super) order: Option<DateOrder>,
     /// The file has commas between its cells, and no decimal comma was seen.
     pub(super) prefers_point: bool,
+    /// The type of a workbook's column in a service without a schema.
+    pub(super) cells: Option<CellKind>,
+}
+
+pub(super) fn looks_empty(text: &str) -> bool {
+    NULLS.contains(&text.to_lowercase().as_str())
 }
 
 /// The decimal marks that fit all of the numbers among the texts.
@@ -58,9 +66,19 @@ pub(super) fn text(cell: &Cell, is_verbatim: bool) -> Result<&str> {
 }
 
 /// For a service without a schema: only a workbook knows the types of its cells.
-pub(super) fn untyped(cell: &Cell, is_verbatim: bool) -> Result<String> {
+pub(super) fn untyped(cell: &Cell, style: Style, is_verbatim: bool) -> Result<String> {
     let text = text(cell, is_verbatim)?;
-    Ok(match cell.kind {
+    Ok(match style.cells.filter(|_| !is_verbatim).unwrap_or(cell.kind) {
+        kind if kind != cell.kind && kind != CellKind::Text => {
+            let problem = Problem::undecided(format!(
+                "`{text:.60}` has another type than the cells above it; --verbatim keeps the type of each cell"
+            ));
+            return Err(if looks_empty(text) {
+                problem.suggest("--null", text)
+            } else {
+                problem
+            });
+        }
         CellKind::Number | CellKind::Boolean if json::value(text).is_ok() => text.to_owned(),
         _ => quote(text),
     })
@@ -87,7 +105,7 @@ pub(super) fn convert(cell: &Cell, kind: &FieldType, style: Style, options: &Opt
     };
     let is_not = |what: &str| {
         let problem = Problem::from(format!("`{trimmed:.60}` is not {what}"));
-        if NULLS.contains(&trimmed.to_lowercase().as_str()) {
+        if looks_empty(trimmed) {
             problem.suggest("--null", trimmed)
         } else {
             problem

@@ -1,7 +1,7 @@
 //! The rows of a sheet. Cells are streamed; the workbook's shared strings and styles are held in memory.
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 
 use calamine::{DataRef, Reader as _, SheetType, SheetVisible, Xlsx, XlsxError};
 
@@ -47,6 +47,7 @@ pub(crate) fn read(
     if io::copy(&mut input.take(FILE_BYTES_MAX + 1), &mut file)? > FILE_BYTES_MAX {
         return Err(too_large("the file", FILE_BYTES_MAX));
     }
+    align_headers(&file)?;
     let is_uncalculated = check_archive(&file)?;
     file.rewind()?;
     let mut workbook = Workbook::new(BufReader::new(file))?;
@@ -85,6 +86,30 @@ pub(crate) fn read(
     };
     super::read(|| rows.next(), None, options, schema, detected, sink)?;
     Ok(rows.line)
+}
+
+/// Copies each part's version, flags and time from the central directory into its local header. Some programs write these
+/// differently, which the ZIP reader refuses. Sizes and checksums stay as they are.
+fn align_headers(mut file: &File) -> Result<()> {
+    let archive = zip::ZipArchive::new(BufReader::new(file)).map_err(damaged)?;
+    for at in 0..archive.len() {
+        let part = archive.by_index_data(at).map_err(damaged)?;
+        let (mut central, mut local) = ([0; 16], [0; 14]);
+        file.seek(SeekFrom::Start(part.central_header_start()))?;
+        file.read_exact(&mut central).map_err(damaged)?;
+        file.seek(SeekFrom::Start(part.header_start()))?;
+        file.read_exact(&mut local).map_err(damaged)?;
+        // Bit 3 of the flags says where the sizes are.
+        let sizes_follow = local[6] & 8;
+        local[4..8].copy_from_slice(&central[6..10]);
+        local[6] = local[6] & !8 | sizes_follow;
+        local[10..].copy_from_slice(&central[12..]);
+        if local.starts_with(b"PK\x03\x04") {
+            file.seek(SeekFrom::Start(part.header_start()))?;
+            file.write_all(&local)?;
+        }
+    }
+    Ok(())
 }
 
 /// Unpacks everything once, so that damage and sizes are known before any of it is held or imported.
@@ -228,7 +253,7 @@ fn convert(value: &DataRef<'_>, format: &str, is_verbatim: bool) -> Cell {
         DataRef::SharedString(shared) => text(shared),
         DataRef::String(own) | DataRef::DateTimeIso(own) | DataRef::DurationIso(own) => text(own),
         DataRef::Int(number) => (format!("{number:0width$}"), CellKind::Number),
-        DataRef::Float(number) => (format!("{number:0width$}"), CellKind::Number),
+        DataRef::Float(number) => (format!("{:0width$}", as_shown(*number)), CellKind::Number),
         DataRef::Bool(value) => (value.to_string(), CellKind::Boolean),
         DataRef::Error(error) => (error.to_string(), CellKind::Error),
         DataRef::DateTime(time) if !(0.0..LAST_DAY + 1.0).contains(&time.as_f64()) => {
@@ -250,6 +275,14 @@ fn convert(value: &DataRef<'_>, format: &str, is_verbatim: bool) -> Cell {
         }
     };
     Cell { text, kind }
+}
+
+/// Excel stores 17 digits and shows 15, so `=1.1*100` is 110 to its user.
+fn as_shown(number: f64) -> f64 {
+    match number.fract() {
+        0.0 => number,
+        _ => format!("{number:.14e}").parse().unwrap_or(number),
+    }
 }
 
 /// 9999-12-31, the last date of Excel.

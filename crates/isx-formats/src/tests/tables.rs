@@ -154,7 +154,7 @@ fn an_ambiguous_value_needs_evidence_or_a_flag() {
         "id;starts\na;01/02/2026\nb;13/02/2026\nc;02/13/2026",
         "",
         Some(SCHEMA),
-        "refused: line 2*",
+        "refused: column `starts` has dates in different orders*",
     );
     check(
         "id,price,count\na,1.234,\"1,234\"",

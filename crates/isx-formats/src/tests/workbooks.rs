@@ -3,7 +3,7 @@ use std::io::Write as _;
 use super::*;
 
 /// Cells are separated by `|`. One that has a `<` is the rest of a `<c ` element. Style 1 is a date, and style 2 is `00000`.
-fn workbook(sheets: &[&str], after_rows: &str) -> Vec<u8> {
+pub(super) fn workbook(sheets: &[&str], after_rows: &str) -> Vec<u8> {
     const RELATIONS: &str = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
     let mut zip = zip::ZipWriter::new(io::Cursor::new(Vec::new()));
     let mut add = |name: &str, xml: &str| {
@@ -64,7 +64,12 @@ fn cells_keep_their_values() {
     );
     let first = r#"7 {"name":"Ada","zip_code":"01730","price":1.234,"starts":"2026-01-31T12:00:00Z","open":true}"#;
     check(&file, "", Some(SCHEMA), &format!("{first}\nb {{\"name\":\"Ada\"}}"));
-    check(&file, "", None, "7 {\"ID\":7,*\"01730\",\"Price\":1.234,*true}\nb *");
+    check(
+        &file,
+        "",
+        None,
+        "7 {\"ID\":\"7\",*\"01730\",\"Price\":1.234,*true}\nb *",
+    );
     check(&file[..file.len() / 2], "", None, "refused*truncated*");
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Plan;
+use super::affected::Affected;
 use super::rejects::Rejects;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
@@ -34,6 +35,8 @@ pub(super) struct Tally {
     pub(super) skipped: Option<u64>,
     pub(super) detected: Detected,
     pub(super) preview: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    pub(super) affected: Affected,
     pub(super) can_resume: bool,
     /// Lines whose entities have ended by now: they were not put.
     pub(super) expired: u64,
@@ -51,10 +54,10 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    pub(super) fn stored(&mut self, shard: ShardId, is_new: Option<bool>, repeated_key: Option<String>) {
+    pub(super) fn stored(&mut self, shard: ShardId, is_new: bool, repeated_key: Option<String>) {
         self.done += 1;
-        self.created += u64::from(is_new == Some(true));
-        self.replaced += u64::from(is_new == Some(false));
+        self.created += u64::from(is_new);
+        self.replaced += u64::from(!is_new);
         self.repeated += u64::from(repeated_key.is_some());
         self.repeated_keys
             .extend(repeated_key.filter(|_| self.repeated_keys.len() < REPEATS_NAMED));
@@ -80,6 +83,10 @@ impl Tally {
         let rate = self.done as f64 / seconds.max(1e-9);
         let is_whole = !self.interrupted && self.stop.is_none();
         if env.wants_document() {
+            let fields = |is_meant: bool| {
+                let all = self.affected.0.iter().filter(|_| is_meant);
+                Vec::from_iter(all.map(|(path, count)| json!({"path": path, "entities": count})))
+            };
             let unknown: Vec<Value> = self
                 .unknown
                 .iter()
@@ -91,7 +98,8 @@ impl Tally {
                 "seconds": seconds, "perSecond": rate, "created": self.created, "replaced": self.replaced, "repeated": self.repeated,
                 "repeatedKeys": self.repeated_keys, "skipped": self.skipped, "rejectedEarlier": self.rejects.earlier,
                 "detected": Vec::from_iter(self.detected.facts.iter().map(|(name, value)| json!({"name": name, "value": value}))),
-                "notes": self.detected.notes, "preview": self.preview,
+                "notes": self.detected.notes, "preview": self.preview, "warnings": self.warnings,
+                "removedFields": fields(!plan.args.options.merge), "retypedFields": fields(plan.args.options.merge),
             }))?;
         } else {
             if plan.is_dry {
@@ -101,7 +109,15 @@ impl Tally {
                 0 => String::new(),
                 count => format!(", {count} {what}"),
             };
-            let put = if plan.is_dry { "would be put" } else { "put" };
+            let (put, replaced) = match plan.args.options.merge {
+                true => ("merged", "updated"),
+                false => ("put", "replaced"),
+            };
+            let put = if plan.is_dry {
+                format!("would be {put}")
+            } else {
+                put.to_owned()
+            };
             env.print(&format!(
                 "{} {put}, {} rejected{}{}, in {seconds:.1} s ({rate:.0}/s)\n",
                 self.done,
@@ -114,10 +130,13 @@ impl Tally {
                 &format!("skipped before line {}", plan.start.line),
             );
             if self.done > 0 || !skipped.is_empty() {
-                env.say(&format!("{} new, {} replaced{skipped}", self.created, self.replaced));
+                env.say(&format!("{} new, {} {replaced}{skipped}", self.created, self.replaced));
             }
             if self.skipped == Some(0) && self.done + self.expired + self.rejects.count == 0 && is_whole {
                 env.say("warning: the file has no records");
+            }
+            if let Some(fields) = self.affected.text() {
+                env.say_even_if_quiet(&affected_warning(plan, &fields));
             }
             if self.repeated > 0 {
                 let (count, keys) = (
@@ -125,7 +144,7 @@ impl Tally {
                     Vec::from_iter(self.repeated_keys.iter().cloned()).join(", "),
                 );
                 env.say_even_if_quiet(&format!(
-                    "warning: {count} replaced an earlier one with the same key, such as: {keys}"
+                    "warning: {count} {replaced} an earlier one with the same key, such as: {keys}"
                 ));
             }
         }
@@ -218,6 +237,21 @@ impl Tally {
                 plan.again(&["--rejects", "rejected.jsonl"])
             )),
         })
+    }
+}
+
+fn affected_warning(plan: &Plan, fields: &str) -> String {
+    const TYPES: &str = "a schema gives the columns their types";
+    match (plan.args.options.merge, plan.is_dry) {
+        (true, true) => format!("warning: the import would turn other values into text: {fields}\n{TYPES}"),
+        (true, false) => format!("warning: the import turned other values into text: {fields}\n{TYPES}"),
+        (false, true) => format!(
+            "warning: the import would remove or reset fields that the file lacks: {fields}\nto keep them: {}",
+            plan.again(&["--merge"])
+        ),
+        (false, false) => format!(
+            "warning: the import removed or reset fields that the file lacks: {fields}\n--merge changes only the file's fields"
+        ),
     }
 }
 

@@ -19,6 +19,7 @@ use crate::error::CtlError;
 use crate::screen::Progress;
 use crate::{exit, journal};
 use isx_client::Client;
+use isx_protocol::schema::Schema;
 
 const MARK_EVERY: Duration = Duration::from_secs(1);
 /// How long answers are awaited after Ctrl-C.
@@ -57,11 +58,14 @@ impl<'a> Flow<'a> {
         plan: &'a Plan,
         rejects: Rejects,
         mark: Option<Mark>,
+        schema: Option<Schema>,
     ) -> Self {
         let writer = Arc::new(Writer {
             client: client.clone(),
             patience: plan.args.patience,
             parents: Default::default(),
+            schema,
+            expects_new: true.into(),
         });
         let size = mark.as_ref().and_then(|mark| mark.size);
         Self {
@@ -140,11 +144,11 @@ impl<'a> Flow<'a> {
         if due.is_some_and(|due| due > Instant::now()) {
             return due;
         }
-        let ((origin, put), writer) = (self.waiting.take()?, self.writer.clone());
+        let ((origin, mut put), writer) = (self.waiting.take()?, self.writer.clone());
         self.keys.insert(put.write.key.clone());
         self.sent += 1;
         self.in_flight.spawn(async move {
-            let outcome = writer.put(&put).await;
+            let outcome = writer.put(&mut put).await;
             (origin, put, outcome)
         });
         None
@@ -162,6 +166,11 @@ impl<'a> Flow<'a> {
                 });
                 self.tally.detected = detected;
             }
+            Item::Warning(warning) => {
+                self.bar
+                    .suspend(|| self.env.say_even_if_quiet(&format!("warning: {warning}")));
+                self.tally.warnings.push(warning);
+            }
             Item::Preview(line) => self.tally.preview.push(line),
             Item::End(Ok(skipped)) => (self.at_end, self.tally.skipped) = (true, Some(skipped)),
             Item::End(Err(error)) if self.last.is_none() => return Err(error),
@@ -175,7 +184,7 @@ impl<'a> Flow<'a> {
                     Ok(None) => self.tally.expired += 1,
                     Ok(Some(put)) => {
                         self.open.insert(place.offset, place.line);
-                        self.waiting = Some((origin, put));
+                        self.waiting = Some((origin, *put));
                     }
                     Err(problem) => self.tally.rejects.add(place, origin.text, problem),
                 }
@@ -188,7 +197,14 @@ impl<'a> Flow<'a> {
         let key = put.write.key;
         self.keys.remove(&key);
         match outcome {
-            Outcome::Stored { shard, is_new } => self.tally.stored(shard, is_new, put.is_repeat.then_some(key)),
+            Outcome::Stored {
+                shard,
+                is_new,
+                affected,
+            } => {
+                self.tally.affected.add(affected);
+                self.tally.stored(shard, is_new, put.is_repeat.then_some(key));
+            }
             Outcome::Rejected(why) => self.tally.rejects.add(origin.place, origin.text, why.into()),
             Outcome::Unknown(id, why) => {
                 journal::note(&self.plan.service, &key, id);
@@ -219,6 +235,7 @@ impl<'a> Flow<'a> {
             rejects,
             draft,
             rejected,
+            options: Some((self.plan.options(), self.plan.again(&["--resume"]))),
         };
         mark.write(&reached).ok()
     }

@@ -36,6 +36,9 @@ pub(super) struct Reached {
     /// How many records before it were rejected.
     #[serde(default)]
     pub(super) rejected: u64,
+    /// The options with which the file is read, and the command that continues with them.
+    #[serde(default)]
+    pub(super) options: Option<(String, String)>,
 }
 
 impl Reached {

@@ -1,6 +1,7 @@
 //! `import`. A thread reads and checks the records (`source`), `flow` writes them concurrently (`put`), and `ending` reports.
 //!
 //! Each record is stored or rejected with its reason. Only an error that would meet every record stops the import.
+mod affected;
 mod ending;
 mod flow;
 mod mark;
@@ -30,7 +31,7 @@ pub struct ImportArgs {
     file: PathBuf,
     #[command(flatten)]
     options: Options,
-    /// What to do with a key that the file repeats; defaults to reject for tables, and to replace for JSON
+    /// What to do with a key that the file repeats; defaults to replace for plain JSON with one key field, and otherwise to reject
     #[arg(long, value_enum, value_name = "ACTION")]
     duplicates: Option<Duplicates>,
     /// Number of concurrent requests
@@ -96,6 +97,23 @@ impl Plan {
         self.suggest(files::unreadable(&self.args.file, problem), &problem.flags)
     }
 
+    fn options(&self) -> String {
+        format!("{:?}", self.args.options)
+    }
+
+    fn changed_options(&self, earlier_command: &str) -> CtlError {
+        let line = self.start.line.to_string();
+        CtlError::new(
+            exit::CONFLICT,
+            "the interrupted import had other options, so the rest would be stored differently",
+        )
+        .next(earlier_command)
+        .next(format!(
+            "{}   continues with these",
+            self.again(&["--resume-from", &line])
+        ))
+    }
+
     fn changed_file(&self) -> CtlError {
         let (file, line) = (self.args.file.display(), self.start.line);
         CtlError::new(
@@ -139,6 +157,9 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
             if mark.proof(reached.offset).as_ref() != Some(&reached.sha256) {
                 return Err(plan.changed_file());
             }
+            if let Some((_, command)) = reached.options.as_ref().filter(|(known, _)| *known != plan.options()) {
+                return Err(plan.changed_options(command));
+            }
             plan.args.rejects = plan.args.rejects.or(reached.rejects.clone().filter(|_| !plan.is_dry));
         }
         _ => env.say("no interrupted import of this file is known: beginning at its first line"),
@@ -156,10 +177,18 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
         ));
     }
     let rejects = Rejects::new(plan.args.rejects.as_deref(), &plan.start)?;
-    let items = source::spawn(input, plan.clone(), super::children::schema_of(&client, service).await);
-    let tally = Flow::new(env, &client, &plan, rejects, mark.filter(|_| !plan.is_dry))
-        .run(items)
-        .await?;
+    let schema = super::children::schema_of(&client, service).await;
+    let items = source::spawn(input, plan.clone(), schema.clone());
+    let tally = Flow::new(
+        env,
+        &client,
+        &plan,
+        rejects,
+        mark.filter(|_| !plan.is_dry),
+        schema.ok().flatten(),
+    )
+    .run(items)
+    .await?;
     // The draft of a killed run has been copied by now.
     if let Some(draft) = known.and_then(|known| known.draft).filter(|_| !plan.is_dry) {
         let _ = std::fs::remove_file(draft);

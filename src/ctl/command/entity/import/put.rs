@@ -1,17 +1,18 @@
 //! Writes one record, and finds out what that did.
 use std::collections::HashSet;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::affected;
 use isx_client::{Client, ClientError};
 use isx_formats::Entity;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof, without_claims};
-use isx_protocol::generation::is_first_version;
 use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::request::{Change, Write};
+use isx_protocol::request::{Change, Condition, Entity as Stored, Write};
 use isx_protocol::schema::{Document, Pool, Schema};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -26,13 +27,20 @@ pub(super) struct Put {
     parents: Vec<Parent>,
     /// An earlier record has the same key.
     pub(super) is_repeat: bool,
+    document: Bytes,
+    expires: bool,
+    /// For a merge, the change for an entity that exists. It keeps the sums of the pools, which may have grown since an export.
+    update: Option<Change>,
+    /// What the entity was before the write. `None` until that is known.
+    before: Option<Option<Stored>>,
 }
 
 pub(super) enum Outcome {
-    /// `is_new` is `None` if the entity's history could not be read.
     Stored {
         shard: ShardId,
-        is_new: Option<bool>,
+        is_new: bool,
+        /// The paths that a replacement has removed, or that a merge has turned into text.
+        affected: Vec<String>,
     },
     Rejected(String),
     Unknown(RequestId, String),
@@ -44,10 +52,20 @@ impl Put {
     /// `pools` is `None` if the schema could not be read.
     pub(super) fn new(
         service: &str,
-        entity: Entity,
+        mut entity: Entity,
+        merges: bool,
         schema: Option<&Schema>,
         pools: Option<&[Pool]>,
     ) -> Result<Self, String> {
+        let is_given =
+            |name: &str| Document::parse(entity.document.as_bytes()).is_ok_and(|all| all.field(name).is_some());
+        let mut children = schema.into_iter().flat_map(|schema| &schema.children);
+        if let Some(relation) = children.find(|relation| merges && is_given(&relation.field)) {
+            return Err(format!(
+                "`{}` would replace children instead of merging them; import them into {}, or pass --ignore {0}",
+                relation.field, relation.service
+            ));
+        }
         let relations = schema.into_iter().flat_map(|schema| &schema.parents);
         let parents = relations.filter_map(|relation| {
             let key = Document::parse(entity.document.as_bytes())
@@ -57,19 +75,23 @@ impl Put {
             Some((relation.service.clone(), key))
         });
         let (parents, key) = (parents.collect(), entity.key.clone());
-        let write = Write::new(service, &key, change(entity, pools));
+        let document = Bytes::from(std::mem::take(&mut entity.document));
+        let write = Write::new(service, &key, change(document.clone(), &entity, merges, pools));
         write.check().map_err(|error| without_claims(error.to_string()))?;
         Ok(Self {
             write,
             parents,
             is_repeat: false,
+            update: merges.then(|| change(document.clone(), &entity, true, Some(&[]))),
+            document,
+            expires: entity.expires_ms.is_some(),
+            before: None,
         })
     }
 }
 
 /// Sums of pools that the service does not declare have no meaning there, and are left out.
-fn change(record: Entity, pools: Option<&[Pool]>) -> Change {
-    let document = Bytes::from(record.document);
+fn change(document: Bytes, record: &Entity, merges: bool, pools: Option<&[Pool]>) -> Change {
     let sums = record
         .confirmed
         .iter()
@@ -77,6 +99,10 @@ fn change(record: Entity, pools: Option<&[Pool]>) -> Change {
     let commit = sums.fold(Commit::new(), |commit, (pool, &confirmed)| {
         commit.reset(pool, confirmed)
     });
+    if merges {
+        let commit = commit.initial(Bytes::from_static(b"{}")).patch(document);
+        return Change::Commit(record.expires_ms.into_iter().fold(commit, Commit::expire_at_ms));
+    }
     match (commit.parts().is_empty(), record.expires_ms) {
         (true, Some(ends_ms)) => Change::PutUntil { document, ends_ms },
         (true, None) => Change::Put(document),
@@ -113,17 +139,33 @@ pub(super) struct Writer {
     pub(super) patience: Duration,
     /// Parents that are known not to be deleted.
     pub(super) parents: Mutex<HashSet<Parent>>,
+    pub(super) schema: Option<Schema>,
+    /// Whether the latest record was new. Such runs need no read: each write requires that its entity is absent.
+    pub(super) expects_new: AtomicBool,
 }
 
 impl Writer {
     /// Retries under the same request id until there is an answer or patience ends.
-    pub(super) async fn put(&self, put: &Put) -> Outcome {
+    pub(super) async fn put(&self, put: &mut Put) -> Outcome {
         let (until, mut was_unknown) = (Instant::now() + self.patience, false);
+        let mut may_expect_new = !put.is_repeat;
         loop {
+            if put.before.is_none() && may_expect_new && self.expects_new.load(Ordering::Relaxed) {
+                (put.write.condition, put.before) = (Condition::IfAbsent, Some(None));
+            }
             let error = match self.attempt(put, was_unknown).await {
                 Ok(outcome) => return outcome,
                 Err(error) => error,
             };
+            if put.write.condition == Condition::IfAbsent && error.wire().is_some_and(|wire| wire.code == Code::Exists)
+            {
+                // The entity remembers this refusal, so the write without the condition needs another id.
+                (put.write.id, put.write.condition, put.before, was_unknown) =
+                    (RequestId::random(), Condition::Always, None, false);
+                self.expects_new.store(false, Ordering::Relaxed);
+                may_expect_new = false;
+                continue;
+            }
             was_unknown |= error.is_unknown();
             let concern = match &error {
                 ClientError::Refused(wire) => concern(wire.code),
@@ -149,7 +191,7 @@ impl Writer {
         }
     }
 
-    async fn attempt(&self, put: &Put, may_be_stored: bool) -> Result<Outcome, ClientError> {
+    async fn attempt(&self, put: &mut Put, may_be_stored: bool) -> Result<Outcome, ClientError> {
         for parent @ (service, key) in put.parents.iter().filter(|_| !may_be_stored) {
             if self.is_deleted(parent).await? {
                 return Ok(Outcome::Rejected(format!(
@@ -157,26 +199,25 @@ impl Writer {
                 )));
             }
         }
+        if put.before.is_none() {
+            let found = self.client.get(&put.write.service, &put.write.key).await?;
+            self.expects_new.store(found.is_none(), Ordering::Relaxed);
+            if let (Some(_), Some(update)) = (&found, &put.update) {
+                put.write.change.clone_from(update);
+            }
+            put.before = Some(found);
+        }
         let written = self.client.write(put.write.clone()).await?;
-        let is_new = if put.is_repeat || is_first_version(written.version) {
-            Some(!put.is_repeat)
-        } else {
-            // Versions continue after a delete, which is a version without a document.
-            let history = self
-                .client
-                .history(&put.write.service, &written.key)
-                .await
-                .unwrap_or_default();
-            history
-                .iter()
-                .find(|earlier| earlier.version < written.version)
-                .map(|previous| previous.bytes == 0)
-                // Where deleted entities are reclaimed, a new key starts above version 1.
-                .or((history.len() == 1).then_some(true))
+        let before = put.before.take().flatten();
+        let affected = match before.as_ref().filter(|_| !put.is_repeat) {
+            None => Vec::new(),
+            Some(old) if put.update.is_some() => affected::retyped(&old.document, &put.document),
+            Some(old) => affected::removed(old, &put.document, put.expires, self.schema.as_ref()),
         };
         Ok(Outcome::Stored {
             shard: written.shard,
-            is_new,
+            is_new: before.is_none() && !put.is_repeat,
+            affected,
         })
     }
 

@@ -25,8 +25,9 @@ pub(super) enum Item {
     Detected(Detected),
     /// An entity as `export` writes it.
     Preview(String),
+    Warning(String),
     /// `None` for an entity that has expired.
-    Record(Origin, Result<Option<Put>, Problem>),
+    Record(Origin, Result<Option<Box<Put>>, Problem>),
     /// The number of records before the start of a resumed import, or why the rest is unreadable.
     End(Result<u64, CtlError>),
 }
@@ -46,6 +47,7 @@ struct Source<'a> {
     runtime: Handle,
     keys: KeySet,
     is_table: bool,
+    has_unique_keys: bool,
     skipped: u64,
     previewed: usize,
     failure: Option<CtlError>,
@@ -63,6 +65,7 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
             runtime,
             keys: KeySet::new(),
             is_table: false,
+            has_unique_keys: false,
             skipped: 0,
             previewed: 0,
             failure: None,
@@ -83,11 +86,15 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
 
 impl Sink for Source<'_> {
     fn detected(&mut self, mut detected: Detected) {
-        self.is_table = detected.is_table;
+        (self.is_table, self.has_unique_keys) = (detected.is_table, detected.has_unique_keys);
         if self.schema.is_err() {
             detected.notes = vec!["the schema cannot be read, so the records are not matched to it".to_owned()];
         }
         let _ = self.items.blocking_send(Item::Detected(detected));
+    }
+
+    fn warn(&mut self, warning: String) {
+        let _ = self.items.blocking_send(Item::Warning(warning));
     }
 
     fn record(&mut self, record: Record) -> Result<(), Problem> {
@@ -122,7 +129,7 @@ impl Source<'_> {
                     .plan
                     .args
                     .duplicates
-                    .map_or(self.is_table, |action| action == Duplicates::Reject)
+                    .map_or(self.has_unique_keys, |action| action == Duplicates::Reject)
             {
                 put = Err(format!(
                     "an earlier record has the key `{}` too; check --key-field, or pass --duplicates replace",
@@ -145,9 +152,10 @@ impl Source<'_> {
             .runtime
             .block_on(self.memory.clone().acquire_many_owned(bytes as u32))
             .ok();
-        let _ = self
-            .items
-            .blocking_send(Item::Record(Origin { place, text, _memory }, put));
+        let _ = self.items.blocking_send(Item::Record(
+            Origin { place, text, _memory },
+            put.map(|put| put.map(Box::new)),
+        ));
         Ok(())
     }
 
@@ -162,7 +170,7 @@ impl Source<'_> {
             .schema
             .is_ok()
             .then(|| schema.map_or(&[][..], |schema| &schema.pools));
-        let put = Put::new(&self.plan.service, entity, schema, pools)?;
+        let put = Put::new(&self.plan.service, entity, self.plan.args.options.merge, schema, pools)?;
         if let Some(line) = line {
             self.previewed += 1;
             let _ = self.items.blocking_send(Item::Preview(

@@ -1,0 +1,83 @@
+//! Finds the fields of existing entities that an import removes, or turns into text.
+use std::collections::BTreeMap;
+
+use isx_protocol::path::Path;
+use isx_protocol::request::Entity;
+use isx_protocol::schema::{Document, Schema};
+
+/// Most paths that are counted, of one entity and of all.
+const PATHS_MAX: usize = 50;
+/// Stands for the time to live, like the column of that name in an export.
+const TIME_TO_LIVE: &str = "isx.expires";
+
+/// The number of entities in which each path is affected.
+#[derive(Debug, Default)]
+pub(super) struct Affected(pub(super) BTreeMap<String, u64>);
+
+impl Affected {
+    pub(super) fn add(&mut self, paths: Vec<String>) {
+        for path in paths {
+            if self.0.len() < PATHS_MAX || self.0.contains_key(&path) {
+                *self.0.entry(path).or_default() += 1;
+            }
+        }
+    }
+
+    /// Such as "`name` (2 entities), `status` (1 entity)". `None` if there is no path.
+    pub(super) fn text(&self) -> Option<String> {
+        let entities = |count: u64| format!("{count} {}", if count == 1 { "entity" } else { "entities" });
+        let all = self
+            .0
+            .iter()
+            .map(|(path, &count)| format!("`{path:.60}` ({})", entities(count)));
+        let more = if self.0.len() == PATHS_MAX {
+            ", and perhaps more"
+        } else {
+            ""
+        };
+        (!self.0.is_empty()).then(|| Vec::from_iter(all).join(", ") + more)
+    }
+}
+
+/// The paths of `old` that `new` lacks. A field that has its default loses nothing, because it gets that again.
+pub(super) fn removed(old: &Entity, new: &[u8], expires: bool, schema: Option<&Schema>) -> Vec<String> {
+    let is_default = |path: &Path, value: &str| {
+        let field = schema.and_then(|schema| schema.field(path.root().0));
+        let default = field.and_then(|field| field.default.as_ref());
+        path.segments().len() == 1 && default.is_some_and(|default| *default.0 == *value)
+    };
+    let is_removed =
+        |path: &Path, old: &str, new: Option<&str>| new.is_none_or(|new| new == "null") && !is_default(path, old);
+    let mut found = Vec::from_iter((old.expires_ms.is_some() && !expires).then(|| TIME_TO_LIVE.to_owned()));
+    collect(None, &old.document, new, &is_removed, &mut found);
+    found
+}
+
+/// The paths at which `new` has a text and `old` has not, as after reading CSV without a schema.
+pub(super) fn retyped(old: &[u8], new: &[u8]) -> Vec<String> {
+    let is_retyped =
+        |_: &Path, old: &str, new: Option<&str>| !old.starts_with('"') && new.is_some_and(|new| new.starts_with('"'));
+    let mut found = Vec::new();
+    collect(None, old, new, &is_retyped, &mut found);
+    found
+}
+
+/// Tells from a path, its old value and its new one whether it is affected.
+type Test<'a> = &'a dyn Fn(&Path, &str, Option<&str>) -> bool;
+
+fn collect(outer: Option<&Path>, old: &[u8], new: &[u8], is_affected: Test<'_>, found: &mut Vec<String>) {
+    let (true, Ok(old), Ok(new)) = (old != new, Document::parse(old), Document::parse(new)) else {
+        return;
+    };
+    for (name, value) in old.fields().filter(|(_, value)| *value != "null") {
+        let path = outer.map_or_else(|| Path::field(name), |outer| outer.clone().member(name));
+        match new.field(name) {
+            _ if found.len() == PATHS_MAX => return,
+            other if is_affected(&path, value, other) => found.push(path.to_string()),
+            Some(other) if value.starts_with('{') => {
+                collect(Some(&path), value.as_bytes(), other.as_bytes(), is_affected, found)
+            }
+            _ => {}
+        }
+    }
+}
