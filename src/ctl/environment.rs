@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::args::{Danger, Global, Limit};
 use crate::error::{CtlError, Done};
 use crate::render::json;
+use crate::render::order::SortKey;
 use crate::render::shell::command;
 use crate::render::table::{Format, Rows, Shape, Sheet};
 use crate::render::text::{now_ms, span, timestamp};
@@ -35,6 +36,8 @@ pub(crate) struct Environment {
     pub(crate) global: Global,
     /// What lists are cut down to.
     shape: Shape,
+    /// Whether the command has printed a list.
+    is_shaped: Cell<bool>,
     /// Whether the reader has closed the output.
     pub(crate) is_closed: Cell<bool>,
     /// Connections that the command has made.
@@ -63,6 +66,7 @@ impl Environment {
         Self {
             global,
             shape,
+            is_shaped: Cell::new(false),
             is_closed: Cell::new(false),
             clients: RefCell::new(Vec::new()),
             done: RefCell::new(Vec::new()),
@@ -384,7 +388,29 @@ impl Environment {
         }
     }
 
+    /// Reports the flags for lists, if the command has printed none.
+    pub(crate) fn say_unused_flags(&self) {
+        let Shape {
+            columns, sort, filters, ..
+        } = &self.shape;
+        let flags = [
+            ("--columns", !columns.is_empty()),
+            ("--sort", sort.is_some()),
+            ("--filter", !filters.is_empty()),
+        ];
+        for (flag, _) in flags.iter().filter(|(_, is_given)| *is_given && !self.is_shaped.get()) {
+            self.say(&format!(
+                "warning: {flag} had no effect, because the command printed no list"
+            ));
+        }
+    }
+
+    pub(crate) fn last_sort_key(&self, listing: &Sheet) -> Option<SortKey> {
+        listing.last_sort_key(&self.shape)
+    }
+
     pub(crate) fn print_listing(&self, listing: &Sheet) -> Ended {
+        self.is_shaped.set(true);
         let wrong = |why: String| CtlError::new(exit::USAGE, why);
         if self.global.watch.is_some() && self.format() == Format::Jsonl {
             // One line for each look, not for each item: otherwise a reader could not tell the looks apart.
@@ -411,6 +437,7 @@ impl Environment {
 
     /// Prints one item of a stream: as `line` for people, unless they chose columns or filters. With an empty list it only checks those.
     pub(crate) fn print_streamed(&self, item: &Sheet, line: &str) -> Ended {
+        self.is_shaped.set(true);
         let is_shaped = !(self.shape.columns.is_empty() && self.shape.filters.is_empty());
         let format = if self.format().is_json() {
             Format::Jsonl
@@ -456,6 +483,7 @@ impl Environment {
 
     /// Prints a text for people with a table below it, which keeps to the terminal as a list does.
     pub(crate) fn print_above(&self, text: &str, listing: &Sheet) -> Ended {
+        self.is_shaped.set(true);
         let wrong = |why: String| CtlError::new(exit::USAGE, why);
         let (shape, left_out) = self.fitted(listing)?;
         let table = listing.render(self.format(), &shape).map_err(wrong)?;

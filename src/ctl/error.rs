@@ -343,11 +343,22 @@ impl From<ClientError> for CtlError {
                     Some(Code::Busy) => THROTTLED,
                     _ => TIME_LIMIT,
                 };
+                // The code is printed after the message.
+                let message = code
+                    .iter()
+                    .fold(error.to_string(), |text, code| text.replace(&format!(" ({code})"), ""));
+                let frozen = message
+                    .split_once("has frozen ")
+                    .and_then(|(_, rest)| rest.split(' ').next());
+                let next = match frozen.filter(|_| code == Some(Code::ShardHeld)) {
+                    Some(shard) => command!("isxctl shard thaw {}", shard),
+                    None => "isxctl status".to_owned(),
+                };
                 Self {
                     code,
-                    ..Self::new(exit, error.to_string())
+                    ..Self::new(exit, message)
                 }
-                .next("isxctl status")
+                .next(next)
             }
             ClientError::NoSuchNode(_) => Self::new(NOT_FOUND, error.to_string()).next("isxctl node list"),
             ClientError::Encode(_) | ClientError::Continuation(_) | ClientError::WatchToken(_) => {

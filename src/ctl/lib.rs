@@ -167,9 +167,11 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
     let Some(every) = watch else {
         let (danger, has_dry_run) = env.global.danger;
         if env.global.dry_run && !has_dry_run {
+            let arguments = Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
+            let (name, _) = command::name_of(&arguments).unwrap_or_default();
             return Err(CtlError::new(
                 exit::USAGE,
-                "this command can't be tried without doing it",
+                format!("`{name}` does not support --dry-run"),
             ));
         }
         let began = Instant::now();
@@ -179,6 +181,9 @@ async fn dispatch(cli: Cli, format: Format) -> Ended {
         };
         waiting::over();
         env.explain_end(began);
+        if ended.is_ok() {
+            env.say_unused_flags();
+        }
         if ended.is_ok() && danger > Danger::Read {
             env.say_if_dry();
         }

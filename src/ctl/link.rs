@@ -56,6 +56,8 @@ pub(crate) struct Cluster {
     pub(crate) takes_stale: bool,
     /// Empty unless the command has asked for them.
     pub(crate) handlers: handlers::Handlers,
+    /// The same.
+    pub(crate) schemas: Vec<isx_protocol::schema::bundle::SchemaText>,
 }
 
 /// What each node says of itself. Who waits is told which of them have not answered.
@@ -71,6 +73,28 @@ async fn statuses(
         }
     };
     client.statuses_telling(limit, told).await
+}
+
+/// The newest descriptor of each shard that still exists. A node can report a replica for seconds after its service was dropped
+/// or its shard was merged into another.
+fn current_shards<'a>(
+    mapped: &'a [ShardDescriptor],
+    reported: impl Iterator<Item = &'a ShardDescriptor>,
+    dropped: &[(String, isx_protocol::shard_map::Dropped)],
+) -> BTreeMap<ShardId, ShardDescriptor> {
+    let mut drops = ShardMap::default();
+    drops.dropped.extend(dropped.iter().cloned());
+    let mut shards: BTreeMap<ShardId, ShardDescriptor> = BTreeMap::new();
+    for shard in mapped.iter().chain(reported.filter(|shard| !drops.is_dropped(shard))) {
+        if shards.get(&shard.id).is_none_or(|known| known.epoch < shard.epoch) {
+            shards.insert(shard.id, shard.clone());
+        }
+    }
+    let absorbed: Vec<ShardId> = shards.values().flat_map(|shard| &shard.absorbed).copied().collect();
+    for id in absorbed {
+        shards.remove(&id);
+    }
+    shards
 }
 
 /// Messages between entities, as the leaders of their shards count them.
@@ -112,6 +136,13 @@ impl Cluster {
         let mut cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
         if with_handlers && let Ok(cluster) = &mut cluster {
             cluster.ask_handlers(env, &client).await;
+            let request = isx_protocol::request::Request::ShowSchemas { service: None };
+            if cluster.leads_directory().is_some()
+                && let Ok(isx_protocol::request::Response::Schemas(records)) =
+                    client.request_within(request, limit).await
+            {
+                cluster.schemas = records.into_iter().map(|record| record.schema).collect();
+            }
         }
         client.close().await;
         let mut cluster = cluster?;
@@ -140,7 +171,6 @@ impl Cluster {
         statuses: impl Future<Output = Vec<(NodeInfo, Result<NodeStatus, ClientError>)>>,
     ) -> Result<Self, CtlError> {
         let (mut nodes, mut answered, mut silent) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
-        let mut shards: BTreeMap<ShardId, ShardDescriptor> = BTreeMap::new();
         let asked = Instant::now();
         for (node, status) in statuses.await {
             match status {
@@ -171,19 +201,8 @@ impl Cluster {
         let is_waiting = |node: &&NodeInfo| node.membership == Membership::Pending;
         nodes.extend(map.nodes.iter().filter(is_waiting).cloned());
         nodes.sort_by_key(|node| node.id);
-        // A node reports the replicas of a dropped service until it has destroyed them, which can take seconds.
-        let mut drops = ShardMap::default();
-        drops.dropped.extend(map.dropped.iter().cloned());
-        let told = answered
-            .values()
-            .flat_map(|status| status.replicas.iter().map(|replica| &replica.shard))
-            .filter(|shard| !drops.is_dropped(shard));
-        for shard in map.shards.iter().chain(told) {
-            let known = shards.entry(shard.id).or_insert_with(|| shard.clone());
-            if known.epoch < shard.epoch {
-                *known = shard.clone();
-            }
-        }
+        let reported = answered.values().flat_map(|status| &status.replicas);
+        let shards = current_shards(&map.shards, reported.map(|replica| &replica.shard), &map.dropped);
         let context = env.global.context.clone();
         let name = context
             .or_else(current_context)
@@ -202,6 +221,7 @@ impl Cluster {
             shards,
             ports: BTreeMap::new(),
             handlers: Default::default(),
+            schemas: Vec::new(),
             services: Services::of(&map),
             policy: *map.policy,
             name,
@@ -499,4 +519,23 @@ pub(crate) async fn change(
 
 pub(crate) fn unexpected() -> CtlError {
     CtlError::new(exit::UNEXPECTED, "a node gave an answer that does not fit the question")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isx_protocol::id::Epoch;
+
+    #[test]
+    fn a_shard_that_was_merged_away_is_not_listed_while_a_node_still_reports_it() {
+        let unmerged = Vec::from_iter(sample::cluster().shards.into_values());
+        let mut merged = unmerged.clone();
+        let right = merged.remove(2);
+        (merged[1].range.end, merged[1].epoch) = (right.range.end, Epoch(right.epoch.0 + 1));
+        merged[1].absorbed = vec![right.id];
+        for (mapped, reported) in [(&merged, &unmerged), (&unmerged, &merged)] {
+            let current = current_shards(mapped, reported.iter(), &[]);
+            assert_eq!(Vec::from_iter(current.into_values()), merged);
+        }
+    }
 }

@@ -83,7 +83,12 @@ fn is_known(cli: &clap::Command, rest: &str) -> Result<(), String> {
     }
     let flags = words.filter_map(|word| word.trim_matches(['[', ']', ',', '.', ')', '\'']).strip_prefix("--"));
     for flag in flags.map(|flag| flag.split('=').next().unwrap_or_default()) {
-        let is_there = |command: &clap::Command| command.get_arguments().any(|arg| arg.get_long() == Some(flag));
+        let is_there = |command: &clap::Command| {
+            command.get_arguments().any(|arg| {
+                arg.get_long_and_visible_aliases()
+                    .is_some_and(|all| all.contains(&flag))
+            })
+        };
         let is_name = !flag.is_empty() && is_word(flag);
         if is_name && !matches!(flag, "help" | "version") && !is_there(command) && !is_there(cli) {
             return Err(format!("there is no flag --{flag}"));

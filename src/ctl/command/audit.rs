@@ -64,7 +64,9 @@ pub(crate) async fn run(env: &Environment, args: AuditArgs) -> Ended {
         .column("WHO", "who", |entry| shown(&entry.who))
         .column("ROLE", "role", role)
         .column("FROM", "from", |entry| entry.from.map(|from| from.to_string()))
-        .column("DID", "call", |entry| shown(&entry.call))
+        .column("DID", "call", |entry| {
+            (shown(command_of(&entry.call)).0, entry.call.clone())
+        })
         .column("ABOUT", "about", |entry| shown(&entry.about))
         .column("OUTCOME", "outcome", |entry| {
             let word = match entry.outcome() {
@@ -97,4 +99,21 @@ pub(crate) async fn run(env: &Environment, args: AuditArgs) -> Ended {
 
 fn role(entry: &AuditEntry) -> String {
     format!("{:?}", entry.role).to_lowercase()
+}
+
+/// What an operator types for a request. JSON keeps the request's name.
+fn command_of(call: &str) -> &str {
+    match call {
+        "HoldShard" => "shard freeze/thaw",
+        "TransferLeader" => "shard lead",
+        "StartOp" => "op start",
+        "ControlOp" => "op control",
+        "ChangeNode" => "node change",
+        "SetSettings" => "cluster set",
+        "SetService" => "service set",
+        "CreateService" => "service create",
+        "DropService" => "service drop",
+        "SetSchemas" => "schema apply",
+        other => other,
+    }
 }

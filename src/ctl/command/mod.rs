@@ -39,6 +39,7 @@ mod restore;
 mod router;
 mod rule;
 mod schema;
+mod schema_text;
 mod service;
 mod service_hint;
 mod settings;

@@ -60,7 +60,7 @@ pub struct RuleArgs {
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
     /// Replicas per shard; defaults to the service's setting
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, visible_alias = "replicas", value_name = "COUNT")]
     copies: Option<u32>,
     /// Minimum number of zones that a shard's replicas span
     #[arg(long, value_name = "COUNT")]

@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use crate::command::entity::consent::confirm_deletes;
 use crate::command::reserved::check_service;
+use crate::command::schema_text;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::files::read_toml;
 use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::{now_ms, timestamp};
 use isx_client::{Client, ClientError, ListQuery};
+use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::level;
@@ -24,9 +26,11 @@ use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord};
 use isx_protocol::schema::check::{Schemas, check_all};
 use isx_protocol::schema::diff::Change;
+use isx_protocol::schema::handler::TimerRule;
 use isx_protocol::schema::rebuild::{describe, outdated_links};
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema, diff, index};
+use isx_state::cron;
 
 /// Verbs on schemas.
 #[derive(Debug, Clone, Subcommand)]
@@ -130,14 +134,14 @@ pub(crate) async fn records(client: &Client, service: Option<&str>) -> Result<Ve
 fn read(files: &Files) -> Result<Vec<Read>, CtlError> {
     let mut all: Vec<Read> = Vec::new();
     for file in &files.file {
-        let text = read_toml(file, isx_protocol::schema::SCHEMA_BYTES_MAX)?;
+        let text = schema_text::read(file)?;
         let invalid = |problems| {
             let mut failed = CtlError::new(exit::INVALID, format!("`{}` is not a schema", file.display()));
             failed.causes = problems;
             failed
         };
         let schema = Schema::parse(&text).map_err(|error| invalid(error.problems))?;
-        isx_state::cron::check_schema(&schema, now_ms()).map_err(|why| invalid(vec![why]))?;
+        cron::check_schema(&schema, now_ms()).map_err(|why| invalid(vec![why]))?;
         if all.iter().any(|known| known.schema.service == schema.service) {
             let text = format!("`{}` is a second schema of {}", file.display(), schema.service);
             return Err(CtlError::new(exit::USAGE, text));
@@ -177,16 +181,77 @@ async fn check(env: &Environment, files: &Files, with_cluster: bool) -> Ended {
     } else {
         Vec::new()
     };
-    together(&known, &read)?;
-    let items: Vec<Value> = read
-        .iter()
-        .map(|read| json!({"service": read.schema.service, "fields": read.schema.document_fields().count()}))
-        .collect();
-    if env.wants_document() {
-        return env.print_json(&json!({"schema": "isx.schema.check/1", "items": items}));
+    let all = together(&known, &read)?;
+    let mut warnings = Vec::from_iter(read.iter().flat_map(|new| unknown_drops(&new.schema, &all)));
+    for SchemaRecord { schema, .. } in &known {
+        let describe = |what| format!("the stored schema of {} looks misread: {what}", schema.service);
+        warnings.extend(schema_text::misread(&schema.text).into_iter().map(describe));
     }
+    let (mut items, mut schedules) = (Vec::new(), String::new());
+    for Read { schema, .. } in &read {
+        let mut timers = Vec::new();
+        for timer in schema.timers().map(|rule| &rule.timer) {
+            let ticks = Vec::from_iter(cron::preview(&timer.schedule, now_ms()).into_iter().map(timestamp));
+            if !ticks.is_empty() {
+                schedules += &format!(
+                    "  {} timer.{}   next {}\n",
+                    schema.service,
+                    timer.name,
+                    ticks.join(", ")
+                );
+                timers.push(json!({"name": timer.name, "nextTicks": ticks}));
+            }
+        }
+        items.push(json!({"service": schema.service, "fields": schema.document_fields().count(), "schedules": timers}));
+    }
+    if env.wants_document() {
+        return env.print_json(&json!({"schema": "isx.schema.check/1", "items": items, "warnings": warnings}));
+    }
+    warnings
+        .iter()
+        .for_each(|warning| env.say_even_if_quiet(&format!("warning: {warning}")));
     let names: Vec<&str> = read.iter().map(|read| read.schema.service.as_str()).collect();
-    env.print(&format!("{} good\n", names.join(", ")))
+    env.print(&format!("{} good\n{schedules}", names.join(", ")))
+}
+
+/// The patterns of `drop_refused` that name a call which its receiver's schema does not have.
+fn unknown_drops(schema: &Schema, all: &Schemas) -> Vec<String> {
+    let is_unknown = |pattern: &&String| {
+        pattern.split_once('.').is_some_and(|(service, action)| {
+            let lacks = |receiver: &Arc<Schema>| {
+                receiver.handler(action).is_none()
+                    && receiver.accepts.iter().all(|accept| accept.call_name() != Some(action))
+            };
+            !["*", "put", "merge", "delete", "detach"].contains(&action) && all.get(service).is_some_and(lacks)
+        })
+    };
+    let unknown = schema.dropped_refusals().iter().filter(is_unknown);
+    unknown
+        .map(|pattern| format!("{}: drop_refused: there is no call `{pattern}`", schema.service))
+        .collect()
+}
+
+/// A new timer reaches existing entities, so one that deletes needs consent like any other delete.
+fn confirm_timers(env: &Environment, known: &[SchemaRecord], read: &[Read]) -> Result<(), CtlError> {
+    for Read { schema, .. } in read {
+        let old = known.iter().find(|record| record.schema.service == schema.service);
+        let old = old.and_then(|record| record.schema.parse().ok());
+        let is_new = |rule: &&TimerRule| old.iter().flat_map(Schema::timers).all(|known| known != *rule);
+        for rule in schema
+            .timers()
+            .filter(|rule| rule.timer.body() == Body::Delete)
+            .filter(is_new)
+        {
+            confirm_deletes(
+                env,
+                &format!(
+                    "the timer `{}` deletes entities of {}, also existing ones",
+                    rule.timer.name, schema.service
+                ),
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// What a file changes about a service's schema.
@@ -364,6 +429,11 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     }
     if !args.allow_breaking {
         refuse_breaking(&all, &counted)?;
+    }
+    confirm_timers(env, &known, &read)?;
+    let schemas = together(&known, &read)?;
+    for warning in read.iter().flat_map(|new| unknown_drops(&new.schema, &schemas)) {
+        env.say(&format!("warning: {warning}"));
     }
     let schemas = read.iter().zip(&all).map(|(read, difference)| NewSchema {
         service: read.schema.service.clone(),

@@ -40,6 +40,7 @@ pub(crate) fn cluster() -> Cluster {
     Cluster {
         ports: Default::default(),
         handlers: Default::default(),
+        schemas: Vec::new(),
         answered: answered.collect(),
         silent: BTreeMap::new(),
         shards: shards.iter().map(|shard| (shard.id, shard.clone())).collect(),

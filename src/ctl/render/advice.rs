@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 53] = [
+pub(crate) const CODES: [(&str, &str); 54] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -305,6 +305,12 @@ pub(crate) const CODES: [(&str, &str); 53] = [
         "A handler has failed all its attempts at some messages. Each blocks the later messages of its own entity, unless the \
          handler has `parked = \"pass\"`. `isxctl handler parked SERVICE` lists the entities and their errors. Fix the cause \
          and run `isxctl handler retry SERVICE`, or refuse the messages with `isxctl handler skip SERVICE`.",
+    ),
+    (
+        "SCHEMA_MISREAD",
+        "A stored schema has a condition or a schedule that does not mean what it seems to say. For example, `a != x and n > 0` \
+         compares `a` with one long text. The cluster keeps that meaning. Save the output of `isxctl schema show SERVICE`, and \
+         pass it to `isxctl schema apply`, which stores what the text says or names what to write.",
     ),
     (
         "SIGNERS_FEW",

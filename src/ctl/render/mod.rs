@@ -2,6 +2,7 @@
 pub(crate) mod advice;
 pub(crate) mod event;
 pub(crate) mod json;
+pub(crate) mod order;
 pub(crate) mod shell;
 pub(crate) mod table;
 pub(crate) mod text;

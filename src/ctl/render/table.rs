@@ -6,10 +6,12 @@ use std::str::FromStr;
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 use serde_json::{Map, Value, json};
 
+use super::order::{Paging, SortKey};
 use crate::render::json::indent;
 use crate::render::shell::Typed;
 use crate::render::text::dash;
 use crate::render::visible::{cell, plain, plain_cell};
+use isx_protocol::grammar;
 use isx_protocol::schema::document::{kind_of, text};
 
 /// How data is printed.
@@ -169,6 +171,7 @@ pub(crate) struct Sheet {
     pub(crate) next: Vec<String>,
     /// The rows already have the order of `--sort`.
     pub(crate) is_sorted: bool,
+    pub(crate) paging: Paging,
 }
 
 /// How many rows of a list, from which end.
@@ -227,8 +230,18 @@ impl FromStr for Filter {
         if column.is_empty() {
             return Err("a column comes first".to_owned());
         }
+        if column.ends_with(['<', '>']) {
+            return Err("it takes =, != or ~; `list --where` compares ranges".to_owned());
+        }
+        if is == Comparison::Equal && value.starts_with('=') {
+            return Err("`==` is written `=`; put a text that starts with = in quotes".to_owned());
+        }
+        if grammar::has_second_condition(value) && grammar::unquote(value).is_none() {
+            return Err("it takes one condition; repeat --filter, or put the text in quotes".to_owned());
+        }
+        let value = if column.ends_with(' ') { value.trim() } else { value };
         Ok(Self {
-            column: column.to_owned(),
+            column: column.trim_end().to_owned(),
             is,
             value: value.to_owned(),
         })
@@ -587,39 +600,53 @@ impl Sheet {
         let mut rows: Vec<usize> = (0..self.rows.len()).collect();
         for filter in &shape.filters {
             let column = self.find(&filter.column)?;
+            // Quotes may be part of the text, or stand around it.
+            let unquoted = grammar::unquote(&filter.value);
+            let values = [Some(&*filter.value), unquoted.as_deref()];
+            let values = || values.iter().flatten();
             rows.retain(|&row| {
                 let cell = &self.rows[row][column].text;
                 let raw = self.raw(row, column).unwrap_or_else(|| cell.clone());
-                let is_equal = cell.eq_ignore_ascii_case(&filter.value) || raw == filter.value;
+                let is_equal = values().any(|value| cell.eq_ignore_ascii_case(value) || raw == *value);
                 match filter.is {
                     Comparison::Equal => is_equal,
                     Comparison::Different => !is_equal,
-                    Comparison::Contains => cell.contains(&filter.value) || raw.contains(&filter.value),
+                    Comparison::Contains => values().any(|value| cell.contains(value) || raw.contains(value)),
                 }
             });
         }
         if let Some(sort) = shape.sort.as_ref().filter(|_| !self.is_sorted) {
             let (name, reverse) = sort.strip_prefix('-').map_or((&**sort, false), |name| (name, true));
             let column = self.find(name)?;
-            rows.sort_by_cached_key(|&row| natural(&self.raw(row, column).unwrap_or_else(|| "-".to_owned())));
-            if self.fields[column].is_of_document {
-                // A document's numbers may have signs, fractions and exponents.
-                let number = |row: usize| {
-                    self.rows[row][column]
-                        .value
-                        .as_str()
-                        .filter(|json| kind_of(json) == "a number")
-                };
-                rows.sort_by(|&a, &b| match (number(a), number(b)) {
-                    (Some(a), Some(b)) => isx_protocol::schema::number::compare(a, b),
-                    (a, b) => a.is_some().cmp(&b.is_some()),
-                });
+            let mut keyed = Vec::from_iter(rows.iter().map(|&row| (self.sort_key(row, column), row)));
+            if let Paging::After(last) = &self.paging {
+                keyed.retain(|(key, _)| if reverse { key < last } else { key > last });
             }
+            keyed.sort();
+            rows = keyed.into_iter().map(|(_, row)| row).collect();
             if reverse {
                 rows.reverse();
             }
         }
         Ok(rows)
+    }
+
+    fn sort_key(&self, row: usize, column: usize) -> SortKey {
+        let cells = &self.rows[row];
+        let is_number = self.fields[column].is_of_document
+            && cells[column]
+                .value
+                .as_str()
+                .is_some_and(|json| kind_of(json) == "a number");
+        let text = self.raw(row, column).unwrap_or_else(|| "-".to_owned());
+        SortKey::new(&text, is_number, &cells[0].text, &self.paging)
+    }
+
+    /// The sort key of the last row that the shape shows.
+    pub(crate) fn last_sort_key(&self, shape: &Shape) -> Option<SortKey> {
+        let sort = shape.sort.as_ref()?;
+        let column = self.find(sort.strip_prefix('-').unwrap_or(sort)).ok()?;
+        Some(self.sort_key(*self.order(shape).ok()?.last()?, column))
     }
 
     /// The value behind a cell: not rounded, no unit. `None`: there is none.
@@ -671,26 +698,6 @@ impl Sheet {
         }
         text.lines().map(|line| line.trim_end().to_owned() + "\n").collect()
     }
-}
-
-/// Sorts as people do: `s-9` before `s-10`.
-fn natural(text: &str) -> Vec<(u64, String)> {
-    let mut parts = Vec::new();
-    let mut rest = text;
-    while !rest.is_empty() {
-        let words = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-        let digits = rest[words..]
-            .find(|c: char| !c.is_ascii_digit())
-            .map_or(rest.len(), |end| words + end);
-        let number = rest[words..digits].parse().unwrap_or(u64::MAX);
-        // The words first: a part compares by its number only where the words before it are the same.
-        parts.push((0, rest[..words].to_owned()));
-        if digits > words {
-            parts.push((number, String::new()));
-        }
-        rest = &rest[digits..];
-    }
-    parts
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::command::entity::consent::count_deletes;
+use crate::command::entity::consent::{count_deletes, expiry_ms};
 use crate::error::CtlError;
 use crate::exit;
 use crate::files::{self, temporary_file_error};
@@ -44,6 +44,7 @@ pub(super) struct Items {
     /// The line number, a space, the text and a zero byte for each item.
     spool: BufReader<File>,
     pub(super) deletes: usize,
+    pub(super) has_expiry: bool,
 }
 
 impl Items {
@@ -58,6 +59,7 @@ impl Items {
         }
         let mut spool = BufWriter::new(tempfile::tempfile().map_err(temporary_file_error)?);
         let (mut deletes, mut previous, mut invalid, mut causes) = (0, 0, 0, Vec::new());
+        let mut has_expiry = false;
         while let Some((place, text)) = records.next_record().map_err(unreadable)? {
             let line = place.line;
             let parsed = match &text {
@@ -70,6 +72,7 @@ impl Items {
             match parsed {
                 Ok((item, text)) => {
                     deletes += count_deletes(&item.write.change);
+                    has_expiry |= expiry_ms(&item.write.change).is_some();
                     write!(spool, "{line} {text}\0").map_err(temporary_file_error)?;
                 }
                 Err(why) => {
@@ -93,7 +96,12 @@ impl Items {
         Ok(Self {
             spool: BufReader::new(spool),
             deletes,
+            has_expiry,
         })
+    }
+
+    pub(super) fn rewind(&mut self) -> Result<(), CtlError> {
+        self.spool.rewind().map_err(temporary_file_error)
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Item>, CtlError> {

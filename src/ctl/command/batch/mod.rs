@@ -9,16 +9,17 @@ use std::path::PathBuf;
 use std::pin::pin;
 
 use clap::Args;
+use futures_util::{TryStreamExt as _, stream};
 use serde_json::json;
 use tokio::task::JoinHandle;
 
 use self::items::{Item, Items};
-use crate::command::entity::consent::confirm_deletes;
+use crate::command::entity::consent;
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::key_set::KeySet;
 use crate::render::table::{Format, Listing};
-use crate::render::text::summary;
+use crate::render::text::{counted, summary};
 use crate::render::visible::cell;
 use crate::{exit, journal};
 use isx_client::{Client, ClientError};
@@ -110,12 +111,40 @@ impl Tally {
     }
 }
 
+/// Asks once for all deletes, now or later.
+async fn confirm(env: &Environment, client: &Client, items: &mut Items) -> Result<(), CtlError> {
+    /// Entities that are read at a time.
+    const READS: usize = 64;
+    if items.deletes > 0 {
+        return consent::confirm_deletes(env, &format!("this makes {}", counted(items.deletes, "delete")));
+    }
+    if !items.has_expiry || env.protected()?.is_none() {
+        return Ok(());
+    }
+    let check = async |Item { write, line, .. }| {
+        let is_shortened = consent::shortens_life(client, &write.service, &write.key, &write.change).await?;
+        Ok::<_, CtlError>(is_shortened.then_some(line))
+    };
+    let all = stream::iter(std::iter::from_fn(|| items.next().transpose()));
+    let shortening = all
+        .map_ok(check)
+        .try_buffered(READS)
+        .try_filter_map(async |line| Ok(line));
+    let first = pin!(shortening).try_next().await?;
+    if let Some(line) = first {
+        env.consent(&format!(
+            "the time to live in line {line} deletes an existing entity later"
+        ))?;
+    }
+    items.rewind()
+}
+
 pub(crate) async fn run(env: &Environment, args: BatchArgs) -> Ended {
     let (mut items, is_dry) = (Items::read(&args.file, args.resume_from)?, env.global.dry_run);
     // Wrong columns are refused before anything is written.
     env.print_streamed(&listing(is_dry), "")?;
     let client = env.connect().await?;
-    confirm_deletes(env, items.deletes)?;
+    confirm(env, &client, &mut items).await?;
     let mut interrupted = pin!(tokio::signal::ctrl_c());
     let (mut in_flight, mut tally) = (VecDeque::<(Item, JoinHandle<_>)>::new(), Tally::default());
     let (mut stop, mut tried, mut next, mut bytes) = (None, KeySet::new(), items.next()?, 0);

@@ -13,7 +13,7 @@ use crate::render::text::counted;
 use crate::{dev, exit};
 use isx_client::context::Contexts;
 use isx_protocol::member::{ZONE, check_label, is_loopback};
-use isx_protocol::shard_map::{check_first_copies, usual_copies};
+use isx_protocol::shard_map::{check_copies, check_first_copies, usual_copies};
 use isx_security::constraints::Permitted;
 
 /// What a new cluster is.
@@ -86,8 +86,11 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
         return Err(CtlError::new(exit::USAGE, text));
     }
     check_label(&name).map_err(|why| CtlError::new(exit::USAGE, format!("--name: {why}")))?;
+    let checked = replicas.map_or(Ok(()), check_copies);
     let replicas = replicas.unwrap_or(usual_copies(list.len()));
-    check_first_copies(replicas, list.len()).map_err(|why| CtlError::new(exit::USAGE, format!("--replicas: {why}")))?;
+    checked
+        .and_then(|()| check_first_copies(replicas, list.len()))
+        .map_err(|why| CtlError::new(exit::USAGE, format!("--replicas: {why}")))?;
     dev::check(&out, &list, validities.lives())?;
     let [own, others]: [Vec<&NewNode>; 2] = {
         let (own, others) = list.iter().partition(|node| is_loopback(&node.address));

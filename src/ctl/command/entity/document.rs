@@ -8,9 +8,10 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::files::read_text;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::json;
+use isx_protocol::grammar;
+use isx_protocol::path::{Path as FieldPath, Segment};
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
-use isx_protocol::schema::{self, Raw};
+use isx_protocol::schema;
 use isx_protocol::syntax::check_document;
 
 /// Where a document comes from.
@@ -31,7 +32,7 @@ pub struct PatchSource {
     /// Read a JSON merge patch from this file, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub merge: Option<PathBuf>,
-    /// Set a field, such as budget.total=100 or name=spring; null removes it (repeatable)
+    /// Set a field, such as budget.total=100 or 'lines[0].name=tea'; null removes it (repeatable)
     #[arg(long, value_name = "PATH=VALUE")]
     pub set: Vec<String>,
 }
@@ -59,48 +60,39 @@ pub(crate) fn read_document(source: &Document) -> Result<Bytes, CtlError> {
     }
 }
 
-/// The patch as text: what a file says and what the command line sets keep their spelling.
-pub(crate) fn read_patch(source: &PatchSource) -> Result<Bytes, CtlError> {
+/// The path and the JSON value of each `--set`.
+pub(super) fn read_sets(source: &PatchSource) -> Result<Vec<(FieldPath, String)>, CtlError> {
+    let sets = source.set.iter().map(|text| grammar::assignment(text));
+    let sets: Result<_, String> = sets.collect();
+    sets.map_err(|why| CtlError::new(exit::USAGE, format!("--set: {why}")))
+}
+
+/// The patch as text: what a file says and what the command line sets keep their spelling. No path of `sets` has an index.
+pub(super) fn read_patch(source: &PatchSource, sets: &[(FieldPath, String)]) -> Result<Bytes, CtlError> {
     let mut patch = match &source.merge {
         Some(file) => read_file(file)?,
         None => Bytes::from_static(b"{}"),
     };
-    if source.set.is_empty() {
-        return Ok(patch);
+    if !sets.is_empty() {
+        check_document(&patch)?;
     }
-    check_document(&patch)?;
-    for assignment in &source.set {
-        let usage = |why: String| CtlError::new(exit::USAGE, why);
-        let Some((path, text)) = assignment.split_once('=') else {
-            return Err(usage(format!("--set takes PATH=VALUE, not `{assignment}`")));
-        };
-        // What reads as JSON is JSON, everything else is text. Lists, objects and texts whose quotes the shell took are neither.
-        let value = match json::value(text) {
-            Ok(value) => Raw(value.into()),
-            Err(why) if text.trim_start().starts_with(['[', '{', '"']) => {
-                return Err(usage(format!(
-                    "--set {path}: `{text}` begins as JSON and is none: {why}; quote all of it for the shell, such as \
-                     '{path}=[\"a\",\"b\"]'"
-                )));
-            }
-            Err(_) => Raw::text(text),
-        };
-        patch = with_field(&patch, path, &value).ok_or_else(|| usage(format!("`{path}` is set twice")))?;
+    for (path, value) in sets {
+        let twice = || CtlError::new(exit::USAGE, format!("`{path}` is set twice"));
+        patch = with_field(&patch, path.segments(), value).ok_or_else(twice)?;
     }
     Ok(patch)
 }
 
 /// The object with a field that it does not set yet; `None` where it does, or sets something that the field would be in.
-fn with_field(object: &[u8], path: &str, value: &Raw) -> Option<Bytes> {
-    let mut fields = schema::Document::parse(object).ok()?;
-    let (name, rest) = path
-        .split_once('.')
-        .map_or((path, None), |(name, rest)| (name, Some(rest)));
-    let known = fields.field(name);
-    let value = match (rest, known) {
-        (None, None) => value.0.to_string(),
-        (None, Some(_)) => return None,
-        (Some(rest), known) => {
+fn with_field(object: &[u8], path: &[Segment], value: &str) -> Option<Bytes> {
+    let (mut fields, (Segment::Field(name), rest)) = (schema::Document::parse(object).ok()?, path.split_first()?)
+    else {
+        return None;
+    };
+    let value = match (rest, fields.field(name)) {
+        ([], None) => value.to_owned(),
+        ([], Some(_)) => return None,
+        (_, known) => {
             let inner = with_field(known.unwrap_or("{}").as_bytes(), rest, value)?;
             String::from_utf8(inner.into()).ok()?
         }
@@ -118,7 +110,8 @@ mod tests {
         let file = directory.path().join("patch.json");
         let merge = merge.map(|text| std::fs::write(&file, text).map(|()| file.clone()).expect("room"));
         let set = set.iter().map(|&set| set.to_owned()).collect();
-        let patch = read_patch(&PatchSource { merge, set })?;
+        let source = PatchSource { merge, set };
+        let patch = read_patch(&source, &read_sets(&source)?)?;
         Ok(String::from_utf8(patch.to_vec()).expect("text"))
     }
 

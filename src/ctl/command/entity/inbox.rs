@@ -11,7 +11,7 @@ use crate::link::handlers;
 use crate::render::json;
 use crate::render::shell::command;
 use crate::render::table::{Cell, Listing};
-use crate::render::text::{counted, named, size, span, timestamp};
+use crate::render::text::{counted, dash, named, now_ms, size, span, timestamp};
 use isx_protocol::commit::Commit;
 use isx_protocol::inbox::{InboxMessage, InboxView, Origin, TimerView};
 use isx_protocol::request::{Change, Condition};
@@ -109,6 +109,12 @@ fn schedule(schedule: &Schedule) -> String {
     }
 }
 
+/// The next three ticks of a schedule. The leader may not have computed the first one yet.
+fn ticks(view: &TimerView) -> Vec<u64> {
+    let after_ms = view.next_ms.map_or_else(now_ms, |next_ms| next_ms.saturating_sub(1));
+    isx_state::cron::preview(&view.timer.schedule, after_ms)
+}
+
 pub(super) async fn timers(env: &Environment, service: &str, key: &str) -> Ended {
     let view = read(env, service, key, 0).await?;
     let mut listing = Listing::new("isx.timer.list/1")
@@ -121,6 +127,10 @@ pub(super) async fn timers(env: &Environment, service: &str, key: &str) -> Ended
             |view| if view.is_declared { "schema" } else { "commit" },
         )
         .column("SCHEDULE", "schedule", |view| schedule(&view.timer.schedule))
+        .column("NEXT TICKS", "nextTicks", |view| {
+            let ticks = Vec::from_iter(ticks(view).into_iter().map(timestamp));
+            (dash(&ticks.join(", ")), ticks)
+        })
         .wide("DATA", "dataJson", |view| data(&view.timer.data))
         .with(&view.timers);
     listing.about.push(("entity", json!(format!("{service}/{key}"))));

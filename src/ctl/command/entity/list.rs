@@ -1,26 +1,32 @@
 //! `list`: entities in key order, or the result of a query. `--sort` and `--filter` apply to all entities, not to one page.
 use serde_json::json;
 
-use super::read::listing;
+use super::read::{field_of, listing};
 use crate::command::index::{lag_json, lag_text, unbuilt_advice};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use crate::render::order::Paging;
 use crate::render::table::{Listing, Rows};
 use isx_client::{Client, ClientError, ListQuery, Query};
-use isx_protocol::predicate;
+use isx_protocol::id::base32;
+use isx_protocol::listing::{bind, unbind};
+use isx_protocol::predicate::{self, Predicate};
 use isx_protocol::request::ListItem;
 use isx_protocol::schema::index;
 
 pub(super) const DEFAULT_LIMIT: u32 = 100;
 /// Entities in one request, when this program filters or sorts them.
 const SCAN_PAGE: u32 = 1_000;
-/// Starts the continuation of a list that this program sorts. The number of rows to skip follows.
-const OFFSET: &str = "s-";
+/// Starts the continuation of a list that this program sorts. The sort key of the last row follows.
+const SORTED: &str = "s-";
 
 pub(super) async fn run(env: &Environment, query: Query, fields: &[String]) -> Ended {
     for condition in &query.conditions {
-        predicate::split(condition).map_err(|why| CtlError::new(exit::USAGE, format!("--where: {why}")))?;
+        // What is wrong with a value depends on the schema, which the query checks.
+        if predicate::split(condition).is_err() {
+            Predicate::parse_all(condition).map_err(|why| CtlError::new(exit::USAGE, format!("--where: {why}")))?;
+        }
     }
     let client = env.connect().await?;
     let ended = list(env, &client, query, fields).await;
@@ -31,9 +37,36 @@ pub(super) async fn run(env: &Environment, query: Query, fields: &[String]) -> E
 async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[String]) -> Ended {
     query.allow_partial = true;
     if let Some(sort) = &env.global.sort {
-        query.sort = sort_for_query(client, &query, sort, fields).await?.unwrap_or_default();
+        query.sort = sort_for_query(env, client, &query, sort, fields)
+            .await?
+            .unwrap_or_default();
     }
     let (limit, service) = (query.limit, query.service.clone());
+    let sorts_here = env.global.sort.is_some() && query.sort.is_empty();
+    // The cluster's continuations know nothing of what this program does to the rows.
+    let scope = match (sorts_here, &env.global.filter[..]) {
+        (false, []) => String::new(),
+        (false, filters) => format!("{filters:?}"),
+        (true, filters) => {
+            let Query {
+                prefix,
+                from,
+                to,
+                conditions,
+                ..
+            } = &query;
+            format!(
+                "{:?}",
+                (filters, &env.global.sort, &service, prefix, from, to, conditions)
+            )
+        }
+    };
+    if let Some(token) = query.resume.as_mut().filter(|_| !scope.is_empty()) {
+        *token = unbind(token, &scope)
+            .ok_or_else(|| ClientError::Continuation(token.clone()))?
+            .to_owned();
+    }
+    let after = query.resume.take_if(|_| sorts_here);
     let mut source = Source {
         env,
         client,
@@ -41,6 +74,7 @@ async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[St
         fields,
         skipped: 0,
         is_partial: false,
+        unseen: fields.iter().collect(),
     };
     // The lag comes first: a change that is committed by then and not counted in it will be found.
     let mut index = None;
@@ -51,11 +85,12 @@ async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[St
             .await?;
         index = Some((name, lag));
     }
-    let (mut listing, next) = if env.global.sort.is_some() && source.query.sort.is_empty() {
-        source.sorted(limit).await?
+    let (mut listing, next) = if sorts_here {
+        source.sorted(limit, after).await?
     } else {
         source.first(limit).await?
     };
+    let next = next.map(|token| bind(token, &scope));
     if let Some((name, lag)) = &index {
         listing.about.extend([
             ("index", json!(name)),
@@ -71,6 +106,9 @@ async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[St
         .about
         .extend(index.is_some().then(|| ("complete", json!(!source.is_partial))));
     env.print_listing(&listing)?;
+    for path in source.unseen.iter().filter(|_| !listing.is_empty()) {
+        env.say(&format!("warning: --fields: no listed entity has `{path}`"));
+    }
     if let Some((name, lag)) = &index {
         if source.is_partial {
             let advice = unbuilt_advice(name, client.index_state(&service).await?.level);
@@ -94,6 +132,7 @@ async fn list(env: &Environment, client: &Client, mut query: Query, fields: &[St
 
 /// Translates `--sort` for the query engine. Returns `None` if this program sorts by a column instead.
 async fn sort_for_query(
+    env: &Environment,
     client: &Client,
     query: &Query,
     sort: &str,
@@ -117,11 +156,16 @@ async fn sort_for_query(
         return Ok(None);
     };
     let sorted = query.clone().sort(format!("{sign}{name}"));
+    let may_omit = query.conditions.is_empty() && field.index && !field.required && field.default.is_none();
     if column.is_none() {
+        if may_omit {
+            env.say(&format!(
+                "note: the index leaves out entities without `{root}`; --fields {root} lists them too"
+            ));
+        }
         return Ok(Some(sorted.sort));
     }
     // A column can be sorted without an index, and with the entities that the field's own index leaves out.
-    let may_omit = query.conditions.is_empty() && field.index && !field.required && field.default.is_none();
     match client.index_for(&sorted).await {
         Ok(_) if !may_omit => Ok(Some(sorted.sort)),
         Ok(_) | Err(ClientError::Refused(_) | ClientError::Continuation(_)) => Ok(None),
@@ -138,6 +182,8 @@ struct Source<'s> {
     fields: &'s [String],
     skipped: u64,
     is_partial: bool,
+    /// The `fields` that no entity has had so far.
+    unseen: Vec<&'s String>,
 }
 
 impl<'s> Source<'s> {
@@ -146,12 +192,12 @@ impl<'s> Source<'s> {
     }
 
     async fn index(&self) -> Result<String, CtlError> {
-        let mut query = self.query.clone();
-        query.resume.take_if(|token| token.starts_with(OFFSET));
-        let name = self.client.index_for(&query).await;
-        Ok(name
-            .map_err(|error| CtlError::from(error).next("isxctl index list"))?
-            .unwrap_or_default())
+        let name = self.client.index_for(&self.query).await;
+        let advise = |error| match error {
+            ClientError::Continuation(_) => CtlError::from(error),
+            _ => CtlError::from(error).next("isxctl index list"),
+        };
+        Ok(name.map_err(advise)?.unwrap_or_default())
     }
 
     fn listing(&self) -> Listing<'s, ListItem> {
@@ -166,6 +212,7 @@ impl<'s> Source<'s> {
             let page = self.client.query(&query).await?;
             self.skipped += page.skipped;
             self.is_partial |= page.is_partial;
+            self.note_fields(&page.items);
             return Ok((page.items, page.next));
         }
         let plain = ListQuery {
@@ -178,7 +225,13 @@ impl<'s> Source<'s> {
             resume: query.resume,
         };
         let page = self.client.list(&plain).await?;
+        self.note_fields(&page.items);
         Ok((page.items, page.next))
+    }
+
+    fn note_fields(&mut self, items: &[ListItem]) {
+        let is_absent = |path: &str| items.iter().all(|item| field_of(&item.document, path).is_none());
+        self.unseen.retain(|path| is_absent(path.trim_start_matches('.')));
     }
 
     /// Reads until `limit` rows pass `--filter`.
@@ -207,27 +260,30 @@ impl<'s> Source<'s> {
         }
     }
 
-    /// Reads all rows, and keeps the first `limit` in the order of `--sort`.
-    async fn sorted(&mut self, limit: u32) -> Result<Rendered<'s>, CtlError> {
-        let offset: u32 = match self.query.resume.take_if(|token| token.starts_with(OFFSET)) {
-            Some(token) => token[OFFSET.len()..]
-                .parse()
-                .map_err(|_| ClientError::Continuation(token.clone()))?,
-            None => 0,
-        };
-        let end = offset.saturating_add(limit);
+    /// Reads all rows, and keeps the first `limit` that follow the continuation in the order of `--sort`.
+    async fn sorted(&mut self, limit: u32, token: Option<String>) -> Result<Rendered<'s>, CtlError> {
         let (mut listing, mut dropped) = (self.listing(), 0);
+        let decode = |token: &str| {
+            let json = base32().decode(token.strip_prefix(SORTED)?.as_bytes()).ok()?;
+            serde_json::from_slice(&json).ok()
+        };
+        listing.paging = match token {
+            Some(token) => Paging::After(decode(&token).ok_or(ClientError::Continuation(token))?),
+            None => Paging::First,
+        };
         loop {
-            let (items, next) = self.page(SCAN_PAGE.max(end)).await?;
+            let (items, next) = self.page(SCAN_PAGE.max(limit)).await?;
             listing = listing.with(items);
-            dropped += self.env.keep(&mut listing, Rows::First(end))?;
+            dropped += self.env.keep(&mut listing, Rows::First(limit))?;
             self.query.resume = next;
             if self.query.resume.is_none() {
                 break;
             }
         }
-        let rows = (listing.items().len() as u32).saturating_sub(offset);
-        self.env.keep(&mut listing, Rows::Last(rows))?;
-        Ok((listing, (dropped > 0).then(|| format!("{OFFSET}{end}"))))
+        let last = self.env.last_sort_key(&listing).filter(|_| dropped > 0);
+        Ok((
+            listing,
+            last.map(|key| format!("{SORTED}{}", base32().encode(json!(key).to_string().as_bytes()))),
+        ))
     }
 }

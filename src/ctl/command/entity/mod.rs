@@ -215,7 +215,7 @@ pub enum EntityCommand {
     },
     /// Import entities from JSON, CSV, TSV or xlsx, or from exports of MongoDB and DynamoDB
     #[command(
-        before_help = "Examples:\n  isxctl campaign import campaigns.xlsx --key-field id --dry-run\n  isxctl campaign import campaigns.jsonl --rejects bad.jsonl\n  isxctl campaign import campaigns.jsonl --resume"
+        before_help = "Examples:\n  isxctl campaign import campaigns.xlsx --key-field id --dry-run\n  isxctl campaign import budgets.csv --merge\n  isxctl campaign import campaigns.jsonl --rejects bad.jsonl\n  isxctl campaign import campaigns.jsonl --resume"
     )]
     Import(Box<import::ImportArgs>),
     /// Export entities as JSON lines or CSV, in the order of `list`
@@ -335,6 +335,9 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
                 },
                 None => Change::Put(document),
             };
+            if !if_absent {
+                consent::confirm(env, service, &key, &change).await?;
+            }
             change_entity(env, service, key, condition, change, request_id, &waiting).await
         }
         EntityCommand::Commit {
@@ -350,7 +353,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
                 }
                 env.consent(&format!("delete {service}/{key}"))?;
             } else {
-                consent::confirm_deletes(env, consent::count_deletes(&change))?;
+                consent::confirm(env, service, &key, &change).await?;
                 env.agreed();
             }
             change_entity(env, service, key, Condition::Always, change, request_id, &waiting).await
@@ -405,7 +408,7 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
                 to: vec![Position::new(to_service, to_key)],
                 body: Box::new(write::message(env, to_service, &action, data).await?),
             };
-            consent::confirm_deletes(env, consent::count_deletes(&change))?;
+            consent::confirm(env, service, &key, &change).await?;
             change_entity(env, service, key, Condition::Always, change, request_id, &waiting).await
         }
         EntityCommand::Patch {
@@ -417,6 +420,11 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             waiting,
         } => {
             let change = commit::patch(&document, *edits)?;
+            // A retry must get its first answer, whatever the document is by now.
+            if request_id.is_none() {
+                commit::check_sets(env, service, &key, &document).await?;
+            }
+            consent::confirm(env, service, &key, &change).await?;
             change_entity(env, service, key, version(if_version), change, request_id, &waiting).await
         }
         EntityCommand::Delete { key: None, prefix, .. } => purge::run(env, service, &prefix.unwrap_or_default()).await,

@@ -10,6 +10,7 @@ use crate::render::shell::command;
 use crate::render::table::{Format, Listing};
 use crate::render::text::{span, timestamp};
 use crate::render::visible;
+use isx_protocol::grammar;
 use isx_protocol::request::ListItem;
 use isx_protocol::schema::document::Document;
 
@@ -114,16 +115,15 @@ pub(super) fn listing(fields: &[String]) -> Listing<'_, ListItem> {
 }
 
 /// A field of a document by its path, as it is spelt there.
-fn field_of(document: &[u8], path: &str) -> Option<String> {
-    let (name, rest) = path
-        .split_once('.')
-        .map_or((path, None), |(name, rest)| (name, Some(rest)));
-    let document = Document::parse(document).ok()?;
-    let value = document.field(name)?;
-    match rest {
-        Some(rest) => field_of(value.as_bytes(), rest),
-        None => Some(String::from_utf8_lossy(&json::compact(value.as_bytes())).into_owned()),
-    }
+pub(super) fn field_of(document: &[u8], path: &str) -> Option<String> {
+    let by_path = || {
+        grammar::loose_path(path)
+            .ok()?
+            .get(str::from_utf8(document).ok()?)
+            .map(str::to_owned)
+    };
+    let value = by_path().or_else(|| Document::parse(document).ok()?.field(path).map(str::to_owned))?;
+    Some(String::from_utf8_lossy(&json::compact(value.as_bytes())).into_owned())
 }
 
 #[cfg(test)]

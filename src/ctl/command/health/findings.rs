@@ -2,7 +2,7 @@
 use std::collections::BTreeSet;
 
 use super::{handlers, hosts, rules};
-use super::{shards, waits};
+use super::{schemas, shards, waits};
 use crate::exit;
 use crate::link::{Amount, Cluster};
 use crate::render::advice::{CODES, OF_RECOVERY};
@@ -100,6 +100,7 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
     signers(cluster, &mut found);
     messages(cluster, &mut found);
     handlers::look(cluster, &mut found);
+    schemas::look(cluster, &mut found);
     versions(cluster, &mut found);
     unfinalized(cluster, &mut found);
     operations(cluster, work, &mut found);

@@ -3,6 +3,7 @@ pub(crate) mod findings;
 pub(crate) mod handlers;
 pub(crate) mod hosts;
 pub(crate) mod rules;
+mod schemas;
 mod shards;
 mod waits;
 

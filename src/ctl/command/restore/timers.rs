@@ -58,6 +58,8 @@ pub(super) fn restore(
         }
         // The write itself sets the schema's timers, as if none had fired.
         match named.is_declared {
+            // A node would respell or refuse a schedule that an earlier release took, if it were set as a new one.
+            false if is_cron && level >= level::ONE_GRAMMAR => commit = commit.restore_timer(timer, false),
             false => commit = commit.set_timer(timer),
             true if is_cron => {}
             true if level >= level::LASTING_TIMERS => {

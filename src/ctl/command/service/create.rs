@@ -6,10 +6,10 @@ use serde_json::json;
 
 use crate::command::reserved::check_service;
 use crate::command::schema::{apply_text, check_text, note_empty_indexes};
+use crate::command::schema_text;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use crate::files::read_toml;
 use isx_client::{Client, ClientError};
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, base32};
@@ -62,9 +62,7 @@ pub(crate) async fn create(
     schema: Option<&Path>,
     dry_run: bool,
 ) -> Ended {
-    let schema = schema
-        .map(|path| read_toml(path, isx_protocol::schema::SCHEMA_BYTES_MAX))
-        .transpose()?;
+    let schema = schema.map(schema_text::read).transpose()?;
     let client = env.connect().await?;
     // A schema that does not fit is refused before there is a service.
     if let Some(text) = &schema {

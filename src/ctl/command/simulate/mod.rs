@@ -21,11 +21,11 @@ use crate::render::text;
 use crate::render::text::size;
 use isx_placement::apply::Applier;
 use isx_placement::check::{self, Tolerance};
-use isx_placement::plan::{Blocker, Goals, Plan, Range, Spread, plan};
+use isx_placement::plan::{BlockCode, Blocker, Goals, Plan, Range, Spread, plan};
 use isx_placement::rules;
 use isx_placement::rules::RuleReport;
 use isx_placement::synthetic::Synthetic;
-use isx_placement::view::{ClusterView, Health, Intent, NodeView, Pace};
+use isx_placement::view::{ClusterView, Health, Intent, NodeView, Pace, ShardView};
 use isx_protocol::id::NodeId;
 
 /// What happens, and to which cluster.
@@ -142,8 +142,19 @@ struct Answer {
 
 impl Answer {
     fn of(now: Now, view: &ClusterView) -> Self {
-        let start = Instant::now();
-        let plan = plan(view, &Goals::all());
+        let (start, blocker) = (Instant::now(), lost_directory(view));
+        let steps_max = blocker.as_ref().map(|_| 0);
+        let mut plan = plan(
+            view,
+            &Goals {
+                steps_max,
+                ..Goals::all()
+            },
+        );
+        if let Some(blocker) = blocker {
+            plan.refusals = vec![blocker];
+            plan.notes.clear();
+        }
         Self {
             now,
             plan,
@@ -151,6 +162,33 @@ impl Answer {
             rules: rules::check(view),
         }
     }
+}
+
+/// The planner runs on the directory's leader, so without the directory's majority it takes no step.
+fn lost_directory(view: &ClusterView) -> Option<Blocker> {
+    let is_directory = |shard: &&ShardView| {
+        view.services
+            .get(usize::from(shard.service))
+            .is_some_and(|service| service.name == "directory")
+    };
+    let directory = view.shards.iter().find(is_directory)?;
+    let voters = Vec::from_iter(directory.replicas.iter().filter(|replica| replica.role.votes()));
+    let is_up = |id| {
+        view.nodes
+            .iter()
+            .any(|node| node.id == id && node.health != Health::Down)
+    };
+    let up = voters.iter().filter(|replica| is_up(replica.node)).count();
+    (2 * up <= voters.len()).then(|| Blocker {
+        code: BlockCode::Quorum,
+        object: directory.id.to_string(),
+        shards: view.shards.len() as u64,
+        text: format!(
+            "nothing heals without the directory's majority: {up} of its {} voters would be up",
+            voters.len()
+        ),
+        next: vec!["isxctl recover --help".to_owned()],
+    })
 }
 
 /// Takes the cluster or makes one up, lets it happen, plans, reports.

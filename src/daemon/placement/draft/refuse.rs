@@ -212,10 +212,15 @@ impl Draft<'_> {
                 ),
                 {
                     let more = "isxctl token create          for one more host, then run this again".to_owned();
-                    let fewer = format!(
-                        "isxctl service set {scope} --replicas {}          reduces fault tolerance",
-                        targets.saturating_sub(1) / 2 * 2 + 1
-                    );
+                    let count = targets.saturating_sub(1) / 2 * 2 + 1;
+                    // The rules of the services come first. Any other is an operator's, or that of single shards.
+                    let is_own = usize::from(refused.rule) < self.view.services.len().max(1);
+                    let is_named = self.view.services.iter().all(|service| service.name != rule.name);
+                    let fewer = match (is_own, is_named) {
+                        (true, _) => format!("isxctl service set {scope} --replicas {count}"),
+                        (false, true) => format!("isxctl rule set {} --replicas {count}", rule.name),
+                        (false, false) => format!("isxctl shard set-replicas {first} {count}"),
+                    } + "          reduces fault tolerance";
                     // The directory's number of replicas can't be set: it follows from the nodes that stay.
                     let is_set = scope != "directory";
                     [more].into_iter().chain(is_set.then_some(fewer)).collect()

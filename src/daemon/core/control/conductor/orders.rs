@@ -201,7 +201,14 @@ impl Conductor {
             let text = format!("{replicas} copies can't be in {} zones", rule.zones);
             // The next odd number.
             let (zones, odd) = (rule.zones, rule.zones | 1);
-            let next = format!("isxctl rule set {} --zones {zones} --copies {odd}", rule.name);
+            let next = match check_copies(odd) {
+                Ok(()) => format!("isxctl rule set {} --zones {zones} --replicas {odd}", rule.name),
+                Err(_) => format!(
+                    "isxctl rule set {} --zones {}",
+                    rule.name,
+                    replicas.min(targets.len() as u32)
+                ),
+            };
             block(BlockCode::NoTargetZone, "zones", text, &next);
         }
         if replicas > nodes {

@@ -170,7 +170,7 @@ impl Conductor {
             Request::ControlOp { op, action, .. } => DirectoryCommand::Ledger(control(op, action, by, wall_ms)),
             Request::ChangeNode { node, change, .. } => {
                 if change == NodeChange::Forget && see.is_up(node) {
-                    let text = format!("{node} answers: a living node leaves");
+                    let text = format!("{node} is still running; use `isxctl node leave {node}`");
                     return Err(WireError::new(Code::UnsafeOp, text));
                 }
                 if let NodeChange::Maintenance(until_ms @ 1..) = change {
