@@ -16,6 +16,7 @@ use isx::daemon::core::state::{State, StateError, Undo};
 use isx::protocol::decode::LISTS_PER_BYTE;
 use isx::protocol::id::ShardId;
 use isx::protocol::message::{PeerFrame, SnapshotHeader, SnapshotManifest, SnapshotPart, SnapshotReply};
+use isx::protocol::predicate::Predicate;
 use isx::protocol::request::{Request, RequestFrame, ResponseFrame};
 use isx::protocol::schema::Schema;
 use isx::protocol::{codec, hello, json, key, stranger, v1};
@@ -73,6 +74,42 @@ fn cells(bytes: &[u8]) {
     );
 }
 
+/// Packs the input as the sheet of a sound archive. Otherwise nearly every mutation would end at a checksum.
+fn sheet(bytes: &[u8]) {
+    const TYPES: &str = "http://schemas.openxmlformats.org/officeDocument/2006/relationships";
+    let link = |kind, target| {
+        format!(r#"<Relationships><Relationship Id="r" Type="{TYPES}/{kind}" Target="{target}"/></Relationships>"#)
+    };
+    let workbook =
+        format!(r#"<workbook xmlns:r="{TYPES}"><sheets><sheet name="S" sheetId="1" r:id="r"/></sheets></workbook>"#);
+    let mut archive = zip::ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, content) in [
+        ("_rels/.rels", link("officeDocument", "xl/workbook.xml").as_bytes()),
+        (
+            "xl/_rels/workbook.xml.rels",
+            link("worksheet", "worksheets/1.xml").as_bytes(),
+        ),
+        ("xl/workbook.xml", workbook.as_bytes()),
+        ("xl/sharedStrings.xml", b"<sst><si><t>id</t></si></sst>"),
+        ("xl/worksheets/1.xml", bytes),
+    ] {
+        let stored = zip::write::SimpleFileOptions::default().compression_method(zip::CompressionMethod::Stored);
+        archive.start_file(name, stored).expect("memory");
+        std::io::Write::write_all(&mut archive, content).expect("memory");
+    }
+    import(&archive.finish().expect("memory").into_inner(), None);
+}
+
+/// What the parser accepts, it reads the same from its own spelling.
+fn conditions(text: &str) {
+    drop(isx::protocol::grammar::assignment(text));
+    for predicate in Predicate::parse_all(text).unwrap_or_default() {
+        if let Ok(again) = predicate.to_string().parse::<Predicate>() {
+            assert_eq!(again, predicate);
+        }
+    }
+}
+
 /// All targets.
 pub fn targets() -> Vec<Target> {
     let with = |name, run, per_byte| Target { name, run, per_byte };
@@ -112,6 +149,8 @@ pub fn targets() -> Vec<Target> {
         with("import of MongoDB", |bytes| import(bytes, Some(Format::Mongodb)), 512),
         with("import of DynamoDB", |bytes| import(bytes, Some(Format::Dynamodb)), 512),
         with("import of numbers and dates", cells, 512),
+        with("import of a sheet", sheet, 512),
+        with("conditions", |bytes| with_text(bytes, conditions), 128),
         with(
             "row key",
             |bytes| drop(key::split_row_key(&Bytes::copy_from_slice(bytes))),

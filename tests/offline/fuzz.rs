@@ -59,6 +59,8 @@ fn corpus(seed: u64) -> Vec<Vec<u8>> {
         r#"{"Items":[{"pk":{"S":"a"},"m":{"M":{"l":{"L":[{"NS":["1.5"]}]}}}}],"Count":1}"#,
         "Sat, 31st Jan 2026 12:30:05.25 p.m. GMT−03:30",
         "2026-01-31T12:30:00+0100",
+        r#"a.b[0]["c d"] != 'é''x' AND n>=1e3 and t contains x y, z or u missing"#,
+        r#"<worksheet><dimension ref="A1:B2"/><sheetData><row r="1"><c r="A1" t="s"><v>0</v></c><c t="inlineStr"><is><t>n</t></is></c></row><row><c><f>1</f><v>1.5</v></c><c s="1" t="b"><v>1</v></c></row></sheetData><mergeCells><mergeCell ref="A2:A3"/></mergeCells></worksheet>"#,
         "(1\u{202f}234,50e+3)",
     ] {
         corpus.push(text.as_bytes().to_vec());

@@ -89,6 +89,7 @@ fn every_way_in_refuses_the_same_documents() {
 fn every_delete_needs_the_name_of_a_protected_context() {
     let home = Sandbox::with_nodes(1, "");
     let message = r#"{"send":[{"to":"campaign/z","action":"delete"}]}"#;
+    let timer = r#"{"timers":[{"name":"t","action":"delete","afterSeconds":0}]}"#;
     let batch =
         |key: &str, rest: &str| format!(r#"batch -f - <<< '{{"service":"campaign","key":"{key}","op":{rest}}}'"#);
     let put = "isxctl campaign put z --data {}";
@@ -104,12 +105,28 @@ fn every_delete_needs_the_name_of_a_protected_context() {
         batch("z", r#""delete""#),
         batch("z", r#""commit","commit":{"delete":true}"#),
         batch("y", &format!(r#""commit","commit":{message}"#)),
+        format!("campaign commit z --data '{timer}'"),
+        batch("z", &format!(r#""commit","commit":{timer}"#)),
+        "campaign put z --data {} --ttl 1s".to_owned(),
+        "campaign patch z --ttl 1s".to_owned(),
+        r#"campaign commit z --data '{"ttlSeconds":1}'"#.to_owned(),
+        batch("z", r#""commit","commit":{"ttlSeconds":1}"#),
+        r#"schema apply -f - <<< 'service = "campaign"
+            accept = [{ on = "delete", from = "campaign" }]
+            timer.t = { cron = "* * * * * *", call = "delete" }'"#
+            .to_owned(),
     ] {
         home.sh(&format!(
             "{put}; fails 13 'confirm dev' isxctl {line} --yes; isxctl {line} --dry-run; isxctl campaign get z
             isxctl {line} --confirm dev; await '! isxctl campaign get z'"
         ));
     }
+    home.sh(&format!(
+        "isxctl schema apply -f - --allow-breaking <<< 'service = \"campaign\"'
+        for _ in new again; do isxctl campaign put z --data {{}} --ttl 1h; done; isxctl {}
+        fails 13 'confirm dev' isxctl campaign patch z --ttl 1m",
+        batch("z", r#""put","document":{},"ttlSeconds":7200"#)
+    ));
 }
 
 /// The options that name a file to be written.

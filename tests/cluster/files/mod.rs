@@ -1,5 +1,7 @@
 //! Files as users have them, and the rules that hold for every way in. `isx-formats` tests the readers themselves.
+mod advice;
 mod entry_points;
+mod grammar;
 
 use crate::support::Sandbox;
 
@@ -12,7 +14,9 @@ fn run(functions: &str) {
 
 #[test]
 fn files_give_their_right_results() {
-    run("keys_of_other_stores exact_values true_counts messages csv_export");
+    run(
+        "keys_of_other_stores exact_values true_counts messages csv_export some_columns lost_items merges_beside_pools_and_children",
+    );
 }
 
 #[test]
