@@ -178,7 +178,10 @@ impl ShardGroup {
             }
             Route::Nowhere(error) => {
                 self.rouse_for(&asked.request);
-                Err(error)
+                match self.router().awaited_election(&asked.request) {
+                    Some(why) => self.requests.postpone(asked, why, &mut turn!(self, effects)),
+                    None => Err(error),
+                }
             }
         };
         if let Err(error) = taken {
@@ -214,7 +217,8 @@ impl ShardGroup {
             let request = &postponed.asked.request;
             let shard = self.router().led_here(request);
             let why = shard.and_then(|shard| self.must_wait(shard, request));
-            match why {
+            let is_merge = why.is_some();
+            match why.or_else(|| self.router().awaited_election(request)) {
                 None => {
                     self.requests.let_go(postponed.asked.waiting.waiter);
                     let before = effects.len();
@@ -222,7 +226,9 @@ impl ShardGroup {
                     self.requests.answered.count(&effects[before..]);
                 }
                 Some(why) if postponed.is_late(self.clock.now) => {
-                    reached(Mark::MergeOutlastsWait);
+                    if is_merge {
+                        reached(Mark::MergeOutlastsWait);
+                    }
                     self.reply(postponed.asked.waiting, Response::Error(why), None, None, effects);
                 }
                 Some(_) => self.requests.wait_on(postponed),

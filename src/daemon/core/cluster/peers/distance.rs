@@ -78,6 +78,11 @@ impl Distances {
         self.any_is_far = self.peers.values().any(|peer| peer.pace > 1);
     }
 
+    /// Whether some peer is so far that elections take longer.
+    pub(crate) fn any_is_far(&self) -> bool {
+        self.any_is_far
+    }
+
     /// How long a peer's answer takes to come, as far as that is known.
     pub(crate) fn round_trip(&self, peer: NodeId) -> Span {
         self.peers.get(&peer).map_or(Span(0), |peer| peer.trip)

@@ -197,18 +197,21 @@ impl Requests {
             let oldest = held.first().map_or(0, |waiting| waiting.deadline.0);
             reasons.add_own(code).on_nodes([to]).progress(oldest).holding(held);
         }
-        let mut postponed: BTreeMap<ShardId, Vec<&Waiting>> = BTreeMap::new();
+        let mut postponed: BTreeMap<(ShardId, bool), Vec<&Waiting>> = BTreeMap::new();
         for asked in self.waits.asked() {
             // One whose shard has gone is routed anew in the next turn.
             let shard = router.replica_for(&asked.request).unwrap_or(DIRECTORY_SHARD);
-            postponed.entry(shard).or_default().push(&asked.waiting);
+            let is_election = router.awaited_election(&asked.request).is_some();
+            postponed.entry((shard, is_election)).or_default().push(&asked.waiting);
         }
-        for (shard, held) in postponed {
+        for ((shard, is_election), held) in postponed {
+            let code = if is_election {
+                WaitCode::Election
+            } else {
+                WaitCode::Sealed
+            };
             let oldest = held[0].deadline.0;
-            reasons
-                .add(WaitCode::Sealed, Object::Shard(shard))
-                .progress(oldest)
-                .holding(held);
+            reasons.add(code, Object::Shard(shard)).progress(oldest).holding(held);
         }
         if let Some(oldest) = self.confirmed.waiting().map(|waiting| waiting.deadline.0).min() {
             let reason = reasons.add(WaitCode::Order, Object::Shard(DIRECTORY_SHARD));

@@ -55,6 +55,17 @@ impl Router<'_> {
         }
     }
 
+    /// Why a read or write waits here for an election. Among far nodes, sending it back would cost its client further round trips.
+    pub(crate) fn awaited_election(&self, request: &Request) -> Option<WireError> {
+        if !self.peers.distances.any_is_far() || !request.is_traffic() || self.replica_for(request).is_none() {
+            return None;
+        }
+        match self.route(request) {
+            Route::Nowhere(error) if error.code == Code::NoLeader => Some(error),
+            _ => None,
+        }
+    }
+
     /// The shard with a replica on this node that a request is for.
     pub(crate) fn replica_for(&self, request: &Request) -> Option<ShardId> {
         match request.target() {

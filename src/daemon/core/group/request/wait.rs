@@ -1,5 +1,5 @@
-//! Requests that wait until a shard is merged or unsealed, or until all nodes have heard of a seal. They are asked again when
-//! something has changed, and with every tick.
+//! Requests that wait until a shard is merged or unsealed, until all nodes have heard of a seal, or for a far election. They are
+//! asked again when something has changed, and with every tick.
 use std::collections::{BTreeSet, VecDeque};
 
 use super::{Asked, Requests};
