@@ -17,6 +17,18 @@ fn only<T: Copy>(all: &[T]) -> Option<T> {
     all.first().copied().filter(|_| all.len() == 1)
 }
 
+/// The only decimal mark with which none of the texts has a fraction.
+fn whole_with(texts: &[&str]) -> Option<Decimal> {
+    let has_fraction = |text: &str, mark| {
+        let number = super::number::parse(text, mark).and_then(|json| json.parse::<f64>().ok());
+        number.is_some_and(|number| number.fract() != 0.0)
+    };
+    let is_whole = |&mark: &Decimal| texts.iter().all(|text| !has_fraction(text, mark));
+    only(&Vec::from_iter(
+        [Decimal::Point, Decimal::Comma].into_iter().filter(is_whole),
+    ))
+}
+
 impl Table<'_> {
     /// The sampled texts of each column, or none if the column has another type.
     pub(super) fn samples<'r>(&self, rows: &[&'r Row], is_wanted: fn(&FieldType) -> bool) -> Vec<Vec<&'r str>> {
@@ -31,10 +43,12 @@ impl Table<'_> {
         self.columns.iter().enumerate().map(of_column).collect()
     }
 
-    /// A flag wins over the evidence of the column. Other columns decide only the order of dates. Returns notes for the user.
+    /// A flag wins over the evidence of the column. Other columns can decide the order of dates, and confirm a decimal mark.
+    /// Returns notes for the user.
     pub(super) fn learn_styles(&mut self, rows: &[&Row], has_commas: bool) -> Result<Vec<String>> {
         let (numbers, dates) = (self.samples(rows, is_numeric), self.samples(rows, is_timestamp));
-        let prefers_point = has_commas && value::fitting_decimals(&numbers.concat()).contains(&Decimal::Point);
+        let decimals = value::fitting_decimals(&numbers.concat());
+        let prefers_point = has_commas && decimals.contains(&Decimal::Point);
         let (orders, mut notes) = (value::fitting_orders(&dates.concat()), Vec::new());
         for at in 0..self.columns.len() {
             let (own_decimals, own_orders) = (value::fitting_decimals(&numbers[at]), value::fitting_orders(&dates[at]));
@@ -59,8 +73,10 @@ impl Table<'_> {
                     format!("column `{name:.60}` has cells of several types, so all of them are stored as text")
                 }),
             );
+            let is_integer = matches!(self.columns[at].kind, Some(FieldType::Integer { .. }));
+            let confirmed = only(&decimals).filter(|&mark| is_integer && whole_with(&numbers[at]) == Some(mark));
             self.columns[at].style = value::Style {
-                decimal: self.options.decimal.or(only(&own_decimals)),
+                decimal: self.options.decimal.or(only(&own_decimals)).or(confirmed),
                 order: self.options.date_order.or(only(&own_orders)).or(only(&orders)),
                 prefers_point,
                 cells,

@@ -47,7 +47,7 @@ fn a_column_has_one_number_format_and_decides_it_itself() {
         "a *1.5}\nrejected 3*",
     );
     check(
-        "id;price;count\na;1,5;1.234",
+        "id;price;count\na;1,5;1.000",
         "",
         Some(SCHEMA),
         "refused*`count`*--decimal*",
@@ -162,4 +162,17 @@ fn a_merge_keeps_the_null_that_removes_a_field() {
     let line = r#"{"id":"a","name":null}"#;
     check(line, "--key-field id --merge", Some(SCHEMA), r#"a {"name":null}"#);
     check(line, "--key-field id", Some(SCHEMA), "a {}");
+}
+
+#[test]
+fn an_integer_takes_the_mark_that_makes_it_whole_if_the_other_columns_agree() {
+    check("id;count;price\na;1.200;0,5", "", Some(SCHEMA), "a *1200,*0.5}");
+    for undecided in ["1.200;0.5", "1.000;0,5", "1.200;5"] {
+        check(
+            format!("id;count;price\na;{undecided}"),
+            "",
+            Some(SCHEMA),
+            "refused*--decimal*",
+        );
+    }
 }
