@@ -3,6 +3,9 @@ use serde_json::{Value, json};
 
 use crate::support::{Cluster, Sandbox, test, variable};
 use isx::protocol::commit::Commit;
+use isx::protocol::id::RequestId;
+use isx::protocol::request::Request;
+use isx::protocol::schema::bundle::NewSchema;
 use isx::protocol::timer::{Schedule, Timer};
 
 const SCHEMA: &str = r#"service = "order"
@@ -264,5 +267,36 @@ fn a_restore_keeps_a_schedule_that_a_new_timer_could_not_have() {
             isxctl backup create --to backups; isxctl campaign delete a --yes
             isxctl restore run --from backups --only-missing --yes
             says '\*/90 0 1 1 \*' isxctl campaign timers a"#);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stored_condition_that_looks_misread_is_reported_until_it_is_applied_again() {
+    test(async {
+        let cluster = Cluster::start();
+        let text = "service = 'campaign'\nfields = { s.type = 'string', n.type = 'integer' }\n\
+                    accept = [{ call = 'c', from = 'campaign', if = ['s != closed and n > 0'], set.n = 1 }]";
+        let (service, text) = ("campaign".to_owned(), text.to_owned());
+        let request = Request::SetSchemas {
+            schemas: vec![NewSchema {
+                service,
+                text,
+                expected: 0,
+            }],
+            allow_breaking: true,
+            because: String::new(),
+            dry_run: false,
+            id: RequestId::random(),
+        };
+        cluster.client().await.request(request).await.unwrap();
+        cluster.home.sh(r#"
+            reported() { { isxctl health || true; } | grep SCHEMA_MISREAD; }
+            await reported
+            isxctl schema show campaign > stored.toml
+            says 'looks misread.*"closed and n > 0"' isxctl schema check -f stored.toml --with-cluster
+            isxctl schema apply -f stored.toml --allow-breaking
+            says '"n > 0"' isxctl schema show campaign
+            await '! reported'"#);
     });
 }
