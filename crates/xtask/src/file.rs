@@ -5,6 +5,13 @@ use std::io::{ErrorKind, Write};
 use crate::Result;
 use crate::cargo::repository;
 
+const TEMPORARY: &str = "partial";
+
+/// Whether [`update`] writes this file, to rename it a moment later.
+pub fn is_temporary(path: &str) -> bool {
+    path.starts_with("tests/") && path.rsplit_once('.').is_some_and(|(_, end)| end == TEMPORARY)
+}
+
 /// A missing file reads as empty.
 pub fn read(path: &str) -> Result<String> {
     match fs::read_to_string(repository().join(path)) {
@@ -20,8 +27,7 @@ pub fn update(path: &str, change: impl FnOnce(&str) -> Result<String>) -> Result
     folder.lock()?;
     let text = change(&read(path)?)?;
     let write = || {
-        // Git ignores this extension.
-        let temporary = file.with_extension("partial");
+        let temporary = file.with_extension(TEMPORARY);
         let mut new = File::create(&temporary)?;
         new.write_all(text.as_bytes())?;
         new.sync_all()?;

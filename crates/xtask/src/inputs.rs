@@ -91,7 +91,7 @@ impl<'a> Inputs<'a> {
     /// The file need not exist.
     pub fn contains(&self, path: &str) -> bool {
         // A mutant's own record counts for that mutant only, and without its seeds.
-        if path == results::FILE || path.starts_with(records::FOLDER) {
+        if path == results::FILE || path.starts_with(records::FOLDER) || crate::file::is_temporary(path) {
             return false;
         }
         let mut folders = path.match_indices('/').map(|(at, _)| &path[..=at]);

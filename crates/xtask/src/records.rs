@@ -59,7 +59,7 @@ pub fn read() -> Result<Vec<Mutant>> {
     let mut mutants = Vec::new();
     for entry in fs::read_dir(repository().join(FOLDER))? {
         let path = format!("{FOLDER}{}", entry?.file_name().display());
-        if path.ends_with(".partial") {
+        if file::is_temporary(&path) {
             continue;
         }
         for record in file::read(&path)?.split("\n\n") {

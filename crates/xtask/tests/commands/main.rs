@@ -94,6 +94,13 @@ fn nothing_passes_that_was_not_tested() {
 }
 
 #[test]
+fn a_record_that_is_being_written_is_no_input() {
+    let project = Project::new();
+    let writing = ("HOOK", "touch tests/sweep.partial");
+    project.xtask("sweep windows", &[writing]).shows(0, "3 passed now");
+}
+
+#[test]
 fn a_timed_search_always_runs() {
     let project = Project::new();
     project.passes("sweep sim");
