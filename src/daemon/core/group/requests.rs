@@ -51,15 +51,18 @@ impl ShardGroup {
             waiting.id = id;
         }
         let level = self.cluster.levels.progress().active;
-        if let Request::TryWrite(write) = &mut request
+        if let Request::Write(write)
+        | Request::TracedWrite(write, _)
+        | Request::ChosenIdWrite(write, _)
+        | Request::TryWrite(write) = &mut request
             && hops == 0
+            && principal.role >= Role::Writer
         {
             admit::standardize_schedules(write, level);
         }
         if let Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) = &mut request
             && hops == 0
         {
-            admit::standardize_schedules(write, level);
             self.prepare_write(write, &principal, level);
         }
         self.requests

@@ -123,6 +123,24 @@ fn a_timer_that_cannot_work_is_refused() {
 }
 
 #[test]
+fn a_restored_schedule_keeps_its_spelling_and_must_have_a_tick() {
+    let mut app = App::one_node();
+    let mut restore = |cron: &str| {
+        let new = commit(json!({"timers": [{"name": "ring", "cron": cron}]}));
+        let timer = new.timers().next().unwrap().clone();
+        let restoring = commit(json!({"put": {}})).restore_timer(timer, false);
+        app.write("a", Change::Commit(restoring))
+    };
+    let answer = restore("0 0 30 2 *");
+    assert!(
+        matches!(&answer, Response::Error(error) if error.text.contains("never fires")),
+        "{answer:?}"
+    );
+    let answer = restore("*/90 * * * *");
+    assert!(matches!(answer, Response::Written(_)), "{answer:?}");
+}
+
+#[test]
 fn a_declared_timer_follows_its_field_and_resets_a_pool() {
     let mut app = App::one_node();
     let reserve = json!({"reserve": [{"holder": "campaign/a", "resource": "budget", "amount": 10}]});

@@ -245,7 +245,7 @@ impl Commit {
     }
 
     pub(crate) fn restores_timers(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part, Part::RestoreTimer { .. }))
+        self.restored_timers().next().is_some()
     }
 
     /// The timers that it sets.
@@ -256,7 +256,16 @@ impl Commit {
         })
     }
 
-    /// The same, for a node that respells their schedules.
+    /// The timers that it restores.
+    #[doc(hidden)]
+    pub fn restored_timers(&self) -> impl Iterator<Item = &Timer> {
+        self.parts.iter().filter_map(|part| match part {
+            Part::RestoreTimer { timer, .. } => Some(&**timer),
+            _ => None,
+        })
+    }
+
+    /// The timers that it sets, for a node that respells their schedules.
     #[doc(hidden)]
     pub fn timers_mut(&mut self) -> impl Iterator<Item = &mut Timer> {
         self.parts.iter_mut().filter_map(|part| match part {

@@ -107,9 +107,13 @@ pub(crate) fn standardize_schedules(write: &mut Write, level: u32) {
 }
 
 pub(crate) fn check_timers(commit: &Commit, level: u32, now_ms: u64) -> Result<(), WireError> {
-    commit.timers().enumerate().try_for_each(|(at, timer)| {
+    // A restored schedule keeps its spelling, and so its meaning.
+    let new = commit.timers().map(|timer| (timer, level >= level::ONE_GRAMMAR));
+    let crons = (commit.restored_timers()).filter(|timer| matches!(timer.schedule, Schedule::Cron { .. }));
+    let timers = new.chain(crons.map(|timer| (timer, false)));
+    timers.enumerate().try_for_each(|(at, (timer, is_strict))| {
         let checked = match (at, &timer.schedule) {
-            (..TIMERS_MAX, Schedule::Cron { expression, .. }) if level >= level::ONE_GRAMMAR => {
+            (..TIMERS_MAX, Schedule::Cron { expression, .. }) if is_strict => {
                 cron::standardize(expression).and_then(|_| cron::check(&timer.schedule, now_ms))
             }
             (..TIMERS_MAX, schedule) => cron::check(schedule, now_ms),
