@@ -138,8 +138,8 @@ pub fn assignment(text: &str) -> Result<(Path, String), String> {
         _ => None,
     };
     if let Some(doubt) = doubt {
-        let quoted = Raw::text(value).0;
-        return Err(format!("`{text:.100}` {doubt}, or write the text as {quoted:.100}"));
+        let quoted = format!("{path}={:.100}", Raw::text(value).0).replace('\'', r"'\''");
+        return Err(format!("`{text:.100}` {doubt}, or write the text as '{quoted}'"));
     }
     Ok((
         path,

@@ -25,6 +25,13 @@ pub fn standardize(expression: &str) -> Result<String, String> {
     let typed = Vec::from_iter(inner.unwrap_or(expression).split_whitespace());
     let fields = match typed[..] {
         [word] if word.starts_with('@') => return parse(expression).map(|_| expression.to_owned()),
+        // Without `?` in these places, six fields would be read as starting with the second.
+        [_, _, days, _, weekdays, _] if inner.is_some() && days != "?" && weekdays != "?" => {
+            return Err(format!(
+                "`{expression}` is not a schedule of AWS: write the minute, hour, day of the month, month, day of the week and \
+                 year, with `?` for one of the two days"
+            ));
+        }
         _ => standard_fields(&typed).map_err(|why| format!("`{expression}` is not a cron expression: {why}"))?,
     };
     Ok(if inner.is_none() && fields == typed {
@@ -57,8 +64,8 @@ fn standard_fields(typed: &[&str]) -> Result<Vec<String>, String> {
         {
             let start = format!("{second} {minute} {hour} * {month}");
             return Err(format!(
-                "with `?`, day 1 of the week may be Sunday or Monday; write `{start} {other}` for Sunday, as in Quartz, or \
-                 `{start} {weekdays}` for Monday"
+                "with `?`, the week may start on either day; write `{start} {other}` if 1 means Sunday, as in Quartz, or \
+                 `{start} {weekdays}` if 1 means Monday"
             ));
         }
         [_, _, _, _, weekdays] | [_, _, _, _, _, weekdays] => {
@@ -184,8 +191,10 @@ mod tests {
             ("0 25 * * *", "the hour is `25`; write `*`, a number from 0 to 23"),
             (
                 "0 15 10 ? * 6L",
-                "write `0 15 10 * * 5L` for Sunday, as in Quartz, or `0 15 10 * * 6L`",
+                "write `0 15 10 * * 5L` if 1 means Sunday, as in Quartz, or `0 15 10 * * 6L`",
             ),
+            ("cron(0 9 1 * * *)", "`?` for one of the two days"),
+            ("cron(0 0 9 ? * MON)", "`?` for one of the two days"),
             ("0 12 * * ? 2030", "the year is `2030`"),
             ("0 12 ? * 0 *", "1 to 7"),
             ("rate(5 minutes)", "write the minute, hour"),
