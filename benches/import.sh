@@ -2,7 +2,7 @@
 # Measures imports into three nodes, with the programs in $ISX_BIN (default: target/release).
 #
 #   benches/import.sh rate ROWS      CSV against JSON lines of the same documents, in three alternating pairs
-#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, and for 300 documents of 1 MB
+#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, for 300 documents of 1 MB, and for replacing those
 set -euo pipefail
 mode=${1:?rate or memory} count=${2:?a count}
 PATH=$(realpath "${ISX_BIN:-target/release}"):$PATH
@@ -12,9 +12,9 @@ export ISX_DEV_DIR=$scratch/dev ISX_CONFIG=$scratch/contexts.toml XDG_STATE_HOME
 trap 'isxctl dev down > /dev/null 2>&1; rm -rf "$scratch"' EXIT
 isxctl dev up > /dev/null
 
-# `measure SERVICE FILE` imports into a new service.
+# `measure SERVICE FILE` imports into a service, which it creates if necessary.
 measure() {
-  printf '%s\n' "service = '$1'" '[fields]' 'name.type = "string"' 'count.type = "integer"' 'price.type = "number"' 'starts.type = "timestamp"' |
+  isxctl service show "$1" > /dev/null 2>&1 || printf '%s\n' "service = '$1'" '[fields]' 'name.type = "string"' 'count.type = "integer"' 'price.type = "number"' 'starts.type = "timestamp"' |
     isxctl service create "$1" --schema - > /dev/null
   python3 -c 'import resource, subprocess, sys
 summary = subprocess.check_output(sys.argv[1:], text=True).strip()
@@ -32,4 +32,6 @@ else
   measure large large.csv
   { printf [; isxctl entity large export -q | paste -sd,; echo ]; } | gzip -1 > large.json.gz
   measure array large.json.gz
+  { echo id,name; seq 300 | sed 's/$/,short/'; } > short.csv
+  measure large short.csv
 fi

@@ -123,6 +123,17 @@ some_columns() {
 
     isxctl campaign put m --data '{"n":7}'
     lines id,n m,0 | says 'would turn.*`n`' isxctl campaign import - --merge --dry-run
+    lines id,n m,0 | says 'would turn.*`n`' isxctl campaign import - --key-field id --dry-run
+    says 'also holds if `z` is missing.*z exists' isxctl campaign patch m --if 'z != null' --set n=1 --dry-run
+}
+
+children_of_two_records() {
+    lines '{"key":"t1","document":{"members":[{"key":"same"}]}}' '{"key":"t2","document":{"members":[{"key":"same"}]}}' > shared
+    fails 10 'line 2.*the child member/same too' isxctl entity team import shared
+    fails 3 '' isxctl entity team get t2
+    says '2 put' isxctl entity team import shared --duplicates replace
+    head -1 shared | sed p | says '2 put' isxctl entity team import -
+    lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no `key`' isxctl entity team import -
 }
 
 merges_beside_pools_and_children() {

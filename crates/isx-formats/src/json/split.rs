@@ -23,10 +23,15 @@ pub(crate) fn looks_like_json(window: &mut Window) -> Result<bool> {
         // The first line may be damaged.
         (at, _) => {
             let mut lines = window.ahead(at + 4096)?[at..].split(|&byte| byte == b'\n');
-            lines
-                .next()
-                .is_some_and(|first| first.windows(3).any(|part| part == b"\":{" || part == b"\":\""))
-                || lines.next().is_some_and(|second| second.starts_with(b"{\""))
+            let first = lines.next().unwrap_or_default();
+            let second = lines.next().unwrap_or_default();
+            let is_remark = ["```", "//", "/*", "#"]
+                .iter()
+                .any(|start| first.starts_with(start.as_bytes()));
+            if is_remark && (second.starts_with(b"[{") || matches!(second.trim_ascii(), b"[" | b"{")) {
+                return Err("its JSON follows a comment or a Markdown fence; remove all text around the JSON".into());
+            }
+            first.windows(3).any(|part| part == b"\":{" || part == b"\":\"") || second.starts_with(b"{\"")
         }
     })
 }

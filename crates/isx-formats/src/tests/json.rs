@@ -48,6 +48,16 @@ fn every_layout_gives_the_same_entities() {
 }
 
 #[test]
+fn text_around_an_array_is_named_as_the_cause() {
+    for before in ["```json", "// the campaigns", "# campaigns"] {
+        for array in [r#"[{"id":"a"}]"#, "[\r\n  {\"id\": \"a\"}\r\n]"] {
+            let input = format!("{before}\n{array}\n");
+            check(&input, "--key-field id", None, "refused: its JSON follows a comment*");
+        }
+    }
+}
+
+#[test]
 fn a_damaged_record_takes_no_other_with_it() {
     let (good, long) = (
         r#"{"key":"a","document":{}}"#,

@@ -10,6 +10,13 @@ const PATHS_MAX: usize = 50;
 /// Stands for the time to live, like the column of that name in an export.
 const TIME_TO_LIVE: &str = "isx.expires";
 
+/// What an import does to the fields of one entity.
+#[derive(Debug, Default)]
+pub(super) struct Losses {
+    pub(super) removed: Vec<String>,
+    pub(super) retyped: Vec<String>,
+}
+
 /// The number of entities in which each path is affected.
 #[derive(Debug, Default)]
 pub(super) struct Affected(pub(super) BTreeMap<String, u64>);

@@ -36,7 +36,8 @@ pub(super) struct Tally {
     pub(super) detected: Detected,
     pub(super) preview: Vec<String>,
     pub(super) warnings: Vec<String>,
-    pub(super) affected: Affected,
+    pub(super) removed: Affected,
+    pub(super) retyped: Affected,
     pub(super) can_resume: bool,
     /// Lines whose entities have ended by now: they were not put.
     pub(super) expired: u64,
@@ -83,9 +84,13 @@ impl Tally {
         let rate = self.done as f64 / seconds.max(1e-9);
         let is_whole = !self.interrupted && self.stop.is_none();
         if env.wants_document() {
-            let fields = |is_meant: bool| {
-                let all = self.affected.0.iter().filter(|_| is_meant);
-                Vec::from_iter(all.map(|(path, count)| json!({"path": path, "entities": count})))
+            let fields = |affected: &Affected| {
+                Vec::from_iter(
+                    affected
+                        .0
+                        .iter()
+                        .map(|(path, count)| json!({"path": path, "entities": count})),
+                )
             };
             let unknown: Vec<Value> = self
                 .unknown
@@ -99,7 +104,7 @@ impl Tally {
                 "repeatedKeys": self.repeated_keys, "skipped": self.skipped, "rejectedEarlier": self.rejects.earlier,
                 "detected": Vec::from_iter(self.detected.facts.iter().map(|(name, value)| json!({"name": name, "value": value}))),
                 "notes": self.detected.notes, "preview": self.preview, "warnings": self.warnings,
-                "removedFields": fields(!plan.args.options.merge), "retypedFields": fields(plan.args.options.merge),
+                "removedFields": fields(&self.removed), "retypedFields": fields(&self.retyped),
             }))?;
         } else {
             if plan.is_dry {
@@ -135,8 +140,14 @@ impl Tally {
             if self.skipped == Some(0) && self.done + self.expired + self.rejects.count == 0 && is_whole {
                 env.say("warning: the file has no records");
             }
-            if let Some(fields) = self.affected.text() {
-                env.say_even_if_quiet(&affected_warning(plan, &fields));
+            if let Some(fields) = self.removed.text() {
+                env.say_even_if_quiet(&removal_warning(plan, &fields));
+            }
+            if let Some(fields) = self.retyped.text() {
+                let turned = if plan.is_dry { "would turn" } else { "turned" };
+                env.say_even_if_quiet(&format!(
+                    "warning: the import {turned} other values into text: {fields}\na schema gives the columns their types"
+                ));
             }
             if self.repeated > 0 {
                 let (count, keys) = (
@@ -240,16 +251,13 @@ impl Tally {
     }
 }
 
-fn affected_warning(plan: &Plan, fields: &str) -> String {
-    const TYPES: &str = "a schema gives the columns their types";
-    match (plan.args.options.merge, plan.is_dry) {
-        (true, true) => format!("warning: the import would turn other values into text: {fields}\n{TYPES}"),
-        (true, false) => format!("warning: the import turned other values into text: {fields}\n{TYPES}"),
-        (false, true) => format!(
+fn removal_warning(plan: &Plan, fields: &str) -> String {
+    match plan.is_dry {
+        true => format!(
             "warning: the import would remove or reset fields that the file lacks: {fields}\nto keep them: {}",
             plan.again(&["--merge"])
         ),
-        (false, false) => format!(
+        false => format!(
             "warning: the import removed or reset fields that the file lacks: {fields}\n--merge changes only the file's fields"
         ),
     }

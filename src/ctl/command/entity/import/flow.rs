@@ -197,12 +197,9 @@ impl<'a> Flow<'a> {
         let key = put.write.key;
         self.keys.remove(&key);
         match outcome {
-            Outcome::Stored {
-                shard,
-                is_new,
-                affected,
-            } => {
-                self.tally.affected.add(affected);
+            Outcome::Stored { shard, is_new, losses } => {
+                self.tally.removed.add(losses.removed);
+                self.tally.retyped.add(losses.retyped);
                 self.tally.stored(shard, is_new, put.is_repeat.then_some(key));
             }
             Outcome::Rejected(why) => self.tally.rejects.add(origin.place, origin.text, why.into()),

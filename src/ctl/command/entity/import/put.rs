@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::affected;
+use super::affected::{self, Losses};
 use isx_client::{Client, ClientError};
 use isx_formats::Entity;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::request::{Change, Condition, Entity as Stored, Write};
-use isx_protocol::schema::{Document, Pool, Schema};
+use isx_protocol::schema::{ChildRelation, Document, Pool, Schema, document};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const PARENTS_CACHED_MAX: usize = 10_000;
@@ -31,16 +31,16 @@ pub(super) struct Put {
     expires: bool,
     /// For a merge, the change for an entity that exists. It keeps the sums of the pools, which may have grown since an export.
     update: Option<Change>,
-    /// What the entity was before the write. `None` until that is known.
-    before: Option<Option<Stored>>,
+    /// The affected paths if the entity existed before the write. `None` until that is known. Its document is not kept, because
+    /// only the file's records count against the memory budget.
+    before: Option<Option<Losses>>,
 }
 
 pub(super) enum Outcome {
     Stored {
         shard: ShardId,
         is_new: bool,
-        /// The paths that a replacement has removed, or that a merge has turned into text.
-        affected: Vec<String>,
+        losses: Losses,
     },
     Rejected(String),
     Unknown(RequestId, String),
@@ -87,6 +87,39 @@ impl Put {
             expires: entity.expires_ms.is_some(),
             before: None,
         })
+    }
+
+    fn losses(&self, old: &Stored, schema: Option<&Schema>) -> Losses {
+        if self.is_repeat {
+            return Losses::default();
+        }
+        Losses {
+            removed: match self.update {
+                Some(_) => Vec::new(),
+                None => affected::removed(old, &self.document, self.expires, schema),
+            },
+            retyped: affected::retyped(&old.document, &self.document),
+        }
+    }
+
+    /// The children that the record carries: the relation of each, and its key if it has one.
+    pub(super) fn children<'s>(&self, schema: &'s Schema) -> Vec<(&'s ChildRelation, Option<String>)> {
+        let Some(Ok(parent)) = (!schema.children.is_empty()).then(|| Document::parse(&self.document)) else {
+            return Vec::new();
+        };
+        let of_relation = |relation: &'s ChildRelation| {
+            let list = parent
+                .field(&relation.field)
+                .and_then(|list| document::items(list).ok());
+            list.into_iter().flatten().map(move |child| {
+                let child = Document::parse(child.as_bytes()).ok();
+                (
+                    relation,
+                    child.and_then(|child| child.text(&relation.key).map(String::from)),
+                )
+            })
+        };
+        schema.children.iter().flat_map(of_relation).collect()
     }
 }
 
@@ -205,19 +238,14 @@ impl Writer {
             if let (Some(_), Some(update)) = (&found, &put.update) {
                 put.write.change.clone_from(update);
             }
-            put.before = Some(found);
+            put.before = Some(found.map(|old| put.losses(&old, self.schema.as_ref())));
         }
         let written = self.client.write(put.write.clone()).await?;
         let before = put.before.take().flatten();
-        let affected = match before.as_ref().filter(|_| !put.is_repeat) {
-            None => Vec::new(),
-            Some(old) if put.update.is_some() => affected::retyped(&old.document, &put.document),
-            Some(old) => affected::removed(old, &put.document, put.expires, self.schema.as_ref()),
-        };
         Ok(Outcome::Stored {
             shard: written.shard,
             is_new: before.is_none() && !put.is_repeat,
-            affected,
+            losses: before.unwrap_or_default(),
         })
     }
 

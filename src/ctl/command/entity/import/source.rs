@@ -12,7 +12,7 @@ use crate::key_set::KeySet;
 use crate::render::text::now_ms;
 use isx_formats::{Detected, Entity, Place, Problem, Record, Sink};
 use isx_protocol::export::export_line;
-use isx_protocol::schema::Schema;
+use isx_protocol::schema::{ChildRelation, Schema};
 use isx_text::Stream;
 
 const READ_AHEAD: usize = 1_024;
@@ -48,6 +48,7 @@ struct Source<'a> {
     keys: KeySet,
     is_table: bool,
     has_unique_keys: bool,
+    has_keyless_children: bool,
     skipped: u64,
     previewed: usize,
     failure: Option<CtlError>,
@@ -66,6 +67,7 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
             keys: KeySet::new(),
             is_table: false,
             has_unique_keys: false,
+            has_keyless_children: false,
             skipped: 0,
             previewed: 0,
             failure: None,
@@ -138,6 +140,11 @@ impl Source<'_> {
                 .into());
             }
         }
+        if let Ok(Some(checked)) = &put
+            && let Some(problem) = self.check_children(checked)?
+        {
+            put = Err(problem);
+        }
         if is_skipped {
             self.skipped += 1;
             return Ok(());
@@ -157,6 +164,37 @@ impl Source<'_> {
             put.map(|put| put.map(Box::new)),
         ));
         Ok(())
+    }
+
+    /// A child's key is unique in its service, so a second parent would take the child from the first.
+    fn check_children(&mut self, put: &Put) -> Result<Option<Problem>, CtlError> {
+        let children = self.schema.iter().flatten().flat_map(|schema| put.children(schema));
+        for (
+            ChildRelation {
+                field, service, key, ..
+            },
+            child,
+        ) in children
+        {
+            let Some(child) = child else {
+                if !std::mem::replace(&mut self.has_keyless_children, true) {
+                    self.warn(format!(
+                        "some children in `{field}` have no `{key}`, so a repeated or resumed import can add them twice"
+                    ));
+                }
+                continue;
+            };
+            let is_known = !self.keys.insert((service, &child))?;
+            let has_new_parent = self.keys.insert((service, &child, &put.write.key))?;
+            if is_known && has_new_parent && self.plan.args.duplicates != Some(Duplicates::Replace) {
+                let problem = format!(
+                    "an earlier record has the child {service}/{child} too; give each child its own `{key}`, or pass \
+                     --duplicates replace"
+                );
+                return Ok(Some(problem.into()));
+            }
+        }
+        Ok(None)
     }
 
     fn prepare(&mut self, entity: Entity, is_skipped: bool) -> Result<Option<Put>, Problem> {
