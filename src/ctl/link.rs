@@ -136,12 +136,17 @@ impl Cluster {
         let mut cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
         if with_handlers && let Ok(cluster) = &mut cluster {
             cluster.ask_handlers(env, &client).await;
-            let request = isx_protocol::request::Request::ShowSchemas { service: None };
-            if cluster.leads_directory().is_some()
-                && let Ok(isx_protocol::request::Response::Schemas(records)) =
-                    client.request_within(request, limit).await
-            {
-                cluster.schemas = records.into_iter().map(|record| record.schema).collect();
+            let request = Request::ShowSchemas { service: None };
+            if cluster.leads_directory().is_some() {
+                match client.request_within(request, cluster.patience(env)).await {
+                    Ok(Response::Schemas(records)) => {
+                        cluster.schemas = records.into_iter().map(|record| record.schema).collect();
+                    }
+                    // A user with a scope gets no findings about the whole cluster.
+                    Err(error) if handlers::has_code(&error, isx_protocol::error::Code::Forbidden) => {}
+                    Ok(_) => env.say(&format!("the schemas were not checked: {}", unexpected().message)),
+                    Err(error) => env.say(&format!("the schemas were not checked: {}", why(error))),
+                }
             }
         }
         client.close().await;

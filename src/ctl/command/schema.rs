@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use crate::command::entity::consent::confirm_deletes;
+use crate::command::entity::consent::confirm_timers;
 use crate::command::reserved::check_service;
 use crate::command::schema_text;
 use crate::environment::{Ended, Environment};
@@ -17,7 +17,6 @@ use crate::render::shell::command;
 use crate::render::table::Listing;
 use crate::render::text::{now_ms, timestamp};
 use isx_client::{Client, ClientError, ListQuery};
-use isx_protocol::activity::Body;
 use isx_protocol::error::Code;
 use isx_protocol::id::RequestId;
 use isx_protocol::level;
@@ -26,7 +25,6 @@ use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::bundle::{NewSchema, SchemaRecord};
 use isx_protocol::schema::check::{Schemas, check_all};
 use isx_protocol::schema::diff::Change;
-use isx_protocol::schema::handler::TimerRule;
 use isx_protocol::schema::rebuild::{describe, outdated_links};
 use isx_protocol::schema::validate::tell;
 use isx_protocol::schema::{Document, Schema, diff, index};
@@ -231,29 +229,6 @@ fn unknown_drops(schema: &Schema, all: &Schemas) -> Vec<String> {
         .collect()
 }
 
-/// A new timer reaches existing entities, so one that deletes needs consent like any other delete.
-fn confirm_timers(env: &Environment, known: &[SchemaRecord], read: &[Read]) -> Result<(), CtlError> {
-    for Read { schema, .. } in read {
-        let old = known.iter().find(|record| record.schema.service == schema.service);
-        let old = old.and_then(|record| record.schema.parse().ok());
-        let is_new = |rule: &&TimerRule| old.iter().flat_map(Schema::timers).all(|known| known != *rule);
-        for rule in schema
-            .timers()
-            .filter(|rule| rule.timer.body() == Body::Delete)
-            .filter(is_new)
-        {
-            confirm_deletes(
-                env,
-                &format!(
-                    "the timer `{}` deletes entities of {}, also existing ones",
-                    rule.timer.name, schema.service
-                ),
-            )?;
-        }
-    }
-    Ok(())
-}
-
 /// What a file changes about a service's schema.
 struct Difference {
     service: String,
@@ -430,7 +405,7 @@ async fn apply(env: &Environment, args: &ApplyArgs) -> Ended {
     if !args.allow_breaking {
         refuse_breaking(&all, &counted)?;
     }
-    confirm_timers(env, &known, &read)?;
+    confirm_timers(env, &known, read.iter().map(|read| &*read.schema))?;
     let schemas = together(&known, &read)?;
     for warning in read.iter().flat_map(|new| unknown_drops(&new.schema, &schemas)) {
         env.say(&format!("warning: {warning}"));

@@ -79,7 +79,7 @@ impl Cluster {
     }
 }
 
-fn has_code(error: &ClientError, code: Code) -> bool {
+pub(super) fn has_code(error: &ClientError, code: Code) -> bool {
     error.wire().is_some_and(|error| error.code == code)
 }
 

@@ -8,6 +8,9 @@ use isx_client::Client;
 use isx_protocol::activity::Body;
 use isx_protocol::commit::Part;
 use isx_protocol::request::Change;
+use isx_protocol::schema::Schema;
+use isx_protocol::schema::bundle::SchemaRecord;
+use isx_protocol::schema::handler::TimerRule;
 
 /// How far this machine's clock may be behind the cluster's.
 const CLOCK_MARGIN_MS: u64 = 60_000;
@@ -88,5 +91,27 @@ pub(crate) fn confirm_deletes(env: &Environment, what: &str) -> Result<(), CtlEr
         return env.consent(what);
     }
     env.say(&format!("note: {what}"));
+    Ok(())
+}
+
+/// A new timer reaches existing entities, so one that deletes needs consent like any other delete.
+pub(crate) fn confirm_timers<'a>(
+    env: &Environment,
+    stored: &[SchemaRecord],
+    new: impl Iterator<Item = &'a Schema>,
+) -> Result<(), CtlError> {
+    for schema in new {
+        let old = stored.iter().find(|record| record.schema.service == schema.service);
+        let old = old.and_then(|record| record.schema.parse().ok());
+        let is_new = |rule: &&TimerRule| old.iter().flat_map(Schema::timers).all(|known| known != *rule);
+        let deleting = schema.timers().filter(|rule| rule.timer.body() == Body::Delete);
+        for rule in deleting.filter(is_new) {
+            let (timer, service) = (&rule.timer.name, &schema.service);
+            confirm_deletes(
+                env,
+                &format!("the timer `{timer}` deletes entities of {service}, also existing ones"),
+            )?;
+        }
+    }
     Ok(())
 }

@@ -10,9 +10,10 @@ use crate::render::table::Format;
 use crate::render::text::timestamp;
 use isx_client::Client;
 use isx_protocol::activity::Body;
-use isx_protocol::commit::Committed;
+use isx_protocol::commit::{Committed, Part};
 use isx_protocol::id::RequestId;
 use isx_protocol::outcome;
+use isx_protocol::predicate::{Operator, Predicate};
 use isx_protocol::request::{Change, Condition, Write, Written};
 
 pub(crate) async fn change_entity(
@@ -31,6 +32,7 @@ pub(crate) async fn change_entity(
         (true, true) => "would be deleted",
         (false, true) => "would be committed",
     };
+    warn_of_null_tests(env, &change);
     let client = env.connect().await?;
     let write = Write {
         service: service.to_owned(),
@@ -50,6 +52,25 @@ pub(crate) async fn change_entity(
     };
     client.close().await;
     ended
+}
+
+/// Unlike in SQL, `!= null` holds for a missing field. Released programs may rely on that, so it is not refused.
+fn warn_of_null_tests(env: &Environment, change: &Change) {
+    let Change::Commit(commit) = change else { return };
+    for part in commit.parts() {
+        if let Part::If(Predicate {
+            path,
+            op: Operator::Ne,
+            value,
+            ..
+        }) = part
+            && value == "null"
+        {
+            env.say_even_if_quiet(&format!(
+                "warning: `{path} != null` also holds if `{path}` is missing; `{path} exists` requires the field"
+            ));
+        }
+    }
 }
 
 /// What is printed beside a write's version.
