@@ -52,10 +52,24 @@ impl KeySet {
         }
     }
 
+    /// It is never zero, which marks an empty slot.
+    fn hash(&self, key: impl Hash) -> u128 {
+        let [high, low] = [0, 1].map(|half: u8| u128::from(self.hasher.hash_one((half, &key))));
+        (high | 1) << 64 | low
+    }
+
+    pub(crate) fn contains(&self, key: impl Hash) -> Result<bool, CtlError> {
+        let hash = self.hash(key);
+        let mut is_found = self.memory.contains(&hash);
+        for table in &self.tables {
+            is_found = is_found || table.vacancy(hash).map_err(temporary_file_error)?.is_none();
+        }
+        Ok(is_found)
+    }
+
     /// Returns whether the key is new.
     pub(crate) fn insert(&mut self, key: impl Hash) -> Result<bool, CtlError> {
-        let [high, low] = [0, 1].map(|half: u8| u128::from(self.hasher.hash_one((half, &key))));
-        let hash = (high | 1) << 64 | low;
+        let hash = self.hash(key);
         if self.memory.len() < self.memory_max || self.memory.contains(&hash) {
             return Ok(self.memory.insert(hash));
         }
@@ -99,6 +113,7 @@ mod tests {
             fastrand::Rng::with_seed(1),
         );
         for key in std::iter::repeat_with(|| rng.u32(..1_500)).take(4_000) {
+            assert_eq!(set.contains(key), Ok(model.contains(&key)));
             assert_eq!(set.insert(key), Ok(model.insert(key)));
         }
         assert_eq!((set.memory.len(), set.tables.len()), (10, 4));

@@ -131,6 +131,12 @@ children_of_two_records() {
     lines '{"key":"t1","document":{"members":[{"key":"same"}]}}' '{"key":"t2","document":{"members":[{"key":"same"}]}}' > shared
     fails 10 'line 2.*the child member/same too' isxctl entity team import shared
     fails 3 '' isxctl entity team get t2
+    # A rejected record neither gains the child by its repeat, nor keeps its other children from later records.
+    local second='{"key":"t2","document":{"members":[{"key":"free"},{"key":"same"}]}}'
+    lines "$(head -1 shared)" "$second" "$second" '{"key":"t4","document":{"members":[{"key":"free"}]}}' > repeated
+    fails 10 '2 put' isxctl entity team import repeated
+    fails 3 '' isxctl entity team get t2
+    says t4 isxctl entity member get free
     says '2 put' isxctl entity team import shared --duplicates replace
     head -1 shared | sed p | says '2 put' isxctl entity team import -
     lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no `key`' isxctl entity team import -

@@ -167,8 +167,10 @@ impl Source<'_> {
     }
 
     /// A child's key is unique in its service, so a second parent would take the child from the first.
+    /// A rejected record claims none of its children.
     fn check_children(&mut self, put: &Put) -> Result<Option<Problem>, CtlError> {
         let children = self.schema.iter().flatten().flat_map(|schema| put.children(schema));
+        let mut claimed = Vec::new();
         for (
             ChildRelation {
                 field, service, key, ..
@@ -184,15 +186,21 @@ impl Source<'_> {
                 }
                 continue;
             };
-            let is_known = !self.keys.insert((service, &child))?;
-            let has_new_parent = self.keys.insert((service, &child, &put.write.key))?;
-            if is_known && has_new_parent && self.plan.args.duplicates != Some(Duplicates::Replace) {
+            if self.plan.args.duplicates == Some(Duplicates::Replace) {
+                continue;
+            }
+            if self.keys.contains((service, &child))? && !self.keys.contains((service, &child, &put.write.key))? {
                 let problem = format!(
                     "an earlier record has the child {service}/{child} too; give each child its own `{key}`, or pass \
                      --duplicates replace"
                 );
                 return Ok(Some(problem.into()));
             }
+            claimed.push((service, child));
+        }
+        for (service, child) in claimed {
+            self.keys.insert((service, &child))?;
+            self.keys.insert((service, &child, &put.write.key))?;
         }
         Ok(None)
     }
