@@ -47,7 +47,7 @@ true_counts() {
     holds campaign x '{"n":3}'
 
     lines 'service = "team"' 'child_relation.members = { service = "member", on_delete = "cascade" }' > team.toml
-    lines 'service = "member"' 'parent_relation.team.service = "team"' > member.toml
+    lines 'service = "member"' 'fields.age.type = "integer"' 'parent_relation.team.service = "team"' > member.toml
     create team; create member; isxctl schema apply -f team.toml -f member.toml
     isxctl entity team put t --wait children --data '{"members":[{"key":"m1"},{"key":"m2"}]}'
     for service in team member; do isxctl entity $service export --out $service.jsonl; done
@@ -98,6 +98,7 @@ interruptions() {
             kill -$signal $!; wait $! || (($? > 128))
         done
         fails 4 'had other options' $import --merge
+        fails 4 'had other options' ${import/--duplicates reject/--duplicates replace}
         fails 10 '10 records were rejected' $import
         [ "$(isxctl entity $file export -q | wc -l) $(sort -u $file.rejects | wc -l) $(wc -l < $file.rejects)" = '590 10 10' ]
     done
@@ -116,7 +117,7 @@ some_columns() {
 
     lines id,name a,Summer b,Autumn > names.csv
     says 'would remove.*`budget` \(1 entity\), .*`status` \(1 entity\)' isxctl entity ad import names.csv --dry-run -q
-    says 'to keep them: isxctl entity ad import names.csv .*--merge' isxctl entity ad import names.csv --dry-run
+    says 'to keep those that it lacks: isxctl entity ad import names.csv .*--merge' isxctl entity ad import names.csv --dry-run
     says 'removed.*`budget`.*`isx.expires`' isxctl entity ad import names.csv -q
     holds ad a '{"name":"Summer","status":"active"}'
     isxctl entity ad import names.csv -o jsonl | grep -F '"removedFields":[]'
@@ -137,9 +138,17 @@ children_of_two_records() {
     fails 10 '2 put' isxctl entity team import repeated
     fails 3 '' isxctl entity team get t2
     says t4 isxctl entity member get free
-    says '2 put' isxctl entity team import shared --duplicates replace
+    says 'such as member/same, and any one' isxctl entity team import shared --duplicates replace
     head -1 shared | sed p | says '2 put' isxctl entity team import -
     lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no `key`' isxctl entity team import -
+
+    isxctl entity team put t5 --wait children --data '{"members":[{"key":"stored","age":7}]}'
+    lines '{"key":"t6","document":{"members":[{"key":"stored"}]}}' > taking
+    says 'would take children from other parents, in: `members` \(1 entity\)' isxctl entity team import taking --dry-run
+    says 'sets to null: `members\[\].age` \(1 entity\)$' isxctl entity team import taking --dry-run
+    lines '{"key":"t5","document":{"members":[{"key":"stored","age":8}]}}' > keeping
+    isxctl entity team import keeping -o jsonl | grep -F '"warnings":[]' | grep -F '"removedFields":[]'
+    says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping
 }
 
 merges_beside_pools_and_children() {

@@ -15,6 +15,8 @@ const TIME_TO_LIVE: &str = "isx.expires";
 pub(super) struct Losses {
     pub(super) removed: Vec<String>,
     pub(super) retyped: Vec<String>,
+    /// The fields that carry a child of another parent.
+    pub(super) moved: Vec<String>,
 }
 
 /// The number of entities in which each path is affected.

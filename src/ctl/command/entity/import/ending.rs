@@ -38,6 +38,9 @@ pub(super) struct Tally {
     pub(super) warnings: Vec<String>,
     pub(super) removed: Affected,
     pub(super) retyped: Affected,
+    pub(super) moved: Affected,
+    /// A stored record has carried children.
+    pub(super) has_children: bool,
     pub(super) can_resume: bool,
     /// Lines whose entities have ended by now: they were not put.
     pub(super) expired: u64,
@@ -79,7 +82,13 @@ impl Tally {
     }
 
     /// Prints the counts; an error where not all went well.
-    pub(super) fn report(self, env: &Environment, plan: &Plan) -> Ended {
+    pub(super) fn report(mut self, env: &Environment, plan: &Plan) -> Ended {
+        if let Some(fields) = self.moved.text() {
+            let took = if plan.is_dry { "would take" } else { "took" };
+            let warning = format!("the import {took} children from other parents, in: {fields}");
+            env.say_even_if_quiet(&format!("warning: {warning}"));
+            self.warnings.push(warning);
+        }
         let seconds = self.took.as_secs_f64();
         let rate = self.done as f64 / seconds.max(1e-9);
         let is_whole = !self.interrupted && self.stop.is_none();
@@ -141,7 +150,7 @@ impl Tally {
                 env.say("warning: the file has no records");
             }
             if let Some(fields) = self.removed.text() {
-                env.say_even_if_quiet(&removal_warning(plan, &fields));
+                env.say_even_if_quiet(&removal_warning(plan, &fields, self.has_children));
             }
             if let Some(fields) = self.retyped.text() {
                 let turned = if plan.is_dry { "would turn" } else { "turned" };
@@ -158,6 +167,11 @@ impl Tally {
                     "warning: {count} {replaced} an earlier one with the same key, such as: {keys}"
                 ));
             }
+        }
+        if self.has_children && !plan.is_dry {
+            env.say(
+                "children follow their parents as messages, and may still be refused: isxctl activity list --parked",
+            );
         }
         if let (true, Some(shard)) = (self.shards.len() == 1 && self.done >= HINT_FROM, self.shards.first()) {
             let split = command!("isxctl shard split {} --into 3", shard);
@@ -251,15 +265,14 @@ impl Tally {
     }
 }
 
-fn removal_warning(plan: &Plan, fields: &str) -> String {
-    match plan.is_dry {
-        true => format!(
-            "warning: the import would remove or reset fields that the file lacks: {fields}\nto keep them: {}",
-            plan.again(&["--merge"])
-        ),
-        false => format!(
-            "warning: the import removed or reset fields that the file lacks: {fields}\n--merge changes only the file's fields"
-        ),
+fn removal_warning(plan: &Plan, fields: &str, has_children: bool) -> String {
+    let did = if plan.is_dry { "would remove" } else { "removed" };
+    let warning = format!("warning: the import {did} or reset fields that the file lacks or sets to null: {fields}");
+    match (has_children, plan.is_dry) {
+        // A merge rejects records with children.
+        (true, _) => warning,
+        (false, true) => format!("{warning}\nto keep those that it lacks: {}", plan.again(&["--merge"])),
+        (false, false) => format!("{warning}\n--merge changes only the file's fields"),
     }
 }
 

@@ -59,12 +59,14 @@ impl<'a> Flow<'a> {
         rejects: Rejects,
         mark: Option<Mark>,
         schema: Option<Schema>,
+        child_schemas: Vec<Schema>,
     ) -> Self {
         let writer = Arc::new(Writer {
             client: client.clone(),
             patience: plan.args.patience,
             parents: Default::default(),
             schema,
+            child_schemas,
             expects_new: true.into(),
         });
         let size = mark.as_ref().and_then(|mark| mark.size);
@@ -200,6 +202,8 @@ impl<'a> Flow<'a> {
             Outcome::Stored { shard, is_new, losses } => {
                 self.tally.removed.add(losses.removed);
                 self.tally.retyped.add(losses.retyped);
+                self.tally.moved.add(losses.moved);
+                self.tally.has_children |= put.has_children;
                 self.tally.stored(shard, is_new, put.is_repeat.then_some(key));
             }
             Outcome::Rejected(why) => self.tally.rejects.add(origin.place, origin.text, why.into()),

@@ -2,6 +2,7 @@
 //!
 //! Each record is stored or rejected with its reason. Only an error that would meet every record stops the import.
 mod affected;
+mod children;
 mod ending;
 mod flow;
 mod mark;
@@ -98,7 +99,7 @@ impl Plan {
     }
 
     fn options(&self) -> String {
-        format!("{:?}", self.args.options)
+        format!("{:?} {:?}", self.args.options, self.args.duplicates)
     }
 
     fn changed_options(&self, earlier_command: &str) -> CtlError {
@@ -178,6 +179,10 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
     }
     let rejects = Rejects::new(plan.args.rejects.as_deref(), &plan.start)?;
     let schema = super::children::schema_of(&client, service).await;
+    let mut child_schemas = Vec::new();
+    for relation in schema.iter().flatten().flat_map(|schema| &schema.children) {
+        child_schemas.extend(super::children::schema_of(&client, &relation.service).await?);
+    }
     let items = source::spawn(input, plan.clone(), schema.clone());
     let tally = Flow::new(
         env,
@@ -186,6 +191,7 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
         rejects,
         mark.filter(|_| !plan.is_dry),
         schema.ok().flatten(),
+        child_schemas,
     )
     .run(items)
     .await?;

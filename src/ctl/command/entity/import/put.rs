@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::affected::{self, Losses};
+use super::children::{self, Child};
 use isx_client::{Client, ClientError};
 use isx_formats::Entity;
 use isx_protocol::commit::Commit;
 use isx_protocol::error::{Code, Proof, without_claims};
 use isx_protocol::id::{RequestId, ShardId};
 use isx_protocol::request::{Change, Condition, Entity as Stored, Write};
-use isx_protocol::schema::{ChildRelation, Document, Pool, Schema, document};
+use isx_protocol::schema::{Document, Pool, Schema};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const PARENTS_CACHED_MAX: usize = 10_000;
@@ -34,6 +35,9 @@ pub(super) struct Put {
     /// The affected paths if the entity existed before the write. `None` until that is known. Its document is not kept, because
     /// only the file's records count against the memory budget.
     before: Option<Option<Losses>>,
+    /// The same for the stored children. Only an attempt before the first write can tell.
+    of_children: Option<Losses>,
+    pub(super) has_children: bool,
 }
 
 pub(super) enum Outcome {
@@ -86,6 +90,8 @@ impl Put {
             document,
             expires: entity.expires_ms.is_some(),
             before: None,
+            of_children: None,
+            has_children: false,
         })
     }
 
@@ -99,27 +105,12 @@ impl Put {
                 None => affected::removed(old, &self.document, self.expires, schema),
             },
             retyped: affected::retyped(&old.document, &self.document),
+            moved: Vec::new(),
         }
     }
 
-    /// The children that the record carries: the relation of each, and its key if it has one.
-    pub(super) fn children<'s>(&self, schema: &'s Schema) -> Vec<(&'s ChildRelation, Option<String>)> {
-        let Some(Ok(parent)) = (!schema.children.is_empty()).then(|| Document::parse(&self.document)) else {
-            return Vec::new();
-        };
-        let of_relation = |relation: &'s ChildRelation| {
-            let list = parent
-                .field(&relation.field)
-                .and_then(|list| document::items(list).ok());
-            list.into_iter().flatten().map(move |child| {
-                let child = Document::parse(child.as_bytes()).ok();
-                (
-                    relation,
-                    child.and_then(|child| child.text(&relation.key).map(String::from)),
-                )
-            })
-        };
-        schema.children.iter().flat_map(of_relation).collect()
+    pub(super) fn children<'s>(&self, schema: Option<&'s Schema>) -> Vec<Child<'s>> {
+        schema.map_or_else(Vec::new, |schema| children::carried(&self.document, schema))
     }
 }
 
@@ -173,6 +164,8 @@ pub(super) struct Writer {
     /// Parents that are known not to be deleted.
     pub(super) parents: Mutex<HashSet<Parent>>,
     pub(super) schema: Option<Schema>,
+    /// Those of the children's services.
+    pub(super) child_schemas: Vec<Schema>,
     /// Whether the latest record was new. Such runs need no read: each write requires that its entity is absent.
     pub(super) expects_new: AtomicBool,
 }
@@ -240,12 +233,20 @@ impl Writer {
             }
             put.before = Some(found.map(|old| put.losses(&old, self.schema.as_ref())));
         }
+        if put.has_children && !put.is_repeat && put.of_children.is_none() {
+            let carried = put.children(self.schema.as_ref());
+            put.of_children = Some(children::losses(&self.client, &put.write, carried, &self.child_schemas).await?);
+        }
         let written = self.client.write(put.write.clone()).await?;
         let before = put.before.take().flatten();
+        let is_new = before.is_none() && !put.is_repeat;
+        let (mut losses, of_children) = (before.unwrap_or_default(), put.of_children.take().unwrap_or_default());
+        losses.removed.extend(of_children.removed);
+        losses.moved = of_children.moved;
         Ok(Outcome::Stored {
             shard: written.shard,
-            is_new: before.is_none() && !put.is_repeat,
-            losses: before.unwrap_or_default(),
+            is_new,
+            losses,
         })
     }
 

@@ -49,6 +49,7 @@ struct Source<'a> {
     is_table: bool,
     has_unique_keys: bool,
     has_keyless_children: bool,
+    has_shared_children: bool,
     skipped: u64,
     previewed: usize,
     failure: Option<CtlError>,
@@ -68,6 +69,7 @@ pub(super) fn spawn(input: Stream, plan: Plan, schema: Result<Option<Schema>, Ct
             is_table: false,
             has_unique_keys: false,
             has_keyless_children: false,
+            has_shared_children: false,
             skipped: 0,
             previewed: 0,
             failure: None,
@@ -140,7 +142,7 @@ impl Source<'_> {
                 .into());
             }
         }
-        if let Ok(Some(checked)) = &put
+        if let Ok(Some(checked)) = &mut put
             && let Some(problem) = self.check_children(checked)?
         {
             put = Err(problem);
@@ -168,17 +170,15 @@ impl Source<'_> {
 
     /// A child's key is unique in its service, so a second parent would take the child from the first.
     /// A rejected record claims none of its children.
-    fn check_children(&mut self, put: &Put) -> Result<Option<Problem>, CtlError> {
-        let children = self.schema.iter().flatten().flat_map(|schema| put.children(schema));
+    fn check_children(&mut self, put: &mut Put) -> Result<Option<Problem>, CtlError> {
+        let children = put.children(self.schema.iter().flatten().next());
+        put.has_children = !children.is_empty();
         let mut claimed = Vec::new();
-        for (
-            ChildRelation {
+        for child in children {
+            let ChildRelation {
                 field, service, key, ..
-            },
-            child,
-        ) in children
-        {
-            let Some(child) = child else {
+            } = child.relation;
+            let Some(child) = child.key else {
                 if !std::mem::replace(&mut self.has_keyless_children, true) {
                     self.warn(format!(
                         "some children in `{field}` have no `{key}`, so a repeated or resumed import can add them twice"
@@ -186,15 +186,18 @@ impl Source<'_> {
                 }
                 continue;
             };
-            if self.plan.args.duplicates == Some(Duplicates::Replace) {
-                continue;
-            }
             if self.keys.contains((service, &child))? && !self.keys.contains((service, &child, &put.write.key))? {
-                let problem = format!(
-                    "an earlier record has the child {service}/{child} too; give each child its own `{key}`, or pass \
-                     --duplicates replace"
-                );
-                return Ok(Some(problem.into()));
+                if self.plan.args.duplicates != Some(Duplicates::Replace) {
+                    let problem = format!(
+                        "an earlier record has the child {service}/{child} too; give each child its own `{key}`"
+                    );
+                    return Ok(Some(problem.into()));
+                }
+                if !std::mem::replace(&mut self.has_shared_children, true) {
+                    self.warn(format!(
+                        "several records have the same child, such as {service}/{child}, and any one of them may keep it"
+                    ));
+                }
             }
             claimed.push((service, child));
         }

@@ -1,0 +1,84 @@
+//! Compares the children that a record carries with the stored ones, which they replace.
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::affected::{self, Losses};
+use isx_client::{Client, ClientError};
+use isx_protocol::request::Write;
+use isx_protocol::schema::{ChildRelation, Document, Schema, document};
+
+/// For each record.
+const READS_IN_FLIGHT: usize = 8;
+
+pub(super) struct Child<'s> {
+    pub(super) relation: &'s ChildRelation,
+    pub(super) key: Option<String>,
+    document: String,
+}
+
+pub(super) fn carried<'s>(record: &[u8], schema: &'s Schema) -> Vec<Child<'s>> {
+    let Some(Ok(parent)) = (!schema.children.is_empty()).then(|| Document::parse(record)) else {
+        return Vec::new();
+    };
+    let of_relation = |relation: &'s ChildRelation| {
+        let list = parent
+            .field(&relation.field)
+            .and_then(|list| document::items(list).ok());
+        list.into_iter().flatten().map(move |child| {
+            let fields = Document::parse(child.as_bytes()).ok();
+            Child {
+                relation,
+                key: fields.and_then(|fields| fields.text(&relation.key).map(String::from)),
+                document: child.to_owned(),
+            }
+        })
+    };
+    schema.children.iter().flat_map(of_relation).collect()
+}
+
+/// Names each path once, as in `lines[].price`. Children that the user may not read are left out.
+pub(super) async fn losses(
+    client: &Client,
+    parent: &Write,
+    children: Vec<Child<'_>>,
+    schemas: &[Schema],
+) -> Result<Losses, ClientError> {
+    let (mut removed, mut moved) = (BTreeSet::new(), BTreeSet::new());
+    let reads = Vec::from_iter(
+        children
+            .into_iter()
+            .map(|child| compare(client, parent, child, schemas)),
+    );
+    let mut compared = stream::iter(reads).buffer_unordered(READS_IN_FLIGHT);
+    while let Some(losses) = compared.try_next().await? {
+        removed.extend(losses.removed);
+        moved.extend(losses.moved);
+    }
+    Ok(Losses {
+        removed: Vec::from_iter(removed),
+        moved: Vec::from_iter(moved),
+        ..Losses::default()
+    })
+}
+
+async fn compare(client: &Client, parent: &Write, child: Child<'_>, schemas: &[Schema]) -> Result<Losses, ClientError> {
+    let ChildRelation { field, service, .. } = child.relation;
+    let (Some(key), Some(schema)) = (&child.key, schemas.iter().find(|schema| schema.service == *service)) else {
+        return Ok(Losses::default());
+    };
+    let old = match client.get(service, key).await {
+        Ok(Some(old)) => old,
+        Ok(None) | Err(ClientError::Refused(_) | ClientError::Encode(_)) => return Ok(Losses::default()),
+        Err(error) => return Err(error),
+    };
+    let link = schema.parents.iter().find(|link| link.service == parent.service);
+    let old_parent = link.and_then(|link| Some(Document::parse(&old.document).ok()?.text(&link.field)?.into_owned()));
+    let mut removed = affected::removed(&old, child.document.as_bytes(), false, Some(schema));
+    removed.retain(|path| link.is_none_or(|link| link.field != *path));
+    Ok(Losses {
+        removed: Vec::from_iter(removed.iter().map(|path| format!("{field}[].{path}"))),
+        moved: Vec::from_iter(old_parent.filter(|old| *old != parent.key).map(|_| field.clone())),
+        ..Losses::default()
+    })
+}
