@@ -29,7 +29,7 @@ const VERDICTS: [(Verdict, &str, [&str; 2]); 7] = [
     (Verdict::Missing, "missing", ["to be created", "created"]),
     (Verdict::Changed, "changed", ["to be overwritten", "overwritten"]),
     (Verdict::Kept, "kept", ["changed since the backup"; 2]),
-    (Verdict::Same, "same", ["unchanged since the backup"; 2]),
+    (Verdict::Same, "same", ["with the same document as in the backup"; 2]),
     (Verdict::Expired, "expired", ["past their time to live"; 2]),
     (Verdict::Reserved, "reserved", ["to be skipped", "skipped"]),
     (Verdict::Refused, "refused", ["that cannot be written", "not written"]),
