@@ -142,9 +142,9 @@ children_of_two_records() {
     head -1 shared | sed p | says '2 put' isxctl entity team import -
     lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no `key`' isxctl entity team import -
 
-    isxctl entity team put t5 --wait children --data '{"members":[{"key":"stored","age":7}]}'
-    lines '{"key":"t6","document":{"members":[{"key":"stored"}]}}' > taking
-    says 'would take children from other parents, in: `members` \(1 entity\)' isxctl entity team import taking --dry-run
+    isxctl entity team put t5 --wait children --data '{"members":[{"key":"stored","age":7},{"key":"also"}]}'
+    lines '{"key":"t6","document":{"members":[{"key":"stored"},{"key":"also"}]}}' > taking
+    says 'would take children from other parents, in: `members` \(2 entities\)' isxctl entity team import taking --dry-run
     says 'sets to null: `members\[\].age` \(1 entity\)$' isxctl entity team import taking --dry-run
     lines '{"key":"t5","document":{"members":[{"key":"stored","age":8}]}}' > keeping
     isxctl entity team import keeping -o jsonl | grep -F '"warnings":[]' | grep -F '"removedFields":[]'

@@ -10,13 +10,21 @@ const PATHS_MAX: usize = 50;
 /// Stands for the time to live, like the column of that name in an export.
 const TIME_TO_LIVE: &str = "isx.expires";
 
-/// What an import does to the fields of one entity.
+/// What an import does to the fields of one entity and of its children.
 #[derive(Debug, Default)]
 pub(super) struct Losses {
     pub(super) removed: Vec<String>,
     pub(super) retyped: Vec<String>,
     /// The fields that carry a child of another parent.
     pub(super) moved: Vec<String>,
+}
+
+impl Losses {
+    pub(super) fn append(&mut self, other: Self) {
+        self.removed.extend(other.removed);
+        self.retyped.extend(other.retyped);
+        self.moved.extend(other.moved);
+    }
 }
 
 /// The number of entities in which each path is affected.

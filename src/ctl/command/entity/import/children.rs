@@ -1,6 +1,4 @@
 //! Compares the children that a record carries with the stored ones, which they replace.
-use std::collections::BTreeSet;
-
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::affected::{self, Losses};
@@ -37,29 +35,23 @@ pub(super) fn carried<'s>(record: &[u8], schema: &'s Schema) -> Vec<Child<'s>> {
     schema.children.iter().flat_map(of_relation).collect()
 }
 
-/// Names each path once, as in `lines[].price`. Children that the user may not read are left out.
+/// Names a path once for each child, as in `lines[].price`. Children that the user may not read are left out.
 pub(super) async fn losses(
     client: &Client,
     parent: &Write,
     children: Vec<Child<'_>>,
     schemas: &[Schema],
 ) -> Result<Losses, ClientError> {
-    let (mut removed, mut moved) = (BTreeSet::new(), BTreeSet::new());
     let reads = Vec::from_iter(
         children
             .into_iter()
             .map(|child| compare(client, parent, child, schemas)),
     );
-    let mut compared = stream::iter(reads).buffer_unordered(READS_IN_FLIGHT);
+    let (mut compared, mut all) = (stream::iter(reads).buffer_unordered(READS_IN_FLIGHT), Losses::default());
     while let Some(losses) = compared.try_next().await? {
-        removed.extend(losses.removed);
-        moved.extend(losses.moved);
+        all.append(losses);
     }
-    Ok(Losses {
-        removed: Vec::from_iter(removed),
-        moved: Vec::from_iter(moved),
-        ..Losses::default()
-    })
+    Ok(all)
 }
 
 async fn compare(client: &Client, parent: &Write, child: Child<'_>, schemas: &[Schema]) -> Result<Losses, ClientError> {
@@ -76,9 +68,10 @@ async fn compare(client: &Client, parent: &Write, child: Child<'_>, schemas: &[S
     let old_parent = link.and_then(|link| Some(Document::parse(&old.document).ok()?.text(&link.field)?.into_owned()));
     let mut removed = affected::removed(&old, child.document.as_bytes(), false, Some(schema));
     removed.retain(|path| link.is_none_or(|link| link.field != *path));
+    let in_list = |paths: Vec<String>| Vec::from_iter(paths.iter().map(|path| format!("{field}[].{path}")));
     Ok(Losses {
-        removed: Vec::from_iter(removed.iter().map(|path| format!("{field}[].{path}"))),
+        removed: in_list(removed),
+        retyped: in_list(affected::retyped(&old.document, child.document.as_bytes())),
         moved: Vec::from_iter(old_parent.filter(|old| *old != parent.key).map(|_| field.clone())),
-        ..Losses::default()
     })
 }

@@ -44,6 +44,8 @@ pub(super) struct Flow<'a> {
     waiting: Option<(Origin, Put)>,
     /// The end offset and the first line of the last record that was read. Another record may start on that line.
     last: Option<(u64, u64)>,
+    /// The offset of the record whose refusal has stopped the import.
+    stopped_at: Option<u64>,
     at_end: bool,
     began: Instant,
     sent: u64,
@@ -86,6 +88,7 @@ impl<'a> Flow<'a> {
             keys: BTreeSet::new(),
             waiting: None,
             last: None,
+            stopped_at: None,
             at_end: false,
             began: Instant::now(),
             sent: 0,
@@ -212,7 +215,10 @@ impl<'a> Flow<'a> {
                 return self.tally.unknown(&self.plan.service, origin.place.line, key, id, why);
             }
             Outcome::Stop(error) => {
-                self.tally.stop.get_or_insert_with(|| error.into());
+                // The message names the first line without an outcome, so it needs that line's reason.
+                if self.tally.stop.is_none() || self.stopped_at.is_some_and(|offset| origin.place.offset < offset) {
+                    (self.tally.stop, self.stopped_at) = (Some(error.into()), Some(origin.place.offset));
+                }
                 return;
             }
         }

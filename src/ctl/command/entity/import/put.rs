@@ -240,9 +240,8 @@ impl Writer {
         let written = self.client.write(put.write.clone()).await?;
         let before = put.before.take().flatten();
         let is_new = before.is_none() && !put.is_repeat;
-        let (mut losses, of_children) = (before.unwrap_or_default(), put.of_children.take().unwrap_or_default());
-        losses.removed.extend(of_children.removed);
-        losses.moved = of_children.moved;
+        let mut losses = before.unwrap_or_default();
+        losses.append(put.of_children.take().unwrap_or_default());
         Ok(Outcome::Stored {
             shard: written.shard,
             is_new,
