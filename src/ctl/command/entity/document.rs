@@ -33,6 +33,7 @@ pub struct PatchSource {
     #[arg(long, value_name = "FILE")]
     pub merge: Option<PathBuf>,
     /// Set a field, such as budget.total=100 or 'lines[0].name=tea'; null removes it (repeatable)
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this is also the help text")]
     #[arg(long, value_name = "PATH=VALUE")]
     pub set: Vec<String>,
 }
