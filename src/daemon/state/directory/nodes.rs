@@ -52,10 +52,17 @@ impl Directory {
 
     /// The other member that is reached where a new node would be. Members that are there already may exchange addresses: they
     /// are asked one after the other, and must be found in between.
+    ///
+    /// A successor may take the address of the node that it replaces, even if that node's own predecessor still has it.
     pub(super) fn at_address(&self, node: &NodeInfo, replaced: Option<NodeId>) -> Option<&NodeInfo> {
-        let others = self.map.nodes.values();
-        let mut others = others.filter(|other| other.id != node.id && other.membership != Membership::Gone);
-        others.find(|other| Some(other.id) != replaced && is_same_address(&other.address, &node.address))
+        let is_there = |other: &&NodeInfo| {
+            other.id != node.id
+                && other.membership != Membership::Gone
+                && is_same_address(&other.address, &node.address)
+        };
+        let mut others = self.map.nodes.values().filter(is_there);
+        let is_inherited = others.clone().any(|other| Some(other.id) == replaced);
+        others.next().filter(|_| !is_inherited)
     }
 
     /// Of too many hosts that wait to be let in the first is sent away. It has no certificate, and may ask again under

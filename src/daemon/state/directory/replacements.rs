@@ -8,6 +8,7 @@ use super::rows::put;
 use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
+use isx_protocol::op::{Goal, OpState};
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_protocol::token::{NewToken, TokenHash};
@@ -63,6 +64,12 @@ impl Directory {
             namesake.name = old.to_string();
             self.put_node(namesake, state);
         }
+        // If the old node is a successor that never started, the new one also replaces its predecessor.
+        for successor in self.replacements.values_mut() {
+            if *successor == Successor::Joined(old) {
+                *successor = Successor::Joined(new.id);
+            }
+        }
         self.replacements.insert(old, Successor::Joined(new.id));
         put(state, TABLE, b"", &self.replacements);
     }
@@ -73,6 +80,16 @@ impl Directory {
             self.replacements.remove(&old);
             put(state, TABLE, b"", &self.replacements);
         }
+    }
+
+    /// The node that takes the replicas which are meant for this one: the node itself, unless it is being or has been replaced.
+    pub fn last_successor(&self, node: NodeId) -> NodeId {
+        let ops = self.ledger.ops.values();
+        let in_effect = ops.filter(|op| !op.state.is_over() || op.state == OpState::Done);
+        in_effect.fold(node, |last, op| match op.goal {
+            Goal::Replace { old, new } if old == last => new,
+            _ => last,
+        })
     }
 
     /// The pairs of a lost node and a successor that has started.

@@ -181,6 +181,7 @@ impl Conductor {
                 Goal::AddReplica { shard, to } => begins.push(swap(shard, Some(to), None)),
                 Goal::RemoveReplica { shard, from } => begins.push(swap(shard, None, Some(from))),
                 Goal::Replace { old, new } => {
+                    let new = see.directory.last_successor(new);
                     let room = op.pace.copies_per_node() as usize;
                     let under_way = ledger.tasks.values().filter(|task| task.op == op.id).count();
                     let left = see

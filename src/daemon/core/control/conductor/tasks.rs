@@ -20,7 +20,9 @@ impl Conductor {
             let op = ledger.ops.get(&task.op);
             // A copy on a node that will not come back would hold up the shard's healing for ever.
             let aims_at_lost = match task.step {
-                TaskStep::Swap { add: Some((to, _)), .. } => self.is_lost(see, to),
+                TaskStep::Swap { add: Some((to, _)), .. } => {
+                    self.is_lost(see, to) || see.directory.last_successor(to) != to
+                }
                 _ => false,
             };
             let is_off = aims_at_lost || op.is_none_or(|op| op.state.is_over());
