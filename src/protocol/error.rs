@@ -257,8 +257,8 @@ codes! {
     NoSuchRule = 1515, Refused, ThisAttempt, "there is no such rule" => "rule not found",
         "No rule has this name; `isxctl rule list` lists the rules. Use `isxctl service set` to change a rule that is derived from service settings.";
     /// Disk nearly full.
-    DiskFull = 1601, Refused, ThisAttempt, "the node's disk is nearly full",
-        "Free space on a replica's disk is below the reserve. Reads and deletes continue. Other writes resume automatically when you free some space. A node whose data files were deleted refuses all writes with this code: see `isxctl health DATA_DELETED`.";
+    DiskFull = 1601, Refused, ThisAttempt, "the node's disk is nearly full" => "a disk or a quota is full",
+        "Free space on a replica's disk is below the reserve, or the service has reached its quota (`isxctl quota list`); the message says which. Reads and deletes continue. Other writes resume automatically when you free some space. A node whose data files were deleted refuses all writes with this code: see `isxctl health DATA_DELETED`.";
     /// Too many messages outstanding.
     OutboxFull = 1602, Refused, Never, "too many messages are outstanding" => "the entity's outbox is full",
         "An entity can have 10,000 pending and parked messages, or 64 MiB of them. The outbox drains as receivers apply them. `activity list` shows which receivers are behind.";

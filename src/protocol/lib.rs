@@ -25,7 +25,7 @@ use self::access::principal;
 #[doc(hidden)]
 pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
-pub use self::cluster::{extension, faults, level, member, op, operator, settings, shard_clock, shard_map};
+pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]
 #[doc(hidden)]

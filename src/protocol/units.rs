@@ -169,6 +169,14 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(too_much)
 }
 
+/// A size with one decimal at most, such as `1.5 GiB`.
+#[doc(hidden)]
+pub fn size_text(bytes: u64) -> String {
+    let power = (bytes.max(1).ilog2() / 10).min(5);
+    let value = (bytes as f64 * 10.0 / (1u64 << (10 * power)) as f64).round() / 10.0;
+    format!("{value} {}", ["B", "KiB", "MiB", "GiB", "TiB", "PiB"][power as usize])
+}
+
 /// A length of time in ms; the longest that fits, if it is longer.
 pub fn millis(span: Duration) -> u64 {
     u64::try_from(span.as_millis()).unwrap_or(u64::MAX)

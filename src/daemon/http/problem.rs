@@ -167,6 +167,7 @@ impl Problem {
         let title = match status {
             // Programs know 401 and 403 by the same code.
             StatusCode::UNAUTHORIZED => "the credentials are missing, invalid or expired",
+            _ if isx_protocol::quota::is_refusal(error) => "the service has reached its quota",
             _ => error.code.title(),
         };
         let mut problem = json!({

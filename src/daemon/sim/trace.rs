@@ -251,6 +251,8 @@ impl fmt::Display for BriefMessage<'_> {
             Message::WorkWanted(names) => write!(f, "workers pull for {} handlers", names.len()),
             Message::WorkOffered(work) => write!(f, "offers work for {} handlers", work.len()),
             Message::Leases(handover) => write!(f, "hands over {} leases of {}", handover.leases.len(), handover.shard),
+            Message::Quotas(status) => write!(f, "reports the usage {:?}", status.used),
+            Message::Usage(usage) => write!(f, "reports the sizes of {} shards", usage.shards.len()),
             Message::GiveUp(nodes) => write!(f, "gives up {nodes:?}"),
             Message::Support(support) => write!(f, "{support:?}"),
             Message::SleepAccepted(offer) | Message::Pledge(offer, _) => {

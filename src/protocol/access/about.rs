@@ -110,6 +110,7 @@ fn order_text(order: &Order) -> String {
             "SetRetention {service}: {}",
             after_ms.map_or_else(|| "never".to_owned(), crate::units::span_text)
         ),
+        Order::SetQuota(change) => format!("SetQuota {change}"),
         Order::Access(change) => format!("Access: {change}"),
         Order::CreateReplacementToken { old, token } => {
             format!(
@@ -178,6 +179,7 @@ mod tests {
                         vec![name.clone(), scope.to_string()]
                     }
                     Order::Access(AccessChange::SetScope { name, .. }) => vec![name.clone()],
+                    Order::SetQuota(change) => vec![change.to_string()],
                     Order::SetRetention { service, .. } => vec![service.clone()],
                     Order::Access(AccessChange::Revoke { key }) => vec![key.clone()],
                     Order::CreateReplacementToken { old, token } => vec![old.to_string(), token.hash.id().to_string()],

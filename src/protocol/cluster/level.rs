@@ -84,6 +84,8 @@ pub const ONE_GRAMMAR: u32 = 3;
 pub const LASTING_LEASES: u32 = 3;
 /// A call can be cancelled or have a deadline, and a handler can be stateless or refuse after its last attempt.
 pub const CALL_CONTROL: u32 = 3;
+/// The directory records quotas, and nodes enforce them.
+pub const QUOTAS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;
@@ -137,6 +139,7 @@ impl Request {
                 Order::CreateUserToken { .. } => USER_TOKENS,
                 Order::Access(_) => ACCESS_LISTS,
                 Order::SetRetention { .. } => RECLAIMING,
+                Order::SetQuota(_) => QUOTAS,
                 Order::CreateReplacementToken { .. } => HOSTS,
                 _ => BASE,
             },
@@ -146,6 +149,7 @@ impl Request {
                 ..
             } => DROP_TRIALS,
             Request::Question(Question::Retention) => RECLAIMING,
+            Request::Question(Question::Quotas) => QUOTAS,
             Request::Trust(_) => CERTIFICATES,
             Request::Inspect(Topic::FileSystem) => HOSTS,
             _ => BASE,
@@ -295,6 +299,12 @@ impl NodeLevels {
         let counters = &mut status.counters;
         counters.extend(levels.map(|(name, value)| (format!("{LEVEL}{name}"), value)));
         counters.extend(recounting.map(|shard| (format!("{RECOUNTING}{shard}"), 1)));
+    }
+
+    /// Whether this counter holds one of the levels.
+    #[doc(hidden)]
+    pub fn is_level(name: &str) -> bool {
+        name.starts_with(LEVEL)
     }
 
     /// Whether [`NodeLevels::add_to`] writes this counter. Those are gauges, and count no events.

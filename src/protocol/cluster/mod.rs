@@ -6,6 +6,7 @@ pub mod member;
 pub mod op;
 pub mod operator;
 pub(super) mod policy;
+pub mod quota;
 pub mod settings;
 pub(super) mod shard;
 pub mod shard_clock;

@@ -65,6 +65,8 @@ pub enum Question {
     Access,
     /// Which services reclaim deleted entities; answered with [`Told::Retention`].
     Retention,
+    /// All quotas and their usage; answered with [`Told::Quotas`].
+    Quotas,
 }
 
 /// What is told and changes the directory.
@@ -166,6 +168,8 @@ pub enum Order {
         /// The time after the delete; `None` keeps them. Unit: ms.
         after_ms: Option<u64>,
     },
+    /// Sets or removes a quota.
+    SetQuota(crate::quota::QuotaChange),
 }
 
 /// A rule against the cluster.
@@ -342,4 +346,6 @@ pub enum Told {
     Access(crate::access_list::AccessList),
     /// To `Retention`.
     Retention(crate::reclaim::Retention),
+    /// To `Quotas`.
+    Quotas(crate::quota::QuotaStatus),
 }

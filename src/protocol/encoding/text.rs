@@ -180,6 +180,8 @@ rules! {
     "Position" "0": 0, POSITION_BYTES_MAX, Any;
     "Predicate" "value": 1, DOCUMENT_BYTES_MAX, Any;
     "Question::Users" "name": 1, USER_NAME_BYTES_MAX, Word;
+    "QuotaChange::Bytes" "service": 1, POSITION_BYTES_MAX, Service;
+    "QuotaChange::Rate" "user": 1, USER_NAME_BYTES_MAX, Word;
     "RebuildStep" "name": 1, POSITION_BYTES_MAX, Service;
     "RebuildTask" "other": 0, index::ENTRY_KEY_BYTES_MAX, Any;
     "Request::Activities" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;

@@ -133,6 +133,12 @@ pub enum Message {
     /// To the replicas of a shard that the sender no longer leads in this range.
     #[doc(hidden)]
     Leases(Box<crate::inbox::LeaseHandover>),
+    /// From the directory's leader, with each of its reports.
+    #[doc(hidden)]
+    Quotas(Box<crate::quota::QuotaStatus>),
+    /// With each report, while there are quotas.
+    #[doc(hidden)]
+    Usage(Box<crate::quota::Usage>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

@@ -5,6 +5,7 @@ pub(crate) mod disk;
 pub(crate) mod levels;
 pub(crate) mod life;
 pub(crate) mod peers;
+pub(crate) mod quotas;
 pub(crate) mod registry;
 
 use self::access::AccessControl;
@@ -13,6 +14,7 @@ use self::disk::Disks;
 use self::levels::Levels;
 use self::life::Life;
 use self::peers::Peers;
+use self::quotas::QuotaControl;
 use self::registry::Registry;
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::ShardMap;
@@ -31,6 +33,7 @@ pub(crate) struct Cluster {
     pub(crate) disks: Disks,
     pub(crate) levels: Levels,
     pub(crate) access: AccessControl,
+    pub(crate) quotas: QuotaControl,
     pub(crate) life: Life,
     pub(crate) clockwork: Clockwork,
 }
@@ -46,6 +49,7 @@ impl Cluster {
             disks: Disks::new(now, me),
             levels: Levels::load(state)?,
             access: AccessControl::load(state)?,
+            quotas: QuotaControl::default(),
             life: Life::new(now, is_first),
             clockwork: Clockwork::new(now),
         })

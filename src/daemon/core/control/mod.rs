@@ -4,6 +4,7 @@
 pub(crate) mod conductor;
 mod directory;
 mod operations;
+pub(crate) mod quotas;
 mod registrar;
 mod reports;
 
@@ -15,4 +16,5 @@ use self::registrar::Registrar;
 pub(crate) struct Control {
     pub(crate) conductor: Conductor,
     pub(crate) registrar: Registrar,
+    shard_sizes: quotas::ShardSizes,
 }

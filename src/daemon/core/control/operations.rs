@@ -10,7 +10,7 @@ use crate::waiting::{Waiter, Waiting};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, RequestId};
 use isx_protocol::message::Principal;
-use isx_protocol::operator::Order;
+use isx_protocol::operator::{Order, Told};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::trial::Trial;
 use isx_state::command::Command;
@@ -210,7 +210,15 @@ impl Control {
                     .shards
                     .propose(DIRECTORY_SHARD, Command::Directory(command), waiting);
             }
-            Ok(Some(Verdict::Answer(response))) => group.reply(waiting, response, None, None, effects),
+            Ok(Some(Verdict::Answer(mut response))) => {
+                // The conductor does not see the usage.
+                if let Response::Told(told) = &mut response
+                    && let Told::Quotas(status) = &mut **told
+                {
+                    status.used.clone_from(&group.cluster.quotas.status().used);
+                }
+                group.reply(waiting, response, None, None, effects)
+            }
             Err(error) => {
                 let error = self.retry_if_level_is_due(group, error);
                 group.reply(waiting, Response::Error(error), None, None, effects);

@@ -13,6 +13,7 @@ use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Response;
 use isx_state::command::Command;
+use isx_state::entity::messages::inbox::{adds_data, adds_work};
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
 
@@ -90,7 +91,10 @@ impl ShardGroup {
             self.reply(waiting, receipts, None, None, effects);
             return Ok(());
         };
-        let arrived = deliver::look_at(parcels, replica, self.cluster.disks.is_refusing(), &elsewhere, state)?;
+        let is_disk_full = self.cluster.disks.is_refusing();
+        let is_over_quota = self.cluster.quotas.status().is_full(replica.shard.range.service());
+        let must_wait = |parcel: &Parcel| (is_disk_full && adds_data(parcel)) || (is_over_quota && adds_work(parcel));
+        let arrived = deliver::look_at(parcels, replica, &must_wait, &elsewhere, state)?;
         self.shards.note_request(shard, &mut turn!(self, effects));
         if !arrived.receipts.is_empty() {
             self.reply(waiting, Response::Receipts(arrived.receipts), None, None, effects);

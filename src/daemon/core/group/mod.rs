@@ -29,6 +29,7 @@ mod leases;
 mod lifecycle;
 mod peers;
 mod periodic;
+pub(crate) mod quotas;
 mod reads;
 mod recount;
 mod replication;

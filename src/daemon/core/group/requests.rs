@@ -81,6 +81,14 @@ impl ShardGroup {
             self.counters.add("refused", 1);
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
+        if hops == 0
+            && principal.role != Role::Node
+            && request.is_traffic()
+            && let Err(error) = self.cluster.quotas.admit(&principal.name, self.clock.now)
+        {
+            self.counters.add("refused_over_rate", 1);
+            return self.reply(waiting, Response::Error(error), None, None, effects);
+        }
         let own = match &request {
             Request::Map => Response::Map(self.cluster.map.part(None)),
             Request::MapFrom { from } => Response::Map(self.cluster.map.part(Some(from))),
@@ -511,6 +519,6 @@ impl ShardGroup {
     /// Why this leader takes no such write at the moment, whatever the entity says.
     pub(super) fn takes_no(&self, write: &Write, replica: &Replica) -> Option<WireError> {
         let (messages, disks, peers) = (&self.messages, &self.cluster.disks, &self.cluster.peers);
-        intake::takes_no(write, replica, messages, disks, peers, self.clock.now)
+        intake::takes_no(write, replica, messages, disks, peers, self.clock.now).or_else(|| self.quota_refusal(write))
     }
 }

@@ -18,6 +18,7 @@ impl ShardGroup {
             .peers
             .list_waits(&self.cluster.map, self.cluster.life.started(), &mut reasons);
         self.cluster.disks.list_waits(&mut reasons);
+        self.cluster.quotas.list_waits(&mut reasons);
         if self.checkpoint.is_full(self.config.memory) {
             reasons.add_own(WaitCode::Checkpoint);
         }
@@ -69,6 +70,7 @@ impl ShardGroup {
         let led = self.cluster.directory.as_ref().filter(|_| self.shards.lead_directory());
         ailments.extend(led.and_then(|directory| directory.backup_finding(self.clock.wall_ms)));
         ailments.extend(led.into_iter().flat_map(|directory| directory.backup_failures()));
+        ailments.extend(led.into_iter().flat_map(|_| self.cluster.quotas.findings()));
         let overview = status::Overview {
             clock: self.clock,
             started: self.cluster.life.started(),

@@ -78,6 +78,8 @@ impl Node {
                 group.handlers.index.take_over(*handover, group.clock.now);
                 group.handlers.has_changed = true;
             }
+            Message::Quotas(status) => crate::control::quotas::quotas_heard(group, from, *status),
+            Message::Usage(usage) => self.control.usage_reported(group, from, &usage),
             Message::GiveUp(nodes) => self.control.give_up(group, &nodes),
             Message::Ping { at } => turn!(group, effects).send(from, Message::Pong { at }),
             Message::Pong { at } => {

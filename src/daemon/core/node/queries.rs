@@ -76,6 +76,26 @@ impl Node {
         self.group.counters.get("shards_verified")
     }
 
+    /// By service, what the shards that this node leads count towards a quota, and that quota. Unit: bytes.
+    #[doc(hidden)]
+    pub fn service_sizes(&self) -> std::collections::BTreeMap<&str, (u64, Option<u64>)> {
+        let quotas = &self.group.cluster.quotas.status().quotas.bytes;
+        let mut sizes: std::collections::BTreeMap<_, _> = quotas
+            .iter()
+            .map(|(service, &quota)| (service.as_str(), (0, Some(quota))))
+            .collect();
+        for replica in self
+            .group
+            .shards
+            .leaders()
+            .filter(|replica| replica.shard.id != isx_protocol::id::DIRECTORY_SHARD)
+        {
+            let (bytes, _) = sizes.entry(crate::group::quotas::owner(&replica.shard)).or_default();
+            *bytes += self.group.stored_bytes(replica).unwrap_or(replica.bytes);
+        }
+        sizes
+    }
+
     /// How fast copies may leave this node now. Unit: bytes per second.
     pub fn copy_rate(&self) -> u64 {
         self.group.cluster.peers.copies.rate()

@@ -180,9 +180,12 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             Message::Report(report) => (report.leads.len() + 8 * report.news.len()) * 16,
             Message::Heartbeat(heartbeat) => 4 * heartbeat.busy.len(),
             Message::Support(support) => 4 * support.withdrawn.len(),
-            Message::WorkWanted(_) | Message::WorkOffered(_) | Message::GiveUp(_) | Message::Leases(_) => {
-                codec::length(message)
-            }
+            Message::WorkWanted(_)
+            | Message::WorkOffered(_)
+            | Message::GiveUp(_)
+            | Message::Leases(_)
+            | Message::Quotas(_)
+            | Message::Usage(_) => codec::length(message),
             Message::Sleep(_)
             | Message::SleepAccepted(_)
             | Message::Pledge(..)

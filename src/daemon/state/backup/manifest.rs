@@ -55,6 +55,10 @@ pub struct Catalog {
     /// When each service reclaims deleted entities.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention_ms: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub quota_bytes: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub quota_rates: BTreeMap<String, u32>,
     pub rules: Vec<PlacementRule>,
     pub settings: Settings,
     pub router: RouterSettings,

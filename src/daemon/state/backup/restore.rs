@@ -10,6 +10,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
 use isx_protocol::operator::Order;
+use isx_protocol::quota::QuotaChange;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::schema::bundle::{Bundle, SchemaRecord};
 
@@ -385,6 +386,14 @@ fn configuration(source: &Catalog, target: &Catalog, operator: &str) -> Vec<(Str
                 Order::RemoveUser { name: name() },
             );
         }
+    }
+    for (service, &bytes) in &source.quota_bytes {
+        let (what, service, bytes) = (format!("the quota of {service}"), service.clone(), Some(bytes));
+        order(what, Order::SetQuota(QuotaChange::Bytes { service, bytes }));
+    }
+    for (user, &rate) in &source.quota_rates {
+        let (what, user, rate) = (format!("the quota of user {user}"), user.clone(), Some(rate));
+        order(what, Order::SetQuota(QuotaChange::Rate { user, rate }));
     }
     requests
 }

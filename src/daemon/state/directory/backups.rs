@@ -54,6 +54,8 @@ impl Directory {
             users: self.users(None),
             scopes: self.access.scopes.clone(),
             retention_ms: self.retention.services.clone(),
+            quota_bytes: self.quotas.bytes.clone(),
+            quota_rates: self.quotas.rates.clone(),
             rules: map.policy.rules.values().cloned().collect(),
             settings: self.ledger.settings.clone(),
             router: map.policy.router,

@@ -163,6 +163,7 @@ impl Directory {
             self.retention != rows.retention,
             "the retention times differ from their row"
         );
+        broken!(self.quotas != rows.quotas, "the quotas differ from their row");
         broken!(self.access != rows.access, "the access list differs from its row");
         broken!(
             self.replacements != rows.replacements,

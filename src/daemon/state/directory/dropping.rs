@@ -146,6 +146,8 @@ impl Directory {
         self.map.services.remove(name);
         self.index_is_complete(name, state);
         self.set_retention(name, None, state);
+        let (service, bytes) = (name.to_owned(), None);
+        self.set_quota(&isx_protocol::quota::QuotaChange::Bytes { service, bytes }, state);
         self.map.learn_dropped(name, dropped);
         self.configured(format!("service {name} was dropped"), state);
     }

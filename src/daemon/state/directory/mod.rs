@@ -22,6 +22,7 @@ mod nodes;
 mod operations;
 mod past;
 mod policy;
+mod quotas;
 mod rebuilds;
 mod replacements;
 mod retention;
@@ -96,6 +97,7 @@ pub struct Directory {
     backup_health: backup_health::BackupHealth,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
+    pub quotas: isx_protocol::quota::Quotas,
     replacements: replacements::Replacements,
     /// The derived data that is being rebuilt, by name.
     pub rebuilds: BTreeMap<String, rebuilds::Rebuild>,
@@ -137,7 +139,7 @@ impl Directory {
         let mut bad = None;
         let mut level = None;
         let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
-        let mut rebuilds = BTreeMap::new();
+        let (mut rebuilds, mut quotas) = (BTreeMap::new(), Default::default());
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -165,6 +167,7 @@ impl Directory {
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
                 Some(&backup_health::TABLE) => codec::decode(value).map(|stored| backup_health = stored),
                 Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
+                Some(&quotas::TABLE) => codec::decode(value).map(|stored| quotas = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
                 Some(&replacements::TABLE) => codec::decode(value).map(|stored| replacements = stored),
                 Some(b'e') => history.load(value),
@@ -222,6 +225,7 @@ impl Directory {
             rebuilds,
             access,
             retention,
+            quotas,
             replacements,
             backups,
             backup_health,

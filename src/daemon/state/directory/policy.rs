@@ -114,6 +114,7 @@ impl Directory {
             Order::CreateUser { name, role } => self.create_user(name, *role, by, state),
             Order::RemoveUser { name } => self.remove_user(name, by, state),
             Order::SetRetention { service, after_ms } => self.order_retention(service, *after_ms, by, state),
+            Order::SetQuota(change) => self.order_quota(change, by, state).unwrap_or_else(Response::Error),
             Order::Access(change) => self.change_access(change, by, state).unwrap_or_else(Response::Error),
             Order::CreateReplacementToken { old, token } => self.invite_successor(*old, token, by, state),
             Order::CreateToken(new) => self.create_token(new, by, state),

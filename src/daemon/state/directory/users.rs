@@ -60,6 +60,8 @@ impl Directory {
                 let wall_ms = self.wall_ms;
                 let response = self.put_user(name, known.role, by, Some(wall_ms), state);
                 self.bar_removed_users(state);
+                let (user, rate) = (name.to_owned(), None);
+                self.set_quota(&isx_protocol::quota::QuotaChange::Rate { user, rate }, state);
                 response
             }
         }

@@ -3,24 +3,63 @@ use std::collections::BTreeSet;
 
 use isx_protocol::access_list::UserScope;
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
-use isx_protocol::request::Response;
+use isx_protocol::level::NodeLevels;
+use isx_protocol::operator::Told;
+use isx_protocol::request::{NodeStatus, Response};
 use isx_protocol::schema::{index, rebuild};
 use isx_protocol::shard_map::MapView;
+use isx_protocol::waits::Object;
 
 /// The driver calls this on every answer to a user with a scope, after it has added its own parts.
 pub fn redact(scope: &UserScope, response: &mut Response) {
     match response {
         Response::Map(map) => redact_map(scope, map),
         Response::Schemas(records) => records.retain(|record| scope.overlaps(&record.schema.service)),
-        Response::Status(status) => {
-            let gateway = status.gateway().map(str::to_owned);
-            (status.replicas, status.findings, status.waits, status.counters) = Default::default();
-            if let Some(url) = gateway {
-                status.set_gateway(&url);
+        Response::Status(status) => redact_status(scope, status),
+        Response::Inbox(inbox) => {
+            if let InboxResponse::Stats(stats) = &mut **inbox {
+                stats.retain(|stats| scope.covers(&stats.name.service, ""));
+            }
+        }
+        Response::Told(told) => {
+            if let Told::Quotas(status) = &mut **told {
+                status.quotas.bytes.retain(|service, _| scope.covers(service, ""));
+                status.used.retain(|service, _| scope.covers(service, ""));
+                status.quotas.rates.clear();
             }
         }
         _ => {}
+    }
+}
+
+/// Keeps what explains the state of the user's shards. The figures of a service need all of that service.
+fn redact_status(scope: &UserScope, status: &mut NodeStatus) {
+    let replicas = &mut status.replicas;
+    replicas.retain(|replica| replica.shard.id == DIRECTORY_SHARD || scope.overlaps(replica.shard.range.service()));
+    for replica in replicas
+        .iter_mut()
+        .filter(|replica| !scope.covers(replica.shard.range.service(), ""))
+    {
+        (replica.entities, replica.bytes, replica.requests_per_s) = (0, 0, 0);
+    }
+    let is_visible = |object: &Object| match object {
+        Object::Node(_) => true,
+        Object::Shard(shard) => replicas.iter().any(|replica| replica.shard.id == *shard),
+        Object::Caller(_) => false,
+    };
+    status.waits.retain(|wait| is_visible(&wait.of));
+    for wait in &mut status.waits {
+        wait.on.retain(is_visible);
+        // It can name the keys of other users.
+        wait.detail.clear();
+    }
+    let gateway = status.gateway().map(str::to_owned);
+    status.findings.clear();
+    status.counters.retain(|(name, _)| NodeLevels::is_level(name));
+    if let Some(url) = gateway {
+        status.set_gateway(&url);
     }
 }
 

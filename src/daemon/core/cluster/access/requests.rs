@@ -75,6 +75,8 @@ pub(super) fn check<'r>(
         | Request::ShowSchemas { .. }
         | Request::ShowIndexes { .. }
         | Request::Gateway => {}
+        // A team watches its own handlers and quotas. These answers are redacted too.
+        Request::HandlerStats(_) | Request::Question(Question::Quotas) => {}
         // Renewing its own certificate.
         Request::SignCertificate { user: None, .. } | Request::Trust(TrustStep::Show) => {}
         Request::Question(Question::Users { name: Some(name) }) if name == user => {}

@@ -13,6 +13,7 @@ use isx_protocol::id::RequestId;
 use isx_protocol::level;
 use isx_protocol::message::Role;
 use isx_protocol::operator::{MarkChange, Order, PlacementRule, Policy, Question, RuleView, Told};
+use isx_protocol::quota::QuotaStatus;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::ReplicaRole;
 use isx_protocol::units::{MARK, MUTE, RETENTION};
@@ -31,6 +32,11 @@ impl Conductor {
             Question::Audit { limit } => Ok(Told::Audit(see.directory.audit.latest(limit as usize))),
             Question::Users { name } => Ok(Told::Users(see.directory.users(name.as_deref()))),
             Question::Retention => Ok(Told::Retention(see.directory.retention.clone())),
+            Question::Quotas => {
+                let mut status = QuotaStatus::default();
+                status.quotas = see.directory.quotas.clone();
+                Ok(Told::Quotas(status))
+            }
             Question::Access => Ok(Told::Access(see.directory.access.clone())),
             Question::Rules => {
                 let view = self.cluster_view(see, None);
@@ -110,6 +116,9 @@ impl Conductor {
             Order::SetRetention { after_ms, .. } => after_ms
                 .map_or(Ok(()), |ms| RETENTION.check(ms))
                 .or_else(|why| bad(format!("reclaim-after: {why}"))),
+            Order::SetQuota(_) if see.directory.level() < level::QUOTAS => {
+                Err(level::refusal(Code::ProtocolVersion, "a quota", level::QUOTAS))
+            }
             Order::Access(_) if see.directory.level() < level::ACCESS_LISTS => Err(level::refusal(
                 Code::ProtocolVersion,
                 "a scope or a revocation",
@@ -126,6 +135,7 @@ impl Conductor {
             }
             // Judged where they are applied.
             Order::Access(_)
+            | Order::SetQuota(_)
             | Order::CreateReplacementToken { .. }
             | Order::CreateUser { .. }
             | Order::RemoveUser { .. }

@@ -47,6 +47,8 @@ struct Led {
     /// Waiting and parked messages by handler. During the first scan they cover the inboxes before the cursor.
     counts: BTreeMap<String, (u64, u64)>,
     inboxes: u64,
+    /// Of all their messages.
+    bytes: u64,
     cursor: Bytes,
 }
 
@@ -126,6 +128,7 @@ impl Index {
                 range: range.clone(),
                 counts: BTreeMap::new(),
                 inboxes: 0,
+                bytes: 0,
                 cursor: work_start(&range.start),
             }
         });
@@ -228,6 +231,11 @@ impl Index {
     /// Whether the shard has no inbox. `None` while they are being counted.
     pub(crate) fn is_empty(&self, shard: ShardId) -> Option<bool> {
         (!self.counting.contains(&shard)).then(|| self.shards.get(&shard).is_none_or(|led| led.inboxes == 0))
+    }
+
+    /// The size of the shard's inboxes. `None` while they are being counted.
+    pub(crate) fn bytes(&self, shard: ShardId) -> Option<u64> {
+        (!self.counting.contains(&shard)).then(|| self.shards.get(&shard).map_or(0, |led| led.bytes))
     }
 
     /// Takes in a change of an inbox's header.
@@ -528,6 +536,7 @@ impl Index {
 impl Led {
     fn count(&mut self, header: &Header, sign: i64) {
         self.inboxes = self.inboxes.saturating_add_signed(sign);
+        self.bytes = self.bytes.saturating_add_signed(sign * header.bytes as i64);
         for count in &header.handlers {
             let (waiting, parked) = self.counts.entry(count.handler.clone()).or_default();
             *waiting = waiting.saturating_add_signed(sign * count.waiting as i64);

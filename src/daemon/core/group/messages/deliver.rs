@@ -26,7 +26,7 @@ pub(crate) struct Arrived {
 pub(crate) fn look_at(
     parcels: Vec<Parcel>,
     replica: &Replica,
-    is_disk_full: bool,
+    must_wait: &dyn Fn(&Parcel) -> bool,
     elsewhere: &dyn Fn(&Position) -> Receipt,
     state: &dyn State,
 ) -> Result<Arrived, StateError> {
@@ -54,7 +54,7 @@ pub(crate) fn look_at(
         };
         match known {
             Some(receipt) => arrived.receipts.push((parcel.slot, receipt)),
-            None if is_disk_full && inbox::adds_data(&parcel) => arrived.receipts.push((parcel.slot, Receipt::Later)),
+            None if must_wait(&parcel) => arrived.receipts.push((parcel.slot, Receipt::Later)),
             None => arrived.proposed.push(parcel),
         }
     }

@@ -77,6 +77,19 @@ pub fn adds_data(parcel: &Parcel) -> bool {
     })
 }
 
+/// Whether a parcel has to wait while its receiver's service is over its quota. Answers, sums and settlements do not: they finish
+/// work that was admitted.
+pub fn adds_work(parcel: &Parcel) -> bool {
+    let Content::Letters { letters, .. } = &parcel.content else {
+        return false;
+    };
+    let is_new_work = |letter: Letter| matches!(letter.body, Body::Put { .. } | Body::Merge { .. } | Body::Call { .. });
+    let mut letters = letters
+        .iter()
+        .flat_map(|letter| codec::decode::<Letter>(split_trace(letter).1));
+    letters.any(is_new_work)
+}
+
 fn judge(
     parcel: &Parcel,
     source: Option<Source>,

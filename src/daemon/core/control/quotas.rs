@@ -1,0 +1,90 @@
+//! Exchanges usage and quotas with peers. The directory's leader adds up the sizes of the shards, and tells every node.
+use std::collections::BTreeMap;
+
+use super::Control;
+use crate::effect::Effects;
+use crate::group::ShardGroup;
+use crate::group::quotas::owner;
+use crate::turn::turn;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::message::Message;
+use isx_protocol::quota::{QuotaStatus, Usage};
+
+/// The last size that each shard's leader has reported to this node, while it leads the directory.
+#[derive(Debug, Default)]
+pub(crate) struct ShardSizes(BTreeMap<ShardId, u64>);
+
+impl Control {
+    /// Accompanies each report. It sends nothing until a quota is set, which needs feature level 3.
+    pub(super) fn report_usage(&mut self, group: &mut ShardGroup, directory: Option<NodeId>, effects: &mut Effects) {
+        let (shards, demand) = (group.quota_usage(), group.cluster.quotas.demand(group.clock.now));
+        let status = self.add_up(group, &shards);
+        if status.is_none() && shards.is_empty() && demand.is_empty() {
+            return;
+        }
+        for node in group.cluster.peers.audience(group.config.node, &group.cluster.map) {
+            let shards = if directory == Some(node) {
+                shards.clone()
+            } else {
+                Vec::new()
+            };
+            let mut turn = turn!(group, effects);
+            if !shards.is_empty() || !demand.is_empty() {
+                let demand = demand.clone();
+                turn.send(node, Message::Usage(Box::new(Usage { shards, demand })));
+            }
+            if let Some(status) = &status {
+                turn.send(node, Message::Quotas(Box::new(status.clone())));
+            }
+        }
+        if let Some(status) = status {
+            group.cluster.quotas.learn(status, group.clock.now);
+        }
+    }
+
+    /// `None` unless this node leads the directory, and a quota was ever set.
+    fn add_up(&mut self, group: &ShardGroup, own: &[(ShardId, u64)]) -> Option<QuotaStatus> {
+        let mut reported = std::mem::take(&mut self.shard_sizes.0);
+        let directory = group.cluster.directory.as_ref();
+        let directory = directory.filter(|directory| directory.quotas.version > 0 && group.shards.lead_directory())?;
+        reported.extend(own.iter().copied());
+        let mut status = QuotaStatus::default();
+        status.quotas = directory.quotas.clone();
+        let mut incomplete = Vec::new();
+        for shard in group.cluster.map.shards() {
+            let service = owner(shard);
+            match reported.get(&shard.id) {
+                _ if !status.quotas.bytes.contains_key(service) => {}
+                None => incomplete.push(service),
+                Some(&bytes) => {
+                    self.shard_sizes.0.insert(shard.id, bytes);
+                    let used = status.used.entry(service.to_owned()).or_default();
+                    *used = used.saturating_add(bytes);
+                }
+            }
+        }
+        // After a change of this leader or a split, a full service must stay full until all its shards have reported.
+        for service in incomplete {
+            if let Some(&earlier) = group.cluster.quotas.status().used.get(service) {
+                let used = status.used.entry(service.to_owned()).or_default();
+                *used = earlier.max(*used);
+            }
+        }
+        Some(status)
+    }
+
+    pub(crate) fn usage_reported(&mut self, group: &mut ShardGroup, from: NodeId, usage: &Usage) {
+        group.cluster.quotas.learn_demand(from, &usage.demand, group.clock.now);
+        if group.shards.lead_directory() {
+            self.shard_sizes.0.extend(usage.shards.iter().copied());
+        }
+    }
+}
+
+/// Only a node with a replica of the directory speaks for it.
+pub(crate) fn quotas_heard(group: &mut ShardGroup, from: NodeId, status: QuotaStatus) {
+    let directory = group.cluster.map.shard(DIRECTORY_SHARD);
+    if directory.is_some_and(|directory| directory.replica_on(from).is_some()) {
+        group.cluster.quotas.learn(status, group.clock.now);
+    }
+}
