@@ -14,7 +14,7 @@ use self::shell::{RunningNode, Surroundings, stderr};
 
 /// Runs a node as this process until it is told to stop, by SIGTERM or SIGINT.
 pub fn run(config: Config) -> Result<(), RunError> {
-    start_logging(config.log_format, &config.log_level);
+    start_logging(config.log_format, &config.log_level, config.data_dir.clone());
     shell::os::open_files::raise_limit();
     let name = config.name.clone();
     let stopped = RunningNode::start(config, Surroundings { is_service: true }).map(RunningNode::join);
@@ -26,11 +26,11 @@ pub fn run(config: Config) -> Result<(), RunError> {
 }
 
 /// Sends log lines and panics to standard error, through its queue.
-fn start_logging(format: LogFormat, level: &str) {
+fn start_logging(format: LogFormat, level: &str, data_dir: std::path::PathBuf) {
     stderr::start_queue();
     shell::log_to_stderr(format, level);
     // A node that has lost one of its parts must not go on with the rest.
-    std::panic::set_hook(Box::new(|panic| {
+    std::panic::set_hook(Box::new(move |panic| {
         // The store makes an error of it that names the file.
         if isx_store::is_guarded() {
             tracing::error!("the store's library gave up: {panic}");
@@ -41,6 +41,7 @@ fn start_logging(format: LogFormat, level: &str) {
             // It happened while an entry was applied: that copy of its shard stops, the node's others go on.
             return;
         }
+        shell::os::exits::end_run(&data_dir, Some(&format!("an internal error: {panic}")));
         stderr::flush();
         std::process::exit(exit::INTERNAL.into());
     }));

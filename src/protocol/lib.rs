@@ -36,6 +36,8 @@ pub use self::entity::grammar;
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
 pub use self::entity::{commit, generation, outcome, path, predicate, reclaim, reservation, timer};
 use self::entity::{scan, write};
+#[doc(hidden)]
+pub use self::monitoring::observation;
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, trace, verify, waits};
 #[doc(hidden)]

@@ -1,6 +1,8 @@
 //! Connects to a host name that has several addresses, as RFC 8305 describes. The daemon and the client resolve names only here.
 //!
 //! A wrong address does not refuse a QUIC handshake, it stays silent. So the attempts overlap, and the first to succeed wins.
+pub mod probe;
+
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;

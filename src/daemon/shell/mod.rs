@@ -72,6 +72,7 @@ use isx_core::limits::{
 use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
 use isx_core::state::StateError;
 use isx_protocol::id::{ClusterId, NodeId};
+use isx_protocol::observation::{ASKED_TO_STOP, Observation};
 use isx_protocol::op::Pace;
 use isx_security::ca::{CaError, FileError};
 use isx_security::tls::TlsError;
@@ -222,6 +223,19 @@ pub enum StopReason {
     Died(String),
 }
 
+impl StopReason {
+    /// `None` for a stop that was asked for.
+    fn fault(&self) -> Option<&str> {
+        match self {
+            Self::Asked => None,
+            Self::Removed => Some("it has left the cluster"),
+            Self::Disk(why) | Self::DiskFull(why) | Self::Halted(why) | Self::Refused(why) | Self::Died(why) => {
+                Some(why)
+            }
+        }
+    }
+}
+
 /// A node that runs on threads of its own.
 pub struct RunningNode {
     inbox: Arc<Inbox>,
@@ -326,6 +340,8 @@ pub(crate) struct Shared {
     access: gateway::access::Access,
     spans: telemetry::spans::Spans,
     overview: crate::http::Overview,
+    /// How its runs since the last clean stop have ended.
+    exits: Vec<Observation>,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
     gateways: crate::http::Gateways,
@@ -355,10 +371,8 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
         let node = match start(config, surroundings, &RealMachine) {
             Ok(node) => node,
             Err(error) => {
-if matches!(&error, StartError::Store { source, .. } if matches!(**source, OpenError::Absent { .. } | OpenError::OldMark { .. })) {
-peers::missing_data::report(config).await;
-}
-let _ = started.send(Err(error));
+                peers::failed_start::report(config, &error).await;
+                let _ = started.send(Err(error));
                 return StopReason::Asked;
             }
         };
@@ -367,7 +381,10 @@ let _ = started.send(Err(error));
         let _ = started.send(Ok((shared.inbox.clone(), address)));
         tokio::spawn(net::quic::accept(shared.clone()));
         tokio::spawn(pki::credentials::keep(shared.clone(), keeper));
+        tokio::spawn(peers::observer::observe(shared.clone()));
         let reason = driver.run().await;
+        shared.peers.say_goodbye(reason.fault().unwrap_or(ASKED_TO_STOP));
+        os::exits::end_run(&config.data_dir, reason.fault());
         shared.endpoint.close(Close::Stopping.code(), b"the node stops");
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, shared.endpoint.wait_idle()).await;
         shared.door.close();
@@ -540,6 +557,7 @@ fn start(
             .iter()
             .filter_map(|listener| listener.url(&config.advertise))
             .collect(),
+        exits: os::exits::begin_run(&config.data_dir),
         accounts: Accounts::default(),
         sending: Semaphore::new(peers::snapshots::SENDING_MAX),
         receiving: Semaphore::new(peers::snapshots::RECEIVING_MAX),

@@ -125,7 +125,7 @@ pub enum OpenError {
     },
     /// No store, and none may be made.
     #[error(
-        "there is no data in `{path}`, and no first-start marker: the data was lost, data_dir is wrong, or {node} has never run. \
+        "there is no data in `{path}`, and no first-start marker: its volume is not mounted, the data was lost, data_dir is wrong, or {node} has never run. \
          {node} must not come back without what it has acknowledged. If the data is lost: let this host join under a new id \
          (`isxctl node add --replaces {node}`, then `isxd join` with an empty --dir). Only a \
          founder that has never run: `isxd init-data --never-started --config FILE`"

@@ -1,6 +1,9 @@
 //! What nodes report about themselves.
 pub mod events;
 pub mod inspection;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "internal")]
+pub mod observation;
 pub(super) mod status;
 pub mod trace;
 pub mod verify;

@@ -61,9 +61,11 @@ impl NodeStatus {
         self.counters.push((format!("{GATEWAY}{url}"), 0));
     }
 
-    /// The counters, without the one that carries the gateway's address.
+    /// The counters, without those that carry the gateway's address or an observation.
     pub fn counts(&self) -> impl Iterator<Item = &(String, u64)> {
-        self.counters.iter().filter(|(name, _)| !name.starts_with(GATEWAY))
+        self.counters
+            .iter()
+            .filter(|(name, _)| !name.starts_with(GATEWAY) && !name.starts_with(super::observation::COUNTER))
     }
 }
 

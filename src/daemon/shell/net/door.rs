@@ -7,6 +7,7 @@
 //!   They pass. Of the others only first packets (QUIC Initials) mean anything, and they pass at a bounded rate, per source
 //!   and in all, before any key is derived or memory is taken for them. Addresses from which somebody has come in with a
 //!   certificate have rates of their own, so that a flood from elsewhere does not keep peers and clients out.
+//! * A [probe](isx_dial::probe) is echoed, at a bounded rate.
 //! * While many handshakes are pending, a caller must come back with a token that was sent to its address. Beyond a bound
 //!   first packets are ignored: their sender tries again by itself.
 //! * Handshakes are computed on a thread of their own. When one is done, its connection moves to the threads that serve.
@@ -38,6 +39,8 @@ const FIRST_PER_NODE: f64 = 4_000.0;
 /// First packets that carry a connection id of ours: they belong to a handshake under way, or answer to a token. Unit:
 /// packets per second, and at once.
 const FIRST_OF_OURS: f64 = 10_000.0;
+/// Probes that are echoed. Unit: datagrams per second, and at once.
+const ECHOES: f64 = 2_000.0;
 /// Sources that are told apart; more share a place.
 const SOURCES: usize = 256;
 /// Addresses from which somebody has come in with a certificate.
@@ -56,6 +59,7 @@ struct Gate {
     sources: Vec<Bucket>,
     node: Bucket,
     ours: Bucket,
+    echoes: Bucket,
     known: HashMap<IpAddr, Bucket>,
     ids: HashedConnectionIdGenerator,
 }
@@ -94,6 +98,7 @@ impl Gate {
             sources: vec![Bucket::new(FIRST_PER_SOURCE, now); SOURCES],
             node: Bucket::new(FIRST_PER_NODE, now),
             ours: Bucket::new(FIRST_OF_OURS, now),
+            echoes: Bucket::new(ECHOES, now),
             known: HashMap::new(),
             ids,
         }
@@ -407,7 +412,17 @@ impl AsyncUdpSocket for DoorSocket {
     ) -> Poll<io::Result<usize>> {
         let received = ready!(self.socket.poll_recv(cx, buffers, meta))?;
         for (buffer, meta) in buffers.iter_mut().zip(meta.iter_mut()).take(received) {
-            self.door.sift(buffer, meta);
+            let (destination, src_ip) = (meta.addr, meta.dst_ip);
+            self.door.sift(buffer, meta, &mut |contents| {
+                // The prober repeats what is lost.
+                let _ = self.socket.try_send(&Transmit {
+                    destination,
+                    ecn: None,
+                    contents,
+                    segment_size: None,
+                    src_ip,
+                });
+            });
         }
         // Those of which nothing is left are empty, and the endpoint passes over them.
         Poll::Ready(Ok(received))
@@ -433,7 +448,7 @@ impl AsyncUdpSocket for DoorSocket {
 impl Door {
     /// Takes the datagrams out of a buffer that may not pass. The kernel puts several of one source into a buffer, each
     /// `stride` long but the last.
-    fn sift(&self, buffer: &mut [u8], meta: &mut RecvMeta) {
+    fn sift(&self, buffer: &mut [u8], meta: &mut RecvMeta, send_echo: &mut dyn FnMut(&[u8])) {
         let is_long = |datagram: &[u8]| datagram.first().is_some_and(|flags| flags & 0x80 != 0);
         let (stride, all) = (meta.stride.max(1), meta.len.min(buffer.len()));
         if !buffer[..all].chunks(stride).any(is_long) {
@@ -447,6 +462,10 @@ impl Door {
             if !is_long(&buffer[from..to]) || gate.admits(now, meta.addr.ip(), &buffer[from..to]) {
                 buffer.copy_within(from..to, kept);
                 kept += to - from;
+            } else if let Some(echo) =
+                isx_dial::probe::echo(&buffer[from..to]).filter(|_| gate.echoes.take(ECHOES, now))
+            {
+                send_echo(&echo);
             } else {
                 count(&self.counters.first_packets_dropped);
             }
@@ -584,7 +603,7 @@ mod tests {
                 ecn: None,
                 dst_ip: None,
             };
-            door.sift(&mut buffer, &mut meta);
+            door.sift(&mut buffer, &mut meta, &mut |_| {});
             assert_eq!(buffer[..meta.len], [&short[..], &good, &end].concat());
             assert_eq!(door.counters.first_packets_dropped.load(Ordering::Relaxed), 2);
             door.close();

@@ -128,8 +128,8 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
         Ok(mut who) => {
             let key = who.key;
             who.principal.from = Some(clients::address_of(from));
-            if let Some(node) = who.node.filter(|_| peers::missing_data::is_report(&hello)) {
-                shared.peers.note_missing_data(node, key);
+            if let Some(node) = who.node {
+                peers::failed_start::take(&shared.peers, &hello, node, key);
             }
             let standing = |node| shared.peers.standing(node);
             admission::judge(shared.here(), &hello, &who, standing)

@@ -1,6 +1,7 @@
 //! The operating system: clocks, signals, systemd, standard error and resource limits.
 pub(super) mod clock;
 pub(super) mod data_files;
+pub(crate) mod exits;
 pub(super) mod memory;
 pub(super) mod notify;
 pub(crate) mod open_files;

@@ -138,7 +138,7 @@ mod tests {
                 std::thread::sleep(Duration::from_secs(60));
                 std::process::exit(1);
             });
-            crate::start_logging(LogFormat::Json, "info");
+            crate::start_logging(LogFormat::Json, "info", "/nonexistent".into());
             (0..LINES).for_each(|n| tracing::info!(n, "{:1000}", ""));
             writeln!(std::io::stdout(), "flooded").unwrap();
             let _ = std::io::stdin().read_line(&mut String::new());

@@ -40,6 +40,8 @@ pub(in crate::shell) struct Link {
     pub(in crate::shell) key: Option<KeyHash>,
     /// The certificate that it proved itself by.
     pub(in crate::shell) end: End,
+    /// How often frames were read from it.
+    pub(in crate::shell) batches: std::sync::atomic::AtomicU64,
     outbox: Mutex<Outbox>,
     wake: Notify,
 }
@@ -67,6 +69,7 @@ impl Link {
             hello,
             level,
             key,
+            batches: 0.into(),
             outbox: Mutex::default(),
             wake: Notify::new(),
         }

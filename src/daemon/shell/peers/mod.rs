@@ -4,8 +4,9 @@
 //! may not know its address yet, or any more. A peer that connects again replaces its old connection, which a crash may
 //! have left standing at our end only.
 mod addresses;
+pub(super) mod failed_start;
 pub(super) mod link;
-pub(super) mod missing_data;
+pub(super) mod observer;
 pub(super) mod pace;
 pub(super) mod snapshots;
 
@@ -67,6 +68,7 @@ struct Known {
     advertised: Option<String>,
     /// Since it was last connected, it has tried to start without its store.
     is_data_missing: bool,
+    observed: observer::Observed,
     dialling: bool,
     link: Option<Arc<Link>>,
     changed: Arc<Notify>,
@@ -186,6 +188,7 @@ impl Peers {
         self.judge(&known, &link.hello, link.key.as_ref())?;
         let peer = known.entry(link.node).or_default();
         (peer.finding, peer.is_data_missing) = (None, false);
+        peer.observed.connected();
         if let Some(old) = peer.link.replace(link.clone()) {
             old.connection
                 .close(Close::Replaced.code(), b"replaced by a newer connection");
@@ -437,6 +440,7 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
         match frames.batch(&mut batch).await {
             Ok(bytes) => {
                 link.unread.add(bytes);
+                link.batches.fetch_add(1, Ordering::Relaxed);
                 let persisted = batch.iter().map(|frame| frame.persisted).max().unwrap_or(0);
                 let mut messages = batch.into_iter().flat_map(|frame| frame.messages).collect();
                 renewal::take(shared, &link, &mut messages);
@@ -474,6 +478,10 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
         Some(ConnectionError::ApplicationClosed(close)) if close.error_code == Close::OtherLife.code() => {
             let why = String::from_utf8_lossy(&close.reason).into_owned();
             shared.inbox.push(Report::Refused(why));
+        }
+        Some(ConnectionError::ApplicationClosed(close)) if close.error_code == Close::Stopping.code() => {
+            tracing::debug!(%node, "connection to {node} ended: {close}");
+            shared.peers.note_goodbye(node, &close.reason);
         }
         Some(reason) => tracing::debug!(%node, "connection to {node} ended: {reason}"),
         None => tracing::debug!(%node, "connection to {node} ended: {end}"),

@@ -1,0 +1,177 @@
+//! Collects what `isxctl health` needs to name the cause of a silent peer: its last words, probes of its address, and packet loss.
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+
+use super::Peers;
+use super::link::Link;
+use crate::shell::Shared;
+use crate::shell::net::wire::Close;
+use isx_protocol::id::NodeId;
+use isx_protocol::observation::{self, Observation, Reach};
+
+/// A peer that sends nothing for so long is silent: it reports twice a second.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// A host sends about one ICMP error per second to each address, and dialling uses up most of them.
+const CLOSED_COUNTS_FOR: Duration = Duration::from_secs(10);
+/// Loss is measured in windows of at least so many packets, and reported if this many in a row exceed the limit.
+const WINDOW_PACKETS: u64 = 50;
+const LOSSY_WINDOWS: usize = 3;
+const LOSS_PERCENT_MAX: u64 = 5;
+/// Starts the reason with which a stopping node closes its connections to peers.
+const STOPPING: &str = "stopping: ";
+
+/// What is known of one peer.
+#[derive(Default)]
+pub(super) struct Observed {
+    last_words: Option<(Instant, String)>,
+    probe: Option<(Instant, Reach)>,
+    /// The counts of its connection: batches at the last look, and packets sent and lost at the start of the window.
+    batches: u64,
+    packets: (u64, u64),
+    /// The latest windows, newest first. Unit: percent.
+    loss: [u64; LOSSY_WINDOWS],
+}
+
+impl Observed {
+    /// Returns whether the peer has sent something since the last look.
+    fn look(&mut self, link: Option<&Link>) -> bool {
+        let batches = link.map_or(self.batches, |link| link.batches.load(Ordering::Relaxed));
+        let has_sent = std::mem::replace(&mut self.batches, batches) != batches;
+        let Some(link) = link.filter(|_| has_sent) else {
+            return false;
+        };
+        // It still runs, so those were the words of a second process with its files.
+        self.last_words.take_if(|(said, _)| said.elapsed() > 2 * LOOK_EVERY);
+        self.probe = None;
+        let path = link.connection.stats().path;
+        self.count_packets((path.sent_packets, path.lost_packets));
+        true
+    }
+
+    fn count_packets(&mut self, totals: (u64, u64)) {
+        let (sent, lost) = (
+            totals.0.saturating_sub(self.packets.0),
+            totals.1.saturating_sub(self.packets.1),
+        );
+        if sent >= WINDOW_PACKETS {
+            self.packets = totals;
+            self.loss.rotate_right(1);
+            self.loss[0] = (100 * lost / sent).min(100);
+        }
+    }
+
+    fn probed(&mut self, reach: Reach) {
+        let was_closed = |&(at, reach): &(Instant, Reach)| reach == Reach::Closed && at.elapsed() < CLOSED_COUNTS_FOR;
+        if reach != Reach::HostOnly || !self.probe.as_ref().is_some_and(was_closed) {
+            self.probe = Some((Instant::now(), reach));
+        }
+    }
+
+    /// A new connection begins. Its loss is that of the same path.
+    pub(super) fn connected(&mut self) {
+        *self = Self {
+            loss: self.loss,
+            ..Self::default()
+        };
+    }
+
+    fn list(&self, node: NodeId, is_connected: bool) -> impl Iterator<Item = Observation> {
+        let stopped = self.last_words.as_ref().map(|(said, why)| Observation::PeerStopped {
+            node,
+            why: why.clone(),
+            ago_ms: said.elapsed().as_millis() as u64,
+        });
+        let probed = self.probe.map(|(_, reach)| Observation::PeerProbed { node, reach });
+        let is_lossy = is_connected && self.probe.is_none() && self.loss.iter().all(|&loss| loss > LOSS_PERCENT_MAX);
+        let percent = self.loss.iter().sum::<u64>() / LOSSY_WINDOWS as u64;
+        let loss = is_lossy.then_some(Observation::PacketLoss { node, percent });
+        [stopped, probed, loss].into_iter().flatten()
+    }
+}
+
+/// Runs for as long as the node does.
+pub(in crate::shell) async fn observe(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let silent = shared.peers.silent().into_iter();
+        let probes = silent.map(|(node, address)| async move { Some((node, isx_dial::probe::reach(&address).await?)) });
+        for (node, reach) in join_all(probes).await.into_iter().flatten() {
+            if let Some(peer) = shared.peers.lock().get_mut(&node) {
+                peer.observed.probed(reach);
+            }
+        }
+    }
+}
+
+impl Peers {
+    fn silent(&self) -> Vec<(NodeId, String)> {
+        let mut known = self.lock();
+        let members = known.iter_mut().filter(|(_, peer)| peer.is_member());
+        let silent = members.filter_map(|(&node, peer)| {
+            (!peer.observed.look(peer.link.as_deref())).then(|| (node, peer.address.clone()))
+        });
+        silent.collect()
+    }
+
+    /// Tells the connected peers why this node stops. Clients do not get the reason, because it can name files.
+    pub(in crate::shell) fn say_goodbye(&self, why: &str) {
+        let reason = format!("{STOPPING}{}", observation::reason(why));
+        for link in self.links() {
+            link.connection.close(Close::Stopping.code(), reason.as_bytes());
+        }
+    }
+
+    /// Takes in the reason with which a peer has closed its connection.
+    pub(super) fn note_goodbye(&self, node: NodeId, reason: &[u8]) {
+        if let Some(why) = String::from_utf8_lossy(reason).strip_prefix(STOPPING) {
+            self.note_last_words(node, why);
+        }
+    }
+
+    pub(in crate::shell) fn note_last_words(&self, node: NodeId, why: &str) {
+        if let Some(peer) = self.lock().get_mut(&node) {
+            peer.observed.last_words = Some((Instant::now(), observation::reason(why)));
+        }
+    }
+
+    pub(in crate::shell) fn observations(&self) -> Vec<Observation> {
+        let known = self.lock();
+        let members = known.iter().filter(|(_, peer)| peer.is_member());
+        members
+            .flat_map(|(&node, peer)| peer.observed.list(node, peer.link.is_some()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lasting_loss_is_reported() {
+        let (mut observed, mut totals) = (Observed::default(), (0, 0));
+        let mut window = |lost| {
+            totals = (totals.0 + 100, totals.1 + lost);
+            observed.count_packets(totals);
+            observed.list(NodeId(2), true).count() == 1
+        };
+        let reported = [90, 0, 30, 30, 30, 30, 2].map(&mut window);
+        assert_eq!(reported, [false, false, false, false, true, true, false]);
+    }
+
+    #[test]
+    fn a_missing_icmp_error_does_not_reopen_a_closed_port() {
+        let mut observed = Observed::default();
+        for (probed, known) in [
+            (Reach::Closed, Reach::Closed),
+            (Reach::HostOnly, Reach::Closed),
+            (Reach::Silent, Reach::Silent),
+        ] {
+            observed.probed(probed);
+            assert_eq!(observed.probe.unwrap().1, known);
+        }
+    }
+}

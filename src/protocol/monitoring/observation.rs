@@ -1,0 +1,64 @@
+//! What a node has observed of its peers, and of its own earlier runs. `isxctl health` draws its conclusions from these.
+use serde::{Deserialize, Serialize};
+
+use crate::id::NodeId;
+use crate::request::NodeStatus;
+
+/// An observation travels as JSON in the name of a counter, because released clients cannot decode a new field.
+pub(super) const COUNTER: &str = "observed=";
+/// The longest reason for an exit. Unit: characters.
+const REASON_MAX: usize = 300;
+/// The reason of a node that was stopped on purpose.
+pub const ASKED_TO_STOP: &str = "it was asked to stop";
+
+/// The result of a probe of a node's address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reach {
+    /// An isxd answers.
+    Answers,
+    /// An isxd answers small datagrams, but none of the size that QUIC needs.
+    OnlySmall,
+    /// The host says that no process has the port.
+    Closed,
+    /// The host answers TCP, but the UDP port is silent. Outside loopback that proves nothing about the process, because hosts
+    /// limit their ICMP errors.
+    HostOnly,
+    /// Nothing answers.
+    Silent,
+    /// The name has no address.
+    Unresolved,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Observation {
+    /// A peer has said why it stops, or why it cannot start.
+    PeerStopped { node: NodeId, why: String, ago_ms: u64 },
+    /// The latest probe of a peer that is not heard.
+    PeerProbed { node: NodeId, reach: Reach },
+    /// Many packets to a peer are lost.
+    PacketLoss { node: NodeId, percent: u64 },
+    /// A run of this node has ended with a fault. The time is that of the next start, if it ended without a word.
+    Exited { why: String, at_ms: u64 },
+}
+
+/// One printable line of bounded length.
+pub fn reason(text: &str) -> String {
+    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    printable.take(REASON_MAX).collect()
+}
+
+impl Observation {
+    pub fn add_to(&self, status: &mut NodeStatus) {
+        let json = serde_json::to_string(self).expect("an observation is plain data");
+        status.counters.push((format!("{COUNTER}{json}"), 0));
+    }
+
+    /// Leaves out the kinds that this build does not know.
+    pub fn all_of(status: &NodeStatus) -> impl Iterator<Item = Self> {
+        let names = status
+            .counters
+            .iter()
+            .filter_map(|(name, _)| name.strip_prefix(COUNTER));
+        names.filter_map(|json| serde_json::from_str(json).ok())
+    }
+}
