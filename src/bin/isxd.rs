@@ -13,7 +13,7 @@ use isx::daemon::config::Config;
 use isx::daemon::error::RunError;
 use isx::daemon::inspect::{InspectError, Inspection, Tail};
 use isx::daemon::layout::{self, Account, act_as};
-use isx::daemon::shell::{EnrollError, Enrolment, defer_huge_pages, enroll, preflight, stderr};
+use isx::daemon::shell::{EnrollError, Enrolment, Gateway, defer_huge_pages, enroll_with, preflight, stderr};
 use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
@@ -204,6 +204,12 @@ struct Join {
     /// Address that peers and clients connect to, if it differs from --listen
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
+    /// TCP port of the HTTP gateway; by default the node gets a gateway if the cluster has one
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    http_port: Option<u16>,
+    /// Run no HTTP gateway on this node
+    #[arg(long, conflicts_with = "http_port")]
+    no_http: bool,
     /// Directory for the configuration, certificates and data
     #[arg(long, default_value = "/var/lib/isx")]
     dir: PathBuf,
@@ -212,7 +218,10 @@ struct Join {
 /// Writes a line to standard error and ignores errors: a closed pipe must not stop a command halfway.
 macro_rules! tell {
     ($($part:tt)*) => {{
-        stderr::write_line((format!($($part)*) + "\n").as_bytes());
+        let line = format!($($part)*) + "\n";
+        // An error's further lines are indented.
+        let priority = if line.starts_with("error") || line.starts_with(' ') { 3 } else { 4 };
+        stderr::write_with_priority(priority, line.as_bytes());
     }};
 }
 
@@ -352,8 +361,13 @@ fn run(command: Command) -> Result<(), RunError> {
                 advertise: join.advertise.unwrap_or_else(|| join.listen.to_string()),
                 dir: join.dir,
             };
+            let gateway = match join.http_port {
+                Some(port) => Gateway::Port(port),
+                None if join.no_http => Gateway::Off,
+                None => Gateway::Inherit,
+            };
             let enrolled = act_as(Account::prepare(&enrolment.dir)?, || {
-                enroll(&line, &enrolment, &mut |why| tell!("{why}"))
+                enroll_with(&line, &enrolment, gateway, &mut |why| tell!("{why}"))
             })?;
             answer(&format!(
                 "this host is {} ({}) of cluster {}; it holds no data yet\nnext   {}\n",

@@ -29,6 +29,7 @@ mod reference;
 mod resolver;
 mod rules;
 
+pub(crate) use self::http::INHERITED;
 pub use self::http::PlainHttp;
 pub(crate) use log_filter::log_filter;
 pub use reference::reference;
@@ -234,7 +235,7 @@ impl Config {
 
     /// Checks the text of a file; relative paths are relative to `path`'s directory.
     pub fn parse(path: &Path, text: &str, environment: &dyn Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
-        let raw: Raw = toml::from_str(text).map_err(|reason| ConfigError::Syntax {
+        let raw: Raw = toml::from_str(&http::without_replaced_section(text)).map_err(|reason| ConfigError::Syntax {
             path: path.to_owned(),
             reason: Box::new(reason),
         })?;
@@ -307,6 +308,7 @@ impl Config {
         let http_plain = r.optional("http.plain", raw.http.plain, String::new())?;
         let http_plain = r.checked("http.plain", PlainHttp::parse(&http_plain))?;
         http::gateway_files(&mut r, base, [raw.http.certificate, raw.http.key])?;
+        http::idle_timeout(&mut r, raw.http.idle_timeout_s)?;
         let otlp = r.optional("telemetry.otlp", raw.telemetry.otlp, String::new())?;
         let otlp = r.checked("telemetry.otlp", http::collector(&otlp))?;
         let request_metrics = r.switch("telemetry.request_metrics", raw.telemetry.request_metrics, true)?;
@@ -595,6 +597,14 @@ mod tests {
         assert_eq!(config.key, Path::new("/etc/isx/n2.key"));
         let names: Vec<_> = config.services.iter().map(|s| (s.name.as_str(), s.replicas)).collect();
         assert_eq!(names, [("campaign", 1), ("profile", 1)]);
+    }
+
+    #[test]
+    fn an_appended_http_section_replaces_the_inherited_one() {
+        let inherited = format!("{MINIMAL}\n{INHERITED}listen = \"127.0.0.1:8402\"\n");
+        let port = |text: &str| parse(text, &[]).expect("valid").http.map(|address| address.port());
+        assert_eq!(port(&inherited), Some(8402));
+        assert_eq!(port(&format!("{inherited}\n[http]\nlisten = \"127.0.0.1:9\"")), Some(9));
     }
 
     #[test]

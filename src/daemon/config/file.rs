@@ -91,6 +91,7 @@ pub(super) struct RawNetwork {
 pub(super) struct RawHttp {
     pub(super) listen: Option<String>,
     pub(super) plain: Option<String>,
+    pub(super) idle_timeout_s: Option<Quantity>,
     pub(super) certificate: Option<String>,
     pub(super) key: Option<String>,
 }

@@ -1,7 +1,12 @@
 //! The settings for HTTP. An address without TLS never leads off the machine.
+use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use isx_protocol::units::{SpanRange, parse_span};
+
+use super::file::Quantity;
 use super::resolver::Resolver;
 use super::{Config, ConfigError, quoted};
 
@@ -41,7 +46,45 @@ pub(super) fn gateway_files(r: &mut Resolver, base: &Path, given: [Option<String
     }
 }
 
+const IDLE_TIMEOUT: &str = "http.idle_timeout_s";
+/// A load balancer must close first. The one that waits longest, Google's, does so after 600 seconds.
+const IDLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(620);
+
+pub(super) fn idle_timeout(r: &mut Resolver, given: Option<Quantity>) -> Result<(), ConfigError> {
+    r.span(
+        IDLE_TIMEOUT,
+        given,
+        IDLE_TIMEOUT_DEFAULT,
+        SpanRange::new(1_000, 86_400_000),
+    )
+    .map(drop)
+}
+
+/// Precedes the section that `isxd join` writes for an inherited gateway.
+pub(crate) const INHERITED: &str =
+    "# Inherited from the cluster. An [http] section further down replaces this one.\n[http]\n";
+
+/// Scripts that are older than inheritance append their own `[http]` to the file, which TOML would refuse. Line numbers stay.
+pub(super) fn without_replaced_section(text: &str) -> Cow<'_, str> {
+    match text.split_once(INHERITED) {
+        Some((before, after)) if after.lines().any(|line| line.trim() == "[http]") => {
+            format!("{before}\n\n#{after}").into()
+        }
+        _ => text.into(),
+    }
+}
+
 impl Config {
+    /// How long the gateway keeps a connection that has no request.
+    pub fn http_idle_timeout(&self) -> Duration {
+        let setting = self.effective.iter().find(|setting| setting.key == IDLE_TIMEOUT);
+        let given = setting.and_then(|setting| match setting.value.parse() {
+            Ok(seconds) => Some(Duration::from_secs(seconds)),
+            Err(_) => parse_span(setting.value.trim_matches('"')).ok(),
+        });
+        given.unwrap_or(IDLE_TIMEOUT_DEFAULT)
+    }
+
     /// The operator's certificate chain and key for the gateway.
     pub fn gateway_files(&self) -> Option<[PathBuf; 2]> {
         let [chain, key] = GATEWAY_FILES.map(|key| {

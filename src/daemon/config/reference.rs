@@ -7,7 +7,7 @@ use isx_protocol::inspection::Setting;
 use isx_protocol::settings::{daemon_keys, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 31] = [
+pub(super) const KEYS: [(&str, &str); 32] = [
     (
         "cluster.id",
         "Cluster id: 26 characters, the same on every node. `isxctl cluster init` generates it.",
@@ -105,8 +105,12 @@ pub(super) const KEYS: [(&str, &str); 31] = [
         "Private key of `http.certificate`, without a passphrase, mode 0600 or 0640.",
     ),
     (
+        "http.idle_timeout_s",
+        "How long the gateway keeps a connection without a request. Keep it above the idle timeout of your load balancer, or some requests get a 502.",
+    ),
+    (
         "telemetry.otlp",
-        "OTLP/HTTP address of a local OpenTelemetry collector, such as `127.0.0.1:4318`. Requires a build with the `otlp` feature. If empty, spans are only logged.",
+        "OTLP/HTTP address of a local OpenTelemetry collector, such as `127.0.0.1:4318`. If empty, spans are only logged.",
     ),
     (
         "telemetry.request_metrics",

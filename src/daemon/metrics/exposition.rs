@@ -17,6 +17,10 @@ pub(crate) struct Sources<'a> {
     pub(crate) status: &'a NodeStatus,
     pub(crate) requests: &'a Requests,
     pub(crate) handlers: &'a [HandlerStats],
+    /// By service: its bytes in the shards that this node leads, and its quota.
+    pub(crate) services: &'a BTreeMap<&'a str, (u64, Option<u64>)>,
+    /// When the operator's certificate for the gateway ends. Unit: ms since 1970.
+    pub(crate) gateway_ends_ms: Option<u64>,
     /// Waits of requests for their turn.
     pub(crate) queue: &'a Histogram,
     pub(crate) log_sync: &'a Histogram,
@@ -87,6 +91,7 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     if let Some(&(_, cut_ms)) = last_backup {
         text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
     }
+    services(&mut text, sources);
     messages(&mut text, status);
     handlers::write(&mut text, sources.handlers, status.wall_ms);
     peers(&mut text, status);
@@ -98,7 +103,10 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     for (of, ends_ms) in [
         ("node", status.certificate_ends_ms),
         ("authority", sources.authority_ends_ms),
-    ] {
+    ]
+    .into_iter()
+    .chain(sources.gateway_ends_ms.map(|ends_ms| ("gateway", ends_ms)))
+    {
         let ends = ends_ms as f64 / 1e3;
         text.sample(
             "isx_certificate_not_after_timestamp_seconds",
@@ -154,6 +162,31 @@ fn requests(text: &mut Text, sources: &Sources<'_>) {
     let name = "isx_queue_duration_seconds";
     text.family(name, "histogram", "How long requests waited for their turn.");
     text.histogram(name, &[], sources.queue);
+}
+
+fn services(text: &mut Text, sources: &Sources<'_>) {
+    let name = "isx_service_bytes";
+    text.family(
+        name,
+        "gauge",
+        "Keys, documents, index entries and inboxes in the shards that this node leads.",
+    );
+    for (service, &(bytes, _)) in sources.services {
+        text.sample(name, &[("service", service)], bytes);
+    }
+    let name = "isx_service_quota_bytes";
+    text.family(
+        name,
+        "gauge",
+        "The quota of a service, for the sum of isx_service_bytes over all nodes.",
+    );
+    for (service, quota) in sources
+        .services
+        .iter()
+        .filter_map(|(service, (_, quota))| Some((service, (*quota)?)))
+    {
+        text.sample(name, &[("service", service)], quota);
+    }
 }
 
 fn disk(text: &mut Text, sources: &Sources<'_>) {

@@ -33,6 +33,8 @@ mod tests;
 pub use self::os::memory::defer_huge_pages;
 pub use self::os::stderr;
 pub use self::pki::enroll::{EnrollError, Enrolled, Enrolment, enroll};
+#[doc(hidden)]
+pub use self::pki::{enroll::enroll_with, inheritance::Gateway};
 pub use self::preflight::preflight;
 pub(crate) use self::telemetry::chain;
 pub use self::telemetry::log_to_stderr;
@@ -428,6 +430,12 @@ fn start(
     let (seed, server) = (loaded.material.key.clone(), loaded.server.clone());
     let (key, signs) = (loaded.facts.key_hash, config.ca_key.is_some());
     let counters = Arc::new(Counters::default());
+    for address in [Some(config.listen), config.http].into_iter().flatten() {
+        if surroundings.is_service {
+            let what = "an address to listen on";
+            os::address::wait_for(address, &notifier).map_err(|source| StartError::System { what, source })?;
+        }
+    }
     let bound = net::quic::bind(machine, config.listen, &seed, config.mtu_max, server, counters.clone());
     let (endpoint, door) = bound.map_err(|source| StartError::Bind {
         listen: config.listen,

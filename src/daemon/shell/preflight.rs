@@ -7,6 +7,8 @@ use std::path::Path;
 
 use rustix::fs::{Access, access};
 
+use super::os::clock::now_ms;
+use super::pki::material::Material;
 use super::telemetry::chain;
 use super::{StartError, check_files};
 use crate::config::{Config, PlainHttp};
@@ -33,7 +35,11 @@ pub fn preflight(config: &Config, is_installed: bool) -> Result<Vec<String>, Sta
         problems.next().map_or(Ok(()), Err)?;
     }
     let warnings = problems.map(|problem| format!("a start on this host would fail: {}", chain(&problem)));
-    Ok(warnings.chain(super::os::room::shortage(dir)).collect())
+    let gateway = Material::read(config)?.load(config)?.gateway;
+    let expired = gateway.filter(|validity| validity.left_ms(now_ms()) == 0);
+    let expired =
+        expired.map(|_| "the certificate in `http.certificate` has expired, so HTTP clients will refuse it".to_owned());
+    Ok(warnings.chain(super::os::room::shortage(dir)).chain(expired).collect())
 }
 
 /// A start sets the mode of every file, which only its owner may do.

@@ -37,7 +37,7 @@ pub const DAEMON_KEYS: [&str; 28] = [
 pub fn daemon_keys() -> impl Iterator<Item = &'static &'static str> {
     DAEMON_KEYS
         .iter()
-        .chain(&["http.certificate", "http.key", "runtime.leases"])
+        .chain(&["http.certificate", "http.key", "http.idle_timeout_s", "runtime.leases"])
 }
 
 /// Variables that `isxctl` reads.

@@ -209,6 +209,13 @@ impl Driver {
                 .findings
                 .extend(self.shared.credentials.findings(&self.shared.access));
             status.findings.extend(self.shared.peers.findings());
+            status.findings.extend(self.shared.places.finding());
+            status
+                .findings
+                .extend(self.shared.access.token_findings(clock::now_ms()));
+            for observation in self.shared.peers.observations().iter().chain(&self.shared.exits) {
+                observation.add_to(status);
+            }
             status.findings.extend(self.address_finding(status.uptime_ms));
             status.waits = isx_core::waits::told(&self.waits().0);
             status.load = self.load();
@@ -276,6 +283,13 @@ impl Driver {
             status,
             requests: &self.measured.requests,
             handlers: &self.node.handler_stats(),
+            services: &self.node.service_sizes(),
+            gateway_ends_ms: self
+                .shared
+                .credentials
+                .current()
+                .gateway
+                .map(|validity| validity.ends_ms),
             queue: &self.measured.queue,
             log_sync: &counters.log_sync,
             checkpoint: &counters.checkpoint,

@@ -8,6 +8,8 @@ use std::sync::{Mutex, PoisonError, RwLock};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+use super::expiry::{Expiry, ends_soon};
+use crate::shell::os::clock;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
@@ -93,6 +95,7 @@ struct Links {
 pub(in crate::shell) struct Access {
     /// `None` until the node has a map.
     tokens: RwLock<Option<BTreeMap<TokenHash, HttpToken>>>,
+    expiry: Mutex<Expiry>,
     key: hmac::Key,
     links: Mutex<Links>,
     revocations: watch::Sender<Revocations>,
@@ -103,6 +106,7 @@ impl Access {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &ring::rand::SystemRandom::new());
         Self {
             tokens: RwLock::default(),
+            expiry: Mutex::default(),
             revocations: watch::Sender::default(),
             links: Mutex::default(),
             key: key.expect("the operating system gives randomness"),
@@ -111,7 +115,32 @@ impl Access {
 
     /// Replaces all tokens.
     pub(in crate::shell) fn learn(&self, tokens: &BTreeMap<TokenHash, HttpToken>) {
-        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = Some(tokens.clone());
+        let old = self
+            .tokens
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .replace(tokens.clone());
+        self.expiry().learn(&old.unwrap_or_default(), tokens, clock::now_ms());
+    }
+
+    /// Records that a request shows this token. Returns the refusal if it is known to have expired.
+    pub(super) fn note_use(&self, hash: TokenHash, now_ms: u64) -> Option<String> {
+        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        match tokens.as_ref()?.get(&hash) {
+            Some(token) if !ends_soon(token, now_ms) => None,
+            listed => self.expiry().used(hash, listed, now_ms),
+        }
+    }
+
+    pub(in crate::shell) fn token_findings(&self, now_ms: u64) -> Vec<String> {
+        let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
+        tokens
+            .as_ref()
+            .map_or_else(Vec::new, |listed| self.expiry().findings(listed, now_ms))
+    }
+
+    fn expiry(&self) -> std::sync::MutexGuard<'_, Expiry> {
+        self.expiry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(in crate::shell) fn learn_list(&self, list: &Arc<AccessList>) {

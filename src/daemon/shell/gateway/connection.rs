@@ -40,7 +40,7 @@ use isx_protocol::message::Principal;
 const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Headers of a request.
 const HEADERS_MAX: usize = 64;
-/// A connection that waits for so long for the head of its next request, or for the rest of it, is closed.
+/// A connection whose caller has not identified itself by then is closed.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Questions of one connection that have no answer yet: one, or those of a stream of changes.
 const IN_HAND_MAX: usize = 256;
@@ -124,7 +124,7 @@ pub(super) async fn serve(
     let answer = service_fn(|request| async move { Ok::<_, Infallible>(connection.answer(request).await) });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(connection.shared.config.http_idle_timeout())
         .max_buf_size(HEAD_BYTES_MAX)
         .writev(false)
         .max_headers(HEADERS_MAX)
@@ -190,7 +190,10 @@ impl Connection {
         let Standing::Inside { pass, caller, .. } = &**self.lock() else {
             return None;
         };
-        (pass.token == Some(hash) && self.shared.access.honours(pass, now_ms())).then(|| caller.clone())
+        let (access, now_ms) = (&self.shared.access, now_ms());
+        let is_valid =
+            pass.token == Some(hash) && access.honours(pass, now_ms) && access.note_use(hash, now_ms).is_none();
+        is_valid.then(|| caller.clone())
     }
 
     fn identify(&self, headers: &HeaderMap) -> Result<Pass, WireError> {
@@ -201,6 +204,10 @@ impl Connection {
                     Code::NotServing,
                     "this node has just started, and does not know the tokens yet",
                 ));
+            }
+            let hash = header.to_str().ok().and_then(bearer_hash);
+            if let Some(text) = hash.and_then(|hash| access.note_use(hash, now_ms())) {
+                return Err(WireError::new(Code::Forbidden, text));
             }
             let text = "this node does not know the token: it is misspelt, was revoked, or has ended. Make a new one: isxctl token create --http --role viewer";
             let pass = header.to_str().ok().and_then(|header| access.bearer(header, now_ms()));

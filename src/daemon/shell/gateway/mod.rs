@@ -6,6 +6,7 @@
 //! ```
 //! A caller has a session like a stream over QUIC, so the same rules hold: the principal's account, fair turns, rights, audit.
 pub(super) mod access;
+mod expiry;
 mod malformed;
 pub(super) mod steady;
 

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
@@ -24,6 +25,7 @@ const CLIENTS_PER_CERTIFICATE_MAX: usize = 1024;
 const _: () = assert!(STRANGERS_PER_ADDRESS_MAX < STRANGERS_MAX && CLIENTS_PER_CERTIFICATE_MAX < CLIENTS_MAX);
 /// When one of those may be free again. Unit: ms.
 const RETRY_MS: u32 = 1_000;
+const REFUSAL_REPORTED: Duration = Duration::from_secs(10);
 /// The gateway gets these under any limit on open files. Unit: sockets.
 const SOCKETS_MIN: usize = 16;
 /// Sockets that no place counts on: a new connection needs one before it can displace another. Unit: sockets.
@@ -72,6 +74,7 @@ pub(in crate::shell) struct Places {
 
 #[derive(Debug, Default)]
 struct Taken {
+    last_refusal: Option<(Instant, String)>,
     next: u64,
     greeted: Crowd,
     /// Separate from `greeted`, so that a burst over HTTP displaces no peer.
@@ -186,6 +189,24 @@ impl Places {
 
     /// For a caller with the certificate of `name`. No caller makes room for another here.
     pub(in crate::shell) fn client(self: &Arc<Self>, name: &str, transport: Transport) -> Result<Place, WireError> {
+        let place = self.admit_client(name, transport);
+        if let Err(error) = &place {
+            self.lock().last_refusal = Some((Instant::now(), error.text.clone()));
+        }
+        place
+    }
+
+    /// Reports the latest refusal of a client's connection for a while.
+    pub(in crate::shell) fn finding(&self) -> Option<String> {
+        let taken = self.lock();
+        let (_, text) = taken
+            .last_refusal
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < REFUSAL_REPORTED)?;
+        Some(format!("CALLER_THROTTLED it refuses connections: {text}"))
+    }
+
+    fn admit_client(self: &Arc<Self>, name: &str, transport: Transport) -> Result<Place, WireError> {
         let mut taken = self.lock();
         let busy = |text: String| WireError {
             retry_after_ms: RETRY_MS,

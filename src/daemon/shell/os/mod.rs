@@ -1,4 +1,5 @@
 //! The operating system: clocks, signals, systemd, standard error and resource limits.
+pub(super) mod address;
 pub(super) mod clock;
 pub(super) mod data_files;
 pub(crate) mod exits;

@@ -3,7 +3,7 @@
 //! One thread writes. A full queue drops its oldest lines, because the newest say why a node stopped.
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::io::Errno;
@@ -40,6 +40,22 @@ pub fn start_queue() {
         let thread = std::thread::Builder::new().name("isx-stderr".to_owned());
         queue.has_thread = thread.spawn(drain).is_ok();
     }
+}
+
+/// Like [`write_line`]. In the journal, each line gets this syslog priority, such as 3 for an error.
+#[doc(hidden)]
+pub fn write_with_priority(priority: u8, text: &[u8]) {
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+        // A process inherits the variable even if its standard error is redirected.
+        let own = rustix::fs::fstat(std::io::stderr()).map(|stat| format!("{}:{}", stat.st_dev, stat.st_ino));
+        std::env::var("JOURNAL_STREAM").is_ok_and(|journal| own == Ok(journal))
+    });
+    if !*IS_JOURNAL {
+        return write_line(text);
+    }
+    let prefix = format!("<{priority}>");
+    let lines = text.split_inclusive(|&byte| byte == b'\n');
+    write_line(&Vec::from_iter(lines.flat_map(|line| [prefix.as_bytes(), line])).concat());
 }
 
 /// Writes a line that has its newline, or queues it after [`start_queue`]. Errors are only counted.

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::timeout;
 
+use super::inheritance::Gateway;
 use super::join::named_signers;
 use crate::config::{Config, ConfigError};
 use crate::shell::net::transport::transport;
@@ -160,13 +161,23 @@ fn check(enrolment: &Enrolment) -> Result<(), EnrollError> {
 
 /// Joins the cluster of a join line; where a person has to say yes, waits for it. `waits` is told why, once.
 pub fn enroll(line: &str, enrolment: &Enrolment, waits: &mut dyn FnMut(&str)) -> Result<Enrolled, EnrollError> {
+    enroll_with(line, enrolment, Gateway::Off, waits)
+}
+
+/// Like [`enroll`], with an HTTP gateway. `waits` is also told if the node gets none.
+pub fn enroll_with(
+    line: &str,
+    enrolment: &Enrolment,
+    gateway: Gateway,
+    waits: &mut dyn FnMut(&str),
+) -> Result<Enrolled, EnrollError> {
     let line: JoinLine = line.parse()?;
     check(enrolment)?;
     let config = enrolment.dir.join(CONFIG);
     let joining = Joining::begin(&enrolment.dir, &enrolment.name, line.pin)?;
     let request = joining.request();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let joined = runtime.block_on(async {
+    let mut joined = runtime.block_on(async {
         let mut is_told = false;
         let began = Instant::now();
         loop {
@@ -200,8 +211,11 @@ pub fn enroll(line: &str, enrolment: &Enrolment, waits: &mut dyn FnMut(&str)) ->
     }
     // The certificate is for our key, or this fails.
     server_config(&joined.ca_pem, &joined.certificate_pem, &request.key_pem)?;
+    let http = gateway
+        .section(enrolment.listen, &mut joined)
+        .inspect_err(|warning| waits(warning));
     let own = (joined.node.id, joined.node.name.as_str());
-    let text = config_text(enrolment, joined.cluster, own, &joined.seeds);
+    let text = config_text(enrolment, joined.cluster, own, &joined.seeds) + &http.unwrap_or_default();
     Config::parse(&config, &text, &|_| None).map_err(Box::new)?;
     joining.finish(&NodeFiles {
         cluster: joined.cluster,

@@ -171,7 +171,7 @@ impl Joins {
         Some((waiting.session, waiting.tag, response))
     }
 
-    fn certify(&self, node: NodeInfo, csr_pem: &str, map: &ShardMap) -> Response {
+    fn certify(&self, mut node: NodeInfo, csr_pem: &str, map: &ShardMap) -> Response {
         let current = self.shared.credentials.current();
         let Some(authority) = current.node_signer() else {
             return Response::Error(keyless(&[]));
@@ -179,6 +179,7 @@ impl Joins {
         match authority.sign_node_request_at(csr_pem, node.id, &node.name, &hosts_at(&self.shared, &node.address)) {
             Ok(certificate_pem) => {
                 tracing::info!(node = %node.id, name = node.name, address = node.address, "{} may join", node.id);
+                super::inheritance::describe(&self.shared.config, &mut node);
                 let members = map.nodes.values();
                 Response::Joined(Box::new(Joined {
                     cluster: self.shared.cluster,

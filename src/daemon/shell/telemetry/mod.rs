@@ -10,7 +10,9 @@ use std::io::IsTerminal as _;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
@@ -107,7 +109,9 @@ counters! {
 pub fn log_to_stderr(format: LogFormat, level: &str) {
     let filter = log_filter(level).unwrap_or_else(|_| Targets::new().with_default(LevelFilter::INFO));
     let filtered = tracing_subscriber::registry().with(filter);
-    let lines = tracing_subscriber::fmt::layer().with_writer(|| Kept).with_target(false);
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(Kept(Level::INFO))
+        .with_target(false);
     // systemd sets it when standard error is its journal.
     let in_journal = std::env::var_os("JOURNAL_STREAM").is_some() && !std::io::stderr().is_terminal();
     let is_json = match format {
@@ -128,7 +132,19 @@ pub fn log_to_stderr(format: LogFormat, level: &str) {
 static LATEST: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
 
 /// Standard error, with a copy in [`LATEST`].
-struct Kept;
+struct Kept(Level);
+
+impl MakeWriter<'_> for Kept {
+    type Writer = Self;
+
+    fn make_writer(&self) -> Self {
+        Self(self.0)
+    }
+
+    fn make_writer_for(&self, event: &tracing::Metadata<'_>) -> Self {
+        Self(*event.level())
+    }
+}
 
 impl std::io::Write for Kept {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
@@ -137,7 +153,13 @@ impl std::io::Write for Kept {
         let over = latest.len().saturating_sub(LOG_KEPT_BYTES);
         latest.drain(..over);
         drop(latest);
-        stderr::write_line(line);
+        let priority = match self.0 {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => 6,
+            _ => 7,
+        };
+        stderr::write_with_priority(priority, line);
         Ok(line.len())
     }
 
