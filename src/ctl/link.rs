@@ -4,10 +4,10 @@ pub(crate) mod amount;
 pub(crate) mod gateway;
 pub(crate) mod handlers;
 pub(crate) mod inspect;
-pub(crate) mod probe;
 #[cfg(test)]
 pub(crate) mod sample;
 pub(crate) mod shard;
+mod statuses;
 pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
@@ -22,11 +22,11 @@ use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{span, timestamp};
-use crate::screen::waiting;
 use isx_client::{Client, ClientError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::level::NodeLevels;
+use isx_protocol::observation::Observation;
 use isx_protocol::op::Intent;
 use isx_protocol::operator::Policy;
 use isx_protocol::request::{NodeStatus, Request, Response};
@@ -40,8 +40,12 @@ pub(crate) struct Cluster {
     pub(crate) answered: BTreeMap<NodeId, NodeStatus>,
     /// Members that did not answer, with the reason.
     pub(crate) silent: BTreeMap<NodeId, String>,
-    /// Their ports, where a probe was possible.
-    pub(crate) ports: BTreeMap<NodeId, probe::Port>,
+    /// Members that answered only through a peer.
+    pub(crate) relayed: BTreeMap<NodeId, statuses::Relay>,
+    /// What this machine finds at the addresses of both, where a probe was possible.
+    pub(crate) ports: BTreeMap<NodeId, isx_protocol::observation::Reach>,
+    /// The statuses have only what a user with a scope may see.
+    pub(crate) is_scoped: bool,
     /// By id; each the newest descriptor any node told.
     pub(crate) shards: BTreeMap<ShardId, ShardDescriptor>,
     pub(crate) services: Services,
@@ -58,21 +62,7 @@ pub(crate) struct Cluster {
     pub(crate) handlers: handlers::Handlers,
     /// The same.
     pub(crate) schemas: Vec<isx_protocol::schema::bundle::SchemaText>,
-}
-
-/// What each node says of itself. Who waits is told which of them have not answered.
-async fn statuses(
-    env: &Environment,
-    client: &Client,
-    limit: Duration,
-) -> Vec<(NodeInfo, Result<NodeStatus, ClientError>)> {
-    let told = |silent: &[NodeInfo]| {
-        let names: Vec<&str> = silent.iter().map(|node| node.name.as_str()).collect();
-        if env.global.watch.is_none() && !names.is_empty() {
-            waiting::wait_for(format!("waiting for {}", names.join(", ")));
-        }
-    };
-    client.statuses_telling(limit, told).await
+    pub(crate) settings: BTreeMap<NodeId, Vec<isx_protocol::inspection::Setting>>,
 }
 
 /// The newest descriptor of each shard that still exists. A node can report a replica for seconds after its service was dropped
@@ -119,61 +109,95 @@ pub(crate) struct Messages {
 /// hold up the picture of the others.
 pub(crate) const NODE_LIMIT: Duration = Duration::from_millis(600);
 
+/// What a command needs beside the nodes' statuses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Statuses,
+    /// The figures of handlers, the schemas and the nodes' settings.
+    Findings,
+    /// The same, or for a user with a scope the part that it may see.
+    Scope,
+}
+
 impl Cluster {
     pub(crate) async fn ask(env: &Environment) -> Result<Self, CtlError> {
-        Self::survey(env, false).await
+        Self::survey(env, Extent::Statuses).await
     }
 
-    /// Also asks for the figures of the handlers.
+    /// Also asks for the figures of the handlers, and for all else that findings need.
     pub(crate) async fn ask_with_handlers(env: &Environment) -> Result<Self, CtlError> {
-        Self::survey(env, true).await
+        Self::survey(env, Extent::Findings).await
     }
 
-    async fn survey(env: &Environment, with_handlers: bool) -> Result<Self, CtlError> {
+    /// The same. A user with a scope is not refused, and gets the shards and handlers of its services.
+    pub(crate) async fn ask_within_scope(env: &Environment) -> Result<Self, CtlError> {
+        Self::survey(env, Extent::Scope).await
+    }
+
+    async fn survey(env: &Environment, extent: Extent) -> Result<Self, CtlError> {
         let began = Instant::now();
         let client = env.connect().await?;
         let limit = NODE_LIMIT.max(began.elapsed() * 4).min(env.global.timeout);
-        let mut cluster = Self::gather(env, &client, statuses(env, &client, limit)).await;
-        if with_handlers && let Ok(cluster) = &mut cluster {
-            cluster.ask_handlers(env, &client).await;
-            let request = Request::ShowSchemas { service: None };
-            if cluster.leads_directory().is_some() {
-                match client.request_within(request, cluster.patience(env)).await {
-                    Ok(Response::Schemas(records)) => {
-                        cluster.schemas = records.into_iter().map(|record| record.schema).collect();
-                    }
-                    // A user with a scope gets no findings about the whole cluster.
-                    Err(error) if handlers::has_code(&error, isx_protocol::error::Code::Forbidden) => {}
-                    Ok(_) => env.say(&format!("the schemas were not checked: {}", unexpected().message)),
-                    Err(error) => env.say(&format!("the schemas were not checked: {}", why(error))),
-                }
+        let mut is_scoped = false;
+        let statuses = async {
+            let mut statuses = statuses::direct(env, &client, limit).await;
+            is_scoped = extent == Extent::Scope && statuses::within_scope(&client, &mut statuses, limit).await;
+            statuses
+        };
+        let mut cluster = Self::gather(env, &client, statuses, limit).await;
+        if let Ok(cluster) = &mut cluster {
+            cluster.is_scoped = is_scoped;
+            if extent != Extent::Statuses {
+                cluster.ask_handlers(env, &client).await;
+            }
+            if extent != Extent::Statuses && !is_scoped {
+                (cluster.schemas, cluster.settings) =
+                    tokio::join!(cluster.ask_schemas(env, &client), cluster.ask_settings(env, &client));
             }
         }
         client.close().await;
         let mut cluster = cluster?;
-        let silent = cluster
-            .nodes
-            .iter()
-            .filter(|node| cluster.silent.contains_key(&node.id));
-        let probes = silent.map(|node| async { Some((node.id, probe::port(&node.address).await?)) });
-        cluster.ports = futures_util::future::join_all(probes)
-            .await
-            .into_iter()
-            .flatten()
-            .collect();
+        let is_unreached =
+            |node: &&NodeInfo| cluster.silent.contains_key(&node.id) || cluster.relayed.contains_key(&node.id);
+        let probe = async |node: &NodeInfo| Some((node.id, isx_dial::probe::reach(&node.address).await?));
+        let probes = futures_util::future::join_all(cluster.nodes.iter().filter(is_unreached).map(probe)).await;
+        cluster.ports = probes.into_iter().flatten().collect();
         Ok(cluster)
+    }
+
+    async fn ask_schemas(&self, env: &Environment, client: &Client) -> Vec<isx_protocol::schema::bundle::SchemaText> {
+        if self.leads_directory().is_none() {
+            return Vec::new();
+        }
+        let failure = match client
+            .request_within(Request::ShowSchemas { service: None }, self.patience(env))
+            .await
+        {
+            Ok(Response::Schemas(records)) => return records.into_iter().map(|record| record.schema).collect(),
+            Ok(_) => unexpected().message,
+            Err(error) => why(error),
+        };
+        env.say(&format!("the schemas were not checked: {failure}"));
+        Vec::new()
     }
 
     /// Asks over an open connection, and gives each node the full timeout. For commands that act on the answer.
     pub(crate) async fn poll(env: &Environment, client: &Client) -> Result<Self, CtlError> {
         client.map().await?;
-        Self::gather(env, client, client.statuses_within(env.global.timeout)).await
+        Self::gather(
+            env,
+            client,
+            client.statuses_within(env.global.timeout),
+            env.global.timeout,
+        )
+        .await
     }
 
     async fn gather(
         env: &Environment,
         client: &Client,
-        statuses: impl Future<Output = Vec<(NodeInfo, Result<NodeStatus, ClientError>)>>,
+        statuses: impl Future<Output = statuses::Statuses>,
+        limit: Duration,
     ) -> Result<Self, CtlError> {
         let (mut nodes, mut answered, mut silent) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
         let asked = Instant::now();
@@ -201,6 +225,7 @@ impl Cluster {
             let tried = tried.map(|(node, why)| (named(node), why)).collect();
             return Err(ClientError::Unreachable { tried }.into());
         }
+        let relayed = statuses::relay(client, &mut answered, &mut silent, limit).await;
         let took_ms = asked.elapsed().as_millis() as u64;
         let map = client.cached_map();
         let is_waiting = |node: &&NodeInfo| node.membership == Membership::Pending;
@@ -224,7 +249,10 @@ impl Cluster {
             answered,
             silent,
             shards,
+            relayed,
             ports: BTreeMap::new(),
+            is_scoped: false,
+            settings: BTreeMap::new(),
             handlers: Default::default(),
             schemas: Vec::new(),
             services: Services::of(&map),
@@ -316,6 +344,12 @@ impl Cluster {
             .min()
     }
 
+    /// Everything that the nodes have observed, with the node that reports it.
+    pub(crate) fn observations(&self) -> impl Iterator<Item = (NodeId, Observation)> {
+        let statuses = self.answered.iter();
+        statuses.flat_map(|(&node, status)| Observation::all_of(status).map(move |observation| (node, observation)))
+    }
+
     /// Everything that waits, with the node that reports it.
     pub(crate) fn waits(&self) -> impl Iterator<Item = (NodeId, &Wait)> {
         let statuses = self.answered.iter();
@@ -385,6 +419,12 @@ impl Cluster {
         ];
         if !because.is_empty() {
             envelope.push(("missingBecause", because.into()));
+        }
+        if !self.relayed.is_empty() {
+            envelope.push((
+                "answeredThroughPeers",
+                json!(names(self.relayed.keys().copied().collect())),
+            ));
         }
         if self.takes_stale {
             envelope.push(("stale", json!(self.stale())));

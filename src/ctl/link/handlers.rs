@@ -40,10 +40,12 @@ impl Cluster {
             .answered
             .iter()
             .filter(|(_, status)| NodeLevels::of(status).active >= level::HANDLERS);
+        let relayed = &self.relayed;
         let asked = nodes.map(|(&node, _)| async move {
+            let via = relayed.get(&node).map_or(node, |relay| relay.via);
             (
                 node,
-                timeout(patience, client.ask(node, Request::HandlerStats(node))).await,
+                timeout(patience, client.ask(via, Request::HandlerStats(node))).await,
             )
         });
         for (node, answer) in join_all(asked).await {

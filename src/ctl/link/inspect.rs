@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::{Cluster, NODE_LIMIT, ask, unexpected, why};
 use crate::environment::Environment;
@@ -10,7 +11,7 @@ use crate::error::CtlError;
 use isx_client::Client;
 use isx_protocol::events::{ClusterEvent, EventFilter};
 use isx_protocol::id::NodeId;
-use isx_protocol::inspection::{Inspected, Topic};
+use isx_protocol::inspection::{Inspected, Setting, Topic};
 use isx_protocol::operator::{Question, Told};
 use isx_protocol::request::{Request, Response};
 
@@ -35,7 +36,7 @@ impl Cluster {
     /// Asks the nodes that answered before. Those that do not now count as silent from here on.
     pub(crate) async fn inspect(&mut self, client: &Client, topic: Topic) -> BTreeMap<NodeId, Inspected> {
         let mut found = BTreeMap::new();
-        for (node, answer) in each(client, self.answered.keys().copied(), &Request::Inspect(topic)).await {
+        for (node, answer) in each(client, self.reached_directly(), &Request::Inspect(topic)).await {
             match answer {
                 Ok(Response::Inspected(inspected)) => _ = found.insert(node, *inspected),
                 other => {
@@ -46,6 +47,26 @@ impl Cluster {
             }
         }
         found
+    }
+
+    /// No peer relays an inspection.
+    fn reached_directly(&self) -> Vec<NodeId> {
+        let nodes = self.answered.keys().copied();
+        nodes.filter(|node| !self.relayed.contains_key(node)).collect()
+    }
+
+    /// The settings of the nodes that answer in time.
+    pub(super) async fn ask_settings(&self, env: &Environment, client: &Client) -> BTreeMap<NodeId, Vec<Setting>> {
+        let ask =
+            async |node| match timeout(self.patience(env), client.ask(node, Request::Inspect(Topic::Config))).await {
+                Ok(Ok(Response::Inspected(inspected))) => match *inspected {
+                    Inspected::Config(settings) => Some((node, settings)),
+                    _ => None,
+                },
+                _ => None,
+            };
+        let answers = futures_util::future::join_all(self.reached_directly().into_iter().map(ask)).await;
+        answers.into_iter().flatten().collect()
     }
 
     /// How long a question that only adds to the picture may take.

@@ -39,6 +39,9 @@ pub(crate) fn cluster() -> Cluster {
     let answered = nodes.iter().map(|node| (node.id, status(node.id, &shards)));
     Cluster {
         ports: Default::default(),
+        relayed: Default::default(),
+        settings: Default::default(),
+        is_scoped: false,
         handlers: Default::default(),
         schemas: Vec::new(),
         answered: answered.collect(),

@@ -2,6 +2,8 @@
 pub(crate) mod findings;
 pub(crate) mod handlers;
 pub(crate) mod hosts;
+mod network;
+pub(crate) mod nodes;
 pub(crate) mod rules;
 mod schemas;
 mod shards;

@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 
 use super::findings::{Found, Severity};
+use super::hosts;
 use crate::link::{Cluster, ShardHealth};
 use crate::render::shell::command;
 use crate::render::text::{span, timestamp};
@@ -52,13 +53,17 @@ pub(super) fn look(cluster: &Cluster, found: &mut Found) {
 
 /// States that follow from which copies answer.
 fn states<'a>(cluster: &Cluster, in_state: &dyn Fn(&str) -> Vec<&'a ShardHealth<'a>>, found: &mut Found) {
+    let no_quorum = match cluster
+        .down()
+        .all(|(node, _)| hosts::is_known_to_be_down(cluster, node))
+    {
+        true => "too few replicas up: reads and writes are refused",
+        false => {
+            "too few replicas can be reached, so reads and writes fail here; the others may be down or beyond a partition"
+        }
+    };
     for (state, code, severity, what) in [
-        (
-            "no quorum",
-            "SHARD_NO_QUORUM",
-            Severity::Critical,
-            "too few replicas up: reads and writes are refused; if their disks are lost, use `isxctl recover`",
-        ),
+        ("no quorum", "SHARD_NO_QUORUM", Severity::Critical, no_quorum),
         (
             "starting",
             "SHARD_NO_LEADER",

@@ -22,7 +22,6 @@ use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
 /// Every request causes these for a moment. They are a reason from this age on. Unit: ms.
 const NOTICED_FROM_MS: u64 = 500;
 const LACKS_LEADER: [WaitCode; 3] = [WaitCode::NoQuorum, WaitCode::LeaderSilent, WaitCode::Election];
-const RECOVER: &str = "start the missing nodes; only if their disks are lost, use `isxctl recover`";
 /// Shards or nodes that are followed where many have the same trouble.
 const FOLLOWED_MAX: usize = 4;
 
@@ -150,7 +149,7 @@ impl<'a> Finder<'a> {
             WaitCode::DiskSlow => Some(format!("relieve or replace the disk of {name}")),
             WaitCode::DiskShort | WaitCode::DiskFull => Some(format!("free space on the disk of {name}")),
             WaitCode::NodeRefused => Some(hosts::replacement(cluster, &name)),
-            WaitCode::NoQuorum => Some(RECOVER.to_owned()),
+            WaitCode::NoQuorum => Some(hosts::restore_quorum(cluster)),
             WaitCode::Frozen if matches!(wait.of, Object::Shard(id) if cluster.shards.get(&id).is_some_and(|shard| shard.is_restoring())) => {
                 Some("isxctl health RESTORE_UNFINISHED".to_owned())
             }
@@ -312,7 +311,7 @@ impl<'a> Finder<'a> {
             Cause::new(code.word(), id, rest)
                 .lasting(for_ms)
                 .until(code.until())
-                .next((code == WaitCode::NoQuorum).then(|| RECOVER.to_owned()))
+                .next((code == WaitCode::NoQuorum).then(|| hosts::restore_quorum(cluster)))
                 .because(causes),
         )
     }

@@ -1,0 +1,130 @@
+//! Faults of the paths between nodes, and between this machine and the nodes.
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use super::hosts::Diagnosis;
+use crate::link::Cluster;
+use isx_protocol::id::NodeId;
+use isx_protocol::observation::{Observation, Reach};
+use isx_protocol::waits::some_of;
+
+pub(super) const SMALL_MTU: &str = "the path drops datagrams of 1,200 bytes, and passes small ones";
+
+pub(super) fn raise_mtu(name: &str) -> String {
+    format!("raise the MTU of the network of {name} to at least 1,280")
+}
+
+/// The host of an address, unless it is an IP address.
+pub(super) fn host_name(address: &str) -> Option<&str> {
+    let (host, _) = address.rsplit_once(':')?;
+    address.parse::<SocketAddr>().is_err().then_some(host)
+}
+
+/// The faulty paths that are put down to this node, each with its figure. A path counts for the end that has more faulty paths.
+fn blamed(
+    cluster: &Cluster,
+    node: NodeId,
+    faulty: impl Fn(Observation) -> Option<(NodeId, u64)>,
+) -> BTreeMap<NodeId, u64> {
+    let mut paths: BTreeMap<NodeId, BTreeMap<NodeId, u64>> = BTreeMap::new();
+    for (from, (to, figure)) in cluster
+        .observations()
+        .filter_map(|(from, seen)| Some((from, faulty(seen)?)))
+    {
+        for (one, other) in [(from, to), (to, from)] {
+            let worst = paths.entry(one).or_default().entry(other).or_default();
+            *worst = figure.max(*worst);
+        }
+    }
+    let rank = |node: NodeId| (paths.get(&node).map_or(0, BTreeMap::len), node);
+    let mut own = paths.get(&node).cloned().unwrap_or_default();
+    own.retain(|&other, _| rank(node) > rank(other));
+    own
+}
+
+/// A fault of the paths between this node and its peers, with its code.
+pub(super) fn between_nodes(cluster: &Cluster, node: NodeId) -> Option<(&'static str, Diagnosis)> {
+    let name = cluster.node_name(node);
+    let names = |paths: &BTreeMap<NodeId, u64>| some_of(paths.keys().map(|&other| cluster.node_name(other)));
+    let narrow = blamed(cluster, node, |seen| match seen {
+        Observation::PeerProbed {
+            node,
+            reach: Reach::OnlySmall,
+        } => Some((node, 0)),
+        _ => None,
+    });
+    if !narrow.is_empty() {
+        let what = format!("cannot exchange messages with {}: {SMALL_MTU}", names(&narrow));
+        return Some((
+            "PATH_MTU",
+            Diagnosis {
+                what,
+                remedy: raise_mtu(&name),
+            },
+        ));
+    }
+    let lossy = blamed(cluster, node, |seen| match seen {
+        Observation::PacketLoss { node, percent } => Some((node, percent)),
+        _ => None,
+    });
+    let what = format!(
+        "loses up to {} % of the packets to and from {}",
+        lossy.values().max()?,
+        names(&lossy)
+    );
+    let remedy = format!("repair the network of {name}; `ip -s link` and `netstat -su` show drops");
+    Some(("PACKET_LOSS", Diagnosis { what, remedy }))
+}
+
+/// For a node that answers its peers, but not this machine.
+pub(super) fn from_this_machine(cluster: &Cluster, node: NodeId) -> Option<Diagnosis> {
+    let (relay, name) = (cluster.relayed.get(&node)?, cluster.node_name(node));
+    let address = &cluster.nodes.iter().find(|info| info.id == node)?.address;
+    let is_other = relay.why.contains("another ");
+    let (cause, remedy) = match (cluster.ports.get(&node), host_name(address)) {
+        (Some(Reach::OnlySmall), _) => (SMALL_MTU.to_owned(), raise_mtu("this machine")),
+        (Some(Reach::Unresolved), Some(host)) => (format!("{host} does not resolve here"), dns_remedy(host)),
+        (reach, Some(host)) if is_other || reach == Some(&Reach::Closed) => {
+            (format!("{host} leads to another host"), dns_remedy(host))
+        }
+        (Some(Reach::Answers), _) if !is_other => (
+            format!("it answers probes, so it is busy or packets are lost ({})", relay.why),
+            format!("check the load of {name} and the network of this machine"),
+        ),
+        (_, host) => (
+            relay.why.clone(),
+            format!(
+                "allow UDP from this machine to {address}{}",
+                host.map_or("", |_| ", and check that name's DNS record")
+            ),
+        ),
+    };
+    let what = format!(
+        "answers through {}, but not this machine: {cause}",
+        cluster.node_name(relay.via)
+    );
+    Some(Diagnosis { what, remedy })
+}
+
+pub(super) fn dns_remedy(host: &str) -> String {
+    format!("correct the DNS record of {host}")
+}
+
+/// What this machine and the peers find at the address of a node.
+pub(super) fn probes(cluster: &Cluster, node: NodeId) -> Vec<Reach> {
+    let of_peers = cluster.observations().filter_map(|(_, seen)| match seen {
+        Observation::PeerProbed { node: probed, reach } if probed == node => Some(reach),
+        _ => None,
+    });
+    of_peers.chain(cluster.ports.get(&node).copied()).collect()
+}
+
+/// The peers that cannot resolve the name of this node.
+pub(super) fn unresolved_on(cluster: &Cluster, node: NodeId) -> BTreeSet<String> {
+    let unresolved = Observation::PeerProbed {
+        node,
+        reach: Reach::Unresolved,
+    };
+    let peers = cluster.observations().filter(|(_, seen)| *seen == unresolved);
+    peers.map(|(peer, _)| cluster.node_name(peer)).collect()
+}
