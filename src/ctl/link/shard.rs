@@ -23,6 +23,8 @@ pub(crate) struct ShardHealth<'a> {
     quarantined: usize,
     /// Voters whose files were deleted. They serve until their node stops.
     without_files: usize,
+    /// Sound voters that must be left out, so that the others all reach each other.
+    cut_off: usize,
     /// Voters on nodes that answered and have no such copy: it is being made or taken away.
     absent: usize,
     /// Voters on nodes whose answer had no room for all of their copies.
@@ -52,8 +54,10 @@ impl ShardHealth<'_> {
 
     /// Voters that may still go before the shard refuses writes; negative: it does already.
     pub(crate) fn tolerance(&self) -> i64 {
-        let spare = (self.up + self.absent + self.untold) as i64 - self.majority() as i64;
-        let serves = self.needs_quarantined() || spare + self.without_files as i64 >= 0;
+        let spare = (self.up + self.absent + self.untold) as i64 - (self.majority() + self.cut_off) as i64;
+        // A leader needs no links between its followers.
+        let followers = if self.leader.is_some() { self.cut_off } else { 0 };
+        let serves = self.needs_quarantined() || spare + (self.without_files + followers) as i64 >= 0;
         if serves { spare.max(0) } else { spare }
     }
 
@@ -168,15 +172,15 @@ impl Cluster {
 
     pub(crate) fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
         let of = |replica: &ReplicaDescriptor| said(self.answered.get(&replica.node), shard.id);
-        let (mut up, mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0, 0);
-        let mut without_files = 0;
+        let (mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0);
+        let (mut without_files, mut sound) = (0, Vec::new());
         for replica in shard.replicas.iter().filter(|replica| replica.role.votes()) {
             voters += 1;
             match of(replica) {
                 Said::Copy(copy) if matches!(copy.state.as_str(), "recovering" | "diverged") => {}
                 Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
                 Said::Copy(_) if self.has_lost_files(replica.node) => without_files += 1,
-                Said::Copy(_) => up += 1,
+                Said::Copy(_) => sound.push(replica.node),
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,
                 Said::Nothing => {}
@@ -208,9 +212,10 @@ impl Cluster {
             shard,
             leader,
             voters,
-            up,
+            up: sound.len(),
             quarantined,
             without_files,
+            cut_off: self.cut_off(sound),
             absent,
             untold,
             furthest: furthest.map(|(_, status)| status),
@@ -223,6 +228,31 @@ impl Cluster {
             lag: leader.map(|(_, leader)| self.lag(shard, leader)),
             leaderless_ms: leaderless_ms.filter(|_| leader.is_none()),
             is_leaderless_longer: has_just_started,
+        }
+    }
+
+    /// Whether two nodes answer, and either has no connection to the other. A node that has just started may not have connected yet.
+    pub(crate) fn is_link_down(&self, one: NodeId, other: NodeId) -> bool {
+        let running = |node| {
+            self.answered
+                .get(&node)
+                .filter(|status| status.uptime_ms >= STARTS_WITHIN_MS)
+        };
+        let lacks = |status: &NodeStatus, node| status.peers.iter().any(|peer| peer.node == node && !peer.connected);
+        running(one)
+            .zip(running(other))
+            .is_some_and(|(first, second)| lacks(first, other) || lacks(second, one))
+    }
+
+    /// Leaves out the node with the most broken links until none is left, and counts those nodes.
+    fn cut_off(&self, mut nodes: Vec<NodeId>) -> usize {
+        let all = nodes.len();
+        loop {
+            let broken = |&node: &NodeId| nodes.iter().filter(|&&other| self.is_link_down(node, other)).count();
+            match nodes.iter().map(|node| (broken(node), *node)).max() {
+                Some((1.., worst)) => nodes.retain(|&node| node != worst),
+                _ => return all - nodes.len(),
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 54] = [
+pub(crate) const CODES: [(&str, &str); 65] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -144,15 +144,58 @@ pub(crate) const CODES: [(&str, &str); 54] = [
          each other. Put the new addresses into `bootstrap.nodes` on every node, and restart them.",
     ),
     (
+        "PATH_MTU",
+        "The network between two nodes passes small datagrams, but drops those of 1,200 bytes, which is the least that QUIC \
+         needs. The usual cause is a tunnel or an overlay network. Raise the MTU of every link on the path to at least 1,280.",
+    ),
+    (
+        "PACKET_LOSS",
+        "More than 5 % of the packets between two nodes have been lost for several seconds. Requests get slow, and leaders may \
+         change. The finding names the node that has the most such paths. Look for drops with `ip -s link` and `netstat -su` on \
+         it, and check its cable, switch port and firewall.",
+    ),
+    (
         "NODE_DOWN",
-        "The node did not respond in time. Its shards stay available while they have a quorum. Start `isxd` on it; \
-         the node catches up automatically. If its port is open but silent, restart it. If it is permanently lost, run \
+        "The node answered neither isxctl nor its peers. Its shards stay available while they have a quorum. The finding gives \
+         the cause as far as it is known. Start `isxd` on it; the node catches up automatically. If it is permanently lost, run \
          `isxctl node add --replaces NODE`.",
+    ),
+    (
+        "NODE_CRASHED",
+        "A node was killed, lost its host, or stopped for a fault in the last hour, and has started again. This is a note, or a \
+         warning while the node keeps crashing. `isxctl node show NODE` lists up to 20 such exits. The kernel's log shows \
+         whether it ran out of memory. A clean restart clears the record.",
+    ),
+    (
+        "NODE_UNREACHABLE_HERE",
+        "A node answers its peers, but not the machine that runs isxctl. The cluster is not affected, so this is a note. \
+         Requests from this machine go through the other nodes. Check its firewall, VPN and DNS.",
+    ),
+    (
+        "NODE_PENDING",
+        "A host has shown a join token, and waits for approval. If you expect it, run `isxctl node approve NODE`. Otherwise run \
+         `isxctl node reject NODE`. This is a note and does not affect health.",
+    ),
+    (
+        "NODE_NOT_STARTED",
+        "A host has joined, but its node has never connected. Start isxd on it. If it will not be used, run `isxctl node forget \
+         NODE`. This is a note and does not affect health.",
     ),
     (
         "NODE_REFUSED",
         "The node's disk was wiped, restored or cloned, and lacks acknowledged writes. Its votes could undo commits, \
          so the other nodes reject it. Move its files away, run `isxctl node add --replaces NODE`, and join its host again.",
+    ),
+    (
+        "QUOTA_REACHED",
+        "A service has reached its quota. It serves reads and deletes, and its handlers go on. Other writes are refused \
+         (ISX-1601), and messages that would add to it wait. Other services continue. Delete entities, or raise the quota with \
+         `isxctl quota set`.",
+    ),
+    (
+        "QUOTA_NEAR",
+        "A service uses 90 % of its quota or more. Delete entities, or raise the quota with `isxctl quota set`, before its \
+         writes are refused.",
     ),
     (
         "DISK_SLOW",
@@ -249,7 +292,7 @@ pub(crate) const CODES: [(&str, &str); 54] = [
     ),
     (
         "CALLER_THROTTLED",
-        "A caller exceeds a node's limit on requests per second (`network.caller_rate`) or bytes in flight. Excess \
+        "A caller exceeds its quota, or a node's limit on requests per second (`network.caller_rate`), connections or bytes in flight. Excess \
          requests are refused as busy and change nothing. Other callers are unaffected. `isxctl why caller/NAME` \
          names the limit. Slow the caller down, or raise the limit.",
     ),
@@ -262,6 +305,12 @@ pub(crate) const CODES: [(&str, &str); 54] = [
         "LINK_DOWN",
         "Two nodes respond to isxctl but are not connected to each other. The cause is a network partition, a \
          firewall or a recent start. Allow UDP between them on the port of `node.listen`.",
+    ),
+    (
+        "SETTINGS_DIFFER",
+        "A setting has different values on different nodes. If that is not intended, correct their configurations, and run \
+         `isxctl node restart`. A node without `http.listen` serves no metrics, probes or HTTP clients. This is a note and does \
+         not affect health.",
     ),
     (
         "VERSION_SKEW",
@@ -293,6 +342,16 @@ pub(crate) const CODES: [(&str, &str); 54] = [
         "CA_ROTATION_UNFINISHED",
         "The nodes trust two CAs. Renew the clients' certificates, then run `isxctl cert rotate-ca --finish`. This is a note and does \
          not affect health.",
+    ),
+    (
+        "TOKEN_EXPIRED",
+        "A gateway has refused a client whose bearer token has expired. Create a new token with `isxctl token create --http`, \
+         and give it to that client. Each node remembers expired tokens until it restarts.",
+    ),
+    (
+        "TOKEN_EXPIRES",
+        "A client uses a bearer token that is in the last sixth of its lifetime. Create a new token with `isxctl token create \
+         --http`, give it to that client, and run `isxctl token revoke` for the old one.",
     ),
     (
         "NO_WORKER",

@@ -32,6 +32,8 @@ const LOSS_FROM_PACKETS: u64 = 500;
 pub(super) struct Examined {
     pub(super) host: Host,
     pub(super) has_gateway: bool,
+    /// The address of its gateway, if this machine cannot connect to it.
+    pub(super) blocked_gateway: Option<String>,
     pub(super) file_system: Option<String>,
     /// Unit: ms.
     pub(super) ahead_ms: i64,
@@ -86,11 +88,25 @@ pub(super) fn all(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, node
                 ("key-files", key_files(&own.host)),
             ],
             _ => {
-                let why = cluster.silent.get(&id).map_or("no answer", String::as_str);
+                let why = cluster
+                    .silent
+                    .get(&id)
+                    .or(cluster.relayed.get(&id).map(|relay| &relay.why));
+                let why = why.map_or("no answer", String::as_str);
                 vec![("answers", found(why.to_owned(), true, command!("isxctl why {}", node)))]
             }
         };
-        checks.extend(results.into_iter().map(|(name, found)| {
+        let blocked = examined
+            .get(&id)
+            .and_then(|own| own.blocked_gateway.as_ref())
+            .map(|address| {
+                let detail = format!("this machine cannot connect to {address}");
+                (
+                    "gateway",
+                    found(detail, true, format!("allow TCP from HTTP clients to {address}")),
+                )
+            });
+        checks.extend(results.into_iter().chain(blocked).map(|(name, found)| {
             let is_known = found.is_some();
             let (detail, fix) = found.unwrap_or_else(|| ("not reported by the operating system".to_owned(), None));
             Check {
@@ -162,7 +178,10 @@ fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
         );
         return found(detail, true, "look for drops with `netstat -su` and `ip -s link`");
     }
-    let mut detail = format!("hears all {} others", others().count());
+    let mut detail = match others().count() {
+        count if count + 1 < cluster.members() => format!("hears {count} of {} others", cluster.members() - 1),
+        count => format!("hears all {count} others"),
+    };
     if let (Some(slowest), Some(mtu)) = (
         paths().map(|path| path.round_trip_us).max(),
         paths().map(|path| path.mtu).min(),

@@ -4,10 +4,11 @@ mod checks;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
 use crate::environment::{Ended, Environment};
@@ -19,6 +20,7 @@ use checks::{Check, Examined};
 use isx_client::Client;
 use isx_protocol::id::NodeId;
 use isx_protocol::inspection::{Inspected, Setting, Topic};
+use isx_protocol::member::is_loopback;
 use isx_protocol::request::{Request, Response};
 
 /// What is examined.
@@ -37,6 +39,7 @@ pub struct DoctorArgs {
 
 /// Of so many round trips to a node, the shortest measures its clock.
 const CLOCK_PROBES: usize = 3;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A larger cluster's matrix fits no screen; JSON has it.
 const MATRIX_NODES_MAX: usize = 8;
 
@@ -90,6 +93,7 @@ pub(crate) async fn run(env: &Environment, args: DoctorArgs) -> Ended {
 
 async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
     let has_gateway = has_gateway(client, node).await?;
+    let blocked_gateway = blocked_gateway(client, node).await;
     let file_system = match client.ask(node, Request::Inspect(Topic::FileSystem)).await {
         Ok(Response::Inspected(ref answer)) if let Inspected::FileSystem(kind) = &**answer => kind.clone(),
         _ => None,
@@ -108,12 +112,26 @@ async fn examine(client: &Client, node: NodeId) -> Option<Examined> {
                 host,
                 file_system: file_system.clone(),
                 has_gateway,
+                blocked_gateway: blocked_gateway.clone(),
                 ahead_ms,
                 error_ms,
             });
         }
     }
     best
+}
+
+/// A gateway on loopback is not meant for this machine.
+async fn blocked_gateway(client: &Client, node: NodeId) -> Option<String> {
+    let Ok(Response::Gateway { urls, .. }) = client.ask(node, Request::Gateway).await else {
+        return None;
+    };
+    let address = urls
+        .iter()
+        .find_map(|url| url.strip_prefix("https://"))
+        .filter(|address| !is_loopback(address))?;
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    (!matches!(connected, Ok(Ok(_)))).then(|| address.to_owned())
 }
 
 async fn has_gateway(client: &Client, node: NodeId) -> Option<bool> {

@@ -86,6 +86,7 @@ pub(crate) fn findings(typed: &Typed, cluster: &Cluster, work: Option<&[OpView]>
     let mut found = Found::default();
     shards::look(cluster, &mut found);
     silent_nodes(cluster, &mut found);
+    super::nodes::look(cluster, &mut found);
     let (mut told, leaders) = (BTreeSet::new(), cluster.leaders());
     for (&node, status) in &cluster.answered {
         // `shards::look` reports shards without a leader. A single node may remember leaders that are gone.
@@ -151,7 +152,6 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
         "REPLICA_DAMAGED",
         "REPLICA_QUARANTINED",
     ];
-    const OF_CERTIFICATES: [&str; 2] = ["CERTIFICATE_ENDS", "CERTIFICATE_FILES"];
     let begins = |code: &&&str| text.starts_with(**code);
     if let Some(code) = OF_RECOVERY.iter().chain(&["LOG_RECOVERED"]).find(begins) {
         let severity = match *code {
@@ -199,13 +199,51 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
                 command!("isxctl shard show {}", shard),
             ),
         }
-    } else if let Some(code) = OF_CERTIFICATES.iter().find(begins) {
-        (code, Severity::Warn, "isxctl cert status".to_owned())
+    } else if text.starts_with("CERTIFICATE_ENDS the gateway's") {
+        (
+            "CERTIFICATE_ENDS",
+            Severity::Warn,
+            format!("replace the files in `http.certificate` and `http.key` on {name}"),
+        )
+    } else if text.starts_with("CERTIFICATE_FILES") {
+        (
+            "CERTIFICATE_FILES",
+            Severity::Warn,
+            format!("install the correct files on {name} before you restart it"),
+        )
+    } else if text.starts_with("CALLER_THROTTLED") {
+        (
+            "CALLER_THROTTLED",
+            Severity::Warn,
+            command!("isxctl doctor --node {}", name),
+        )
+    } else if text.starts_with("CERTIFICATE_ENDS") {
+        ("CERTIFICATE_ENDS", Severity::Warn, "isxctl cert status".to_owned())
     } else if text.ends_with("have no leader") {
         ("NODE_LEADERLESS", Severity::Warn, command!("isxctl node show {}", name))
     } else {
         ("NODE_FINDING", Severity::Warn, command!("isxctl node show {}", name))
     }
+}
+
+/// A finding about a token or a quota, which is not the reporting node's own: its code, its text and its remedy.
+fn of_cluster(text: &str) -> Option<(&'static str, &str, String)> {
+    let (code, what) = text.split_once(' ')?;
+    let code = ["TOKEN_EXPIRES", "TOKEN_EXPIRED", "QUOTA_NEAR", "QUOTA_REACHED"]
+        .into_iter()
+        .find(|known| *known == code)?;
+    let (subject, rest) = what.split_once(' ')?;
+    let next = match rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
+        Some((whose, _)) => match whose.strip_prefix("user ") {
+            Some(user) => command!("isxctl token create --http --user {}   and give it to the client", user),
+            None => command!(
+                "isxctl token create --http --role {}   and give it to the client",
+                whose
+            ),
+        },
+        None => super::raise_quota(subject),
+    };
+    Some((code, what, next))
 }
 
 fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BTreeSet<String>, found: &mut Found) {
@@ -223,6 +261,12 @@ fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BT
                     what,
                     "isxctl cert rotate-ca --finish",
                 );
+            }
+            continue;
+        }
+        if let Some((code, what, next)) = of_cluster(text) {
+            if told.insert(text.clone()) {
+                found.add(code, Severity::Warn, None, what, next);
             }
             continue;
         }

@@ -55,6 +55,13 @@ impl HealthArgs {
     }
 }
 
+pub(crate) fn raise_quota(service: &str) -> String {
+    command!(
+        "delete entities, or run `isxctl quota set --service {} --size SIZE`",
+        service
+    )
+}
+
 fn find_code(text: &str) -> Result<&'static (&'static str, &'static str), CtlError> {
     let renamed = AS_WAITS.iter().find(|(_, wait)| wait.word().eq_ignore_ascii_case(text));
     let text = renamed.map_or(text, |(code, _)| code);

@@ -3,6 +3,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use crate::args::Limit;
+use crate::command::health::nodes::exits;
 use crate::command::shard::view::service_of;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -260,6 +261,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             "zone": node.zone, "version": status.version, "findings": status.findings, "counters": counters,
             "certificateEnds": certificate_ends_ms(status).map(timestamp), "replicas": replicas,
             "certificateEndsMs": status.certificate_ends_ms, "gateway": status.gateway(),
+            "exits": Vec::from_iter(exits(status).into_iter().map(|(at_ms, why)| json!({"at": timestamp(at_ms), "why": why}))),
         });
         for (name, of) in NodeStatus::FIGURES {
             object[camel(name)] = json!(of(status));
@@ -288,6 +290,9 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
     }
     if let Some(url) = status.gateway() {
         text += &format!("gateway  {url}\n");
+    }
+    for (at_ms, why) in exits(status) {
+        text += &format!("exit  {}   {why}\n", timestamp(at_ms));
     }
     for peer in &status.peers {
         let heard = peer

@@ -3,7 +3,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::chain::{Cause, Chain};
 use crate::command::health::findings::{CLOCKS_APART_MS, Finding};
-use crate::command::health::{hosts, rules};
+use crate::command::health::{hosts, nodes, rules};
 use crate::command::shard::view::{bounds, service_of};
 use crate::link::traffic::{Heat, Load, per_second};
 use crate::link::{Cluster, ShardHealth, find_node, membership};
@@ -157,6 +157,7 @@ impl<'a> Finder<'a> {
             WaitCode::Parked => Some("isxctl activity list --state parked".to_owned()),
             WaitCode::EntryBlocked => Some("isxctl health ENTRY_BLOCKED".to_owned()),
             WaitCode::Cooldown => Some("isxctl config explain cooldown".to_owned()),
+            WaitCode::Throttled if wait.detail.contains("quota") => Some("isxctl quota list".to_owned()),
             WaitCode::Throttled => Some("isxctl config explain network.caller_rate".to_owned()),
             _ => None,
         };
@@ -174,9 +175,10 @@ impl<'a> Finder<'a> {
             let waits = this.waits_of(&Object::Node(id));
             let is_refused = waits.iter().any(|(_, wait)| wait.code == WaitCode::NodeRefused);
             let reported = hosts::reported(cluster, id);
+            let is_newcomer = cluster.down().all(|(down, _)| down != id);
             if let Some((code, diagnosis)) = &reported {
                 causes.push(Cause::new(code, &name, &diagnosis.what).next(diagnosis.remedy.clone()));
-            } else if let Some(why) = cluster.silent.get(&id).filter(|_| !is_refused) {
+            } else if let Some(why) = cluster.silent.get(&id).filter(|_| !is_refused && !is_newcomer) {
                 causes.push(silent(cluster, id, why).lasting(cluster.silent_for_ms(id)));
             }
             for (reporter, wait) in waits {
@@ -202,6 +204,16 @@ impl<'a> Finder<'a> {
             }
             causes
         })
+    }
+
+    /// These make nothing wait, so only the node itself has them as causes.
+    fn notes(&self, id: NodeId) -> Vec<Cause> {
+        let node = self.cluster.nodes.iter().find(|node| node.id == id);
+        let notes = node.into_iter().flat_map(|node| nodes::of_node(self.cluster, node));
+        let name = self.cluster.node_name(id);
+        notes
+            .map(|(code, _, diagnosis)| Cause::new(code, &name, diagnosis.what).next(diagnosis.remedy))
+            .collect()
     }
 
     /// No wait follows from a wrong wall clock, so only the node itself has this cause.
@@ -458,6 +470,9 @@ impl<'a> Finder<'a> {
             .expect("it was found among them");
         let mut causes = self.node(id);
         causes.extend(self.clock(id));
+        let notes = self.notes(id).into_iter().filter(|note| note.code != "NODE_PENDING");
+        let notes = Vec::from_iter(notes.filter(|note| causes.iter().all(|cause| cause.code != note.code)));
+        causes.extend(notes);
         if info.membership == Membership::Pending {
             causes.push(
                 Cause::new("PENDING", &name, "waits for approval").next(command!("isxctl node approve {}", name)),
