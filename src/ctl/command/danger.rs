@@ -57,6 +57,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("op resume", Mild, true), ("op show", Read, true), ("op undo", Severe, true), ("op wait", Read, true),
     ("op watch", Read, true),
     ("plan apply", Severe, true), ("plan check", Read, true), ("plan diff", Read, true), ("plan show", Read, true),
+    ("quota list", Read, true), ("quota rm", Mild, true), ("quota set", Mild, true),
     ("rebalance auto", Moderate, true), ("rebalance pause", Mild, true), ("rebalance plan", Read, true),
     ("rebalance resume", Mild, true), ("rebalance start", Moderate, true), ("rebalance stop", Mild, true),
     ("recover plan", Read, true), ("recover run", Moderate, true),

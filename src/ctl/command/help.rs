@@ -23,6 +23,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
             "replica",
             "rebalance",
             "rule",
+            "quota",
             "router",
             "op",
             "plan",

@@ -30,6 +30,7 @@ mod metrics;
 mod node;
 mod op;
 mod plan;
+mod quota;
 mod rebalance;
 mod recover;
 mod replica;
@@ -373,6 +374,12 @@ pub enum Command {
         before_help = "Examples:\n  isxctl rule list\n  isxctl rule set campaign --zones 2"
     )]
     Rule(RuleCommand),
+    /// Limit the size of services and the request rates of users
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl quota set --service campaign --size 10GiB\n  isxctl quota set --user shop --rate 500\n  isxctl quota list"
+    )]
+    Quota(quota::QuotaCommand),
     /// Show or change request routing settings
     #[command(
         subcommand,
@@ -583,6 +590,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Restore(command) => restore::run(env, command).await,
         Command::Recover(command) => recover::run(env, command).await,
         Command::Rule(command) => rule::run(env, command).await,
+        Command::Quota(command) => quota::run(env, command).await,
         Command::Router(command) => router::run(env, command).await,
         Command::Service(command) => service::run(env, command).await,
         Command::Cluster(command) => cluster::run(env, command).await,

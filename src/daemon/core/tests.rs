@@ -147,6 +147,7 @@ mod liveness;
 mod missed_merge;
 mod operator;
 mod queries;
+mod quotas;
 mod reads;
 mod rebalancing;
 mod rebuilds;

@@ -1,4 +1,6 @@
 //! `handler list`.
+use std::collections::BTreeSet;
+
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -7,6 +9,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::Cluster;
+use crate::link::handlers::each_inbox;
 use crate::render::table::{Cell, Listing};
 use crate::render::text::{span, timestamp};
 use isx_client::Client;
@@ -23,6 +26,16 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
             .into_iter()
             .chain(declared.iter().flatten().cloned().map(HandlerStats::idle)),
     );
+    if cluster.is_scoped {
+        // The nodes omit the figures of a service that is only partly in the scope, which would look like zeros.
+        for name in BTreeSet::from_iter(all.iter().map(|stats| stats.name.service.clone())) {
+            match each_inbox(client, (&name, ""), true, |_| false).await {
+                Err(error) if error.exit == exit::NOT_ALLOWED && service == Some(&name) => return Err(error),
+                Err(error) if error.exit == exit::NOT_ALLOWED => all.retain(|stats| stats.name.service != name),
+                _ => {}
+            }
+        }
+    }
     let is_declared = |stats: &HandlerStats| declared.as_ref().map(|names| names.contains(&stats.name));
     all.retain(|stats| {
         let is_gone = is_declared(stats) == Some(false) && stats.waiting + stats.parked == 0;
@@ -73,9 +86,9 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
     Ok(ended)
 }
 
-/// The cluster with the figures of its handlers, which a user with a scope may not read.
+/// The cluster with the figures of its handlers. Nodes of release 0.2.0 refuse them to a user with a scope.
 pub(super) async fn ask(env: &Environment) -> Result<Cluster, CtlError> {
-    let mut cluster = Cluster::ask_with_handlers(env).await?;
+    let mut cluster = Cluster::ask_within_scope(env).await?;
     cluster.handlers.forbidden.take().map_or(Ok(cluster), Err)
 }
 

@@ -2,6 +2,7 @@
 use serde_json::{Value, json};
 
 use super::retention::ReclaimAfter;
+use crate::command::quota;
 use crate::command::schema;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -137,11 +138,15 @@ async fn schemas(env: &Environment, service: Option<&str>) -> Option<Vec<SchemaR
     records.ok()
 }
 
-async fn reclaim_after(env: &Environment, service: &str) -> Option<ReclaimAfter> {
+/// The service's `--reclaim-after`, and its quota as text and as JSON.
+async fn limits(env: &Environment, service: &str) -> Option<(Option<ReclaimAfter>, Option<(String, Value)>)> {
     let client = env.connect().await.ok()?;
-    let after = ReclaimAfter::of(&client, service).await;
+    let (after, quotas) = tokio::join!(ReclaimAfter::of(&client, service), quota::status(&client));
     client.close().await;
-    after.ok()
+    Some((
+        after.ok(),
+        quotas.ok().and_then(|status| quota::describe(&status, service)),
+    ))
 }
 
 /// A service's newest schema among the records.
@@ -216,10 +221,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
     let info = cluster.services.find(name)?;
     let records = schemas(env, Some(name)).await;
     let known = known(&cluster, info, records.as_deref().unwrap_or_default())?;
-    let reclaim_after = if records.is_some() {
-        reclaim_after(env, name).await
-    } else {
-        None
+    let (reclaim_after, quota) = match records {
+        Some(_) => limits(env, name).await.unwrap_or_default(),
+        None => (None, None),
     };
     if env.wants_document() {
         let mut object = json!({"schema": "isx.service.show/1"});
@@ -234,6 +238,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
         }
         if let Some(ReclaimAfter(after_ms)) = reclaim_after {
             object["item"]["reclaimAfterMs"] = after_ms.into();
+        }
+        if let Some((_, quota)) = quota {
+            object["item"]["quota"] = quota;
         }
         return env.print_json(&object);
     }
@@ -274,6 +281,9 @@ pub(crate) async fn show(env: &Environment, name: &str) -> Ended {
             marked(count, known.is_estimate()),
             marked(size(bytes), known.is_estimate())
         );
+    }
+    if let Some((quota, _)) = quota {
+        text += &format!("quota     {quota}\n");
     }
     if let Some(after @ ReclaimAfter(Some(_))) = reclaim_after {
         text += &format!("reclaim   {after} after a delete\n");

@@ -98,7 +98,10 @@ pub(super) async fn explain(
         let cause = Cause::new(
             "NOT_ALL_ASKED",
             named(entity),
-            "may have more messages waiting: not all shards answered in time",
+            match cluster.is_scoped {
+                true => "may have more messages waiting: a user with a scope cannot list all senders",
+                false => "may have more messages waiting: not all shards answered in time",
+            },
         );
         causes.push(cause.next(command!("isxctl activity list --with {}", named(entity))));
     }
@@ -201,6 +204,13 @@ fn of_shard_with(finder: &mut Finder<'_>, position: &Position) -> Vec<Cause> {
     shard.map(|shard| finder.shard(shard)).unwrap_or_default()
 }
 
+fn full_quota(cluster: &Cluster, service: &str) -> Option<Cause> {
+    let start = format!("QUOTA_REACHED {service} ");
+    let mut findings = cluster.answered.values().flat_map(|status| &status.findings);
+    let what = findings.find_map(|text| text.strip_prefix(&start))?;
+    Some(Cause::new("QUOTA_REACHED", service, what).next(crate::command::health::raise_quota(service)))
+}
+
 fn of_pair(finder: &mut Finder<'_>, item: &ActivityItem) -> Vec<Cause> {
     let (from, to, sends) = (named(&item.from), named(&item.to), &item.sends);
     let now = finder.cluster.as_of_ms;
@@ -240,10 +250,12 @@ fn of_pair(finder: &mut Finder<'_>, item: &ActivityItem) -> Vec<Cause> {
         let cause = cause
             .lasting(sends.oldest_ms.map(|oldest| now.saturating_sub(oldest)))
             .until("the receiver's shard applies them");
+        let mut because = of_shard_with(finder, &item.to);
+        because.extend(full_quota(finder.cluster, item.to.parts().0));
         causes.push(
             cause
                 .next(command!("isxctl activity show {} {}", from, to))
-                .because(of_shard_with(finder, &item.to)),
+                .because(because),
         );
     }
     causes

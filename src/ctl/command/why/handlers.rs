@@ -210,7 +210,7 @@ pub(super) fn add_to_findings(
 
 /// Why an entity's inbox has not moved on, in one line. `None` if that is not known.
 pub(crate) async fn why_queued(env: &Environment, client: &Client, service: &str, key: &str) -> Option<String> {
-    let cluster = Cluster::ask_with_handlers(env).await.ok()?;
+    let cluster = Cluster::ask_within_scope(env).await.ok()?;
     let causes = of_entity(&cluster, client, (service, key), cluster.patience(env)).await?;
     (!causes.is_empty()).then(|| Vec::from_iter(causes.into_iter().map(|cause| cause.what)).join("; "))
 }

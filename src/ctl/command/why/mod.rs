@@ -16,21 +16,25 @@ use serde_json::json;
 
 use crate::command::health::findings::findings;
 use crate::command::health::handlers::PARKED;
+use crate::command::health::raise_quota;
+use crate::command::quota;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::traffic::Load;
-use crate::link::{Cluster, find_node, find_shard, inspect};
+use crate::link::{Cluster, NODE_LIMIT, find_node, find_shard, inspect};
 use crate::operation::watch::{find_op, under_way};
 use crate::render::advice::codes;
 use crate::render::text::timestamp;
-use chain::Chain;
+use chain::{Cause, Chain};
 use finder::Finder;
 use isx_client::Client;
+use isx_protocol::error::Code;
 use isx_protocol::events::{ClusterEvent, EVENTS_TOLD_MAX, EventFilter, EventKind};
 use isx_protocol::id::{NodeId, OpId, RequestId, ShardId};
 use isx_protocol::inbox::HandlerName;
 use isx_protocol::key::Position;
+use isx_protocol::request::Request;
 use isx_protocol::waits::WaitCode;
 
 /// What is asked about.
@@ -60,6 +64,15 @@ enum Subject {
 }
 
 impl Subject {
+    fn service(&self) -> Option<&str> {
+        match self {
+            Subject::Service(name) => Some(name),
+            Subject::Handler(name) => Some(&name.service),
+            Subject::Entity(entity, _) => Some(entity.parts().0),
+            _ => None,
+        }
+    }
+
     /// Whether the state of this handler is among its causes.
     fn includes(&self, handler: &HandlerName) -> bool {
         match self {
@@ -78,15 +91,23 @@ const HOT_OVER: Duration = Duration::from_secs(30);
 const LATELY: usize = 3;
 
 pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
-    let (cluster, ops, client) = tokio::join!(Cluster::ask_with_handlers(env), under_way(env), env.connect());
+    let (cluster, ops, client) = tokio::join!(Cluster::ask_within_scope(env), under_way(env), env.connect());
     let (mut cluster, client) = (cluster?, client?);
     let subject = subject(&cluster, &args)?;
+    if cluster.is_scoped {
+        check_scope(&client, &subject).await?;
+    }
     let (patience, has_directory) = (cluster.patience(env), cluster.leads_directory().is_some());
-    let (load, events) = tokio::join!(
-        tokio::time::timeout(patience, Load::ask(&mut cluster, &client, HOT_OVER)),
-        tokio::time::timeout(patience, orders(&client, has_directory)),
-    );
-    let (load, events) = (load.unwrap_or_default(), events.unwrap_or_default());
+    let (load, events) = match cluster.is_scoped {
+        true => Default::default(),
+        false => {
+            let (load, events) = tokio::join!(
+                tokio::time::timeout(patience, Load::ask(&mut cluster, &client, HOT_OVER)),
+                tokio::time::timeout(patience, orders(&client, has_directory)),
+            );
+            (load.unwrap_or_default(), events.unwrap_or_default())
+        }
+    };
     let found = findings(&env.global.typed, &cluster, ops.as_deref());
     let mut finder = Finder::new(&cluster, ops.as_deref().unwrap_or_default(), &load, &events, args.depth);
     let failures = handlers::of_failures(&cluster, &client, |name| subject.includes(name), patience).await;
@@ -105,6 +126,13 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
         }
         Subject::Request(id, of) => entity::request(env, &mut finder, &client, *id, of.clone()).await?,
     };
+    if let Some(service) = subject.service().filter(|_| has_directory)
+        && let Ok(Ok(status)) = tokio::time::timeout(patience, quota::status(&client)).await
+        && let Some((usage, _)) = quota::describe(&status, service).filter(|_| status.is_full(service))
+    {
+        let cause = Cause::new("QUOTA_REACHED", service, format!("uses {usage}"));
+        chain.causes.insert(0, cause.next(raise_quota(service)));
+    }
     client.close().await;
     match subject {
         Subject::Cluster | Subject::Code(_) => {
@@ -122,6 +150,39 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     };
     let about: Vec<&ClusterEvent> = events.iter().filter(|event| event.names(&name)).collect();
     print(env, &cluster, &chain, &about[about.len().saturating_sub(LATELY)..])
+}
+
+/// A user with a scope sees only a part of the cluster, so "nothing waits" would be no answer for anything outside it.
+async fn check_scope(client: &Client, subject: &Subject) -> Result<(), CtlError> {
+    match subject {
+        Subject::Entity(entity, partner) => {
+            for (service, key) in [Some(entity), partner.as_ref()]
+                .into_iter()
+                .flatten()
+                .map(Position::parts)
+            {
+                // Any other failure is what the chain explains.
+                let read = client.request_within(
+                    Request::History {
+                        service: service.to_owned(),
+                        key: key.unwrap_or_default().to_owned(),
+                    },
+                    NODE_LIMIT,
+                );
+                if let Err(error) = read.await
+                    && error.wire().is_some_and(|error| error.code == Code::Forbidden)
+                {
+                    return Err(error.into());
+                }
+            }
+            Ok(())
+        }
+        Subject::Service(_) | Subject::Handler(_) | Subject::Request(..) => Ok(()),
+        _ => Err(CtlError::new(
+            exit::NOT_ALLOWED,
+            "a user with a scope can ask only about its own services, handlers, entities and requests",
+        )),
+    }
 }
 
 /// What people and the cluster have done lately; nothing where the directory does not say.

@@ -127,6 +127,8 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
         | Request::StatusOf(_)
         | Request::ShowSchemas { .. }
         | Request::Gateway
+        | Request::HandlerStats(_)
+        | Request::Question(Question::Quotas)
         | Request::SignCertificate { user: None, .. }
         | Request::Trust(TrustStep::Show) => return Needs::Nothing,
         _ => return Needs::Cluster,

@@ -194,6 +194,7 @@ impl Writer {
             }
             was_unknown |= error.is_unknown();
             let concern = match &error {
+                ClientError::Refused(wire) if isx_protocol::quota::is_refusal(wire) => Concern::All,
                 ClientError::Refused(wire) => concern(wire.code),
                 ClientError::Encode(_) => Concern::Line,
                 ClientError::Unknown { .. } | ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => {
