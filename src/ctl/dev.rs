@@ -34,7 +34,7 @@ mod founding;
 mod gateway;
 mod ports;
 
-pub(crate) use founding::{init_under, new_authority};
+pub(crate) use founding::{NewCluster, init_under, new_authority};
 
 use founding::context_of;
 

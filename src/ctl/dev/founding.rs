@@ -6,7 +6,7 @@ use super::{DevError, file, make_directory, write_file};
 use isx_client::context::Context;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::member::{Identity, check_id, check_label, check_name, id_in, listen_for};
+use isx_protocol::member::{Identity, ZONE, check_id, check_label, check_name, id_in, listen_for};
 use isx_protocol::message::Role;
 use isx_security::constraints::{Permitted, host_of};
 use isx_security::lives::{LIFE_S_MAX, LIFE_S_MIN, Lives};
@@ -80,6 +80,19 @@ pub fn init(directory: &Path, cluster: &str, nodes: &[NewNode], replicas: u32) -
 /// The nodes that hold the authority's key unless an operator says otherwise: the first two, so that one may be lost.
 pub fn usual_signers(nodes: &[NewNode]) -> Vec<String> {
     nodes.iter().take(2).map(|node| node.name.clone()).collect()
+}
+
+impl NewNode {
+    /// Reads `NAME=HOST:PORT[@ZONE]`. The parts are checked when the cluster is made.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let (name, rest) = text.split_once('=')?;
+        let (address, zone) = rest.split_once('@').unwrap_or((rest, ZONE));
+        Some(Self {
+            name: name.to_owned(),
+            address: address.to_owned(),
+            zone: zone.to_owned(),
+        })
+    }
 }
 
 /// A node of a cluster to be, with what the rules of `isxd` make of it.
@@ -191,15 +204,16 @@ pub fn init_with(
     signers: &[String],
     lives: Lives,
 ) -> Result<Context, DevError> {
-    init_under(
-        &new_authority(cluster, nodes, &[])?.with_lives(lives),
-        directory,
-        cluster,
+    let new = NewCluster {
+        id: ClusterId::random(),
+        name: cluster,
         nodes,
         replicas,
         services,
         signers,
-    )
+        http_port: None,
+    };
+    init_under(&new_authority(cluster, nodes, &[])?.with_lives(lives), directory, &new)
 }
 
 /// A CA that may name the founders' hosts, and `more`.
@@ -211,21 +225,38 @@ pub(crate) fn new_authority(cluster: &str, nodes: &[NewNode], more: &[Permitted]
     )?)
 }
 
+/// What the configurations of all founders share.
+#[derive(Clone, Copy)]
+pub(crate) struct NewCluster<'a> {
+    pub(crate) id: ClusterId,
+    pub(crate) name: &'a str,
+    pub(crate) nodes: &'a [NewNode],
+    pub(crate) replicas: u32,
+    pub(crate) services: &'a [NewService],
+    pub(crate) signers: &'a [String],
+    /// The gateway's port on the first founder of each host. Further founders on a host get the next ports.
+    pub(crate) http_port: Option<u16>,
+}
+
 /// Like [`init_with`], under this CA.
 pub(crate) fn init_under(
     authority: &ca::Authority,
     directory: &Path,
-    cluster: &str,
-    nodes: &[NewNode],
-    replicas: u32,
-    services: &[NewService],
-    signers: &[String],
+    new: &NewCluster<'_>,
 ) -> Result<Context, DevError> {
+    let NewCluster {
+        id,
+        name: cluster,
+        nodes,
+        replicas,
+        services,
+        signers,
+        http_port,
+    } = *new;
     let lives = authority.lives();
     check(directory, nodes, lives)?;
     let founders = founders(nodes)?;
     make_directory(directory)?;
-    let id = ClusterId::random();
 
     let services = services.iter().fold(String::new(), |text, service| {
         let cuts = match &service.cuts {
@@ -247,8 +278,12 @@ pub(crate) fn init_under(
         ),
     };
     let entries: String = founders.iter().map(Founder::entry).collect();
-    for founder in &founders {
+    for (index, founder) in founders.iter().enumerate() {
         let name = &founder.node.name;
+        let shares_host = |other: &&Founder<'_>| host_of(&other.node.address) == host_of(&founder.node.address);
+        let offset = founders[..index].iter().filter(shares_host).count() as u16;
+        let http = http_port.map(|port| SocketAddr::new(founder.listen.ip(), port.saturating_add(offset)));
+        let http = http.map_or(String::new(), |listen| format!("\n[http]\nlisten = \"{listen}\"\n"));
         let home = directory.join(name);
         make_directory(&home)?;
         let identity = authority.issue_node_at(
@@ -267,7 +302,7 @@ pub(crate) fn init_under(
         let text = format!(
             "# Made by isxctl. `isxd check-config --config isxd.toml` checks it; docs/reference/configuration.md lists the settings.\n\
              [cluster]\nid = \"{id}\"\nname = {}\n\n{}\n\
-             [tls]\nca = \"ca.pem\"\ncertificate = \"node.pem\"\nkey = \"node.key\"\n{ca_key}{validities}{entries}{services}",
+             [tls]\nca = \"ca.pem\"\ncertificate = \"node.pem\"\nkey = \"node.key\"\n{ca_key}{validities}{http}{entries}{services}",
             quoted(cluster),
             founder.section(),
         );

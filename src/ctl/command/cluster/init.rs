@@ -5,14 +5,15 @@ use clap::Args;
 use serde_json::json;
 
 use crate::command::cluster::first::{FirstCuts, Validities, services};
-use crate::dev::NewNode;
+use crate::dev::{NewCluster, NewNode};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::render::shell::command;
 use crate::render::text::counted;
 use crate::{dev, exit};
 use isx_client::context::Contexts;
-use isx_protocol::member::{ZONE, check_label, is_loopback};
+use isx_protocol::id::ClusterId;
+use isx_protocol::member::{check_label, is_loopback};
 use isx_protocol::shard_map::{check_copies, check_first_copies, usual_copies};
 use isx_security::constraints::Permitted;
 
@@ -34,6 +35,9 @@ pub struct InitArgs {
     /// Also let the CA name hosts in this domain or network, for nodes that join later (repeatable)
     #[arg(long, value_name = "DOMAIN|CIDR", value_delimiter = ',')]
     pub permit: Vec<Permitted>,
+    /// Run the HTTP gateway and the console on this TCP port; nodes that join later inherit it
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65_000))]
+    pub http_port: Option<u16>,
     /// Output directory
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
@@ -52,6 +56,7 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
         replicas,
         signers,
         permit,
+        http_port,
         out,
         cuts,
         validities,
@@ -65,13 +70,7 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
                 format!("--nodes takes NAME=HOST:PORT[@ZONE], not `{text}`"),
             )
         };
-        let (node, rest) = text.split_once('=').ok_or_else(usage)?;
-        let (address, zone) = rest.split_once('@').unwrap_or((rest, ZONE));
-        list.push(NewNode {
-            name: node.to_owned(),
-            address: address.to_owned(),
-            zone: zone.to_owned(),
-        });
+        list.push(NewNode::parse(text).ok_or_else(usage)?);
     }
     let signers = if signers.is_empty() {
         dev::usual_signers(&list)
@@ -112,7 +111,16 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
     let is_made = env.changes_here();
     if is_made {
         let authority = dev::new_authority(&name, &list, &permit)?.with_lives(validities.lives());
-        let context = dev::init_under(&authority, &out, &name, &list, replicas, &services, &signers)?;
+        let new = NewCluster {
+            id: ClusterId::random(),
+            name: &name,
+            nodes: &list,
+            replicas,
+            services: &services,
+            signers: &signers,
+            http_port,
+        };
+        let context = dev::init_under(&authority, &out, &new)?;
         dev::use_context(&name, context)?;
     }
     let file = Contexts::path(|variable| std::env::var(variable).ok())?;

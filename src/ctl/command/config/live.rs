@@ -102,7 +102,7 @@ impl Live {
                 );
                 return Err(CtlError::new(exit::INVALID, text)
                     .next(command!("isxctl config explain {}", key))
-                    .next("isxctl node restart-order"));
+                    .next("isxctl help node restart"));
             }
             meaning(key).ok_or_else(|| unknown(key))?;
             let set = match key.strip_prefix(ROUTER) {

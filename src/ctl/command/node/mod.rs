@@ -6,6 +6,7 @@ pub(crate) mod view;
 
 use clap::Subcommand;
 
+use crate::command::upgrade::{self, RestartArgs};
 use crate::environment::{Ended, Environment};
 use crate::link::Cluster;
 use change::NodeVerb;
@@ -30,6 +31,14 @@ pub enum NodeCommand {
         /// Node name or id
         node: String,
     },
+    /// Drain and restart one node at a time; run it again to resume
+    #[command(
+        before_help = "Examples:\n  isxctl node restart --all --restart-with 'ssh \"$NODE_HOST\" sudo systemctl restart isxd'\n  \
+                       isxctl node restart n2 --restart-with ./restart.sh",
+        after_help = "The command runs on this machine, in sh, without a terminal. It must restart one node and exit with 0. The \
+                      variables NODE_NAME, NODE_HOST, NODE_ADDRESS and NODE_ZONE identify the node."
+    )]
+    Restart(RestartArgs),
     /// Verbs that change nodes.
     #[command(flatten)]
     Verb(NodeVerb),
@@ -39,6 +48,7 @@ pub(crate) async fn run(env: &Environment, command: NodeCommand) -> Ended {
     match command {
         NodeCommand::List(wanted) => list_nodes(env, &Cluster::ask(env).await?, &wanted),
         NodeCommand::Show { node } => show_node(env, &Cluster::ask(env).await?, &node),
+        NodeCommand::Restart(args) => upgrade::restart(env, &args).await,
         NodeCommand::Verb(verb) => change::run(env, verb).await,
     }
 }

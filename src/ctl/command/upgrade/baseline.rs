@@ -8,7 +8,9 @@ use crate::command::health::findings::{Finding, Severity, findings};
 use crate::link::Cluster;
 use crate::render::shell::Typed;
 
-const REASON: &str = "upgrade run; earlier findings:";
+const REASON: &str = "; earlier findings:";
+pub(super) const UPGRADE: &str = "upgrade run";
+pub(super) const RESTART: &str = "node restart";
 
 /// Every upgrade causes these.
 const EXPECTED: [&str; 2] = ["VERSION_SKEW", "UPGRADE_NOT_FINALIZED"];
@@ -26,9 +28,11 @@ impl Baseline {
         Self(counts)
     }
 
-    /// `None` if an upgrade did not write this reason.
+    /// `None` if a rollout did not write this reason.
     pub(super) fn from_reason(reason: &str) -> Option<Self> {
-        let pairs = reason
+        let pairs = [UPGRADE, RESTART]
+            .into_iter()
+            .find_map(|command| reason.strip_prefix(command))?
             .strip_prefix(REASON)?
             .split(' ')
             .filter_map(|word| word.split_once('='));
@@ -36,11 +40,11 @@ impl Baseline {
         counts.collect::<Option<_>>().map(Self)
     }
 
-    pub(super) fn reason(&self) -> String {
+    pub(super) fn reason(&self, command: &str) -> String {
         let counts = Vec::from_iter(self.0.iter().map(|(code, count)| format!("{code}={count}")));
         match counts.is_empty() {
-            true => format!("{REASON} none"),
-            false => format!("{REASON} {}", counts.join(" ")),
+            true => format!("{command}{REASON} none"),
+            false => format!("{command}{REASON} {}", counts.join(" ")),
         }
     }
 

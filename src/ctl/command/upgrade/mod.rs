@@ -1,10 +1,11 @@
 //! `isxctl upgrade`: restarts the nodes on another version, then raises the feature level.
 //!
 //! An older directory cannot store a new kind of operation. So isxctl drives the upgrade, and derives its progress from the nodes'
-//! versions and drains.
+//! versions and drains. `isxctl node restart` is the same rollout without a target version.
 mod baseline;
 mod finalize;
 mod plan;
+mod progress;
 mod restart;
 mod rolling;
 mod status;
@@ -23,6 +24,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use isx_protocol::op::OpBlocker;
 use isx_protocol::shard_map::NodeInfo;
+pub(crate) use rolling::restart;
 use version::Version;
 
 /// The verbs of `isxctl upgrade`.
@@ -63,18 +65,40 @@ pub struct Selection {
 /// The arguments of `isxctl upgrade run`.
 #[derive(Debug, Clone, Args)]
 pub struct RunArgs {
+    #[command(flatten)]
+    selection: Selection,
+    #[command(flatten)]
+    rollout: RolloutArgs,
+}
+
+/// The arguments of `isxctl node restart`.
+#[derive(Debug, Clone, Args)]
+pub struct RestartArgs {
+    /// Node names or ids
+    #[arg(required_unless_present = "all")]
+    nodes: Vec<String>,
+    /// Restart every node
+    #[arg(long, conflicts_with = "nodes")]
+    all: bool,
+    /// Also restart the nodes that an unfinished run has already restarted
+    #[arg(long)]
+    again: bool,
+    #[command(flatten)]
+    rollout: RolloutArgs,
+}
+
+#[derive(Debug, Clone, Args)]
+struct RolloutArgs {
     /// Shell command that restarts one node
     #[arg(long, value_name = "COMMAND", value_parser = not_blank)]
     restart_with: String,
-    #[command(flatten)]
-    selection: Selection,
     /// Accept that shards with fewer than three replicas are unavailable during a restart
     #[arg(long)]
     allow_downtime: bool,
     /// Time limit for each step of a node, such as the drain or the command
     #[arg(long, value_parser = span, default_value = "10m", value_name = "SPAN")]
     step_timeout: Duration,
-    /// How long a new health finding may last after a restart before the upgrade stops
+    /// How long a new health finding may last after a restart before the run stops
     #[arg(long, value_parser = span, default_value = "30s", value_name = "SPAN")]
     grace: Duration,
 }
@@ -90,7 +114,7 @@ pub(crate) async fn run(env: &Environment, command: UpgradeCommand) -> Ended {
     match command {
         UpgradeCommand::Status => status::run(env).await,
         UpgradeCommand::Plan(selection) => plan::run(env, &selection).await,
-        UpgradeCommand::Run(args) => rolling::run(env, &args).await,
+        UpgradeCommand::Run(args) => rolling::upgrade(env, &args).await,
         UpgradeCommand::Finalize { wait_for } => finalize::run(env, wait_for).await,
     }
 }

@@ -1,4 +1,6 @@
 //! Chooses the nodes to restart and their order, and refuses an upgrade that is unsafe.
+use std::collections::BTreeSet;
+
 use super::baseline::problems;
 use super::survey::{DrainedBy, Survey};
 use super::version::Version;
@@ -17,7 +19,8 @@ use isx_protocol::op::Goal;
 use isx_protocol::shard_map::{NodeInfo, ShardDescriptor};
 
 pub(super) struct Plan {
-    pub(super) target: Version,
+    /// `None` for a plain restart.
+    pub(super) target: Option<Version>,
     pub(super) steps: Vec<Step>,
 }
 
@@ -55,19 +58,39 @@ impl Step {
 impl Plan {
     pub(super) fn new(survey: &Survey, selection: &Selection) -> Result<Self, CtlError> {
         let (cluster, target) = (&survey.cluster, selection.to.unwrap_or_else(Version::own));
-        let named = selection
-            .nodes
-            .iter()
-            .map(|name| find_node(cluster, name).map(|node| node.id));
-        let named: Vec<NodeId> = named.collect::<Result<_, _>>()?;
+        let named = ids(cluster, &selection.nodes)?;
         check_target(cluster, target, selection.to.is_some())?;
+        let is_outdated = |node| cluster.answered.get(&node).and_then(Version::of) != Some(target);
+        Self::of(survey, &named, Some(target), is_outdated)
+    }
+
+    /// Restarts the named nodes, or all, except those that are `done`.
+    pub(super) fn restart(survey: &Survey, names: &[String], done: &BTreeSet<NodeId>) -> Result<Self, CtlError> {
+        let named = ids(&survey.cluster, names)?;
+        if let Some(&other) = named
+            .iter()
+            .find(|&&id| survey.cluster.member_nodes().all(|node| node.id != id))
+        {
+            let message = format!("{} is not a member of the cluster", survey.cluster.node_name(other));
+            return Err(CtlError::new(exit::REFUSED, message).next("isxctl node list"));
+        }
+        Self::of(survey, &named, None, |node| !done.contains(&node))
+    }
+
+    fn of(
+        survey: &Survey,
+        named: &[NodeId],
+        target: Option<Version>,
+        needs_restart: impl Fn(NodeId) -> bool,
+    ) -> Result<Self, CtlError> {
+        let cluster = &survey.cluster;
         let mut steps: Vec<Step> = cluster
             .member_nodes()
             .filter(|node| named.is_empty() || named.contains(&node.id))
             .map(|node| Step {
                 node: node.clone(),
                 drained_by: survey.drained_by(node.id),
-                needs_restart: cluster.answered.get(&node.id).and_then(Version::of) != Some(target),
+                needs_restart: needs_restart(node.id),
                 unavailable: cluster
                     .shards
                     .values()
@@ -127,23 +150,36 @@ impl Plan {
     }
 
     pub(super) fn print(&self, env: &Environment, cluster: &Cluster) -> Ended {
-        let mut listing = Listing::new("isx.upgrade.plan/1")
+        let mut listing = Listing::new(self.target.map_or("isx.node.restart/1", |_| "isx.upgrade.plan/1"))
             .column("NODE", "node", |step: &Step| step.node.name.clone())
-            .column("ZONE", "zone", |step| step.node.zone.clone())
-            .column("FROM", "from", |step| cluster.version_of(&step.node).map(str::to_owned))
-            .column("TO", "to", |_| self.target.to_string())
+            .column("ZONE", "zone", |step| step.node.zone.clone());
+        if let Some(target) = self.target {
+            listing = listing
+                .column("FROM", "from", |step| cluster.version_of(&step.node).map(str::to_owned))
+                .column("TO", "to", move |_| target.to_string());
+        }
+        let mut listing = listing
             .column("STEPS", "steps", |step| (step.actions().join(","), step.actions()))
             .column("UNAVAILABLE", "shardsUnavailable", |step| step.unavailable)
             .with(&self.steps);
         listing.about = cluster.envelope();
         if self.steps.is_empty() && env.format().is_table() {
-            return env.print(&format!(
-                "nothing to change: no node needs a restart to run {}\n",
-                self.target
-            ));
+            return env.print(&format!("{}\n", self.nothing_to_do()));
         }
         env.print_listing(&listing)
     }
+
+    pub(super) fn nothing_to_do(&self) -> String {
+        let purpose = self.target.map(|target| format!(" to run {target}"));
+        format!(
+            "nothing to change: no node needs a restart{}",
+            purpose.unwrap_or_default()
+        )
+    }
+}
+
+fn ids(cluster: &Cluster, names: &[String]) -> Result<Vec<NodeId>, CtlError> {
+    names.iter().map(|name| Ok(find_node(cluster, name)?.id)).collect()
 }
 
 fn depends_on(shard: &ShardDescriptor, node: NodeId) -> bool {

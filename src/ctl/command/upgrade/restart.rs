@@ -44,7 +44,7 @@ impl Restarter {
             Err(TryLockError::WouldBlock) => {
                 let mut error = CtlError::new(
                     exit::CONFLICT,
-                    "another upgrade, or its restart command, is still running",
+                    "another upgrade or restart, or its restart command, is still running",
                 );
                 error.causes.push(format!(
                     "a process holds `{}`; wait for it, or find it with fuser",

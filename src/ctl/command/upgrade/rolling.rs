@@ -1,13 +1,16 @@
-//! `isxctl upgrade run`. A node stays drained until it has passed its checks, so the drain records where a run stopped.
+//! `isxctl upgrade run` and `isxctl node restart`. A node stays drained until it has passed its checks, so the drain records where a run
+//! stopped.
+use std::path::PathBuf;
 use std::time::Instant;
 
-use super::baseline::{Baseline, problems};
+use super::baseline::{Baseline, RESTART, UPGRADE, problems};
 use super::plan::{Plan, Step};
+use super::progress::Progress;
 use super::restart::Restarter;
 use super::survey::{CatchUp, DrainedBy, Survey, check_access};
 use super::version::Version;
 use super::wait::until_clear;
-use super::{RunArgs, blocker, refuse, status};
+use super::{RestartArgs, RolloutArgs, RunArgs, blocker, refuse, status};
 use crate::environment::{Ended, Environment};
 use crate::error::{Committed, CtlError};
 use crate::exit;
@@ -23,50 +26,85 @@ use isx_protocol::op::NodeChange;
 use isx_protocol::request::Request;
 use isx_protocol::shard_map::NodeInfo;
 
-pub(super) async fn run(env: &Environment, args: &RunArgs) -> Ended {
+pub(super) async fn upgrade(env: &Environment, args: &RunArgs) -> Ended {
+    let (client, survey) = connect(env).await?;
+    let plan = Plan::new(&survey, &args.selection)?;
+    roll_out(env, &client, &survey, plan, &args.rollout, None).await
+}
+
+pub(crate) async fn restart(env: &Environment, args: &RestartArgs) -> Ended {
+    let (client, survey) = connect(env).await?;
+    let arguments = [&args.rollout.restart_with].into_iter().chain(&args.nodes).cloned();
+    let mut progress = Progress::load(&folder(&client), arguments.collect());
+    if args.again {
+        progress.done.clear();
+    } else if !progress.done.is_empty() {
+        let names = Vec::from_iter(progress.done.iter().map(|&node| survey.cluster.node_name(node)));
+        env.say_even_if_quiet(&format!(
+            "skipping {}, which an unfinished run has restarted; --again restarts every node",
+            names.join(", ")
+        ));
+    }
+    let plan = Plan::restart(&survey, &args.nodes, &progress.done)?;
+    roll_out(env, &client, &survey, plan, &args.rollout, Some(progress)).await
+}
+
+async fn connect(env: &Environment) -> Result<(Client, Survey), CtlError> {
     let client = env.connect().await?;
-    let folder = state_directory(|name| std::env::var(name).ok()).join(format!("upgrade/{}", client.cluster()));
     let survey = Survey::take(env, &client).await?;
     check_access(&client, &survey.cluster).await?;
-    let plan = Plan::new(&survey, &args.selection)?;
-    plan.check_drains(&client, &survey).await?;
+    Ok((client, survey))
+}
+
+fn folder(client: &Client) -> PathBuf {
+    state_directory(|name| std::env::var(name).ok()).join(format!("upgrade/{}", client.cluster()))
+}
+
+async fn roll_out(
+    env: &Environment,
+    client: &Client,
+    survey: &Survey,
+    plan: Plan,
+    args: &RolloutArgs,
+    progress: Option<Progress>,
+) -> Ended {
+    plan.check_drains(client, survey).await?;
     if !args.allow_downtime {
         check_availability(env, &plan)?;
     }
     if env.global.dry_run {
         return plan.print(env, &survey.cluster);
     }
-    if plan.steps.is_empty() {
-        env.say(&format!(
-            "nothing to change: no node needs a restart to run {}",
-            plan.target
-        ));
+    if plan.steps.is_empty() && progress.is_none() {
+        env.say(&plan.nothing_to_do());
         return status::print(env, &survey.cluster);
     }
-    let restarter = Restarter::lock(folder)?;
+    let restarter = Restarter::lock(folder(client))?;
+    let version = plan.target.map(|target| format!(" on version {target}"));
     env.consent(&format!(
-        "restart {} on version {}",
+        "restart {}{}",
         counted(plan.steps.len(), "node"),
-        plan.target
+        version.unwrap_or_default()
     ))?;
     let stored = plan.resumed().and_then(|node| survey.baseline(node));
     let baseline = stored.unwrap_or_else(|| Baseline::of(&problems(&survey.cluster)));
+    let overview = plan.target.map_or("isxctl node list", |_| "isxctl upgrade status");
     let rollout = Rollout {
         env,
-        client: &client,
+        client,
         args,
         plan,
         baseline,
         restarter,
     };
-    let resume = env.again(&[], &[]);
+    let resume = env.again(&["--again"], &[]);
     tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => {
             env.say(&format!("interrupted; a restart command that has started continues\nresume  {resume}"));
             Ok(exit::INTERRUPTED)
         }
-        ended = rollout.run() => ended.map_err(|error| error.next("isxctl upgrade status").next(resume)),
+        ended = rollout.run(progress) => ended.map_err(|error| error.next(overview).next(resume)),
     }
 }
 
@@ -82,14 +120,15 @@ fn check_availability(env: &Environment, plan: &Plan) -> Result<(), CtlError> {
 struct Rollout<'a> {
     env: &'a Environment,
     client: &'a Client,
-    args: &'a RunArgs,
+    args: &'a RolloutArgs,
     plan: Plan,
     baseline: Baseline,
     restarter: Restarter,
 }
 
 impl Rollout<'_> {
-    async fn run(&self) -> Ended {
+    async fn run(&self, mut progress: Option<Progress>) -> Ended {
+        progress.as_mut().map_or(Ok(()), Progress::save)?;
         for (number, step) in (1..).zip(&self.plan.steps) {
             let (node, total) = (&step.node, self.plan.steps.len());
             let report = |text: &str| self.env.say(&format!("[{number}/{total}] {}: {text}", node.name));
@@ -108,9 +147,23 @@ impl Rollout<'_> {
             self.catch_up().await?;
             self.check_findings(node).await?;
             self.undrain(node).await?;
-            report(&format!("runs {}", self.plan.target));
+            if let Some(progress) = &mut progress {
+                progress.done.insert(node.id);
+                progress.save()?;
+            }
+            report(
+                &self
+                    .plan
+                    .target
+                    .map_or("restarted".to_owned(), |target| format!("runs {target}")),
+            );
         }
-        status::print(self.env, &self.survey().await?.cluster)
+        progress.as_ref().map_or(Ok(()), Progress::remove)?;
+        let cluster = self.survey().await?.cluster;
+        match progress {
+            Some(_) => self.plan.print(self.env, &cluster),
+            None => status::print(self.env, &cluster),
+        }
     }
 
     async fn survey(&self) -> Result<Survey, CtlError> {
@@ -139,6 +192,7 @@ impl Rollout<'_> {
     /// Returns once the node leads nothing, and every shard has a quorum without it.
     async fn drain(&self, step: &Step) -> Result<(), CtlError> {
         let (node, name) = (step.node.id, &step.node.name);
+        let reason = self.baseline.reason(self.plan.target.map_or(RESTART, |_| UPGRADE));
         let begin = Begin {
             id: Some(RequestId::random()),
             ..Begin::default()
@@ -153,7 +207,7 @@ impl Rollout<'_> {
                         format!("the drain of {name} was cancelled"),
                     ));
                 }
-                let op = start_op(self.client, step.drain_goal(), None, &self.baseline.reason(), begin).await?;
+                let op = start_op(self.client, step.drain_goal(), None, &reason, begin).await?;
                 return Ok(Some(format!("{op} has not drained {name}")));
             }
             if let Some(op) = drain.filter(|op| !op.state.is_over()) {
@@ -190,11 +244,12 @@ impl Rollout<'_> {
             .await?;
         self.wait(async || {
             let elapsed_ms = began.elapsed().as_millis() as u64;
-            match self.poll().await?.answered.get(&node.id) {
-                None => Ok(Some(format!("{name} does not answer"))),
-                Some(status) if Version::of(status) == Some(target) => Ok(None),
-                Some(status) if status.uptime_ms >= elapsed_ms => Ok(Some(format!("{name} has not restarted"))),
-                Some(status) => {
+            match (self.poll().await?.answered.get(&node.id), target) {
+                (None, _) => Ok(Some(format!("{name} does not answer"))),
+                (Some(status), Some(target)) if Version::of(status) == Some(target) => Ok(None),
+                (Some(status), _) if status.uptime_ms >= elapsed_ms => Ok(Some(format!("{name} has not restarted"))),
+                (Some(_), None) => Ok(None),
+                (Some(status), Some(target)) => {
                     let message = format!("{name} restarted on version {}, not {target}", status.version);
                     Err(CtlError::new(exit::SKEW, message)
                         .with_committed(Committed::Yes)
@@ -221,7 +276,11 @@ impl Rollout<'_> {
         });
         refuse(
             exit::REFUSED,
-            &format!("a new finding stopped the upgrade at {}", node.name),
+            &format!(
+                "a new finding stopped the {} at {}",
+                self.plan.target.map_or("restart", |_| "upgrade"),
+                node.name
+            ),
             blockers,
         )
         .and(waited)

@@ -1,7 +1,7 @@
 //! Decisions on made-up clusters, and the restart command. `tests/cluster/sweep/upgrade` runs real upgrades.
 use std::time::Duration;
 
-use super::baseline::{Baseline, problems};
+use super::baseline::{Baseline, UPGRADE, problems};
 use super::plan::Plan;
 use super::restart::Restarter;
 use super::status::Phase;
@@ -84,7 +84,7 @@ fn the_directory_leader_restarts_last() {
 
 #[test]
 fn a_run_resumes_at_its_own_drain_and_keeps_an_operators() {
-    let own = &*Baseline::of(&[]).reason();
+    let own = &*Baseline::of(&[]).reason(UPGRADE);
     let down = || cluster([NEW, NEW, OLD]).without(&[NodeId(3)]);
     for (cluster, reasons, expected) in [
         (cluster([NEW, NEW, OLD]), &[own][..], Ok("n3 restart,check,undrain")),
@@ -144,7 +144,7 @@ fn phase_finding_and_finalize_follow_the_levels() {
 fn a_known_finding_is_new_on_another_node() {
     let mut cluster = cluster([OLD, NEW, OLD]);
     status(&mut cluster, 1).findings.push("disk short".to_owned());
-    let baseline = Baseline::from_reason(&Baseline::of(&problems(&cluster)).reason()).expect("its own reason");
+    let baseline = Baseline::from_reason(&Baseline::of(&problems(&cluster)).reason(UPGRADE)).expect("its own reason");
     assert_eq!(baseline.new_findings(&cluster), []);
     status(&mut cluster, 2).findings.push("disk short".to_owned());
     assert_eq!(baseline.new_findings(&cluster)[0].code, "DISK_SHORT");
