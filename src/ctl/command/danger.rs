@@ -26,6 +26,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("config diff", Read, true), ("config explain", Read, true), ("config export", Read, true),
     ("config set", Moderate, true), ("config show", Read, true), ("config validate", Read, true),
     ("console", Read, true),
+    ("container init", Read, true), ("container run", Mild, false),
     ("context add", Mild, true), ("context list", Read, true), ("context refresh", Severe, true),
     ("context rm", Severe, true), ("context show", Read, true), ("context use", Mild, true),
     ("demo", Mild, false),
@@ -142,7 +143,7 @@ mod tests {
     }
 
     /// Commands that change something and can't be tried, each with its reason.
-    const WITHOUT_DRY_RUN: [(&str, &str); 11] = [
+    const WITHOUT_DRY_RUN: [(&str, &str); 12] = [
         ("backup create", "it only adds a backup"),
         ("backup set", "it only sets when a finding begins"),
         ("bench", "what it measures is what real writes cost"),
@@ -151,6 +152,7 @@ mod tests {
             "the check is the signature, and a certificate that is signed can't be taken back",
         ),
         ("cert renew", "the same"),
+        ("container run", "it runs a node"),
         ("demo", "it has a cluster of its own, and removes it"),
         ("dev add", "a local cluster is there to be tried out"),
         (

@@ -32,7 +32,10 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
     ),
     ("Backup and recovery", &["backup", "restore", "recover"]),
     ("Security", &["user", "cert", "token", "audit"]),
-    ("Tools", &["bench", "simulate", "completion", "man", "version"]),
+    (
+        "Tools",
+        &["bench", "simulate", "container", "completion", "man", "version"],
+    ),
 ];
 
 const GLOBAL_OPTIONS: &str = "For global options, such as --context, --output and --yes, see `isxctl help options`.";

@@ -12,6 +12,7 @@ mod cluster;
 pub(crate) mod completion;
 mod config;
 mod console;
+mod container;
 mod context;
 pub(crate) mod danger;
 mod demo;
@@ -437,6 +438,12 @@ pub enum Command {
     /// Run a local development cluster
     #[command(subcommand, before_help = "Examples:\n  isxctl dev up\n  isxctl dev kill n2")]
     Dev(DevCommand),
+    /// Run a node in a container
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl container init > isx.secret\n  isxctl container run"
+    )]
+    Container(container::ContainerCommand),
     /// Run a guided demo: split, join, drain and kill under load
     Demo,
     /// Manage saved cluster connections
@@ -598,6 +605,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Cert(command) => cert::run(env, command).await,
         Command::User(command) => user::run(env, command).await,
         Command::Dev(command) => dev::run(env, command).await,
+        Command::Container(command) => container::run(env, command).await,
         Command::Context(command) => context::run(env, command).await,
         Command::Bench(args) => bench::run(env, &args).await,
         Command::Simulate(args) => simulate::run(env, args).await,

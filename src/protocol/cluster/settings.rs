@@ -50,6 +50,8 @@ pub const TOOL_VARIABLES: [&str; 6] = [
     "ISX_OUTPUT",
 ];
 
+const CONTAINER_VARIABLES: [&str; 2] = ["ISX_PEERS", "ISX_SECRET"];
+
 /// The environment variable that overrides a key of the configuration.
 pub fn variable(key: &str) -> String {
     format!("ISX_{}", key.replace('.', "_").to_ascii_uppercase())
@@ -60,7 +62,10 @@ pub fn variable(key: &str) -> String {
 pub fn misspelt(name: &str) -> Option<String> {
     let rest = name.strip_prefix("ISX_").or_else(|| name.strip_prefix("ISXD_"))?;
     let known = || daemon_keys().map(|key| variable(key));
-    let known: Vec<String> = known().chain(TOOL_VARIABLES.map(str::to_owned)).collect();
+    let known: Vec<String> = known()
+        .chain(TOOL_VARIABLES.map(str::to_owned))
+        .chain(CONTAINER_VARIABLES.map(str::to_owned))
+        .collect();
     if known.iter().any(|known| known == name) {
         return None;
     }
