@@ -109,6 +109,13 @@ groups:
         annotations:
           summary: "a certificate of {{ $labels.node }} ends in {{ $value | humanizeDuration }}"
           description: "Nodes renew theirs by themselves. Look at: isxctl cert status"
+      - alert: IsxQuotaNear
+        expr: sum by (service) (isx_service_bytes) > 0.9 * max by (service) (isx_service_quota_bytes)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.service }} uses over 90 % of its quota"
+          description: "At 100 % its writes are refused. Look at: isxctl quota list"
       - alert: IsxBackupOverdue
         expr: min(isx_backup_age_seconds) > 26 * 3600
         labels: {severity: warning}

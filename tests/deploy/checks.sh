@@ -27,6 +27,7 @@ check_package() {
     bash -ec 'for name in isxd isxctl; do . /usr/share/bash-completion/completions/$name; complete -p $name; done'
     [ -z "$(grep -rl target/dist /usr/share/{bash-completion,zsh,fish} || true)" ]
     [ -z "$(systemd-analyze verify /usr/lib/systemd/system/isx{d.service,-backup.*} 2>&1)" ]
+    (cd /usr/share/doc/isx && ls docs/deploy.md examples/monitoring/alerts.yml && zgrep -q 'Permission is hereby granted' THIRD-PARTY-NOTICES.md*)
     mount_volume 3
     mount_volume 4
 }
@@ -50,6 +51,32 @@ check_backup() {
 check_split() {
     isxctl shard list --service campaign | grep c-5
     await 'idle && isxctl shard list | grep n4'
+}
+
+check_setting() {
+    check_nodes 1 2 3 4
+    has_memory 512MiB
+    on 1 'journalctl --unit isxd --output json | grep -q "PRIORITY.:.6"; test -d /run/isx'
+}
+has_memory() { isxctl config show | grep "runtime.memory .*$1"; if finding SETTINGS_DIFFER; then return 1; fi; }
+
+check_rollout_under_load() {
+    local n bench
+    scp isx_*.deb 10.0.0.5:/tmp/isx.deb && on 5 'apt-get install -y /tmp/isx.deb'
+    isxctl node add --name n6 --zone e --no-approval | ssh 10.0.0.5 sudo isxd join --name n6 --zone e --listen 10.0.0.5:7401
+    on 5 'systemctl enable --now isxd'
+    await '[ "$(active | wc -w)" = 5 ] && serving && idle'
+    for n in 1 2 3 4 5; do
+        on $n 'file=$(ls /etc/isx/isxd.toml 2> /dev/null || echo /var/lib/isx/isxd.toml)
+            sed -i "/^.runtime.$/,+1d" $file; printf "[runtime]\nmemory = \"384MiB\"\n" >> $file'
+    done
+    isxctl bench --verify --workload put --clients 4 --rate 100 --duration 150s -o json > bench.json &
+    bench=$!
+    isxctl node restart --all --yes --restart-with 'ssh "$NODE_HOST" sudo systemctl restart isxd'
+    kill -0 $bench && wait $bench
+    cat bench.json
+    grep -E '"errors": 0' bench.json
+    has_memory 384MiB
 }
 
 # n2 gets a layout with read-only files in /etc/isx. Both layouts must outlive a certificate, and a CA.
@@ -95,12 +122,13 @@ check_replaced() {
 check_purge_and_tarball() {
     on 4 'apt-get purge -y isx; test -s /var/lib/isx/data/state.redb; test ! -e /usr/bin/isxd; ! pgrep -x isxd'
     ssh -n 10.0.0.4 'cd /test/dist && bash -e /test/tarball.sh && sudo systemctl enable --now isxd'
-    check_nodes 1 2 3 4
+    check_nodes 1 2 3 4 5
 }
 
 trap 'fail "$BASH_COMMAND"' ERR
-for n in 1 2 3 4; do await "on $n true 2> /dev/null"; done
+for n in 1 2 3 4 5; do await "on $n true 2> /dev/null"; done
 cp /test/dist/isx_*.deb .
 set -v
 . /test/deploy.sh
+check_rollout_under_load
 check_purge_and_tarball

@@ -5,7 +5,6 @@ mod commands;
 mod compat;
 mod founding;
 mod fuzz;
-mod notices;
 #[path = "../support/ports.rs"]
 mod ports;
 mod reference;

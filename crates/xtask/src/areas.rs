@@ -159,7 +159,11 @@ fn upgrade(settings: Settings) -> Result<Vec<Part>> {
 fn deploy(_: Settings) -> Result<Vec<Part>> {
     let script = "tests/deploy/run";
     Ok(vec![Part::new(script, move || {
+        execute(
+            command("sh", "-c").arg("command -v buildah || { apt-get update -qq && apt-get install -qy buildah; }"),
+        )?;
         dist::run(None)?;
+        execute(&mut command("bash", "tests/deploy/containers"))?;
         // The test relabels these programs as the next version.
         execute(&mut cargo("build --workspace --bins --target-dir target"))?;
         execute(&mut command("bash", script))

@@ -1,17 +1,21 @@
-//! Builds the Debian package and the tarball. Both hold one staged tree, which belongs in `/usr`.
+//! Builds the Debian package, the tarball and the OCI image. All hold one staged tree, which belongs in `/usr`.
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::Result;
 use crate::cargo::{cargo, command, execute, output, repository};
+use crate::{Result, image};
 
-const CARGO_DEB_VERSION: &str = "3.8.0";
+/// Cargo subcommands, each with its version and the flags that install it.
+const TOOLS: [(&str, &str, &str); 2] = [
+    ("deb", "3.8.0", "--no-default-features"),
+    ("about", "0.9.3", "--features cli"),
+];
 /// `[package.metadata.deb]` in Cargo.toml names this directory too.
 const STAGE: &str = "target/dist/stage";
 
 /// Files of the repository, and their paths in the tree. A path that ends with `/` keeps the file's name.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 12] = [
     ("packaging/systemd/isxd.service", "lib/systemd/system/"),
     ("packaging/systemd/isxd@.service", "lib/systemd/system/"),
     ("packaging/systemd/isx-backup.service", "lib/systemd/system/"),
@@ -24,7 +28,6 @@ const FILES: [(&str, &str); 13] = [
     ("SECURITY.md", "share/doc/isx/"),
     ("LICENSE-APACHE", "share/doc/isx/"),
     ("LICENSE-MIT", "share/doc/isx/"),
-    ("THIRD-PARTY-NOTICES.md", "share/doc/isx/"),
 ];
 
 /// A shell, the file that `isxd generate-docs` writes for it, and where the shell looks.
@@ -41,7 +44,7 @@ pub fn run(programs: Option<&str>) -> Result {
             "build --locked --release --package isx --bins --target-dir target",
         ))?;
     }
-    install_cargo_deb()?;
+    TOOLS.into_iter().try_for_each(install)?;
     let (dist, stage) = (repository().join("target/dist"), repository().join(STAGE));
     if dist.exists() {
         fs::remove_dir_all(&dist)?;
@@ -50,12 +53,16 @@ pub fn run(programs: Option<&str>) -> Result {
         &stage,
         &programs.map_or(Ok(repository().join("target/release")), std::path::absolute)?,
     )?;
+    write_notices(&dist, &stage.join("share/doc/isx/THIRD-PARTY-NOTICES.md"))?;
+    write_changelog(&dist.join("changelog"))?;
     execute(command("chmod", "-R u=rwX,go=rX").arg(&stage))?;
 
     execute(&mut cargo(
         "deb --package isx --no-build --no-strip --output target/dist/",
     ))?;
     let name = format!("isx-{}-{}-linux", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    fs::remove_file(dist.join("changelog"))?;
+    image::build(&stage, &dist.join(format!("{name}.oci.tar")))?;
     fs::rename(&stage, dist.join(&name))?;
     execute(
         command(
@@ -68,17 +75,42 @@ pub fn run(programs: Option<&str>) -> Result {
     Ok(fs::remove_dir_all(dist.join(name))?)
 }
 
-fn install_cargo_deb() -> Result {
-    let found = cargo("deb --version").output()?;
-    if String::from_utf8_lossy(&found.stdout)
-        .trim()
-        .ends_with(CARGO_DEB_VERSION)
-    {
+fn install((tool, version, flags): (&str, &str, &str)) -> Result {
+    let found = cargo(&format!("{tool} --version")).output()?;
+    if String::from_utf8_lossy(&found.stdout).trim().ends_with(version) {
         return Ok(());
     }
     execute(&mut cargo(&format!(
-        "install --locked --version {CARGO_DEB_VERSION} --no-default-features cargo-deb"
+        "install --locked --version {version} {flags} cargo-{tool}"
     )))
+}
+
+/// Collects the licence texts of all dependencies. deny.toml lists the accepted licences.
+fn write_notices(dist: &Path, target: &Path) -> Result {
+    let deny = fs::read_to_string(repository().join("deny.toml"))?;
+    let allowed = deny
+        .split_once("\nallow = [")
+        .and_then(|(_, rest)| rest.split_once(']'));
+    let (allowed, _) = allowed.ok_or("deny.toml has no list of licences")?;
+    let (config, arch) = (dist.join("about.toml"), std::env::consts::ARCH);
+    let settings =
+        format!("accepted = [{allowed}]\ntargets = [\"{arch}-unknown-linux-gnu\"]\nignore-dev-dependencies = true\n");
+    fs::write(&config, settings)?;
+    execute(&mut cargo("fetch --locked"))?;
+    let mut about = cargo("about generate --frozen --fail packaging/notices.hbs --config");
+    execute(about.arg(&config).arg("--output-file").arg(target))?;
+    Ok(fs::remove_file(config)?)
+}
+
+fn write_changelog(path: &Path) -> Result {
+    let date = output(&mut command("date", "--rfc-email --utc"))?;
+    let entry = format!(
+        "isx ({}-1) unstable; urgency=medium\n\n  * CHANGELOG.md lists the changes.\n\n \
+         -- The isx maintainers <maintainers@isx.invalid>  {}\n",
+        env!("CARGO_PKG_VERSION"),
+        date.trim()
+    );
+    Ok(fs::write(path, entry)?)
 }
 
 fn fill(stage: &Path, programs: &Path) -> Result {
@@ -94,6 +126,14 @@ fn fill(stage: &Path, programs: &Path) -> Result {
             .filter(|_| target.ends_with('/'))
             .unwrap_or("");
         write(&format!("{target}{name}"), &fs::read(repository().join(source))?)?;
+    }
+    for path in output(&mut command(
+        "git",
+        "ls-files docs examples/monitoring examples/configs examples/compose.yaml",
+    ))?
+    .lines()
+    {
+        write(&format!("share/doc/isx/{path}"), &fs::read(repository().join(path))?)?;
     }
     let (bin, manual) = (stage.join("bin"), stage.join("share/man/man1"));
     [&bin, &manual].into_iter().try_for_each(fs::create_dir_all)?;

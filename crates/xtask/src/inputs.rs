@@ -23,12 +23,13 @@ pub enum Reader {
 use Reader::*;
 
 /// Paths that only some tests read. The first prefix that matches applies.
-const READERS: [(&str, &[Reader]); 19] = [
+const READERS: [(&str, &[Reader]); 20] = [
     (".ci/clients", &[Processes]),
     (".ci/", &[]),
     ("benches/", &[]),
     ("clients/", &[Processes]),
     ("crates/xtask/src/dist.rs", &[Deployment]),
+    ("crates/xtask/src/image.rs", &[Deployment]),
     ("crates/xtask/src/releases.rs", &[Processes]),
     ("docs/", &[]),
     ("examples/", &[Offline, Processes, Deployment]),

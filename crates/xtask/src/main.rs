@@ -4,6 +4,7 @@ mod cargo;
 mod dist;
 mod file;
 mod git;
+mod image;
 mod inputs;
 mod mutants;
 mod progress;
