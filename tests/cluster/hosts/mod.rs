@@ -15,6 +15,36 @@ fn run(script: &str, functions: &str) {
     }
 }
 
+/// Runs functions of a script that makes its own clusters. They end with the namespaces.
+fn isolated(script: &str, functions: &str) {
+    let home = Sandbox::empty();
+    let key = rcgen::KeyPair::generate().unwrap();
+    for (name, year) in [("expired", 2001), ("valid", 2200)] {
+        let mut params = rcgen::CertificateParams::new(["api.example.org".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        std::fs::write(
+            home.path(format!("{name}.pem")),
+            params.self_signed(&key).unwrap().pem(),
+        )
+        .unwrap();
+    }
+    isx_security::ca::write_key(&home.path("gateway.key"), &key.serialize_pem()).unwrap();
+    let files =
+        format!(r#"for file in support/prelude cluster/hosts/{{prelude,{script}}}; do . "$REPO/tests/$file.sh"; done"#);
+    let steps = functions.replace(' ', "; ");
+    home.sh(&format!("unshare --net --mount --pid --fork --mount-proc --kill-child bash -e -o pipefail -c '{files}; prepare; {steps}'"));
+}
+
+macro_rules! isolated {
+    ($($name:ident = $functions:literal;)*) => {$(
+        #[test]
+        #[ignore = "sweep"]
+        fn $name() {
+            super::isolated("network", $functions);
+        }
+    )*};
+}
+
 macro_rules! scenarios {
     ($tier:literal: $($name:ident = $script:literal $functions:literal;)*) => {$(
         #[test]
@@ -32,6 +62,9 @@ mod slow {
         remedies_for_lost_disks = "remedies" "old_disk_image two_wiped_disks";
         rotation_fails_no_request = "certificates" "rotation_under_load";
         gateway_uses_own_certificate = "certificates" "own_gateway_certificate advertised_host";
+        a_setting_is_rolled_out = "rollout" "resumed_restart";
+        a_full_quota_stops_only_its_service = "quotas" "flood";
+        containers_form_a_cluster = "containers" "three_containers";
         host_is_installed_and_checked = "layout" "install_founder check_config file_system";
     }
 }
@@ -40,5 +73,18 @@ mod sweep {
     scenarios! { "sweep":
         remedies_for_machines_faults = "remedies" "full_disk slow_disk wrong_clock cut_link stopped_process damaged_copy no_signer";
         predictions_agree_with_runs = "predictions" "refusals drop_with_open_messages removal_of_signer";
+        a_rate_holds_over_all_nodes = "quotas" "rate scoped_user";
+        lost_volumes_found_no_cluster = "containers" "two_lost_volumes";
+        a_volume_is_lost_during_its_replacement = "containers" "volume_lost_during_its_replacement";
+        a_successor_that_never_started_is_replaced = "containers" "successor_that_never_started";
+    }
+
+    isolated! {
+        network_faults_are_diagnosed = "operator_cut_off packet_loss small_mtu stale_dns_record";
+        host_faults_are_diagnosed = "stopped_daemon crash_loop unwritable_files foreign_node deleted_files";
+        partial_faults_are_diagnosed = "broken_link unmounted_volume blocked_gateway too_many_connections";
+        newcomers_are_diagnosed = "never_started replacement_waits";
+        application_faults_are_diagnosed = "narrow_scope expired_token";
+        setup_faults_are_diagnosed = "no_gateway expired_gateway_certificate failing_backup";
     }
 }

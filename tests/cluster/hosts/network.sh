@@ -1,0 +1,216 @@
+# Faults on separate network namespaces. Host N has the address 10.0.0.N and the name hN.test; the operator is on the bridge.
+# Each function causes one fault, requires its true cause from `isxctl health`, follows the advice, and requires a cluster without findings.
+
+on() { nsenter "--net=/run/netns/h$1" "${@:2}"; }
+declare -A pid
+# `start HOST [FOLDER]`
+start() { nsenter "--net=/run/netns/h$1" isxd run --config "${2:-lab/n$1}/isxd.toml" >> "h$1.log" 2>&1 & pid[$1]=$!; }
+stop() { kill "-${2:-TERM}" "${pid[$1]}"; wait "${pid[$1]}" || true; }
+restart() { stop "$1"; start "$@"; }
+# `drop HOST MATCH` drops the packets that the host would receive.
+drop() { on "$1" nft "add table ip fault; add chain ip fault in { type filter hook input priority 0; }; add rule ip fault in $2 drop"; }
+heal() { on "$1" nft flush ruleset; }
+
+prepare() {
+    local n
+    mount -t tmpfs tmpfs /run
+    for n in 1 2 3 4; do echo "10.0.0.$n h$n.test"; done > hosts
+    mount --bind hosts /etc/hosts
+    ip link set lo up
+    ip link add switch up type bridge
+    ip address add 10.0.0.100/24 dev switch
+    for n in 1 2 3 4; do
+        ip netns add h$n
+        ip link add h$n master switch up type veth peer name eth0 netns h$n
+        on $n sh -c "ip address add 10.0.0.$n/24 dev eth0; ip link set eth0 up; ip link set lo up"
+    done
+    isxctl cluster init --name lab --nodes n1=h1.test:7401,n2=10.0.0.2:7401,n3=h3.test:7401 --http-port 8401 --out lab
+    for n in 1 2 3; do start $n; done
+    await serving; settle; write; resolved
+}
+
+# `diagnosed CODE CAUSE ADVICE` waits for such a finding, and leaves its advice in $advice. No finding may suggest a destructive step.
+diagnosed() {
+    code=$1 cause=$2 wanted=$3
+    await 'isxctl health -o plain --columns CODE,WHAT,NEXT > why.txt 2>&1; found=$(grep -E -m1 "^$code.*$cause.*$wanted" why.txt)'
+    echo "$found"
+    advice=${found##*$'\t'}
+    fails 1 '' grep -E "${DESTRUCTIVE:-isxctl recover|--replaces|node forget}" why.txt
+}
+resolved() { await '[ -z "$(isxctl health -o name 2>&1 | grep -E "^[A-Z_]+$" | grep -Ev "${IGNORED:-^$}")" ]'; healthy; }
+
+operator_cut_off() {
+    drop 1 'ip saddr 10.0.0.100'; drop 2 'ip saddr 10.0.0.100'
+    diagnosed NODE_UNREACHABLE_HERE 'answers through n3, but not this machine' 'allow UDP from this machine'
+    isxctl health --exit-code
+    heal 1; heal 2; resolved
+}
+
+packet_loss() {
+    drop 2 'numgen random mod 100 < 30'
+    (while :; do puts 200 'd-&' > /dev/null 2>&1 || true; done) &
+    diagnosed PACKET_LOSS 'n2 loses up to' 'repair the network of n2'
+    kill $!; heal 2; resolved
+}
+
+small_mtu() {
+    drop 2 'meta length > 1200'; restart 2
+    diagnosed '(PATH_MTU|NODE_DOWN)' 'drops datagrams of 1,200 bytes' 'raise the MTU of the network of n2'
+    heal 2; resolved
+}
+
+stale_dns_record() {
+    stop 3; start 4 lab/n3
+    diagnosed ADDRESS_UNREACHABLE n3 'correct the DNS record of h3.test'
+    sed 's/10.0.0.3/10.0.0.4/' hosts > new; cat new > hosts
+    resolved
+}
+
+stopped_daemon() {
+    stop 2
+    diagnosed NODE_DOWN 'n2 stopped .* ago' 'start isxd on n2'
+    start 2; resolved
+}
+
+crash_loop() {
+    for _ in 1 2 3; do stop 2 KILL; start 2; await serving; done
+    diagnosed NODE_CRASHED 'n2 ended with a fault 3 times' 'read the logs'
+    restart 2; resolved
+}
+
+unwritable_files() {
+    chattr -R +i lab/n2/data
+    puts 20 'd-&' > /dev/null
+    wait "${pid[2]}" || chattr -R -i lab/n2/data
+    diagnosed NODE_DOWN 'n2 stopped.*not permitted' 'correct that on n2, and start isxd'
+    start 2; IGNORED=NODE_CRASHED resolved
+    restart 2; resolved
+}
+
+foreign_node() {
+    ISX_CONFIG=other.toml isxctl cluster init --name other --nodes n1=10.0.0.2:7401 --out other
+    stop 2; start 2 other/n1
+    diagnosed NODE_DOWN 'another' 'stop the isxd of the other cluster at 10.0.0.2:7401'
+    restart 2; resolved
+}
+
+deleted_files() {
+    mv lab/n2/data moved
+    DESTRUCTIVE='isxctl recover' diagnosed DATA_DELETED 'n2: its data files were deleted or moved' 'isxctl health DATA_DELETED'
+    mv moved lab/n2/data; resolved
+}
+
+never_started() {
+    isxctl node add --name n4 --no-approval | on 4 isxd join --name n4 --listen 10.0.0.4:7401 --dir lab/n4
+    diagnosed NODE_NOT_STARTED 'n4 has joined, but has never connected' 'start isxd on n4'
+    start 4
+    await 'is_member n4 active'; resolved
+    on 4 curl -fsk https://10.0.0.4:8401/livez
+}
+
+replacement_waits() {
+    stop 4 KILL; rm -r lab/n4
+    isxctl node add --replaces n4 | on 4 isxd join --name n5 --listen 10.0.0.4:7401 --dir lab/n5 &
+    local join=$!
+    diagnosed NODE_PENDING 'n5 .* waits for approval' 'isxctl node approve n5'
+    eval "$advice --yes"; wait $join
+    start 4 lab/n5
+    await 'is_member n5 active && idle'; resolved
+}
+
+no_gateway() {
+    cp lab/n2/isxd.toml original
+    sed -i '/^\[http\]/,+1d' lab/n2/isxd.toml; restart 2
+    diagnosed SETTINGS_DIFFER 'not set on n2.*no HTTP gateway' 'set `http.listen` on n2'
+    cp original lab/n2/isxd.toml; restart 2; resolved
+}
+
+expired_gateway_certificate() {
+    cp expired.pem gateway.pem
+    configure n2 http certificate "$PWD/gateway.pem"; configure n2 http key "$PWD/gateway.key"; restart 2
+    diagnosed CERTIFICATE_ENDS "gateway's certificate" 'replace the files'
+    cp valid.pem gateway.pem; IGNORED=SETTINGS_DIFFER resolved
+    cp original lab/n2/isxd.toml; restart 2; resolved
+}
+configure() { sed -i "/^\[$2\]/a $3 = \"$4\"" "lab/$1/isxd.toml"; }
+
+# Each pull takes a task and abandons it.
+start_worker() {
+    (while :; do
+        curl -s --max-time 1 --cacert lab/ca.pem -H "authorization: Bearer $(cat token)" --json '{"handlers": ["job.run"]}' https://h1.test:8401/v1/_work > pull.log || true
+        sleep 0.2
+    done) &
+    worker=$!
+}
+new_token() { rm -f token; isxctl token create --http --user worker --out token "$@"; }
+
+narrow_scope() {
+    printf 'service = "job"\nhandler.run = {}\n' > job.toml
+    isxctl service create job --schema job.toml
+    isxctl entity job put j-1 --data '{}'
+    isxctl entity job call j-1 run --no-wait
+    isxctl user create worker --role writer --scope job/x-
+    new_token; start_worker
+    await 'finding NO_WORKER'
+    await 'grep "limited to job/x-: this needs all of job" pull.log'
+    says 'worker.*limited to job/x-.*refused' isxctl audit
+    isxctl user set worker --scope job
+    await '! finding NO_WORKER'
+    kill $worker
+    isxctl entity job delete j-1 --yes
+}
+
+expired_token() {
+    new_token --ttl 90s; start_worker
+    diagnosed TOKEN_EXPIRES 'user worker' 'isxctl token create'
+    diagnosed TOKEN_EXPIRED 'user worker' 'isxctl token create'
+    new_token
+    await '! finding TOKEN_'
+    kill $worker
+}
+
+failing_backup() {
+    touch backups
+    isxctl backup create --to backups && exit 1
+    diagnosed BACKUP_FAILED 'cannot open backups' 'isxctl health BACKUP_FAILED'
+    rm backups; isxctl backup create --to backups
+    await '! finding BACKUP'
+}
+
+broken_link() {
+    drop 2 'ip saddr 10.0.0.1 meta l4proto udp'
+    diagnosed LINK_DOWN 'n[12] has no connection to n[12]' 'allow UDP between'
+    says 'no further node may be lost' isxctl status
+    stop 3
+    diagnosed SHARD_NO_QUORUM . .
+    heal 2; start 3; resolved
+}
+
+unmounted_volume() {
+    stop 3; mv lab/n3/data volume; start 3
+    DESTRUCTIVE=$'\tisxctl node add' diagnosed DATA_MISSING n3 'mount the volume of n3 and start isxd'
+    wait "${pid[3]}" || true
+    rm -rf lab/n3/data; mv volume lab/n3/data; start 3; resolved
+}
+
+blocked_gateway() {
+    drop 2 'tcp dport 8401'
+    isxctl doctor > why.txt 2>&1 || true
+    grep 'allow TCP from HTTP clients to 10.0.0.2:8401' why.txt
+    heal 2
+    isxctl doctor > why.txt 2>&1 || true
+    fails 1 '' grep 'allow TCP' why.txt
+}
+
+too_many_connections() {
+    stop 2
+    prlimit --nofile=96 nsenter --net=/run/netns/h2 isxd run --config lab/n2/isxd.toml >> h2.log 2>&1 &
+    pid[2]=$!
+    await serving
+    (while :; do
+        curl -s --parallel --parallel-immediate --parallel-max 60 --max-time 5 --cacert lab/ca.pem --cert lab/admin.pem --key lab/admin.key \
+            'https://10.0.0.2:8401/v1/campaign/c-1?[1-300]' > /dev/null 2>&1 || true
+    done) &
+    diagnosed CALLER_THROTTLED 'n2.*connections.*limit on open files' 'isxctl doctor --node n2'
+    kill $!; restart 2; resolved
+}
