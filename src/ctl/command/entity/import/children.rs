@@ -1,5 +1,6 @@
 //! Compares the children that a record carries with the stored ones, which they replace.
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::TryStreamExt as _;
+use futures_util::stream::FuturesUnordered;
 
 use super::affected::{self, Losses};
 use isx_client::{Client, ClientError};
@@ -42,13 +43,15 @@ pub(super) async fn losses(
     children: Vec<Child<'_>>,
     schemas: &[Schema],
 ) -> Result<Losses, ClientError> {
-    let reads = Vec::from_iter(
-        children
-            .into_iter()
-            .map(|child| compare(client, parent, child, schemas)),
-    );
-    let (mut compared, mut all) = (stream::iter(reads).buffer_unordered(READS_IN_FLIGHT), Losses::default());
-    while let Some(losses) = compared.try_next().await? {
+    let (mut reads, mut all) = (FuturesUnordered::new(), Losses::default());
+    // A read's future takes kilobytes, so it is made only when it can start.
+    for child in children {
+        if reads.len() == READS_IN_FLIGHT {
+            all.append(reads.try_next().await?.unwrap_or_default());
+        }
+        reads.push(compare(client, parent, child, schemas));
+    }
+    while let Some(losses) = reads.try_next().await? {
         all.append(losses);
     }
     Ok(all)
