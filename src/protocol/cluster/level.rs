@@ -86,6 +86,8 @@ pub const LASTING_LEASES: u32 = 3;
 pub const CALL_CONTROL: u32 = 3;
 /// The directory records quotas, and nodes enforce them.
 pub const QUOTAS: u32 = 3;
+/// A node that is still replacing another can itself be replaced.
+pub const CHAINED_REPLACEMENTS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

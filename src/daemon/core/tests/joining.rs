@@ -381,3 +381,43 @@ fn a_label_keeps_the_rules_of_names() {
         assert_eq!(directory.map.nodes != before, is_fine, "{name}");
     }
 }
+
+/// Replicas of 0.2.0 apply the same log, so the results below level 3 must stay theirs.
+#[test]
+fn a_successor_is_replaced_in_turn_only_from_level_3() {
+    for (level, address, expected) in [
+        (2, "a:1", None),
+        (2, "b:1", Some(vec![(2, 3)])),
+        (3, "a:1", Some(vec![(1, 3), (2, 3)])),
+        (3, "b:1", Some(vec![(1, 3), (2, 3)])),
+    ] {
+        let (_, mut directory, mut rows) = (directories().into_iter())
+            .find(|(_, directory, _)| directory.map.nodes[&NodeId(1)].membership == Membership::Active)
+            .unwrap();
+        let fenced = vec![NodeId(1)];
+        directory.apply(&DirectoryCommand::Level { level, fenced }, 0, &mut rows);
+        let mut replace = |old: u8, address: &str| {
+            let order = Order::CreateReplacementToken {
+                old: NodeId(old.into()),
+                token: token(TOKEN, ANY),
+            };
+            let by = "test".to_owned();
+            directory.apply(&DirectoryCommand::Order { order, by }, 0, &mut rows);
+            let key = Some(KeyHash([10 + old; 32]));
+            join(&mut directory, &mut rows, 0, host(&format!("new{old}"), address, key))
+        };
+        assert!(matches!(replace(1, "a:1"), Response::Registered(_)));
+        let due = match replace(2, address) {
+            Response::Registered(node) => {
+                let started = NodeInfo { store_id: 7, ..node };
+                directory.apply(&DirectoryCommand::Register(started), 0, &mut rows);
+                Some(Vec::from_iter(
+                    directory.due_replacements().map(|(old, new)| (old.0, new.0)),
+                ))
+            }
+            Response::Error(error) if error.code == Code::Exists => None,
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(due, expected, "level {level}, address {address}");
+    }
+}

@@ -61,8 +61,9 @@ impl Directory {
                 && is_same_address(&other.address, &node.address)
         };
         let mut others = self.map.nodes.values().filter(is_there);
-        let is_inherited = others.clone().any(|other| Some(other.id) == replaced);
-        others.next().filter(|_| !is_inherited)
+        let is_inherited = self.level() >= isx_protocol::level::CHAINED_REPLACEMENTS
+            && others.clone().any(|other| Some(other.id) == replaced);
+        others.find(|other| !is_inherited && Some(other.id) != replaced)
     }
 
     /// Of too many hosts that wait to be let in the first is sent away. It has no certificate, and may ask again under

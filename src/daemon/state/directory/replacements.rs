@@ -65,8 +65,9 @@ impl Directory {
             self.put_node(namesake, state);
         }
         // If the old node is a successor that never started, the new one also replaces its predecessor.
+        let follows_chains = self.level() >= isx_protocol::level::CHAINED_REPLACEMENTS;
         for successor in self.replacements.values_mut() {
-            if *successor == Successor::Joined(old) {
+            if follows_chains && *successor == Successor::Joined(old) {
                 *successor = Successor::Joined(new.id);
             }
         }
