@@ -2,6 +2,7 @@
 use super::handlers::{App, commit, send};
 use super::*;
 use isx_protocol::id::DIRECTORY_SHARD;
+use isx_protocol::op::{Goal, OpState};
 use isx_protocol::operator::{Order, Question, Told};
 use isx_protocol::quota::{QuotaChange, QuotaStatus, is_refusal};
 use serde_json::json;
@@ -208,7 +209,7 @@ fn a_quota_needs_a_service_or_a_user_and_a_limit_above_zero() {
         bytes: Some(bytes),
     };
     let rate = |rate| QuotaChange::Rate {
-        user: "nobody".to_owned(),
+        user: "unknown".to_owned(),
         rate: Some(rate),
     };
     for (change, code) in [
@@ -242,5 +243,61 @@ fn a_delete_does_not_carry_a_put_into_a_full_service() {
 
 #[test]
 fn a_timer_of_a_full_service_can_be_cancelled() {
-    full().commit("a", json!({"cancelTimers": ["t"]}));
+    let mut app = App::with(Cluster::with(1, true), SCHEMA);
+    let timer = json!({"name": "t", "afterSeconds": 60, "action": "count"});
+    app.commit("a", json!({"put": {}, "timers": [timer]}));
+    app.limit(Some(1_000));
+    app.fill("large");
+    assert!(app.is_refused("a"));
+    assert_eq!(app.view("a").timers.len(), 1);
+    app.commit("a", json!({"cancelTimers": ["t"]}));
+    assert!(app.view("a").timers.is_empty());
+}
+
+#[test]
+fn a_service_stays_full_while_its_shard_splits() {
+    let mut app = full();
+    let (shard, used) = (app.cluster.campaign(), app.quotas().used["campaign"]);
+    let at = vec!["b".to_owned()];
+    let split = app.cluster.start(1, Goal::Split { shard, at }, None).unwrap();
+    for _ in 0..4 * REPORTED {
+        app.cluster.run(1);
+        assert!(app.is_refused("a") && app.is_refused("c"));
+    }
+    assert_eq!(app.cluster.op(&split).op.state, OpState::Done);
+    assert_eq!(app.quotas().used["campaign"], used);
+}
+
+#[test]
+fn a_dropped_service_leaves_no_quota_to_its_name() {
+    let mut app = App {
+        cluster: Cluster::settled(3),
+        requests: 0,
+        node: 1,
+    };
+    app.limit(Some(1_000));
+    app.fill("large");
+    assert!(app.is_refused("a"));
+    app.commit("large", json!({"delete": true}));
+    let (name, dry_run) = ("campaign".to_owned(), false);
+    let drop = Request::DropService {
+        name: name.clone(),
+        number: app.cluster.map_of(1).services[&name].number,
+        dry_run,
+        id: RequestId(1),
+    };
+    let create = Request::CreateService {
+        name,
+        replicas: 3,
+        cuts: Vec::new(),
+        dry_run,
+        id: RequestId(2),
+    };
+    for request in [drop, create] {
+        assert_eq!(app.cluster.ask(1, request), Response::Asked);
+        app.cluster.run(200);
+    }
+    assert!(app.quotas().quotas.bytes.is_empty());
+    app.fill("large");
+    assert!(!app.is_refused("a"));
 }
