@@ -2,7 +2,7 @@
 # Measures imports into three nodes, with the programs in $ISX_BIN (default: target/release).
 #
 #   benches/import.sh rate ROWS      CSV against JSON lines of the same documents, in three alternating pairs
-#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, for 300 documents of 1 MB, and for replacing those
+#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, for 300 documents of 1 MB, for replacing those, and for large families
 set -euo pipefail
 mode=${1:?rate or memory} count=${2:?a count}
 PATH=$(realpath "${ISX_BIN:-target/release}"):$PATH
@@ -34,4 +34,11 @@ else
   measure array large.json.gz
   { echo id,name; seq 300 | sed 's/$/,short/'; } > short.csv
   measure large short.csv
+  printf '%s\n' 'service = "team"' 'child_relation.members = { service = "member", on_delete = "cascade" }' > team.toml
+  printf '%s\n' 'service = "member"' 'parent_relation.team.service = "team"' > member.toml
+  { isxctl service create team; isxctl service create member; isxctl schema apply -f team.toml -f member.toml; } > /dev/null
+  for n in $(seq 300); do
+    echo "{\"key\":\"$n\",\"document\":{\"members\":[$(seq -s, -f "{\"key\":\"$n-%g\"}" 900)]}}"
+  done > families.jsonl
+  measure team families.jsonl
 fi
