@@ -1,4 +1,4 @@
-//! Warns of bearer tokens that clients use shortly before or after their end. A token that nobody uses may end unnoticed.
+//! Warns of bearer tokens that clients use shortly before or after they expire. An unused token gets no warning.
 use std::collections::BTreeMap;
 
 use isx_protocol::token::{HttpToken, TOKENS_MAX, TokenHash};
