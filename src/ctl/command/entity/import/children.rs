@@ -4,6 +4,7 @@ use futures_util::stream::FuturesUnordered;
 
 use super::affected::{self, Losses};
 use isx_client::{Client, ClientError};
+use isx_protocol::error::Code;
 use isx_protocol::request::Write;
 use isx_protocol::schema::{ChildRelation, Document, Schema, document};
 
@@ -64,7 +65,12 @@ async fn compare(client: &Client, parent: &Write, child: Child<'_>, schemas: &[S
     };
     let old = match client.get(service, key).await {
         Ok(Some(old)) => old,
-        Ok(None) | Err(ClientError::Refused(_) | ClientError::Encode(_)) => return Ok(Losses::default()),
+        Ok(None) | Err(ClientError::Encode(_)) => return Ok(Losses::default()),
+        Err(ClientError::Refused(error))
+            if matches!(error.code, Code::Forbidden | Code::NoService | Code::BadRequest) =>
+        {
+            return Ok(Losses::default());
+        }
         Err(error) => return Err(error),
     };
     let link = schema.parents.iter().find(|link| link.service == parent.service);
