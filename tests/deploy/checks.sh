@@ -62,7 +62,12 @@ has_memory() { isxctl config show | grep "runtime.memory .*$1"; if finding SETTI
 
 check_rollout_under_load() {
     local n bench
-    scp isx_*.deb 10.0.0.5:/tmp/isx.deb && on 5 'apt-get install -y /tmp/isx.deb'
+    # The upgrade has installed unoptimized programs.
+    sudo apt-get install -qy --allow-downgrades /test/dist/isx_*.deb
+    for n in 1 2 3 4 5; do
+        on $n 'apt-get install -qy --allow-downgrades /test/dist/isx_*.deb; systemctl try-restart isxd'
+        await serving
+    done
     isxctl node add --name n6 --zone e --no-approval | ssh 10.0.0.5 sudo isxd join --name n6 --zone e --listen 10.0.0.5:7401
     on 5 'systemctl enable --now isxd'
     await '[ "$(active | wc -w)" = 5 ] && serving && idle'
@@ -70,12 +75,15 @@ check_rollout_under_load() {
         on $n 'file=$(ls /etc/isx/isxd.toml 2> /dev/null || echo /var/lib/isx/isxd.toml)
             sed -i "/^.runtime.$/,+1d" $file; printf "[runtime]\nmemory = \"384MiB\"\n" >> $file'
     done
-    isxctl bench --verify --workload put --clients 4 --rate 100 --duration 150s -o json > bench.json &
+    isxctl bench --verify --workload put --clients 4 --rate 100 --duration 90s --yes -o json > bench.json &
     bench=$!
+    await '[ "$(isxctl status -o plain | sed -n "s/^data.entities.//p")" -gt 100 ] 2> /dev/null'
     isxctl node restart --all --yes --restart-with 'ssh "$NODE_HOST" sudo systemctl restart isxd'
-    kill -0 $bench && wait $bench
+    # The load must outlast the rollout.
+    kill -0 $bench
+    wait $bench
     cat bench.json
-    grep -E '"errors": 0' bench.json
+    [ "$(grep -cE '"(refused|unknown|unreachable|timedOut|other|wrongDocuments|lost)": 0,?$' bench.json)" = 7 ]
     has_memory 384MiB
 }
 
