@@ -88,6 +88,8 @@ pub const CALL_CONTROL: u32 = 3;
 pub const QUOTAS: u32 = 3;
 /// A node that is still replacing another can itself be replaced.
 pub const CHAINED_REPLACEMENTS: u32 = 3;
+/// A message that puts the same document again removes the time to live, as every other put does.
+pub const PUTS_END_EXPIRY: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

@@ -370,3 +370,19 @@ fn a_restore_sets_the_stage_of_a_declared_timer() {
         assert_eq!(app.n("c"), n);
     }
 }
+
+#[test]
+fn a_message_that_puts_the_same_document_removes_the_time_to_live_from_level_3() {
+    let schema = "service = 'campaign'\nfields.n.type = 'integer'\naccept = [{ on = 'put', from = 'campaign' }]";
+    for (cluster, is_kept) in [(Cluster::at_level_2(), false), (Cluster::with(1, true), true)] {
+        let mut app = App::with(cluster, schema);
+        app.commit("child", json!({"put": {"n": 1}, "ttlSeconds": 60}));
+        let puts =
+            ["child", "other"].map(|key| json!({"to": format!("campaign/{key}"), "action": "put", "data": {"n": 1}}));
+        app.commit("parent", json!({"put": {}, "send": puts}));
+        app.cluster.run(100);
+        assert_eq!(app.n("other"), 1);
+        app.cluster.run(3_000);
+        assert_eq!(app.get("child").is_some(), is_kept);
+    }
+}

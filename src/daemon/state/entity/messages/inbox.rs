@@ -329,6 +329,7 @@ fn take(
     if matches!(arrival, Arrival::Queued) {
         return Ok(true);
     }
+    let expires = subject.head.expires.is_some();
     let mut draft = subject.draft(context, letter.depth, state);
     // These are never refused: what became of the operation is the answer.
     if tentative::receive(&parcel.from, &letter.body, rules, &mut draft)? {
@@ -341,7 +342,7 @@ fn take(
     }
     let decided = match arrival {
         Arrival::Refused(error) => Err(error.into()),
-        _ => decide(&letter.body, parcel, rules, &mut draft, state),
+        _ => decide(&letter.body, parcel, expires, rules, &mut draft, state),
     };
     let ignored = decided
         .is_ok()
@@ -477,9 +478,11 @@ fn why_ignored(body: &Body, parcel: &Parcel, rules: &dyn Rules, draft: &Draft<'_
     }
 }
 
+/// `expires`: the receiver has a time to live.
 fn decide(
     body: &Body,
     parcel: &Parcel,
+    expires: bool,
     rules: &dyn Rules,
     draft: &mut Draft<'_>,
     state: &dyn State,
@@ -505,6 +508,10 @@ fn decide(
     }
     if let Body::Put { .. } = body {
         draft.lasts = Lasts::ForEver;
+        // A schema skips the write of an unchanged document, which would keep the time to live.
+        if expires && draft.document.is_none() && rules.level() >= level::PUTS_END_EXPIRY {
+            draft.document = Some(draft.before.cloned());
+        }
     }
     if draft.document.is_some() {
         rules.follow(draft)?;
