@@ -140,7 +140,7 @@ children_of_two_records() {
     says t4 isxctl entity member get free
     says 'such as member/same, and any one' isxctl entity team import shared --duplicates replace
     head -1 shared | sed p | says '2 put' isxctl entity team import -
-    lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no `key`' isxctl entity team import -
+    lines '{"key":"t3","document":{"members":[{}]}}' | says 'children in `members` have no text in `key`' isxctl entity team import -
 
     isxctl entity team put t5 --wait children --data '{"members":[{"key":"stored","age":7},{"key":"also"}]}'
     lines '{"key":"t6","document":{"members":[{"key":"stored"},{"key":"also"}]}}' > taking
@@ -148,6 +148,11 @@ children_of_two_records() {
     says 'sets to null: `members\[\].age` \(1 entity\)$' isxctl entity team import taking --dry-run
     lines '{"key":"t5","document":{"members":[{"key":"stored","age":8}]}}' > keeping
     isxctl entity team import keeping -o jsonl | grep -F '"warnings":[]' | grep -F '"removedFields":[]'
+    lines '{"key":"t5","document":{"members":[{"key":"stored","age":"8"}]}}' > retyping
+    isxctl entity member put stored --data '{"age":8,"team":"t5"}' --ttl 1h
+    says 'members\[\].age' isxctl entity team import retyping --dry-run
+    says 'members\[\].isx.expires' isxctl entity team import keeping
+    await '! isxctl entity member export --prefix stored -q | grep expires'
     says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping
 }
 

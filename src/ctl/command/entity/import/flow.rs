@@ -22,8 +22,9 @@ use isx_client::Client;
 use isx_protocol::schema::Schema;
 
 const MARK_EVERY: Duration = Duration::from_secs(1);
-/// How long answers are awaited after Ctrl-C.
-const DRAIN: Duration = Duration::from_secs(1);
+/// After Ctrl-C, the import ends when no answer has come for so long. A resumed import repeats all records from the first one
+/// without an answer on, so slow answers are worth waiting for.
+const DRAIN: Duration = Duration::from_secs(2);
 const BAR: &str = "import {bar:30} {bytes}/{total_bytes}  {bytes_per_sec}  eta {eta}";
 const SPINNER: &str = "import {spinner} line {pos}  {per_sec}";
 
@@ -201,6 +202,7 @@ impl<'a> Flow<'a> {
     fn count(&mut self, (origin, put, outcome): (Origin, Put, Outcome)) {
         let key = put.write.key;
         self.keys.remove(&key);
+        self.deadline = self.deadline.map(|_| Instant::now() + DRAIN);
         match outcome {
             Outcome::Stored { shard, is_new, losses } => {
                 self.tally.removed.add(losses.removed);

@@ -181,7 +181,7 @@ impl Source<'_> {
             let Some(child) = child.key else {
                 if !std::mem::replace(&mut self.has_keyless_children, true) {
                     self.warn(format!(
-                        "some children in `{field}` have no `{key}`, so a repeated or resumed import can add them twice"
+                        "some children in `{field}` have no text in `{key}`, so a repeated or resumed import can add them twice"
                     ));
                 }
                 continue;
