@@ -14,10 +14,12 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 pub(crate) use self::amount::{Amount, marked};
 pub(crate) use self::shard::ShardHealth;
+use crate::command::container::roll_call;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
@@ -44,6 +46,8 @@ pub(crate) struct Cluster {
     pub(crate) relayed: BTreeMap<NodeId, statuses::Relay>,
     /// What this machine finds at the addresses of both, where a probe was possible.
     pub(crate) ports: BTreeMap<NodeId, isx_protocol::observation::Reach>,
+    /// Silent members at whose address a container waits to enter the cluster.
+    pub(crate) waiting_containers: Vec<NodeId>,
     /// The statuses have only what a user with a scope may see.
     pub(crate) is_scoped: bool,
     /// By id; each the newest descriptor any node told.
@@ -160,7 +164,10 @@ impl Cluster {
         let is_unreached =
             |node: &&NodeInfo| cluster.silent.contains_key(&node.id) || cluster.relayed.contains_key(&node.id);
         let probe = async |node: &NodeInfo| Some((node.id, isx_dial::probe::reach(&node.address).await?));
-        let probes = futures_util::future::join_all(cluster.nodes.iter().filter(is_unreached).map(probe)).await;
+        let waits = async |node: &NodeInfo| roll_call::is_waiting(&node.address).await.then_some(node.id);
+        let unreached = || cluster.nodes.iter().filter(is_unreached);
+        let (probes, waiting) = tokio::join!(join_all(unreached().map(probe)), join_all(unreached().map(waits)));
+        cluster.waiting_containers = waiting.into_iter().flatten().collect();
         cluster.ports = probes.into_iter().flatten().collect();
         Ok(cluster)
     }
@@ -251,6 +258,7 @@ impl Cluster {
             shards,
             relayed,
             ports: BTreeMap::new(),
+            waiting_containers: Vec::new(),
             is_scoped: false,
             settings: BTreeMap::new(),
             handlers: Default::default(),

@@ -12,7 +12,7 @@ mod cluster;
 pub(crate) mod completion;
 mod config;
 mod console;
-mod container;
+pub(crate) mod container;
 mod context;
 pub(crate) mod danger;
 mod demo;

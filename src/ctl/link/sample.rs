@@ -39,6 +39,7 @@ pub(crate) fn cluster() -> Cluster {
     let answered = nodes.iter().map(|node| (node.id, status(node.id, &shards)));
     Cluster {
         ports: Default::default(),
+        waiting_containers: Vec::new(),
         relayed: Default::default(),
         settings: Default::default(),
         is_scoped: false,

@@ -1,5 +1,5 @@
 //! `isxctl container`: the entry point of the OCI image. It prepares an empty volume, and then runs isxd.
-mod roll_call;
+pub(crate) mod roll_call;
 mod secret;
 mod settings;
 mod volume;

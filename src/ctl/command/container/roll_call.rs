@@ -28,6 +28,8 @@ const QUESTION: &[u8] = b"\xffisx#\0";
 /// No answer is longer than a question.
 const QUESTION_BYTES: usize = 48;
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// As long as the other probes of a silent node take.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
@@ -70,18 +72,9 @@ impl RollCall {
 
     /// `None` if the peer is down, or runs isxd.
     pub(super) async fn ask(&self, peer: &NewNode) -> Option<Phase> {
-        let mut question = [QUESTION, &RequestId::random().0.to_be_bytes()].concat();
-        question.resize(QUESTION_BYTES, 0);
-        let mut answer = [0; QUESTION_BYTES];
-        let exchange = async {
-            let address = isx_dial::resolve(&peer.address).await.ok()?.iter().min()?;
-            let socket = socket_for(address).await.ok()?;
-            socket.send(&question).await.ok()?;
-            socket.recv(&mut answer).await.ok()
-        };
-        let length = timeout(TIMEOUT, exchange).await.ok()??;
+        let (question, answer) = exchange(&peer.address, TIMEOUT).await?;
         let is_answer =
-            |phase: &Phase| hmac::verify(&self.key, &signed(&question, &peer.name, *phase), &answer[..length]).is_ok();
+            |phase: &Phase| hmac::verify(&self.key, &signed(&question, &peer.name, *phase), &answer).is_ok();
         Some(
             [Phase::Empty, Phase::Prepared]
                 .into_iter()
@@ -89,6 +82,28 @@ impl RollCall {
                 .unwrap_or(Phase::Foreign),
         )
     }
+}
+
+/// Whether a container at this address waits for its node to enter the cluster. Without the secret, its phase stays unknown.
+pub(crate) async fn is_waiting(address: &str) -> bool {
+    let answer = exchange(address, PROBE_TIMEOUT).await;
+    // A QUIC endpoint answers with its versions, or not at all.
+    answer.is_some_and(|(_, answer)| answer.len() == ring::digest::SHA256_OUTPUT_LEN)
+}
+
+/// Returns a new question and its answer.
+async fn exchange(address: &str, limit: Duration) -> Option<(Vec<u8>, Vec<u8>)> {
+    let mut question = [QUESTION, &RequestId::random().0.to_be_bytes()].concat();
+    question.resize(QUESTION_BYTES, 0);
+    let mut answer = [0; QUESTION_BYTES];
+    let exchange = async {
+        let address = isx_dial::resolve(address).await.ok()?.iter().min()?;
+        let socket = socket_for(address).await.ok()?;
+        socket.send(&question).await.ok()?;
+        socket.recv(&mut answer).await.ok()
+    };
+    let length = timeout(limit, exchange).await.ok()??;
+    Some((question, answer[..length].to_vec()))
 }
 
 fn signed(question: &[u8], name: &str, phase: Phase) -> Vec<u8> {

@@ -44,6 +44,17 @@ impl Settings {
         for founder in &founders {
             check(founder).map_err(|why| invalid("ISX_PEERS", why))?;
         }
+        for (at, founder) in founders.iter().enumerate() {
+            let is_same = |other: &&NewNode| other.name == founder.name || other.address == founder.address;
+            if let Some(other) = founders[..at].iter().find(is_same) {
+                let shared = if other.name == founder.name {
+                    &founder.name
+                } else {
+                    &founder.address
+                };
+                return Err(invalid("ISX_PEERS", format!("it has `{shared}` twice")));
+            }
+        }
         if founders.is_empty() {
             return Err(invalid("ISX_PEERS", "it names no node".to_owned()));
         }
@@ -174,6 +185,8 @@ mod tests {
             ("10.0.0.1", "a", "needs a name"),
             ("a,b,c", "3f2a9c", "has no node `3f2a9c`"),
             (",", "a", "names no node"),
+            ("a=10.0.0.1,b=10.0.0.1", "a", "`10.0.0.1:7401` twice"),
+            ("a=10.0.0.1,a=10.0.0.2", "a", "`a` twice"),
         ] {
             let error = read(&[("ISX_PEERS", peers), ("ISX_NODE_NAME", name)]).unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -30,6 +30,8 @@ use isx_security::ca::{self, Authority};
 use isx_security::files::{Draft, read_credentials};
 use isx_security::first_start::{HOLDS_FOR, MARK};
 
+const NEEDS_MAJORITY: &str =
+    "A node joins only while a majority of the others runs; if their volumes are lost too, see `isxctl recover --help`";
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -143,7 +145,7 @@ impl Volume {
                             Err(error)
                                 if [exit::UNREACHABLE, exit::TIME_LIMIT, exit::UNKNOWN].contains(&error.exit) =>
                             {
-                                error.message
+                                format!("{}. {NEEDS_MAJORITY}", error.message)
                             }
                             joined => return joined,
                         }

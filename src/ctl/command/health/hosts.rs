@@ -169,6 +169,10 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
             format!("; {} has joined in its place", new.name),
             next_for_newcomer(new),
         ),
+        _ if cluster.waiting_containers.contains(&node) => (
+            "; its container runs with an empty volume, and waits to join".to_owned(),
+            format!("mount the old volume of {name} if it exists; otherwise its log says what it waits for"),
+        ),
         (Some((_, diagnosis)), _) => plain(diagnosis.remedy),
         _ if is_refused(cluster, node) => plain(replacement(cluster, &name)),
         _ if has_wrong_clock(why) => (
