@@ -280,7 +280,8 @@ pub(crate) const CODES: [(&str, &str); 65] = [
     (
         "MESSAGES_LATE",
         "A message has been pending for over 30 seconds, because the receiver's shard has no leader or is unreachable \
-         from the sender's. Delivery resumes automatically, in order and without loss. `isxctl activity list --state \
+         from the sender's, or because the receiver's inbox, disk or quota is full. `isxctl why SERVICE/KEY` of a sender \
+         says which. The age starts again when the sender's shard changes its leader. Delivery resumes automatically, in order and without loss. `isxctl activity list --state \
          pending --older-than 30s` lists the affected pairs.",
     ),
     (

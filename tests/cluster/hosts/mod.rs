@@ -74,6 +74,7 @@ mod sweep {
         remedies_for_machines_faults = "remedies" "full_disk slow_disk wrong_clock cut_link stopped_process damaged_copy no_signer";
         predictions_agree_with_runs = "predictions" "refusals drop_with_open_messages removal_of_signer";
         a_rate_holds_over_all_nodes = "quotas" "rate scoped_user";
+        quotas_survive_a_restore = "quotas" "restored";
         lost_volumes_found_no_cluster = "containers" "two_lost_volumes";
         a_volume_is_lost_during_its_replacement = "containers" "volume_lost_during_its_replacement";
         a_successor_that_never_started_is_replaced = "containers" "successor_that_never_started";

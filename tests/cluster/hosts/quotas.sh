@@ -65,4 +65,20 @@ scoped_user() {
     [ "$(isxctl quota list -o name)" = job ]
     await 'isxctl quota list -o plain --columns USED | grep "[0-9]"'
     fails 3 'no service' isxctl why campaign/c-1
+    fails 6 'activity list --of' isxctl activity list --parked
+    isxctl activity list --parked --of task/t-1
+}
+
+restored() {
+    isxctl user create shop --role writer
+    isxctl quota set --user shop --rate 20
+    isxctl quota set --service campaign --size 1KiB
+    await '! fill'
+    isxctl backup create --to backups
+    isxctl dev down
+    isxctl dev up --fresh --yes
+    isxctl restore run --from backups --yes
+    says 'shop.*20' isxctl quota list
+    await 'finding QUOTA_REACHED'
+    fails 16 ISX-1601 fill
 }

@@ -170,6 +170,14 @@ pub(crate) async fn list(env: &Environment, wanted: Wanted) -> Ended {
     };
     client.close().await;
     let (mut found, missing) = listed?;
+    if let Some((_, error)) = missing
+        .iter()
+        .find(|(_, error)| found.is_empty() && error.exit == exit::NOT_ALLOWED)
+    {
+        return Err(error
+            .clone()
+            .next("isxctl activity list --of SERVICE/KEY   lists the pairs of one sender"));
+    }
     if found.is_empty() && missing.is_empty() {
         // Messages to a service that was dropped may still be there; without any, its name is wrong.
         partner?;

@@ -141,7 +141,11 @@ impl Rollout<'_> {
                     self.drain(step).await?;
                 }
                 report("restarting");
-                self.restart(node).await?;
+                let restarted = self.restart(node).await;
+                if restarted.is_err() && step.needs_drain() {
+                    report("stays drained until this command has resumed and finished it");
+                }
+                restarted?;
             }
             report("catching up");
             self.catch_up().await?;
