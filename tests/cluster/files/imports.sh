@@ -47,7 +47,7 @@ true_counts() {
     holds campaign x '{"n":3}'
 
     lines 'service = "team"' 'child_relation.members = { service = "member", on_delete = "cascade" }' > team.toml
-    lines 'service = "member"' 'fields.age.type = "integer"' 'parent_relation.team.service = "team"' > member.toml
+    lines 'service = "member"' 'fields.age.type = "integer"' 'fields.size.type = "json"' 'parent_relation.team.service = "team"' > member.toml
     create team; create member; isxctl schema apply -f team.toml -f member.toml
     isxctl entity team put t --wait children --data '{"members":[{"key":"m1"},{"key":"m2"}]}'
     for service in team member; do isxctl entity $service export --out $service.jsonl; done
@@ -148,9 +148,10 @@ children_of_two_records() {
     says 'sets to null: `members\[\].age` \(1 entity\)$' isxctl entity team import taking --dry-run
     lines '{"key":"t5","document":{"members":[{"key":"stored","age":8}]}}' > keeping
     isxctl entity team import keeping -o jsonl | grep -F '"warnings":[]' | grep -F '"removedFields":[]'
-    lines '{"key":"t5","document":{"members":[{"key":"stored","age":"8"}]}}' > retyping
+    lines '{"key":"t5","document":{"members":[{"key":"stored","age":8,"size":"8"}]}}' > retyping
+    isxctl entity member put stored --data '{"age":8,"size":8,"team":"t5"}'
+    says 'would turn.*members\[\].size' isxctl entity team import retyping --dry-run
     isxctl entity member put stored --data '{"age":8,"team":"t5"}' --ttl 1h
-    says 'members\[\].age' isxctl entity team import retyping --dry-run
     says 'members\[\].isx.expires' isxctl entity team import keeping
     await '! isxctl entity member export --prefix stored -q | grep expires'
     says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping

@@ -3,7 +3,7 @@ use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
 use super::affected::{self, Losses};
-use isx_client::{Client, ClientError};
+use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::request::Write;
 use isx_protocol::schema::{ChildRelation, Document, Schema, document};
@@ -35,6 +35,17 @@ pub(super) fn carried<'s>(record: &[u8], schema: &'s Schema) -> Vec<Child<'s>> {
         })
     };
     schema.children.iter().flat_map(of_relation).collect()
+}
+
+/// False if the service has no entities. A first import then reads no children.
+pub(super) async fn may_exist(client: &Client, service: &str) -> bool {
+    let query = ListQuery {
+        service: service.to_owned(),
+        limit: 1,
+        ..ListQuery::default()
+    };
+    let first = client.list(&query).await;
+    !first.is_ok_and(|page| page.items.is_empty() && page.next.is_none())
 }
 
 /// Names a path once for each child, as in `lines[].price`. Children that the user may not read are left out.

@@ -181,7 +181,9 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
     let schema = super::children::schema_of(&client, service).await;
     let mut child_schemas = Vec::new();
     for relation in schema.iter().flatten().flat_map(|schema| &schema.children) {
-        child_schemas.extend(super::children::schema_of(&client, &relation.service).await?);
+        if children::may_exist(&client, &relation.service).await {
+            child_schemas.extend(super::children::schema_of(&client, &relation.service).await?);
+        }
     }
     let items = source::spawn(input, plan.clone(), schema.clone());
     let tally = Flow::new(

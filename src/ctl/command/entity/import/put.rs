@@ -164,7 +164,7 @@ pub(super) struct Writer {
     /// Parents that are known not to be deleted.
     pub(super) parents: Mutex<HashSet<Parent>>,
     pub(super) schema: Option<Schema>,
-    /// Those of the children's services.
+    /// Those of the children's services that had entities when the import began.
     pub(super) child_schemas: Vec<Schema>,
     /// Whether the latest record was new. Such runs need no read: each write requires that its entity is absent.
     pub(super) expects_new: AtomicBool,
@@ -234,7 +234,7 @@ impl Writer {
             }
             put.before = Some(found.map(|old| put.losses(&old, self.schema.as_ref())));
         }
-        if put.has_children && !put.is_repeat && put.of_children.is_none() {
+        if put.has_children && !put.is_repeat && put.of_children.is_none() && !self.child_schemas.is_empty() {
             let carried = put.children(self.schema.as_ref());
             put.of_children = Some(children::losses(&self.client, &put.write, carried, &self.child_schemas).await?);
         }
