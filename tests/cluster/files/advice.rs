@@ -57,7 +57,7 @@ fn errors_name_their_cause() {
         fails 17 'not valid JSON' isxctl campaign put a --data '{a:1}'
         says 'had no effect' isxctl campaign put a --data {} --columns key
         fails 5 'rule set x --zones 1$' isxctl rule set x --zones 9
-        isxctl shard freeze s-2 --for 1h; says 'shard freeze' isxctl audit"#);
+        isxctl shard freeze s-2 --for 1h; await "isxctl audit | grep 'shard freeze'" "#);
 }
 
 #[test]
