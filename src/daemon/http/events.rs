@@ -59,7 +59,8 @@ pub(super) async fn follow<N: Node>(call: &mut Call<'_, N>, service: &str, targe
     let last_id = call.header("last-event-id")?.filter(|id| !id.is_empty());
     if let Some(id) = last_id {
         let resumed = layout
-            .cursor(call.node(), id)
+            .resume(call.node(), service, id)
+            .await
             .map_err(|error| invalid(format!("Last-Event-ID: {error}")))?;
         if !resumed.continues(&cursor) {
             return Err(invalid("Last-Event-ID: the token is of other keys than these"));

@@ -141,6 +141,14 @@ fn a_stream_over_many_shards_has_short_ids_and_resumes_exactly() {
         assert!(stream.id.len() < 512, "{}", stream.id);
 
         put(69).await;
+        let client = site.cluster.client().await;
+        until("the other node knows every shard", async || {
+            let Ok(Response::Map(map)) = client.ask(NodeId(2), Request::Map).await else {
+                return false;
+            };
+            map.shards.iter().filter(|shard| shard.range.service() == "w").count() == 70
+        })
+        .await;
         let other = Web::admin(&site.cluster, site.gateways[1]);
         let mut resumed = Stream::open(&other, "w", &stream.id).await;
         assert_eq!(resumed.until("change").await["key"], key(69));
