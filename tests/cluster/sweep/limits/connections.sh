@@ -34,21 +34,22 @@ connections() {
     same $(ask $socket $(< e)) 429
     same $(ask $first $(< a)) 200
 }
-# `closes SOCKET TEXT` sends the text and then nothing. The node must close the connection after 30 seconds.
+# `closes SECONDS SOCKET TEXT` sends the text and then nothing. The node must close the connection after that time.
 closes() {
     local socket began=$SECONDS
-    exec {socket}<> $1
-    printf "$2" >&$socket
+    exec {socket}<> $2
+    printf "$3" >&$socket
     cat <&$socket || true
-    ((SECONDS - began >= 29 && SECONDS - began < 45)) || { echo "closed after $((SECONDS - began)) s: $2"; return 1; }
+    ((SECONDS - began >= $1 - 1 && SECONDS - began < $1 + 15)) || { echo "closed after $((SECONDS - began)) s: $3"; return 1; }
 }
 silence() {
+    echo 'idle_timeout_s = 50' >> dev/n1/isxd.toml
     open_plain $1
     local tls=$(sed -n '/^\[http\]/,$ s/^listen = "\(.*\):\(.*\)"/\1\/\2/p' dev/n1/isxd.toml) waiting=()
     local head="/v1/campaign/a HTTP/1.1\r\nhost: a\r\nauthorization: Bearer $(token a)\r\n"
-    closes /dev/tcp/$tls '' & waiting+=($!)
-    closes $plain "GET $head" & waiting+=($!)
-    closes $plain "GET $head\r\n" & waiting+=($!)
-    closes $plain "PUT ${head}content-type: application/json\r\ncontent-length: 9\r\n\r\n{" & waiting+=($!)
+    closes 30 /dev/tcp/$tls '' & waiting+=($!)
+    closes 30 $plain "GET $head" & waiting+=($!)
+    closes 50 $plain "GET $head\r\n" & waiting+=($!)
+    closes 30 $plain "PUT ${head}content-type: application/json\r\ncontent-length: 9\r\n\r\n{" & waiting+=($!)
     for job in "${waiting[@]}"; do wait $job; done
 }

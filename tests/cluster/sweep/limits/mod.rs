@@ -92,7 +92,7 @@ fn a_caller_has_1_024_connections_and_a_node_4_096() {
 
 #[test]
 #[ignore = "sweep"]
-fn a_silent_connection_is_closed_after_30_seconds() {
+fn a_silent_connection_is_closed() {
     let home = cluster(1);
     run(&home, &format!("silence {}", home.address()));
 }
