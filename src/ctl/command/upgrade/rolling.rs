@@ -140,16 +140,22 @@ impl Rollout<'_> {
                     report("draining");
                     self.drain(step).await?;
                 }
-                report("restarting");
-                let restarted = self.restart(node).await;
-                if restarted.is_err() && step.needs_drain() {
+            }
+            let checked = async {
+                if step.needs_restart {
+                    report("restarting");
+                    self.restart(node).await?;
+                }
+                report("catching up");
+                self.catch_up().await?;
+                self.check_findings(node).await
+            };
+            let is_drained = step.drained_by == DrainedBy::Upgrade || step.needs_restart && step.needs_drain();
+            checked.await.inspect_err(|_| {
+                if is_drained {
                     report("stays drained until this command has resumed and finished it");
                 }
-                restarted?;
-            }
-            report("catching up");
-            self.catch_up().await?;
-            self.check_findings(node).await?;
+            })?;
             self.undrain(node).await?;
             if let Some(progress) = &mut progress {
                 progress.done.insert(node.id);
