@@ -65,7 +65,8 @@ scoped_user() {
     [ "$(isxctl quota list -o name)" = job ]
     await 'isxctl quota list -o plain --columns USED | grep "[0-9]"'
     fails 3 'no service' isxctl why campaign/c-1
-    fails 6 'activity list --of' isxctl activity list --parked
+    fails 10 'no such pair in the shards that answered' isxctl activity list --parked
+    fails 6 'activity list --of' isxctl activity list --parked --of task
     isxctl activity list --parked --of task/t-1
 }
 

@@ -160,7 +160,9 @@ pub(crate) async fn list(env: &Environment, wanted: Wanted) -> Ended {
         }
         None => Ok(()),
     };
-    let listed = match ranges(&client, wanted.of.as_ref()) {
+    let ranges = ranges(&client, wanted.of.as_ref());
+    let range_count = ranges.as_ref().map_or(0, Vec::len);
+    let listed = match ranges {
         Err(error) => Err(error),
         Ok(ranges) => {
             let wanted = std::sync::Arc::new(wanted);
@@ -170,10 +172,9 @@ pub(crate) async fn list(env: &Environment, wanted: Wanted) -> Ended {
     };
     client.close().await;
     let (mut found, missing) = listed?;
-    if let Some((_, error)) = missing
-        .iter()
-        .find(|(_, error)| found.is_empty() && error.exit == exit::NOT_ALLOWED)
-    {
+    let is_all_missing = found.is_empty() && missing.len() == range_count;
+    let forbidden = missing.iter().find(|(_, error)| error.exit == exit::NOT_ALLOWED);
+    if let Some((_, error)) = forbidden.filter(|_| is_all_missing) {
         return Err(error
             .clone()
             .next("isxctl activity list --of SERVICE/KEY   lists the pairs of one sender"));
@@ -221,8 +222,8 @@ pub(crate) async fn list(env: &Environment, wanted: Wanted) -> Ended {
     }
     let code = match (missing.is_empty(), found.is_empty()) {
         (true, _) => exit::OK,
-        (false, false) => exit::PARTLY,
-        (false, true) => exit::UNREACHABLE,
+        (false, true) if forbidden.is_none() => exit::UNREACHABLE,
+        (false, _) => exit::PARTLY,
     };
     let is_table = matches!(env.format(), Format::Table | Format::Wide);
     if found.is_empty() && is_table {
