@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::dev::{FIRST_PORT, NewNode};
 use crate::error::CtlError;
 use crate::exit;
-use isx_protocol::member::{ZONE, check_label, id_in, listen_for};
+use isx_protocol::member::{ZONE, check_label, id_in, is_same_address, listen_for};
 
 const GATEWAY_PORT_OFFSET: u16 = 1_000;
 
@@ -45,7 +45,8 @@ impl Settings {
             check(founder).map_err(|why| invalid("ISX_PEERS", why))?;
         }
         for (at, founder) in founders.iter().enumerate() {
-            let is_same = |other: &&NewNode| other.name == founder.name || other.address == founder.address;
+            let is_same =
+                |other: &&NewNode| other.name == founder.name || is_same_address(&other.address, &founder.address);
             if let Some(other) = founders[..at].iter().find(is_same) {
                 let shared = if other.name == founder.name {
                     &founder.name
@@ -156,6 +157,12 @@ mod tests {
                 .map(|pair| pair.1.to_owned())
         };
         Settings::read(variable).map_err(|error| error.message)
+    }
+
+    #[test]
+    fn two_spellings_of_one_address_are_refused() {
+        let error = read(&[("ISX_PEERS", "a=db.example.org,b=DB.example.org.:7401")]).unwrap_err();
+        assert!(error.ends_with("twice"), "{error}");
     }
 
     #[test]
