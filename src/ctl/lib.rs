@@ -21,6 +21,7 @@ mod link;
 mod operation;
 pub mod reference;
 mod render;
+mod roll_call;
 mod screen;
 
 use std::io::IsTerminal;

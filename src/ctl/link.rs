@@ -19,11 +19,11 @@ use serde_json::{Value, json};
 
 pub(crate) use self::amount::{Amount, marked};
 pub(crate) use self::shard::ShardHealth;
-use crate::command::container::roll_call;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{span, timestamp};
+use crate::roll_call;
 use isx_client::{Client, ClientError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;

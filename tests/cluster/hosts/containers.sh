@@ -45,7 +45,7 @@ two_lost_volumes() {
     logs b 'a does not answer'; logs c 'a does not answer'
     test ! -e b/isxd.toml -a ! -e c/isxd.toml
     up a; logs c 'isxctl recover'
-    await 'isxctl health | grep "container runs with an empty volume"'
+    await 'isxctl health | grep "container that has not started isxd"'
     down b; rm -r b; mv b.old b; up b
     logs c 'replaces n3'
     await '[ "$(ids)" = "n1 n2 n4" ] && idle'

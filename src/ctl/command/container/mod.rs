@@ -1,5 +1,4 @@
 //! `isxctl container`: the entry point of the OCI image. It prepares an empty volume, and then runs isxd.
-pub(crate) mod roll_call;
 mod secret;
 mod settings;
 mod volume;

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::io::AsyncWriteExt as _;
 
-use super::roll_call::{Phase, RollCall};
 use super::settings::Settings;
 use super::{RETRY, isxd, secret};
 use crate::command::token::line::join_line;
@@ -19,6 +18,7 @@ use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::now_ms;
+use crate::roll_call::{Phase, RollCall};
 use isx_client::context::{Context, Contexts};
 use isx_client::{Client, ConnectError, ConnectOptions};
 use isx_protocol::id::ClusterId;

@@ -170,8 +170,8 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
             next_for_newcomer(new),
         ),
         _ if cluster.waiting_containers.contains(&node) => (
-            "; its container runs with an empty volume, and waits to join".to_owned(),
-            format!("mount the old volume of {name} if it exists; otherwise its log says what it waits for"),
+            "; a container that has not started isxd answers at its address".to_owned(),
+            format!("read the log of {name}; if its volume is empty and the old one exists, mount the old one"),
         ),
         (Some((_, diagnosis)), _) => plain(diagnosis.remedy),
         _ if is_refused(cluster, node) => plain(replacement(cluster, &name)),

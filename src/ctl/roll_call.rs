@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     /// It answers with another secret, list of founders or name.
     Foreign,
     Empty,
@@ -40,13 +40,13 @@ pub(super) enum Phase {
     Prepared,
 }
 
-pub(super) struct RollCall {
+pub(crate) struct RollCall {
     key: hmac::Key,
-    pub(super) phase: Cell<Phase>,
+    pub(crate) phase: Cell<Phase>,
 }
 
 impl RollCall {
-    pub(super) fn new(authority: &Authority, founders: &[NewNode], phase: Phase) -> Self {
+    pub(crate) fn new(authority: &Authority, founders: &[NewNode], phase: Phase) -> Self {
         let founders: String = founders
             .iter()
             .map(|node| format!("{}={}@{},", node.name, node.address, node.zone))
@@ -58,7 +58,7 @@ impl RollCall {
     }
 
     /// Answers until the future is dropped. Returns only if the socket fails.
-    pub(super) async fn serve(&self, name: &str, listen: SocketAddr) -> io::Result<()> {
+    pub(crate) async fn serve(&self, name: &str, listen: SocketAddr) -> io::Result<()> {
         let (socket, mut question) = (UdpSocket::bind(listen).await?, [0; QUESTION_BYTES]);
         loop {
             let (length, from) = socket.recv_from(&mut question).await?;
@@ -71,7 +71,7 @@ impl RollCall {
     }
 
     /// `None` if the peer is down, or runs isxd.
-    pub(super) async fn ask(&self, peer: &NewNode) -> Option<Phase> {
+    pub(crate) async fn ask(&self, peer: &NewNode) -> Option<Phase> {
         let (question, answer) = exchange(&peer.address, TIMEOUT).await?;
         let is_answer =
             |phase: &Phase| hmac::verify(&self.key, &signed(&question, &peer.name, *phase), &answer).is_ok();
