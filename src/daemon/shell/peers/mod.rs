@@ -378,7 +378,14 @@ fn judge(
     key: Option<&KeyHash>,
 ) -> Result<(NodeHello, u32), DialError> {
     let not_it = |code, text| Err(DialError::NotIt(WireError::new(code, text)));
+    let is_other_host =
+        || matches!(shared.peers.standing(node), Standing::Listed { key: Some(known), .. } if key != Some(&known));
     match reply {
+        // Two refusals stop this node, so they count only from the member itself.
+        HelloReply::Refused(_) if is_other_host() => not_it(
+            Code::NotProven,
+            format!("{node} registered with another key than that of your certificate"),
+        ),
         HelloReply::Refused(error) => {
             if error.code == Code::Removed {
                 shared.inbox.push(Report::Removed);
