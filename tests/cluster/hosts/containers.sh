@@ -52,6 +52,25 @@ two_lost_volumes() {
     healthy
 }
 
+# The secret gives both clusters the same id and CA. The first one has removed n2, which is a member of the second.
+volume_of_an_earlier_cluster() {
+    form_cluster
+    down b; rm -r b; up b
+    await '[ "$(ids)" = "n1 n3 n4" ] && idle'
+    for name in a b c; do down $name; done
+    mv c c.old; rm -r a b
+    says 'n3' isxctl recover plan c.old
+    for name in a b c; do up $name; done
+    for name in a b c; do logs $name 'is running'; done
+    await serving; write; healthy
+    fails 5 'need a new secret' isxctl recover run c.old --to recovered --yes
+    down c; mv c c.new; cp -a c.old c; up c
+    logs b 'cannot connect to n3: it is not who it should be'
+    down c; rm -r c; mv c.new c; up c
+    healthy
+    [ "$(ids)" = "n1 n2 n3" ]
+}
+
 volume_lost_during_its_replacement() {
     form_cluster
     # Enough shards that the replacement outlasts the first new volume.

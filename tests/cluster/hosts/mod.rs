@@ -76,6 +76,7 @@ mod sweep {
         a_rate_holds_over_all_nodes = "quotas" "rate scoped_user";
         quotas_survive_a_restore = "quotas" "restored";
         lost_volumes_found_no_cluster = "containers" "two_lost_volumes";
+        an_earlier_clusters_volume_stops_no_member = "containers" "volume_of_an_earlier_cluster";
         a_volume_is_lost_during_its_replacement = "containers" "volume_lost_during_its_replacement";
         a_successor_that_never_started_is_replaced = "containers" "successor_that_never_started";
     }

@@ -174,8 +174,10 @@ impl Volume {
         let least = answers.into_iter().min();
         match least {
             Some((None, name)) => {
+                let peer = self.settings.peers().find(|peer| peer.name == *name);
+                let address = peer.map_or("", |peer| &peer.address);
                 return Ok(Some(format!(
-                    "{name} does not answer; a new cluster needs all of ISX_PEERS"
+                    "{name} does not answer at {address}; a new cluster needs all of ISX_PEERS"
                 )));
             }
             Some((Some(Phase::Foreign), name)) => {

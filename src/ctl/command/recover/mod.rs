@@ -101,7 +101,8 @@ pub(crate) async fn run(env: &Environment, command: RecoverCommand) -> Ended {
     if link.client.cluster().to_string() == manifest.cluster {
         return Err(CtlError::new(
             exit::REFUSED,
-            "the context names the damaged cluster: stop all its nodes, create a new cluster, and use that one's context",
+            "the context names the damaged cluster: stop all its nodes, create a new cluster, and use that one's context; \
+             containers need a new secret for that",
         ));
     }
     restore::check(&link, &target, &manifest.id).await?;

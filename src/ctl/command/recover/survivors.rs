@@ -63,6 +63,13 @@ impl SalvageFile {
         if !is_config && !path.is_dir() {
             return Ok(Self { name, file });
         }
+        // A container's volume and a node's folder keep the store one level down.
+        let nested = path.join("data");
+        let holds_store = |dir: &Path| dir.join("state.redb").exists();
+        let path = match !holds_store(path) && holds_store(&nested) {
+            true => &nested,
+            false => path,
+        };
         let mut command = crate::dev::daemon().map_err(|error| CtlError::from_error(exit::NOT_FOUND, &error))?;
         command
             .args(["inspect", "--salvage", if is_config { "--config" } else { "--" }])
