@@ -52,7 +52,13 @@ pub struct Subject {
 pub(crate) async fn run(env: &Environment, command: QuotaCommand) -> Ended {
     let client = env.connect().await?;
     let (subject, bytes, rate) = match command {
-        QuotaCommand::List => return list(env, &status(&client).await?),
+        QuotaCommand::List => {
+            let status = status(&client).await?;
+            if has_scope(&client).await {
+                env.say_even_if_quiet("only the quotas of services that are wholly in your scope are listed");
+            }
+            return list(env, &status);
+        }
         QuotaCommand::Set { subject, size, rate } => (subject, size, rate),
         QuotaCommand::Rm(subject) => (subject, None, None),
     };
@@ -67,6 +73,11 @@ pub(crate) async fn run(env: &Environment, command: QuotaCommand) -> Ended {
         "schema": "isx.quota.set/1", "service": subject.service, "user": subject.user, "bytes": bytes, "requestsPerSecond": rate,
     });
     env.print_either(&document, &format!("{change}\n"))
+}
+
+async fn has_scope(client: &Client) -> bool {
+    let settings = client.request(Request::ShowSettings).await;
+    settings.is_err_and(|error| error.wire().is_some_and(|error| error.code == Code::Forbidden))
 }
 
 /// A cluster below feature level 3 has no quotas.

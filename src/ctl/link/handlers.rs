@@ -120,6 +120,16 @@ pub(crate) async fn progress(client: &Client, service: &str, key: &str, id: Requ
     }
 }
 
+/// Refuses a user whose scope has only a part of the service. The nodes omit such a service's figures, which would look like zeros.
+pub(crate) async fn require_whole_service(client: &Client, service: &str) -> Result<(), CtlError> {
+    match each_inbox(client, (service, ""), true, |_| false).await {
+        Err(error) if error.exit == crate::exit::NOT_ALLOWED => {
+            Err(error.next(format!("isxctl why {service}/KEY   explains one entity")))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Visits the inboxes whose keys start with `prefix`, until `visit` returns false. There are none at feature level 1.
 pub(crate) async fn each_inbox(
     client: &Client,

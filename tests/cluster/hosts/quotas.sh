@@ -62,6 +62,12 @@ scoped_user() {
     await 'isxctl why job/j-1 | grep NO_WORKER'
     fails 6 'limited to job, task/t-' isxctl handler list task
     [ "$(isxctl handler list -o name)" = job.run ]
+    says 'task is not listed' isxctl handler list
+    fails 6 'why task/KEY' isxctl why task
+    fails 6 'why task/KEY' isxctl why task.run
+    says NO_WORKER isxctl why job
+    says 'quota of task is not checked' isxctl why task/t-1
+    says 'wholly in your scope' isxctl quota list
     [ "$(isxctl quota list -o name)" = job ]
     await 'isxctl quota list -o plain --columns USED | grep "[0-9]"'
     fails 3 'no service' isxctl why campaign/c-1

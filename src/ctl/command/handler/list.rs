@@ -9,7 +9,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::Cluster;
-use crate::link::handlers::each_inbox;
+use crate::link::handlers::require_whole_service;
 use crate::render::table::{Cell, Listing};
 use crate::render::text::{span, timestamp};
 use isx_client::Client;
@@ -27,11 +27,13 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
             .chain(declared.iter().flatten().cloned().map(HandlerStats::idle)),
     );
     if cluster.is_scoped {
-        // The nodes omit the figures of a service that is only partly in the scope, which would look like zeros.
         for name in BTreeSet::from_iter(all.iter().map(|stats| stats.name.service.clone())) {
-            match each_inbox(client, (&name, ""), true, |_| false).await {
-                Err(error) if error.exit == exit::NOT_ALLOWED && service == Some(&name) => return Err(error),
-                Err(error) if error.exit == exit::NOT_ALLOWED => all.retain(|stats| stats.name.service != name),
+            match require_whole_service(client, &name).await {
+                Err(error) if service == Some(&name) => return Err(error),
+                Err(_) if service.is_none() => {
+                    env.say_even_if_quiet(&format!("{name} is not listed: your scope has only a part of it"));
+                    all.retain(|stats| stats.name.service != name);
+                }
                 _ => {}
             }
         }

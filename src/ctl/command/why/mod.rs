@@ -21,6 +21,7 @@ use crate::command::quota;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
+use crate::link::handlers::require_whole_service;
 use crate::link::traffic::Load;
 use crate::link::{Cluster, NODE_LIMIT, find_node, find_shard, inspect};
 use crate::operation::watch::{find_op, under_way};
@@ -93,9 +94,21 @@ const LATELY: usize = 3;
 pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     let (cluster, ops, client) = tokio::join!(Cluster::ask_within_scope(env), under_way(env), env.connect());
     let (mut cluster, client) = (cluster?, client?);
+    if cluster.is_scoped
+        && let Some(service) = service_named(&cluster, &args)
+    {
+        require_whole_service(&client, service).await?;
+    }
     let subject = subject(&cluster, &args)?;
     if cluster.is_scoped {
         check_scope(&client, &subject).await?;
+        if let Some(service) = subject.service()
+            && require_whole_service(&client, service).await.is_err()
+        {
+            env.say_even_if_quiet(&format!(
+                "the quota of {service} is not checked: your scope has only a part of it"
+            ));
+        }
     }
     let (patience, has_directory) = (cluster.patience(env), cluster.leads_directory().is_some());
     let (load, events) = match cluster.is_scoped {
@@ -150,6 +163,17 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     };
     let about: Vec<&ClusterEvent> = events.iter().filter(|event| event.names(&name)).collect();
     print(env, &cluster, &chain, &about[about.len().saturating_sub(LATELY)..])
+}
+
+/// The service of an argument `SERVICE` or `SERVICE.HANDLER`.
+fn service_named<'a>(cluster: &Cluster, args: &'a WhyArgs) -> Option<&'a str> {
+    let text = args.object.as_deref().filter(|text| !text.contains('/'))?;
+    let name = text.split('.').next()?;
+    cluster
+        .services
+        .iter()
+        .any(|service| service.name == name)
+        .then_some(name)
 }
 
 /// A user with a scope sees only a part of the cluster, so "nothing waits" would be no answer for anything outside it.
