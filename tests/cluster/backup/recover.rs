@@ -19,6 +19,9 @@ pub fn wipe_two_of_three(lag: usize, nodes: u32) {
         "isxctl dev kill n2 & isxctl dev kill n3; wait; rm -r dev/a/n{2,3}/data",
     );
     if lag == 0 {
+        // Silence alone does not show that data is lost. The nodes report it when they fail to start.
+        let restart = "[ -z \"$( (isxctl health || true) | grep 'isxctl recover')\" ]; for node in n2 n3; do isxctl dev start $node || true; done";
+        on(home, "a", restart);
         let advice = "for command in status health 'why s-1'; do await \"(isxctl $command || true) | grep 'isxctl recover'\"; done";
         on(
             home,
