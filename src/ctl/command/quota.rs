@@ -54,10 +54,7 @@ pub(crate) async fn run(env: &Environment, command: QuotaCommand) -> Ended {
     let (subject, bytes, rate) = match command {
         QuotaCommand::List => {
             let status = status(&client).await?;
-            if has_scope(&client).await {
-                env.say_even_if_quiet("only the quotas of services that are wholly in your scope are listed");
-            }
-            return list(env, &status);
+            return list(env, &status, has_scope(&client).await);
         }
         QuotaCommand::Set { subject, size, rate } => (subject, size, rate),
         QuotaCommand::Rm(subject) => (subject, None, None),
@@ -113,7 +110,10 @@ pub(crate) fn describe(status: &QuotaStatus, service: &str) -> Option<(String, V
     ))
 }
 
-fn list(env: &Environment, status: &QuotaStatus) -> Ended {
+fn list(env: &Environment, status: &QuotaStatus, has_scope: bool) -> Ended {
+    if has_scope {
+        env.say_even_if_quiet("only the quotas of services that are wholly in your scope are listed");
+    }
     let bytes = |bytes: u64| Cell::from((size(bytes), bytes));
     let services = status.quotas.bytes.iter().map(|(name, &quota)| {
         let used = status.used.get(name).map(|&used| (size(used), used));
@@ -123,7 +123,7 @@ fn list(env: &Environment, status: &QuotaStatus) -> Ended {
         let limit = Cell::from((format!("{rate} req/s"), rate));
         (name, "user", limit, Cell::from(None::<u64>))
     });
-    let listing = Listing::new("isx.quota.list/1")
+    let mut listing = Listing::new("isx.quota.list/1")
         .column("NAME", "name", |(name, ..): &(&String, &str, Cell, Cell)| {
             name.to_string()
         })
@@ -131,5 +131,6 @@ fn list(env: &Environment, status: &QuotaStatus) -> Ended {
         .column("LIMIT", "limit", |(_, _, limit, _)| limit.clone())
         .column("USED", "used", |(.., used)| used.clone())
         .with(services.chain(users));
+    listing.about.push(("complete", json!(!has_scope)));
     env.print_listing(&listing)
 }

@@ -66,8 +66,9 @@ scoped_user() {
     fails 6 'why task/KEY' isxctl why task
     fails 6 'why task/KEY' isxctl why task.run
     says NO_WORKER isxctl why job
-    says 'quota of task is not checked' isxctl why task/t-1
+    says 'task may be over its quota' isxctl why task/t-1
     says 'wholly in your scope' isxctl quota list
+    for noun in handler quota; do isxctl $noun list -o json | grep -E '^  "complete": false'; done
     [ "$(isxctl quota list -o name)" = job ]
     await 'isxctl quota list -o plain --columns USED | grep "[0-9]"'
     fails 3 'no service' isxctl why campaign/c-1

@@ -26,6 +26,7 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
             .into_iter()
             .chain(declared.iter().flatten().cloned().map(HandlerStats::idle)),
     );
+    let mut omits_service = false;
     if cluster.is_scoped {
         for name in BTreeSet::from_iter(all.iter().map(|stats| stats.name.service.clone())) {
             match require_whole_service(client, &name).await {
@@ -33,6 +34,7 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
                 Err(_) if service.is_none() => {
                     env.say_even_if_quiet(&format!("{name} is not listed: your scope has only a part of it"));
                     all.retain(|stats| stats.name.service != name);
+                    omits_service = true;
                 }
                 _ => {}
             }
@@ -72,7 +74,7 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
     listing.about = cluster.envelope();
     listing.about.push((
         "complete",
-        json!(declared.is_some() && all.iter().all(|stats| cluster.is_complete(stats))),
+        json!(!omits_service && declared.is_some() && all.iter().all(|stats| cluster.is_complete(stats))),
     ));
     let ended = env.print_listing(&listing)?;
     say_what_is_missing(env, &cluster, &all);

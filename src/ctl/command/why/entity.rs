@@ -103,10 +103,10 @@ pub(super) async fn explain(
                 false => "may have more messages waiting: not all shards answered in time",
             },
         );
-        causes.push(cause.next(match cluster.is_scoped {
-            true => command!("isxctl activity list --of {}", named(entity)),
-            false => command!("isxctl activity list --with {}", named(entity)),
-        }));
+        causes.push(match cluster.is_scoped {
+            true => cause,
+            false => cause.next(command!("isxctl activity list --with {}", named(entity))),
+        });
     }
     finder.chain(named(entity), places.join("; "), causes)
 }

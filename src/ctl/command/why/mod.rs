@@ -102,13 +102,6 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     let subject = subject(&cluster, &args)?;
     if cluster.is_scoped {
         check_scope(&client, &subject).await?;
-        if let Some(service) = subject.service()
-            && require_whole_service(&client, service).await.is_err()
-        {
-            env.say_even_if_quiet(&format!(
-                "the quota of {service} is not checked: your scope has only a part of it"
-            ));
-        }
     }
     let (patience, has_directory) = (cluster.patience(env), cluster.leads_directory().is_some());
     let (load, events) = match cluster.is_scoped {
@@ -145,6 +138,12 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     {
         let cause = Cause::new("QUOTA_REACHED", service, format!("uses {usage}"));
         chain.causes.insert(0, cause.next(raise_quota(service)));
+    }
+    if let Some(service) = subject.service().filter(|_| cluster.is_scoped)
+        && require_whole_service(&client, service).await.is_err()
+    {
+        let text = "may be over its quota: your scope has only a part of it";
+        chain.causes.push(Cause::new("NOT_ALL_ASKED", service, text));
     }
     client.close().await;
     match subject {
