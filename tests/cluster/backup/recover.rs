@@ -22,7 +22,8 @@ pub fn wipe_two_of_three(lag: usize, nodes: u32) {
         // Silence alone does not show that data is lost. The nodes report it when they fail to start.
         let restart = "[ -z \"$( (isxctl health || true) | grep 'isxctl recover')\" ]; for node in n2 n3; do isxctl dev start $node || true; done";
         on(home, "a", restart);
-        let advice = "for command in status health 'why s-1'; do await \"(isxctl $command || true) | grep 'isxctl recover'\"; done";
+        let advice = "await \"(isxctl status || true) | grep 'why SHARD_NO_QUORUM'\"; \
+            for command in 'why SHARD_NO_QUORUM' health 'why s-1'; do await \"(isxctl $command || true) | grep 'isxctl recover'\"; done";
         on(
             home,
             "a",
