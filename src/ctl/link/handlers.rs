@@ -7,6 +7,7 @@ use tokio::time::timeout;
 use super::{Cluster, unexpected, why};
 use crate::environment::Environment;
 use crate::error::CtlError;
+use crate::render::shell::command;
 use isx_client::{Client, ClientError};
 use isx_protocol::change::prefix_range;
 use isx_protocol::error::Code;
@@ -124,7 +125,7 @@ pub(crate) async fn progress(client: &Client, service: &str, key: &str, id: Requ
 pub(crate) async fn require_whole_service(client: &Client, service: &str) -> Result<(), CtlError> {
     match each_inbox(client, (service, ""), true, |_| false).await {
         Err(error) if error.exit == crate::exit::NOT_ALLOWED => {
-            Err(error.next(format!("isxctl why {service}/KEY   explains one entity")))
+            Err(error.next(command!("isxctl why {}/KEY   explains one entity", service)))
         }
         _ => Ok(()),
     }
