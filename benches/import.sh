@@ -2,7 +2,7 @@
 # Measures imports into three nodes, with the programs in $ISX_BIN (default: target/release).
 #
 #   benches/import.sh rate ROWS      CSV against JSON lines of the same documents, in three alternating pairs
-#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, for 300 documents of 1 MB, for replacing those, and for large families
+#   benches/import.sh memory ROWS    peak memory of isxctl for many small rows, for 300 documents of 1 MB, for replacing those, and for large families, new and replaced
 set -euo pipefail
 mode=${1:?rate or memory} count=${2:?a count}
 PATH=$(realpath "${ISX_BIN:-target/release}"):$PATH
@@ -40,5 +40,7 @@ else
   for n in $(seq 300); do
     echo "{\"key\":\"$n\",\"document\":{\"members\":[$(seq -s, -f "{\"key\":\"$n-%g\"}" 900)]}}"
   done > families.jsonl
+  measure team families.jsonl
+  until isxctl entity member get 300-900 > /dev/null 2>&1 && isxctl entity member get 1-900 > /dev/null 2>&1; do sleep 1; done
   measure team families.jsonl
 fi

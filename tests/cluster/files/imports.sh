@@ -157,6 +157,29 @@ children_of_two_records() {
     says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping
 }
 
+# Range scans and reads by key find the same losses.
+losses_of_large_families() {
+    local order step
+    for order in ordered hashed; do
+        lines "service = 'crew_$order'" "child_relation.hands = { service = 'hand_$order', on_delete = 'cascade' }" > crew.toml
+        lines "service = 'hand_$order'" "parent_relation.crew.service = 'crew_$order'" \
+            "fields = { age.type = 'integer', pad.type = 'string' }" > hand.toml
+        create crew_$order; create hand_$order --key-order $order
+        isxctl schema apply -f crew.toml -f hand.toml
+        # The first 200 children take several pages.
+        seq 1001 1200 | sed "s/.*/{\"key\":\"h&\",\"document\":{\"age\":1,\"pad\":\"$(printf %06000d 0)\"}}/" | isxctl entity hand_$order import -
+        seq 1201 1240 | sed 's/.*/{"key":"h&","document":{"age":1}}/' | isxctl entity hand_$order import -
+        [ $order = hashed ] || isxctl shard split "$(isxctl shard list -o name --service hand_$order)" --at h1220 --yes
+        # Every stored child, then every twentieth. The first and the last key are not stored, and the order is reversed.
+        for step in 1 20; do
+            lines "{\"key\":\"c\",\"document\":{\"hands\":[{\"key\":\"z\"},$(seq -s, -f '{"key":"h%g"}' 1240 -$step 1001),{\"key\":\"a\"}]}}" > crew
+            says "hands\[\].age. \($((240 / step)) entities\), .hands\[\].pad. \($((200 / step)) entities\)" isxctl entity crew_$order import crew --dry-run
+        done
+        lines "{\"key\":\"c\",\"document\":{\"hands\":[$(seq -s, -f '{"key":"h%g"}' 1231 1240)]}}" > crew
+        says 'hands\[\].age. \(10 entities\)$' isxctl entity crew_$order import crew --dry-run
+    done
+}
+
 merges_beside_pools_and_children() {
     lines 'service = "fund"' 'fields.cash.type = "integer"' '[pool.cash]' | create fund --schema -
     spent() { lines '{"key":"f","document":{"cash":200},"confirmed":{"cash":'$1'}}' | isxctl entity fund import - --merge; }

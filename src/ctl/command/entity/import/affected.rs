@@ -2,7 +2,6 @@
 use std::collections::BTreeMap;
 
 use isx_protocol::path::Path;
-use isx_protocol::request::Entity;
 use isx_protocol::schema::{Document, Schema};
 
 /// Most paths that are counted, of one entity and of all.
@@ -57,7 +56,7 @@ impl Affected {
 }
 
 /// The paths of `old` that `new` lacks. A field that has its default loses nothing, because it gets that again.
-pub(super) fn removed(old: &Entity, new: &[u8], expires: bool, schema: Option<&Schema>) -> Vec<String> {
+pub(super) fn removed(old: &[u8], new: &[u8], loses_ttl: bool, schema: Option<&Schema>) -> Vec<String> {
     let is_default = |path: &Path, value: &str| {
         let field = schema.and_then(|schema| schema.field(path.root().0));
         let default = field.and_then(|field| field.default.as_ref());
@@ -65,8 +64,8 @@ pub(super) fn removed(old: &Entity, new: &[u8], expires: bool, schema: Option<&S
     };
     let is_removed =
         |path: &Path, old: &str, new: Option<&str>| new.is_none_or(|new| new == "null") && !is_default(path, old);
-    let mut found = Vec::from_iter((old.expires_ms.is_some() && !expires).then(|| TIME_TO_LIVE.to_owned()));
-    collect(None, &old.document, new, &is_removed, &mut found);
+    let mut found = Vec::from_iter(loses_ttl.then(|| TIME_TO_LIVE.to_owned()));
+    collect(None, old, new, &is_removed, &mut found);
     found
 }
 

@@ -1,15 +1,28 @@
 //! Compares the children that a record carries with the stored ones, which they replace.
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
 
 use super::affected::{self, Losses};
+use crate::command::entity::children::schema_of;
+use crate::error::CtlError;
 use isx_client::{Client, ClientError, ListQuery};
 use isx_protocol::error::Code;
+use isx_protocol::key::KeyOrder;
 use isx_protocol::request::Write;
 use isx_protocol::schema::{ChildRelation, Document, Schema, document};
 
 /// For each record.
 const READS_IN_FLIGHT: usize = 8;
+/// For all records together. A page takes about 1 MiB.
+const SCANS_IN_FLIGHT: usize = 16;
+/// Fewer children than this are read by key.
+const SCAN_CHILDREN_MIN: usize = 4;
+/// A read by key costs about as much as this many entities of a scan.
+const ITEMS_PER_READ: usize = 8;
 
 pub(super) struct Child<'s> {
     pub(super) relation: &'s ChildRelation,
@@ -38,7 +51,7 @@ pub(super) fn carried<'s>(record: &[u8], schema: &'s Schema) -> Vec<Child<'s>> {
 }
 
 /// False if the service has no entities. A first import then reads no children.
-pub(super) async fn may_exist(client: &Client, service: &str) -> bool {
+async fn may_exist(client: &Client, service: &str) -> bool {
     let query = ListQuery {
         service: service.to_owned(),
         limit: 1,
@@ -48,50 +61,147 @@ pub(super) async fn may_exist(client: &Client, service: &str) -> bool {
     !first.is_ok_and(|page| page.items.is_empty() && page.next.is_none())
 }
 
-/// Names a path once for each child, as in `lines[].price`. Children that the user may not read are left out.
-pub(super) async fn losses(
-    client: &Client,
-    parent: &Write,
-    children: Vec<Child<'_>>,
-    schemas: &[Schema],
-) -> Result<Losses, ClientError> {
-    let (mut reads, mut all) = (FuturesUnordered::new(), Losses::default());
-    // A read's future takes kilobytes, so it is made only when it can start.
-    for child in children {
-        if reads.len() == READS_IN_FLIGHT {
-            all.append(reads.try_next().await?.unwrap_or_default());
-        }
-        reads.push(compare(client, parent, child, schemas));
-    }
-    while let Some(losses) = reads.try_next().await? {
-        all.append(losses);
-    }
-    Ok(all)
+/// Reads stored children: by range scans while their keys are adjacent, and otherwise by key.
+pub(super) struct StoredChildren {
+    client: Client,
+    services: Vec<ChildService>,
+    scans: Semaphore,
 }
 
-async fn compare(client: &Client, parent: &Write, child: Child<'_>, schemas: &[Schema]) -> Result<Losses, ClientError> {
-    let ChildRelation { field, service, .. } = child.relation;
-    let (Some(key), Some(schema)) = (&child.key, schemas.iter().find(|schema| schema.service == *service)) else {
-        return Ok(Losses::default());
-    };
-    let old = match client.get(service, key).await {
-        Ok(Some(old)) => old,
-        Ok(None) | Err(ClientError::Encode(_)) => return Ok(Losses::default()),
-        Err(ClientError::Refused(error))
-            if matches!(error.code, Code::Forbidden | Code::NoService | Code::BadRequest) =>
-        {
-            return Ok(Losses::default());
+struct ChildService {
+    schema: Schema,
+    /// False for a hashed service, and after a scan that was refused or returned mostly other entities.
+    should_scan: AtomicBool,
+}
+
+impl StoredChildren {
+    /// `None` if the children's services have no entities.
+    pub(super) async fn find(client: &Client, parent: Option<&Schema>) -> Result<Option<Self>, CtlError> {
+        let mut services = Vec::new();
+        for ChildRelation { service, .. } in parent.iter().flat_map(|parent| &parent.children) {
+            if may_exist(client, service).await
+                && let Some(schema) = schema_of(client, service).await?
+            {
+                let mut ranges = client.cached_map().shards.into_iter().map(|shard| shard.range);
+                let is_ordered = ranges.any(|range| range.service() == service && range.order() == KeyOrder::Ordered);
+                services.push(ChildService {
+                    schema,
+                    should_scan: is_ordered.into(),
+                });
+            }
         }
-        Err(error) => return Err(error),
-    };
-    let link = schema.parents.iter().find(|link| link.service == parent.service);
-    let old_parent = link.and_then(|link| Some(Document::parse(&old.document).ok()?.text(&link.field)?.into_owned()));
-    let mut removed = affected::removed(&old, child.document.as_bytes(), false, Some(schema));
-    removed.retain(|path| link.is_none_or(|link| link.field != *path));
-    let in_list = |paths: Vec<String>| Vec::from_iter(paths.iter().map(|path| format!("{field}[].{path}")));
-    Ok(Losses {
-        removed: in_list(removed),
-        retyped: in_list(affected::retyped(&old.document, child.document.as_bytes())),
-        moved: Vec::from_iter(old_parent.filter(|old| *old != parent.key).map(|_| field.clone())),
-    })
+        Ok((!services.is_empty()).then(|| Self {
+            client: client.clone(),
+            services,
+            scans: Semaphore::new(SCANS_IN_FLIGHT),
+        }))
+    }
+
+    /// Names a path once for each child, as in `lines[].price`. Children that the user may not read are left out.
+    pub(super) async fn losses(&self, parent: &Write, mut children: Vec<Child<'_>>) -> Result<Losses, ClientError> {
+        let mut all = Losses::default();
+        children.retain(|child| child.key.is_some());
+        children.sort_by(|a, b| a.key.cmp(&b.key));
+        for service in &self.services {
+            let is_here = |child: &&Child<'_>| child.relation.service == service.schema.service;
+            let mut unread = VecDeque::from_iter(children.iter().filter(is_here));
+            while unread.len() >= SCAN_CHILDREN_MIN && service.should_scan.load(Ordering::Relaxed) {
+                all.append(self.scan(parent, &mut unread, service).await?);
+            }
+            let mut reads = FuturesUnordered::new();
+            // A read's future takes kilobytes, so it is made only when it can start.
+            for child in unread {
+                if reads.len() == READS_IN_FLIGHT {
+                    all.append(reads.try_next().await?.unwrap_or_default());
+                }
+                reads.push(self.read(parent, child, &service.schema));
+            }
+            while let Some(losses) = reads.try_next().await? {
+                all.append(losses);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Reads one page, and removes the children that it covers from `unread`, which is in key order.
+    async fn scan(
+        &self,
+        parent: &Write,
+        unread: &mut VecDeque<&Child<'_>>,
+        service: &ChildService,
+    ) -> Result<Losses, ClientError> {
+        let (_permit, mut all) = (self.scans.acquire().await, Losses::default());
+        let (Some(first), Some(last), true) = (
+            unread.front(),
+            unread.back(),
+            service.should_scan.load(Ordering::Relaxed),
+        ) else {
+            return Ok(all);
+        };
+        let query = ListQuery {
+            service: service.schema.service.clone(),
+            from: first.key().to_owned(),
+            // The bound right after a key, as in `Position::successor`.
+            to: Some(format!("{}\u{1}", last.key())),
+            documents: true,
+            ..ListQuery::default()
+        };
+        let page = match self.client.list(&query).await {
+            Ok(page) => page,
+            // The user's scope, or the limit on keys, may exclude only some of the children.
+            Err(error) if is_unreadable(&error) => {
+                service.should_scan.store(false, Ordering::Relaxed);
+                return Ok(all);
+            }
+            Err(error) => return Err(error),
+        };
+        let is_covered =
+            |key: &str| page.next.is_none() || page.items.last().is_some_and(|last| key <= last.key.as_str());
+        let covered = unread.partition_point(|child| is_covered(child.key()));
+        for child in unread.drain(..covered) {
+            if let Ok(index) = page.items.binary_search_by(|item| item.key.as_str().cmp(child.key())) {
+                let old = &page.items[index];
+                all.append(child.losses(parent, &old.document, old.expires_ms, &service.schema));
+            }
+        }
+        if covered == 0 || page.items.len() > covered * ITEMS_PER_READ {
+            service.should_scan.store(false, Ordering::Relaxed);
+        }
+        Ok(all)
+    }
+
+    async fn read(&self, parent: &Write, child: &Child<'_>, schema: &Schema) -> Result<Losses, ClientError> {
+        match self.client.get(&schema.service, child.key()).await {
+            Ok(Some(old)) => Ok(child.losses(parent, &old.document, old.expires_ms, schema)),
+            Err(error) if !is_unreadable(&error) => Err(error),
+            _ => Ok(Losses::default()),
+        }
+    }
+}
+
+fn is_unreadable(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused(error) => matches!(error.code, Code::Forbidden | Code::NoService | Code::BadRequest),
+        _ => matches!(error, ClientError::Encode(_)),
+    }
+}
+
+impl Child<'_> {
+    fn key(&self) -> &str {
+        self.key.as_deref().unwrap_or_default()
+    }
+
+    fn losses(&self, parent: &Write, old: &[u8], expires_ms: Option<u64>, schema: &Schema) -> Losses {
+        let (field, new) = (&self.relation.field, self.document.as_bytes());
+        let link = schema.parents.iter().find(|link| link.service == parent.service);
+        let old_parent = link.and_then(|link| Some(Document::parse(old).ok()?.text(&link.field)?.into_owned()));
+        let mut removed = affected::removed(old, new, expires_ms.is_some(), Some(schema));
+        removed.retain(|path| link.is_none_or(|link| link.field != *path));
+        let in_list = |paths: Vec<String>| Vec::from_iter(paths.iter().map(|path| format!("{field}[].{path}")));
+        Losses {
+            removed: in_list(removed),
+            retyped: in_list(affected::retyped(old, new)),
+            moved: Vec::from_iter(old_parent.filter(|old| *old != parent.key).map(|_| field.clone())),
+        }
+    }
 }

@@ -9,6 +9,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinSet;
 
 use super::Plan;
+use super::children::StoredChildren;
 use super::ending::Tally;
 use super::mark::{Mark, Reached};
 use super::put::{Outcome, Put, Writer};
@@ -62,14 +63,14 @@ impl<'a> Flow<'a> {
         rejects: Rejects,
         mark: Option<Mark>,
         schema: Option<Schema>,
-        child_schemas: Vec<Schema>,
+        stored_children: Option<StoredChildren>,
     ) -> Self {
         let writer = Arc::new(Writer {
             client: client.clone(),
             patience: plan.args.patience,
             parents: Default::default(),
             schema,
-            child_schemas,
+            stored_children,
             expects_new: true.into(),
         });
         let size = mark.as_ref().and_then(|mark| mark.size);

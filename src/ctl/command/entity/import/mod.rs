@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
+use self::children::StoredChildren;
 use self::flow::Flow;
 use self::mark::{Mark, Reached};
 use self::rejects::Rejects;
@@ -179,12 +180,7 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
     }
     let rejects = Rejects::new(plan.args.rejects.as_deref(), &plan.start)?;
     let schema = super::children::schema_of(&client, service).await;
-    let mut child_schemas = Vec::new();
-    for relation in schema.iter().flatten().flat_map(|schema| &schema.children) {
-        if children::may_exist(&client, &relation.service).await {
-            child_schemas.extend(super::children::schema_of(&client, &relation.service).await?);
-        }
-    }
+    let stored_children = StoredChildren::find(&client, schema.iter().flatten().next()).await?;
     let items = source::spawn(input, plan.clone(), schema.clone());
     let tally = Flow::new(
         env,
@@ -193,7 +189,7 @@ pub(crate) async fn import(env: &Environment, service: &str, args: ImportArgs) -
         rejects,
         mark.filter(|_| !plan.is_dry),
         schema.ok().flatten(),
-        child_schemas,
+        stored_children,
     )
     .run(items)
     .await?;

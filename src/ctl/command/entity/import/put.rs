@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::affected::{self, Losses};
-use super::children::{self, Child};
+use super::children::{self, Child, StoredChildren};
 use isx_client::{Client, ClientError};
 use isx_formats::Entity;
 use isx_protocol::commit::Commit;
@@ -102,7 +102,12 @@ impl Put {
         Losses {
             removed: match self.update {
                 Some(_) => Vec::new(),
-                None => affected::removed(old, &self.document, self.expires, schema),
+                None => affected::removed(
+                    &old.document,
+                    &self.document,
+                    old.expires_ms.is_some() && !self.expires,
+                    schema,
+                ),
             },
             retyped: affected::retyped(&old.document, &self.document),
             moved: Vec::new(),
@@ -164,8 +169,8 @@ pub(super) struct Writer {
     /// Parents that are known not to be deleted.
     pub(super) parents: Mutex<HashSet<Parent>>,
     pub(super) schema: Option<Schema>,
-    /// Those of the children's services that had entities when the import began.
-    pub(super) child_schemas: Vec<Schema>,
+    /// `None` if the children's services were empty when the import began.
+    pub(super) stored_children: Option<StoredChildren>,
     /// Whether the latest record was new. Such runs need no read: each write requires that its entity is absent.
     pub(super) expects_new: AtomicBool,
 }
@@ -234,9 +239,13 @@ impl Writer {
             }
             put.before = Some(found.map(|old| put.losses(&old, self.schema.as_ref())));
         }
-        if put.has_children && !put.is_repeat && put.of_children.is_none() && !self.child_schemas.is_empty() {
+        if put.has_children
+            && !put.is_repeat
+            && put.of_children.is_none()
+            && let Some(stored) = &self.stored_children
+        {
             let carried = put.children(self.schema.as_ref());
-            put.of_children = Some(children::losses(&self.client, &put.write, carried, &self.child_schemas).await?);
+            put.of_children = Some(stored.losses(&put.write, carried).await?);
         }
         let written = self.client.write(put.write.clone()).await?;
         let before = put.before.take().flatten();
