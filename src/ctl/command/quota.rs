@@ -54,7 +54,7 @@ pub(crate) async fn run(env: &Environment, command: QuotaCommand) -> Ended {
     let (subject, bytes, rate) = match command {
         QuotaCommand::List => {
             let status = status(&client).await?;
-            return list(env, &status, has_scope(&client).await);
+            return list(env, &status, has_scope(&client).await?);
         }
         QuotaCommand::Set { subject, size, rate } => (subject, size, rate),
         QuotaCommand::Rm(subject) => (subject, None, None),
@@ -72,9 +72,15 @@ pub(crate) async fn run(env: &Environment, command: QuotaCommand) -> Ended {
     env.print_either(&document, &format!("{change}\n"))
 }
 
-async fn has_scope(client: &Client) -> bool {
-    let settings = client.request(Request::ShowSettings).await;
-    settings.is_err_and(|error| error.wire().is_some_and(|error| error.code == Code::Forbidden))
+async fn has_scope(client: &Client) -> Result<bool, CtlError> {
+    let Err(error) = client.request(Request::ShowSettings).await else {
+        return Ok(false);
+    };
+    match error.wire().map(|error| error.code) {
+        Some(Code::Forbidden) => Ok(true),
+        Some(Code::ProtocolVersion) => Ok(false),
+        _ => Err(error.into()),
+    }
 }
 
 /// A cluster below feature level 3 has no quotas.

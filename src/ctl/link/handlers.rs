@@ -122,12 +122,14 @@ pub(crate) async fn progress(client: &Client, service: &str, key: &str, id: Requ
 }
 
 /// Refuses a user whose scope has only a part of the service. The nodes omit such a service's figures, which would look like zeros.
+/// An error with another exit code than `NOT_ALLOWED` means that the scope is unknown.
 pub(crate) async fn require_whole_service(client: &Client, service: &str) -> Result<(), CtlError> {
     match each_inbox(client, (service, ""), true, |_| false).await {
         Err(error) if error.exit == crate::exit::NOT_ALLOWED => {
             Err(error.next(command!("isxctl why {}/KEY   explains one entity", service)))
         }
-        _ => Ok(()),
+        Err(error) if error.exit == crate::exit::NOT_FOUND => Ok(()),
+        result => result,
     }
 }
 

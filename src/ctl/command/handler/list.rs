@@ -30,6 +30,10 @@ pub(super) async fn run(env: &Environment, client: &Client, service: Option<&str
     if cluster.is_scoped {
         for name in BTreeSet::from_iter(all.iter().map(|stats| stats.name.service.clone())) {
             match require_whole_service(client, &name).await {
+                Err(error) if error.exit != exit::NOT_ALLOWED && service.is_none_or(|service| service == name) => {
+                    env.say_even_if_quiet(&format!("{name} may be incomplete: your scope could not be checked"));
+                    omits_service = true;
+                }
                 Err(error) if service == Some(&name) => return Err(error),
                 Err(_) if service.is_none() => {
                     env.say_even_if_quiet(&format!("{name} is not listed: your scope has only a part of it"));

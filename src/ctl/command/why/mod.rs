@@ -94,11 +94,13 @@ const LATELY: usize = 3;
 pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
     let (cluster, ops, client) = tokio::join!(Cluster::ask_within_scope(env), under_way(env), env.connect());
     let (mut cluster, client) = (cluster?, client?);
-    if cluster.is_scoped
-        && let Some(service) = service_named(&cluster, &args)
-    {
-        require_whole_service(&client, service).await?;
-    }
+    let scope_check = match service_named(&cluster, &args).filter(|_| cluster.is_scoped) {
+        Some(service) => match require_whole_service(&client, service).await {
+            Err(error) if error.exit == exit::NOT_ALLOWED => return Err(error),
+            result => Some(result),
+        },
+        None => None,
+    };
     let subject = subject(&cluster, &args)?;
     if cluster.is_scoped {
         check_scope(&client, &subject).await?;
@@ -140,9 +142,15 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
         chain.causes.insert(0, cause.next(raise_quota(service)));
     }
     if let Some(service) = subject.service().filter(|_| cluster.is_scoped)
-        && require_whole_service(&client, service).await.is_err()
+        && let Err(error) = match scope_check {
+            Some(result) => result,
+            None => require_whole_service(&client, service).await,
+        }
     {
-        let text = "may be over its quota: your scope has only a part of it";
+        let text = match error.exit {
+            exit::NOT_ALLOWED => "may be over its quota: your scope has only a part of it",
+            _ => "may have other causes: your scope could not be checked",
+        };
         chain.causes.push(Cause::new("NOT_ALL_ASKED", service, text));
     }
     client.close().await;
