@@ -93,7 +93,7 @@ impl RunError {
     pub fn fate_of_data(&self) -> Option<&'static str> {
         match self {
             RunError::Start { source, .. } => match &**source {
-                StartError::Store { source, .. } => Some(source.fate_of_data()),
+                StartError::Store { source, .. } => Some(fate_of_store(source)),
                 StartError::Recover { .. } => Some(
                     "do not delete the data directory yet: put another node in this one's place first (`isxctl node \
                      replace`); `isxd inspect` shows what the directory still holds",
@@ -117,7 +117,7 @@ impl RunError {
                 "move this node's files away, and delete them only when another node has taken its \
                  place (`isxctl node add --replaces NODE`)",
             ),
-            RunError::Inspect(InspectError::Open { source, .. }) => Some(source.fate_of_data()),
+            RunError::Inspect(InspectError::Open { source, .. }) => Some(fate_of_store(source)),
             RunError::Config(_)
             | RunError::Inspect(_)
             | RunError::Stopped { .. }
@@ -210,6 +210,19 @@ fn of_enroll(error: &EnrollError) -> u8 {
         EnrollError::Certificate(_) | EnrollError::Tls(_) | EnrollError::Config(_) => exit::INTERNAL,
         EnrollError::System(error) => of_io(error, exit::TEMPORARY),
     }
+}
+
+/// A path that is one level too high names a directory without a store, but with a node's data inside.
+fn fate_of_store(error: &OpenError) -> &'static str {
+    if let OpenError::Absent { path, .. } | OpenError::NoStore { path } = error
+        && let Ok(entries) = std::fs::read_dir(path)
+        && entries
+            .flatten()
+            .any(|entry| entry.path().is_dir() && entry.file_name() != "lost+found")
+    {
+        return "do not delete this directory: one of its subdirectories may hold a node's data";
+    }
+    error.fate_of_data()
 }
 
 fn of_file(error: &FileError) -> u8 {
