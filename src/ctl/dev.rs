@@ -33,6 +33,7 @@ mod faults;
 mod founding;
 mod gateway;
 mod ports;
+pub(crate) mod readiness;
 
 pub(crate) use founding::{NewCluster, init_under, new_authority};
 
@@ -371,6 +372,10 @@ pub(crate) fn daemon() -> Result<Command, DevError> {
 /// Starts nodes that are not running, each as a process of its own that outlives this one. None is started where a port of one
 /// is taken.
 pub fn start<'a>(nodes: &[&'a LocalNode]) -> Result<Vec<Started<'a>>, DevError> {
+    start_with(nodes, None)
+}
+
+fn start_with<'a>(nodes: &[&'a LocalNode], notify_socket: Option<&str>) -> Result<Vec<Started<'a>>, DevError> {
     for node in nodes {
         check_port(node)?;
         // Damage happens once, and not again with each start.
@@ -390,7 +395,8 @@ pub fn start<'a>(nodes: &[&'a LocalNode]) -> Result<Vec<Started<'a>>, DevError> 
             .stdout(log)
             .stderr(errors)
             .env(variable("dev.faults"), faults::path(node))
-            .env_remove("NOTIFY_SOCKET");
+            .env_remove("NOTIFY_SOCKET")
+            .envs(notify_socket.map(|socket| ("NOTIFY_SOCKET", socket)));
         // A group of its own: Ctrl-C at this terminal is not for it.
         command.process_group(0);
         let child = command

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::args::Global;
 use crate::command::cluster::first::{FirstCuts, Validities, services};
 use crate::command::token::line::join_line;
+use crate::dev::readiness::{Readiness, start_and_wait};
 use crate::dev::{DEV, DevError, LocalNode, NewService, Started};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -181,10 +182,12 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
                 return Err(has_left());
             }
             env.changes_here();
-            if dev::start(&[&node])?.is_empty() {
-                return Err(has_left());
-            }
-            told(env, &node, true, &format!("{} started\n", node.name))
+            let text = match start_and_wait(&node)? {
+                Readiness::Serving => format!("{} started\n", node.name),
+                Readiness::Starting(status) => format!("{} is still starting: {status}\n", node.name),
+                Readiness::Left => return Err(has_left()),
+            };
+            told(env, &node, true, &text)
         }
         DevCommand::Add { zone, place } => add(env, zone, &place).await,
         DevCommand::Chaos(args) => faults::chaos(env, args).await,
