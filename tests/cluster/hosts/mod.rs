@@ -73,7 +73,7 @@ mod sweep {
     scenarios! { "sweep":
         remedies_for_machines_faults = "remedies" "full_disk slow_disk wrong_clock cut_link stopped_process damaged_copy no_signer";
         predictions_agree_with_runs = "predictions" "refusals drop_with_open_messages removal_of_signer";
-        a_rate_holds_over_all_nodes = "quotas" "rate scoped_user";
+        a_rate_holds_over_all_nodes = "quotas" "rate scoped_user scoped_messages";
         quotas_survive_a_restore = "quotas" "restored";
         lost_volumes_found_no_cluster = "containers" "two_lost_volumes";
         an_earlier_clusters_volume_stops_no_member = "containers" "volume_of_an_earlier_cluster";

@@ -77,6 +77,23 @@ scoped_user() {
     isxctl activity list --parked --of task/t-1
 }
 
+scoped_messages() {
+    scoped() { isxctl user create "$1" --role writer "${@:2}"; isxctl cert issue "$1" --out "$1"; as_user "$1"; }
+    scoped receiver --scope campaign; scoped prefix --scope profile/p-; scoped both --scope campaign --scope profile
+    for key in p-8 p-9; do isxctl profile put $key --data '{}'; done
+    isxctl profile send p-8 --to campaign/c-8 --action put --wait children
+    isxctl activity park profile/p-8 campaign/c-8 --because test
+    isxctl profile send p-8 --to campaign/c-8 --action put
+    ISX_CONFIG=receiver.toml says 'cannot list all senders' isxctl why campaign/c-8
+    ISX_CONFIG=prefix.toml says 'sends nothing to campaign/c-8' isxctl why profile/p-8
+    ISX_CONFIG=prefix.toml isxctl why profile/p-9 > bystander
+    [ -z "$(grep MESSAGES_PARKED bystander)" ]
+    isxctl quota set --service campaign --size 1KiB
+    await '! fill'
+    isxctl profile send p-9 --to campaign/c-9 --action put
+    await 'ISX_CONFIG=both.toml isxctl why profile/p-9 | grep "QUOTA_REACHED: campaign"'
+}
+
 restored() {
     isxctl user create shop --role writer
     isxctl quota set --user shop --rate 20

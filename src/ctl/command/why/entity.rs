@@ -10,6 +10,8 @@ use crate::command::activity::ledger::pages;
 use crate::command::activity::list::{ranges, walk_all};
 use crate::command::activity::names::Named;
 use crate::command::activity::pairs::outstanding;
+use crate::command::health::raise_quota;
+use crate::command::quota;
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::link::Cluster;
@@ -20,6 +22,7 @@ use isx_client::Client;
 use isx_protocol::activity::{ActivityFilter, ActivityItem};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::Position;
+use isx_protocol::quota::QuotaStatus;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::tentative::{LedgerItem, Operation, Stage};
 
@@ -63,18 +66,32 @@ pub(super) async fn explain(
     causes.retain(|cause| cause.code != "ASLEEP");
     causes.dedup_by(|a, b| a.what == b.what);
     let is_with = |other: &Position| partner.is_none_or(|partner| partner == other);
-    let (inboxes, pairs, held, asked) = tokio::join!(
+    let range_of = |end: &Position| (end.clone(), end.successor());
+    // A receiver does not know what is on its way to it: all senders are asked, for their pairs that wait.
+    let senders = match partner {
+        Some(partner) => vec![range_of(entity), range_of(partner)],
+        None => ranges(client, None).unwrap_or_default(),
+    };
+    // A user with a scope sees only the shards of its services, and with a key prefix may not list a whole shard.
+    let misses_senders = cluster.is_scoped && partner.is_none();
+    let own_range = Vec::from_iter(misses_senders.then(|| range_of(entity)));
+    let (inboxes, (mut pairs, mut is_whole), (own, is_own_whole), held, asked) = tokio::join!(
         inboxes(cluster, client, [Some(entity), partner], patience),
-        pairs(cluster, client, entity, partner, patience),
+        pairs(cluster, client, senders, entity, partner, patience),
+        pairs(cluster, client, own_range, entity, partner, patience),
         timeout(patience, held_by(cluster, client, entity)),
         timeout(patience, asked_by(cluster, client, entity)),
     );
-    let (pairs, mut is_whole) = pairs;
+    if misses_senders && is_own_whole {
+        pairs.retain(|item| item.from != *entity);
+        pairs.splice(..0, own);
+    }
     let (held, asked) = (held.ok().flatten(), asked.ok().flatten());
     is_whole &= held.is_some() && asked.is_some() && inboxes.is_some();
     causes.extend(inboxes.into_iter().flatten());
     // A shard's parked messages matter only if they are this entity's, and then its pairs name the remedy.
-    causes.retain(|cause| !is_whole || cause.code != "MESSAGES_PARKED");
+    let knows_own_pairs = is_whole || misses_senders && is_own_whole;
+    causes.retain(|cause| !knows_own_pairs || cause.code != "MESSAGES_PARKED");
     for item in pairs.iter().take(SHOWN_MAX) {
         causes.extend(of_pair(finder, item));
     }
@@ -94,7 +111,7 @@ pub(super) async fn explain(
     {
         causes.extend(of_operation(finder, entity, operation));
     }
-    if !is_whole && is_served(cluster, entity) {
+    if (!is_whole || misses_senders) && is_served(cluster, entity) {
         let cause = Cause::new(
             "NOT_ALL_ASKED",
             named(entity),
@@ -130,19 +147,15 @@ async fn inboxes(
     Some(causes)
 }
 
-/// Pairs with the entity at one end and something outstanding or parked, and whether all shards were asked.
+/// Pairs with the entity at one end and something outstanding or parked, and whether all of these ranges of senders answered.
 async fn pairs(
     cluster: &Cluster,
     client: &Client,
+    all: Vec<(Position, Position)>,
     entity: &Position,
     partner: Option<&Position>,
     patience: Duration,
 ) -> (Vec<ActivityItem>, bool) {
-    // A receiver does not know what is on its way to it: all senders are asked, for their pairs that wait.
-    let all = match partner {
-        Some(partner) => [entity, partner].map(|end| (end.clone(), end.successor())).to_vec(),
-        None => ranges(client, None).unwrap_or_default(),
-    };
     let served: Vec<_> = all
         .iter()
         .filter(|(from, _)| is_served(cluster, from))
@@ -207,11 +220,19 @@ fn of_shard_with(finder: &mut Finder<'_>, position: &Position) -> Vec<Cause> {
     shard.map(|shard| finder.shard(shard)).unwrap_or_default()
 }
 
-fn full_quota(cluster: &Cluster, service: &str) -> Option<Cause> {
+/// A user with a scope gets no findings from the nodes, but may ask the directory for its services' quotas.
+fn full_quota(finder: &Finder<'_>, service: &str) -> Option<Cause> {
     let start = format!("QUOTA_REACHED {service} ");
-    let mut findings = cluster.answered.values().flat_map(|status| &status.findings);
-    let what = findings.find_map(|text| text.strip_prefix(&start))?;
-    Some(Cause::new("QUOTA_REACHED", service, what).next(crate::command::health::raise_quota(service)))
+    let mut findings = finder.cluster.answered.values().flat_map(|status| &status.findings);
+    match findings.find_map(|text| text.strip_prefix(&start)) {
+        Some(what) => Some(Cause::new("QUOTA_REACHED", service, what).next(raise_quota(service))),
+        None => quota_cause(finder.quotas?, service),
+    }
+}
+
+pub(super) fn quota_cause(quotas: &QuotaStatus, service: &str) -> Option<Cause> {
+    let (usage, _) = quota::describe(quotas, service).filter(|_| quotas.is_full(service))?;
+    Some(Cause::new("QUOTA_REACHED", service, format!("uses {usage}")).next(raise_quota(service)))
 }
 
 fn of_pair(finder: &mut Finder<'_>, item: &ActivityItem) -> Vec<Cause> {
@@ -254,7 +275,7 @@ fn of_pair(finder: &mut Finder<'_>, item: &ActivityItem) -> Vec<Cause> {
             .lasting(sends.oldest_ms.map(|oldest| now.saturating_sub(oldest)))
             .until("the receiver's shard applies them");
         let mut because = of_shard_with(finder, &item.to);
-        because.extend(full_quota(finder.cluster, item.to.parts().0));
+        because.extend(full_quota(finder, item.to.parts().0));
         causes.push(
             cause
                 .next(command!("isxctl activity show {} {}", from, to))

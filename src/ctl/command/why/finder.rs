@@ -15,6 +15,7 @@ use crate::render::text::{counted, named, span, timestamp};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, OpId, ShardId};
 use isx_protocol::op::{Intent, OpState, OpView};
+use isx_protocol::quota::QuotaStatus;
 use isx_protocol::shard_map::Membership;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
@@ -29,6 +30,8 @@ pub(super) struct Finder<'a> {
     pub(super) cluster: &'a Cluster,
     ops: &'a [OpView],
     pub(super) load: &'a Load,
+    /// `None` if the directory was not asked, or did not answer.
+    pub(super) quotas: Option<&'a QuotaStatus>,
     events: &'a [ClusterEvent],
     depth: u8,
     /// By what waits. Of those that several nodes report, the oldest.
@@ -65,6 +68,7 @@ impl<'a> Finder<'a> {
             cluster,
             ops,
             load,
+            quotas: None,
             events,
             depth,
             waits,

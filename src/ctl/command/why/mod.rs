@@ -16,7 +16,6 @@ use serde_json::json;
 
 use crate::command::health::findings::findings;
 use crate::command::health::handlers::PARKED;
-use crate::command::health::raise_quota;
 use crate::command::quota;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
@@ -117,7 +116,15 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
         }
     };
     let found = findings(&env.global.typed, &cluster, ops.as_deref());
+    let quotas = match has_directory && (subject.service().is_some() || matches!(subject, Subject::Request(..))) {
+        true => tokio::time::timeout(patience, quota::status(&client))
+            .await
+            .ok()
+            .and_then(Result::ok),
+        false => None,
+    };
     let mut finder = Finder::new(&cluster, ops.as_deref().unwrap_or_default(), &load, &events, args.depth);
+    finder.quotas = quotas.as_ref();
     let failures = handlers::of_failures(&cluster, &client, |name| subject.includes(name), patience).await;
     let mut chain = match &subject {
         Subject::Cluster => finder.of_findings(&cluster.name, found.iter()),
@@ -134,12 +141,8 @@ pub(crate) async fn run(env: &Environment, args: WhyArgs) -> Ended {
         }
         Subject::Request(id, of) => entity::request(env, &mut finder, &client, *id, of.clone()).await?,
     };
-    if let Some(service) = subject.service().filter(|_| has_directory)
-        && let Ok(Ok(status)) = tokio::time::timeout(patience, quota::status(&client)).await
-        && let Some((usage, _)) = quota::describe(&status, service).filter(|_| status.is_full(service))
-    {
-        let cause = Cause::new("QUOTA_REACHED", service, format!("uses {usage}"));
-        chain.causes.insert(0, cause.next(raise_quota(service)));
+    if let (Some(quotas), Some(service)) = (&quotas, subject.service()) {
+        chain.causes.splice(..0, entity::quota_cause(quotas, service));
     }
     if let Some(service) = subject.service().filter(|_| cluster.is_scoped)
         && let Err(error) = match scope_check {
