@@ -212,17 +212,19 @@ fn of_enroll(error: &EnrollError) -> u8 {
     }
 }
 
-/// A path that is one level too high names a directory without a store, but with a node's data inside.
+/// A mistyped path has no store, but may still hold a node's data: it can name the store's file, or a directory above it.
 fn fate_of_store(error: &OpenError) -> &'static str {
-    if let OpenError::Absent { path, .. } | OpenError::NoStore { path } = error
-        && let Ok(entries) = std::fs::read_dir(path)
-        && entries
-            .flatten()
-            .any(|entry| entry.path().is_dir() && entry.file_name() != "lost+found")
-    {
-        return "do not delete this directory: one of its subdirectories may hold a node's data";
+    let is_subdirectory = |entry: std::fs::DirEntry| entry.path().is_dir() && entry.file_name() != "lost+found";
+    match error {
+        OpenError::Absent { path, .. } | OpenError::NoStore { path } => {
+            match std::fs::read_dir(path).map(|entries| entries.flatten().any(is_subdirectory)) {
+                Ok(true) => "do not delete this directory: one of its subdirectories may hold a node's data",
+                _ if path.is_file() => "do not delete this file: it may be part of a node's data",
+                _ => error.fate_of_data(),
+            }
+        }
+        _ => error.fate_of_data(),
     }
-    error.fate_of_data()
 }
 
 fn of_file(error: &FileError) -> u8 {

@@ -21,7 +21,8 @@ pub fn wipe_two_of_three(lag: usize, nodes: u32) {
     if lag == 0 {
         // Silence alone does not show that data is lost. The nodes report it when they fail to start.
         let restart = "[ -z \"$( (isxctl health || true) | grep 'isxctl recover')\" ]; for node in n2 n3; do fails 1 'no data in' isxctl dev start $node; done; \
-            fails 78 'do not delete this directory' isxd inspect dev/a/n1";
+            fails 78 'do not delete this directory' isxd inspect dev/a/n1; \
+            fails 78 'do not delete this file' isxd inspect dev/a/n1/data/state.redb";
         on(home, "a", restart);
         let advice = "await \"(isxctl status || true) | grep 'why SHARD_NO_QUORUM'\"; \
             for command in 'why SHARD_NO_QUORUM' health 'why s-1'; do await \"(isxctl $command || true) | grep 'isxctl recover'\"; done";
