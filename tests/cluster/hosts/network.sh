@@ -153,7 +153,7 @@ narrow_scope() {
     new_token; start_worker
     await 'finding NO_WORKER'
     await 'grep "limited to job/x-: this needs all of job" pull.log'
-    says 'worker.*limited to job/x-.*refused' isxctl audit
+    await 'isxctl audit | grep "worker.*limited to job/x-.*refused"'
     isxctl user set worker --scope job
     await '! finding NO_WORKER'
     kill $worker
