@@ -290,7 +290,23 @@ pub fn nodes(directory: &Path) -> Result<Vec<LocalNode>, DevError> {
     for entry in std::fs::read_dir(directory).map_err(|source| file("read", directory, source))? {
         let home = entry.map_err(|source| file("read", directory, source))?.path();
         let is_own = std::fs::read(home.join("ca.pem")).is_ok_and(|ca| ca == authority);
-        nodes.extend(is_own.then(|| LocalNode::read(home)).flatten());
+        match is_own.then(|| LocalNode::read(home.clone())) {
+            Some(Some(node)) => nodes.push(node),
+            // A node that `dev` has started may still run, so no command may pass it over.
+            Some(None)
+                if home.join("log").exists() && (home.join("isxd.toml").exists() || running(&home).is_some()) =>
+            {
+                let config = home.join("isxd.toml");
+                return Err(DevError::Unfit {
+                    what: format!("`{}`", config.display()),
+                    why: command!(
+                        "it is missing or invalid; to see why: isxd check-config --config {}",
+                        config.display()
+                    ),
+                });
+            }
+            _ => {}
+        }
     }
     if let Some(other) = nodes.iter().find(|node| !node.is_dev()) {
         return Err(DevError::NotDev {

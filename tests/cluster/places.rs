@@ -60,6 +60,8 @@ fn dev_and_bench_touch_what_is_theirs() {
 #[ignore = "slow"]
 fn a_node_that_has_left_is_not_started_again() {
     let home = &Sandbox::with_nodes(1, "");
+    // The rebalancer could begin to move a shard to n3, and that move would wait for the dead node.
+    home.sh("settle");
     home.sh("isxctl dev add");
     home.sh("isxctl dev add");
     // One hears that it is no member any more, the other does not live to hear it. The dead one goes first: while it is a member, its
@@ -80,6 +82,9 @@ fn a_node_that_has_left_is_not_started_again() {
         assert!(line.contains("no, it has left"), "{members:?}");
     }
     assert_eq!(home.run("isxctl dev start n2").code, 5);
+    home.sh("cp dev/n1/isxd.toml good.toml; echo 'oops = =' >> dev/n1/isxd.toml
+        for command in status up down 'kill n1' 'start n1'; do fails 2 'n1/isxd.toml.*invalid' isxctl dev $command; done
+        cp good.toml dev/n1/isxd.toml");
     home.sh("isxctl dev add");
     assert_eq!(
         column(home, "node list", "NODE"),

@@ -412,7 +412,10 @@ fn ask_for_context(env: &Environment, directory: &Path) -> Result<(), CtlError> 
     let Some(known) = dev::known_context(DEV)? else {
         return Ok(());
     };
-    let is_own = dev::context(directory).is_ok_and(|own| own.cluster == known.cluster);
+    let is_own = match dev::context(directory) {
+        Err(error @ DevError::Unfit { .. }) => return Err(error.into()),
+        own => own.is_ok_and(|own| own.cluster == known.cluster),
+    };
     // One whose files are gone leads nowhere.
     if is_own || !known.ca.exists() {
         return Ok(());
