@@ -294,7 +294,7 @@ pub fn nodes(directory: &Path) -> Result<Vec<LocalNode>, DevError> {
             Some(Some(node)) => nodes.push(node),
             // A node that `dev` has started may still run, so no command may pass it over.
             Some(None)
-                if home.join("log").exists() && (home.join("isxd.toml").exists() || running(&home).is_some()) =>
+                if home.join("log").exists() && ["isxd.toml", "pid"].iter().any(|name| home.join(name).exists()) =>
             {
                 let config = home.join("isxd.toml");
                 return Err(DevError::Unfit {

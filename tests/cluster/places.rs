@@ -84,6 +84,7 @@ fn a_node_that_has_left_is_not_started_again() {
     assert_eq!(home.run("isxctl dev start n2").code, 5);
     home.sh("cp dev/n1/isxd.toml good.toml; echo 'oops = =' >> dev/n1/isxd.toml
         for command in status up down 'kill n1' 'start n1'; do fails 2 'n1/isxd.toml.*invalid' isxctl dev $command; done
+        rm dev/n1/isxd.toml; fails 2 'n1/isxd.toml.*missing' isxctl dev down
         cp good.toml dev/n1/isxd.toml");
     home.sh("isxctl dev add");
     assert_eq!(
