@@ -22,6 +22,28 @@ print(f"{sys.argv[5]}: {summary}, {resource.getrusage(resource.RUSAGE_CHILDREN).
     isxctl entity "$1" import "$2" --rejects rejects --timeout 60s -q
 }
 
+# `families SERVICE KEY_ORDER` imports 300 parents with 900 children each, waits until the children are stored, and replaces them.
+families() {
+  printf '%s\n' "service = '$1'" "child_relation.members = { service = '$1_member', on_delete = 'cascade' }" > parent.toml
+  printf '%s\n' "service = '$1_member'" "parent_relation.$1.service = '$1'" > child.toml
+  { isxctl service create "$1"; isxctl service create "$1_member" --key-order "$2"; isxctl schema apply -f parent.toml -f child.toml; } > /dev/null
+  for n in $(seq 300); do
+    echo "{\"key\":\"$n\",\"document\":{\"members\":[$(seq -s, -f "{\"key\":\"$n-%g\"}" 900)]}}"
+  done > families.jsonl
+  measure "$1" families.jsonl
+  deliver "$1_member" 270000
+  measure "$1" families.jsonl
+}
+
+# `deliver SERVICE COUNT` waits until the service has so many entities and no message is pending.
+deliver() {
+  local deadline=$((SECONDS + 1200))
+  until [ "$(isxctl entity "$1" export -q | wc -l)" = "$2" ] && [ -z "$(isxctl activity list --state pending --limit 1 -o name)" ]; do
+    ((SECONDS < deadline)) || { echo "$1 has not got its $2 entities in 20 minutes" >&2; exit 1; }
+    sleep 10
+  done
+}
+
 { echo 'ID;Name;Count;Price;Starts'; seq -w "$count" | sed 's/.*/k&;"Spring; week &";1.200;1.299,90;31.01.2026 12:30/'; } > rows.csv
 measure first rows.csv
 if [ "$mode" = rate ]; then
@@ -34,13 +56,6 @@ else
   measure array large.json.gz
   { echo id,name; seq 300 | sed 's/$/,short/'; } > short.csv
   measure large short.csv
-  printf '%s\n' 'service = "team"' 'child_relation.members = { service = "member", on_delete = "cascade" }' > team.toml
-  printf '%s\n' 'service = "member"' 'parent_relation.team.service = "team"' > member.toml
-  { isxctl service create team; isxctl service create member; isxctl schema apply -f team.toml -f member.toml; } > /dev/null
-  for n in $(seq 300); do
-    echo "{\"key\":\"$n\",\"document\":{\"members\":[$(seq -s, -f "{\"key\":\"$n-%g\"}" 900)]}}"
-  done > families.jsonl
-  measure team families.jsonl
-  until isxctl entity member get 300-900 > /dev/null 2>&1 && isxctl entity member get 1-900 > /dev/null 2>&1; do sleep 1; done
-  measure team families.jsonl
+  families team ordered
+  families crew hashed
 fi

@@ -157,7 +157,7 @@ children_of_two_records() {
     says 'may still be refused: isxctl activity list --parked' isxctl entity team import keeping
 }
 
-# Range scans and reads by key find the same losses.
+# Range scans, scans of a whole service and reads by key find the same losses.
 losses_of_large_families() {
     local order step
     for order in ordered hashed; do
@@ -177,6 +177,12 @@ losses_of_large_families() {
         done
         lines "{\"key\":\"c\",\"document\":{\"hands\":[$(seq -s, -f '{"key":"h%g"}' 1231 1240)]}}" > crew
         says 'hands\[\].age. \(10 entities\)$' isxctl entity crew_$order import crew --dry-run
+        # Enough children for a scan of the whole service, after a first range of other entities that ends the range scans.
+        isxctl entity crew_$order put other --wait children --data '{"hands":[{"key":"h1239","age":2}]}'
+        isxctl entity hand_$order put h1238 --data '{"age":3}' --ttl 1h
+        lines "{\"key\":\"c\",\"document\":{\"hands\":[{\"key\":\"a\"},$(seq -s, -f '{"key":"h%g","age":1}' 1235 1500)]}}" > crew
+        says 'sets to null: .hands\[\].isx.expires. \(1 entity\)$' isxctl entity crew_$order import crew --dry-run
+        says 'other parents, in: .hands. \(1 entity\)' isxctl entity crew_$order import crew --dry-run
     done
 }
 

@@ -1,18 +1,19 @@
 //! Compares the children that a record carries with the stored ones, which they replace.
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 use super::affected::{self, Losses};
+use super::shapes::{Shape, Shapes};
 use crate::command::entity::children::schema_of;
 use crate::error::CtlError;
-use isx_client::{Client, ClientError, ListQuery};
+use isx_client::{Client, ClientError, ListPage, ListQuery};
 use isx_protocol::error::Code;
 use isx_protocol::key::KeyOrder;
-use isx_protocol::request::Write;
+use isx_protocol::request::{LIST_ITEMS_MAX, Write};
 use isx_protocol::schema::{ChildRelation, Document, Schema, document};
 
 /// For each record.
@@ -21,8 +22,13 @@ const READS_IN_FLIGHT: usize = 8;
 const SCANS_IN_FLIGHT: usize = 16;
 /// Fewer children than this are read by key.
 const SCAN_CHILDREN_MIN: usize = 4;
-/// A read by key costs about as much as this many entities of a scan.
+/// A range scan is worthwhile if at least one in this many of its entities is a child of the record.
 const ITEMS_PER_READ: usize = 8;
+/// How many entities the scan of a whole service may read for each child that would otherwise be read by key. It is more than
+/// `ITEMS_PER_READ`, because later records use these entities too.
+const CREDIT_PER_READ: usize = 64;
+/// A document counts as one more entity for each time that it has this many bytes.
+const BYTES_PER_ITEM: usize = 1024;
 
 pub(super) struct Child<'s> {
     pub(super) relation: &'s ChildRelation,
@@ -61,7 +67,8 @@ async fn may_exist(client: &Client, service: &str) -> bool {
     !first.is_ok_and(|page| page.items.is_empty() && page.next.is_none())
 }
 
-/// Reads stored children: by range scans while their keys are adjacent, and otherwise by key.
+/// Reads stored children: by range scans while their keys are adjacent, and otherwise by one scan of their whole service. That scan
+/// advances in proportion to the import, so a small import does not read a large service. What it has not reached is read by key.
 pub(super) struct StoredChildren {
     client: Client,
     services: Vec<ChildService>,
@@ -72,13 +79,30 @@ struct ChildService {
     schema: Schema,
     /// False for a hashed service, and after a scan that was refused or returned mostly other entities.
     should_scan: AtomicBool,
+    /// How many entities `whole` may have read. Records add to it before they wait for the lock.
+    credit: AtomicUsize,
+    whole: Mutex<WholeScan>,
+}
+
+struct WholeScan {
+    shapes: Shapes,
+    spent: usize,
+    state: ScanState,
+}
+
+enum ScanState {
+    /// With the continuation token, after the first page.
+    Open(Option<String>),
+    Complete,
+    /// The scan was refused, or its memory is full.
+    Stopped,
 }
 
 impl StoredChildren {
     /// `None` if the children's services have no entities.
     pub(super) async fn find(client: &Client, parent: Option<&Schema>) -> Result<Option<Self>, CtlError> {
-        let mut services = Vec::new();
-        for ChildRelation { service, .. } in parent.iter().flat_map(|parent| &parent.children) {
+        let (mut services, relations) = (Vec::new(), parent.map_or(&[][..], |parent| &parent.children));
+        for ChildRelation { service, .. } in relations {
             if may_exist(client, service).await
                 && let Some(schema) = schema_of(client, service).await?
             {
@@ -87,6 +111,12 @@ impl StoredChildren {
                 services.push(ChildService {
                     schema,
                     should_scan: is_ordered.into(),
+                    credit: 0.into(),
+                    whole: Mutex::new(WholeScan {
+                        shapes: Shapes::new(relations.len()),
+                        spent: 0,
+                        state: ScanState::Open(None),
+                    }),
                 });
             }
         }
@@ -107,6 +137,9 @@ impl StoredChildren {
             let mut unread = VecDeque::from_iter(children.iter().filter(is_here));
             while unread.len() >= SCAN_CHILDREN_MIN && service.should_scan.load(Ordering::Relaxed) {
                 all.append(self.scan(parent, &mut unread, service).await?);
+            }
+            if !unread.is_empty() {
+                all.append(self.look_up(parent, &mut unread, service).await?);
             }
             let mut reads = FuturesUnordered::new();
             // A read's future takes kilobytes, so it is made only when it can start.
@@ -170,6 +203,42 @@ impl StoredChildren {
         Ok(all)
     }
 
+    /// Advances the scan of the whole service, and removes the children that it covers from `unread`.
+    async fn look_up(
+        &self,
+        parent: &Write,
+        unread: &mut VecDeque<&Child<'_>>,
+        service: &ChildService,
+    ) -> Result<Losses, ClientError> {
+        let (schema, credit) = (&service.schema, &service.credit);
+        credit.fetch_add(unread.len() * CREDIT_PER_READ, Ordering::Relaxed);
+        let mut whole = service.whole.lock().await;
+        while let ScanState::Open(resume) = &whole.state
+            && whole.spent + LIST_ITEMS_MAX as usize <= credit.load(Ordering::Relaxed)
+        {
+            let query = ListQuery {
+                service: schema.service.clone(),
+                documents: true,
+                resume: resume.clone(),
+                ..ListQuery::default()
+            };
+            whole.state = match self.client.list(&query).await {
+                Ok(page) => whole.take(page, &parent.service, schema),
+                Err(error) if is_unreadable(&error) => ScanState::Stopped,
+                Err(error) => return Err(error),
+            };
+        }
+        let mut all = Losses::default();
+        unread.retain(|child| match whole.shapes.get(child.key(), &parent.key) {
+            Some((old, is_moved)) => {
+                all.append(child.compare(&parent.service, &old.document, old.expires, is_moved, schema));
+                false
+            }
+            None => !matches!(whole.state, ScanState::Complete),
+        });
+        Ok(all)
+    }
+
     async fn read(&self, parent: &Write, child: &Child<'_>, schema: &Schema) -> Result<Losses, ClientError> {
         match self.client.get(&schema.service, child.key()).await {
             Ok(Some(old)) => Ok(child.losses(parent, &old.document, old.expires_ms, schema)),
@@ -177,6 +246,28 @@ impl StoredChildren {
             _ => Ok(Losses::default()),
         }
     }
+}
+
+impl WholeScan {
+    fn take(&mut self, page: ListPage, parent_service: &str, schema: &Schema) -> ScanState {
+        let link = link_field(schema, parent_service);
+        for item in &page.items {
+            self.spent += 1 + item.document.len() / BYTES_PER_ITEM;
+            let document = Document::parse(&item.document).unwrap_or_else(|_| Document::empty());
+            let parent = link.and_then(|field| document.text(field));
+            let shape = Shape::of(&document, item.expires_ms.is_some(), schema);
+            if !self.shapes.insert(&item.key, parent.as_deref(), shape) {
+                return ScanState::Stopped;
+            }
+        }
+        page.next
+            .map_or(ScanState::Complete, |next| ScanState::Open(Some(next)))
+    }
+}
+
+/// The field of a child that holds its parent's key.
+fn link_field<'s>(child: &'s Schema, parent_service: &str) -> Option<&'s str> {
+    child.parent_field(parent_service).map(|link| link.field.as_str())
 }
 
 fn is_unreadable(error: &ClientError) -> bool {
@@ -192,16 +283,21 @@ impl Child<'_> {
     }
 
     fn losses(&self, parent: &Write, old: &[u8], expires_ms: Option<u64>, schema: &Schema) -> Losses {
+        let link = link_field(schema, &parent.service);
+        let old_parent = link.and_then(|field| Some(Document::parse(old).ok()?.text(field)?.into_owned()));
+        let is_moved = old_parent.is_some_and(|old| old != parent.key);
+        self.compare(&parent.service, old, expires_ms.is_some(), is_moved, schema)
+    }
+
+    fn compare(&self, parent_service: &str, old: &[u8], expires: bool, is_moved: bool, schema: &Schema) -> Losses {
         let (field, new) = (&self.relation.field, self.document.as_bytes());
-        let link = schema.parents.iter().find(|link| link.service == parent.service);
-        let old_parent = link.and_then(|link| Some(Document::parse(old).ok()?.text(&link.field)?.into_owned()));
-        let mut removed = affected::removed(old, new, expires_ms.is_some(), Some(schema));
-        removed.retain(|path| link.is_none_or(|link| link.field != *path));
+        let mut removed = affected::removed(old, new, expires, Some(schema));
+        removed.retain(|path| link_field(schema, parent_service) != Some(path));
         let in_list = |paths: Vec<String>| Vec::from_iter(paths.iter().map(|path| format!("{field}[].{path}")));
         Losses {
             removed: in_list(removed),
             retyped: in_list(affected::retyped(old, new)),
-            moved: Vec::from_iter(old_parent.filter(|old| *old != parent.key).map(|_| field.clone())),
+            moved: Vec::from_iter(is_moved.then(|| field.clone())),
         }
     }
 }

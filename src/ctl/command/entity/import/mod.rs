@@ -8,6 +8,7 @@ mod flow;
 mod mark;
 mod put;
 mod rejects;
+mod shapes;
 mod source;
 
 use std::path::PathBuf;
