@@ -186,6 +186,16 @@ losses_of_large_families() {
     done
 }
 
+many_lost_fields() {
+    lines 'service = "wide"' 'fields = { o.type = "json", v.type = "integer", n = { type = "number", default = 1.0 } }' | create wide --schema -
+    local members; members=$(seq -s, -f '"k%g":1' 60)
+    isxctl entity wide put a --data "{\"o\":{$members},\"n\":1}"
+    isxctl entity wide put b --data "{\"o\":{$members},\"v\":1,\"n\":1}" --ttl 1h
+    lines '{"key":"a","document":{"o":{}}}' '{"key":"b","document":{"o":{}}}' > narrow
+    says 'null: .isx.expires. \(1 entity\), .o.k1. .*, .v. \(1 entity\), and perhaps more' isxctl entity wide import narrow --dry-run --parallel 1
+    says 'more fields may be affected' isxctl entity wide import narrow --dry-run -o json
+}
+
 merges_beside_pools_and_children() {
     lines 'service = "fund"' 'fields.cash.type = "integer"' '[pool.cash]' | create fund --schema -
     spent() { lines '{"key":"f","document":{"cash":200},"confirmed":{"cash":'$1'}}' | isxctl entity fund import - --merge; }

@@ -15,7 +15,7 @@ fn run(functions: &str) {
 #[test]
 fn files_give_their_right_results() {
     run(
-        "keys_of_other_stores exact_values true_counts messages csv_export some_columns lost_items children_of_two_records losses_of_large_families merges_beside_pools_and_children",
+        "keys_of_other_stores exact_values true_counts messages csv_export some_columns lost_items children_of_two_records losses_of_large_families many_lost_fields merges_beside_pools_and_children",
     );
 }
 

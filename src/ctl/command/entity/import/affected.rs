@@ -2,7 +2,7 @@
 use std::collections::BTreeMap;
 
 use isx_protocol::path::Path;
-use isx_protocol::schema::{Document, Schema};
+use isx_protocol::schema::{Document, Schema, document};
 
 /// Most paths that are counted, of one entity and of all.
 const PATHS_MAX: usize = 50;
@@ -28,39 +28,67 @@ impl Losses {
 
 /// The number of entities in which each path is affected.
 #[derive(Debug, Default)]
-pub(super) struct Affected(pub(super) BTreeMap<String, u64>);
+pub(super) struct Affected {
+    pub(super) counts: BTreeMap<String, u64>,
+    /// A path with the greatest `depth`, once `counts` is full.
+    deepest: Option<String>,
+}
+
+/// Ranks the time to live first, and then fields by their nesting within the entity or child.
+fn depth(path: &str) -> usize {
+    match path.split_once("[].").map_or(path, |(_, in_child)| in_child) {
+        TIME_TO_LIVE => 0,
+        path => 1 + path.matches('.').count(),
+    }
+}
 
 impl Affected {
+    /// A path displaces a deeper one if there is no room. A path that was left out never comes back, so the counts are exact.
     pub(super) fn add(&mut self, paths: Vec<String>) {
         for path in paths {
-            if self.0.len() < PATHS_MAX || self.0.contains_key(&path) {
-                *self.0.entry(path).or_default() += 1;
+            if let Some(count) = self.counts.get_mut(&path) {
+                *count += 1;
+                continue;
+            }
+            match &self.deepest {
+                Some(deepest) if depth(deepest) <= depth(&path) => continue,
+                Some(deepest) => _ = self.counts.remove(deepest),
+                None => {}
+            }
+            self.counts.insert(path, 1);
+            if self.is_full() {
+                self.deepest = self.counts.keys().max_by_key(|path| depth(path)).cloned();
             }
         }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.counts.len() == PATHS_MAX
     }
 
     /// Such as "`name` (2 entities), `status` (1 entity)". `None` if there is no path.
     pub(super) fn text(&self) -> Option<String> {
         let entities = |count: u64| format!("{count} {}", if count == 1 { "entity" } else { "entities" });
         let all = self
-            .0
+            .counts
             .iter()
             .map(|(path, &count)| format!("`{path:.60}` ({})", entities(count)));
-        let more = if self.0.len() == PATHS_MAX {
-            ", and perhaps more"
-        } else {
-            ""
-        };
-        (!self.0.is_empty()).then(|| Vec::from_iter(all).join(", ") + more)
+        let more = if self.is_full() { ", and perhaps more" } else { "" };
+        (!self.counts.is_empty()).then(|| Vec::from_iter(all).join(", ") + more)
     }
+}
+
+/// Numbers are compared by value, so `1` equals a default of `1.0`.
+pub(super) fn has_default(schema: &Schema, field: &str, value: &str) -> bool {
+    let is_number = value.starts_with(|first: char| first == '-' || first.is_ascii_digit());
+    let default = schema.field(field).and_then(|field| field.default.as_ref());
+    default.is_some_and(|default| *default.0 == *value || is_number && document::same(&default.0, value))
 }
 
 /// The paths of `old` that `new` lacks. A field that has its default loses nothing, because it gets that again.
 pub(super) fn removed(old: &[u8], new: &[u8], loses_ttl: bool, schema: Option<&Schema>) -> Vec<String> {
     let is_default = |path: &Path, value: &str| {
-        let field = schema.and_then(|schema| schema.field(path.root().0));
-        let default = field.and_then(|field| field.default.as_ref());
-        path.segments().len() == 1 && default.is_some_and(|default| *default.0 == *value)
+        path.segments().len() == 1 && schema.is_some_and(|schema| has_default(schema, path.root().0, value))
     };
     let is_removed =
         |path: &Path, old: &str, new: Option<&str>| new.is_none_or(|new| new == "null") && !is_default(path, old);
@@ -85,15 +113,18 @@ fn collect(outer: Option<&Path>, old: &[u8], new: &[u8], is_affected: Test<'_>, 
     let (true, Ok(old), Ok(new)) = (old != new, Document::parse(old), Document::parse(new)) else {
         return;
     };
+    // Nested objects come last, so that their members do not take the room of this object's fields.
+    let mut nested = Vec::new();
     for (name, value) in old.fields().filter(|(_, value)| *value != "null") {
         let path = outer.map_or_else(|| Path::field(name), |outer| outer.clone().member(name));
         match new.field(name) {
             _ if found.len() == PATHS_MAX => return,
             other if is_affected(&path, value, other) => found.push(path.to_string()),
-            Some(other) if value.starts_with('{') => {
-                collect(Some(&path), value.as_bytes(), other.as_bytes(), is_affected, found)
-            }
+            Some(other) if value.starts_with('{') => nested.push((path, value, other)),
             _ => {}
         }
+    }
+    for (path, old, new) in nested {
+        collect(Some(&path), old.as_bytes(), new.as_bytes(), is_affected, found);
     }
 }

@@ -89,6 +89,10 @@ impl Tally {
             env.say_even_if_quiet(&format!("warning: {warning}"));
             self.warnings.push(warning);
         }
+        if env.wants_document() && (self.removed.is_full() || self.retyped.is_full()) {
+            let warning = "`removedFields` or `retypedFields` is full, so more fields may be affected";
+            self.warnings.push(warning.to_owned());
+        }
         let seconds = self.took.as_secs_f64();
         let rate = self.done as f64 / seconds.max(1e-9);
         let is_whole = !self.interrupted && self.stop.is_none();
@@ -96,7 +100,7 @@ impl Tally {
             let fields = |affected: &Affected| {
                 Vec::from_iter(
                     affected
-                        .0
+                        .counts
                         .iter()
                         .map(|(path, count)| json!({"path": path, "entities": count})),
                 )

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use super::affected::has_default;
 use isx_protocol::schema::{Document, Schema};
 
 /// For all services together. With this many entries, the table takes 26 MB.
@@ -99,8 +100,7 @@ fn write_fields(object: &Document<'_>, schema: Option<&Schema>, out: &mut Vec<u8
         // Writing a string to memory cannot fail.
         let _ = serde_json::to_writer(&mut *out, name);
         out.push(b':');
-        let default = schema.and_then(|schema| schema.field(name)?.default.as_ref());
-        if default.is_some_and(|default| *default.0 == *value) {
+        if schema.is_some_and(|schema| has_default(schema, name, value)) {
             out.extend_from_slice(value.as_bytes());
         } else if let Some(Ok(inner)) = value.starts_with('{').then(|| Document::parse(value.as_bytes())) {
             write_fields(&inner, None, out);
@@ -119,8 +119,7 @@ mod tests {
     use super::*;
 
     fn schema() -> Schema {
-        let text =
-            "service = 's'\n[fields]\na = { type = 'string', default = '' }\nb = { type = 'json', default = {} }";
+        let text = "service = 's'\n[fields]\na = { type = 'string', default = '' }\nb = { type = 'json', default = {} }\nn = { type = 'number', default = 0.0 }";
         Schema::parse(text).unwrap()
     }
 
@@ -133,7 +132,7 @@ mod tests {
         let values = r#"null "" "x" 0 true [] {} {"c":null} {"c":1} {"c":"x","d\"":{"e":[1]}}"#;
         let mut documents = vec!["{}".to_owned()];
         for value in values.split(' ') {
-            documents.extend(["a", "b", "z"].map(|name| format!(r#"{{"{name}":{value}}}"#)));
+            documents.extend(["a", "b", "n", "z"].map(|name| format!(r#"{{"{name}":{value}}}"#)));
             documents.push(format!(r#"{{"a":{value},"b":{value},"z":{value}}}"#));
         }
         let schema = schema();
