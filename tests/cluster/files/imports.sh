@@ -187,13 +187,26 @@ losses_of_large_families() {
 }
 
 many_lost_fields() {
-    lines 'service = "wide"' 'fields = { o.type = "json", v.type = "integer", n = { type = "number", default = 1.0 } }' | create wide --schema -
+    lines 'service = "wide"' 'fields = { o.type = "json", v.type = "integer", n = { type = "number", default = 1.0 }, l = { type = "json", default = [1] } }' |
+        create wide --schema -
     local members; members=$(seq -s, -f '"k%g":1' 60)
     isxctl entity wide put a --data "{\"o\":{$members},\"n\":1}"
     isxctl entity wide put b --data "{\"o\":{$members},\"v\":1,\"n\":1}" --ttl 1h
     lines '{"key":"a","document":{"o":{}}}' '{"key":"b","document":{"o":{}}}' > narrow
     says 'null: .isx.expires. \(1 entity\), .o.k1. .*, .v. \(1 entity\), and perhaps more' isxctl entity wide import narrow --dry-run --parallel 1
     says 'more fields may be affected' isxctl entity wide import narrow --dry-run -o json
+
+    isxctl entity wide put c --data '{"v":1,"l":[ 1.0 ]}'
+    lines '{"id":"c","v":1}' '{"id":"c"}' '{"id":"c"}' > repeated
+    create loose; isxctl entity loose put c --data '{"id":"c","v":1}'
+    lines '{"key":"c","document":{}}' | says 'null: .v. \(1 entity\)$' isxctl entity wide import - --dry-run
+    says 'null: .v. \(1 entity\)$' isxctl entity loose import repeated --key-field id --dry-run
+    says 'null: .v. \(1 entity\)$' isxctl entity loose import repeated --key-field id
+
+    isxctl entity loose put odd --data "{$members}"
+    for key in u1 u2; do isxctl entity loose put $key --data '{"z":1}'; done
+    lines '{"id":"odd"}' '{"id":"u1"}' '{"id":"u2"}' > emptied
+    says '.z. \(2 entities\), and perhaps more' isxctl entity loose import emptied --key-field id --parallel 1
 }
 
 merges_beside_pools_and_children() {

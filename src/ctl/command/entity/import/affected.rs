@@ -1,11 +1,17 @@
 //! Finds the fields of existing entities that an import removes, or turns into text.
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{BuildHasher as _, RandomState};
 
 use isx_protocol::path::Path;
 use isx_protocol::schema::{Document, Schema, document};
 
-/// Most paths that are counted, of one entity and of all.
+/// Most paths that are collected from one entity, and that a warning names.
 const PATHS_MAX: usize = 50;
+/// Most paths that are counted.
+const COUNTED_MAX: usize = 1000;
+/// With this many losses, their table takes 10 MB.
+const SEEN_MAX: usize = 900_000;
 /// Stands for the time to live, like the column of that name in an export.
 const TIME_TO_LIVE: &str = "isx.expires";
 
@@ -26,10 +32,36 @@ impl Losses {
     }
 }
 
+/// Hashes of the losses so far, so that records with one key count once. Once it is full, they can count twice.
+#[derive(Default)]
+pub(super) struct SeenLosses {
+    hasher: RandomState,
+    hashes: HashSet<u64>,
+}
+
+impl SeenLosses {
+    /// Returns the losses that no earlier record with this key had.
+    pub(super) fn unseen(&mut self, key: &str, mut losses: Losses) -> Losses {
+        for (kind, paths) in [&mut losses.removed, &mut losses.retyped, &mut losses.moved]
+            .into_iter()
+            .enumerate()
+        {
+            let hash = |path: &String| self.hasher.hash_one((key, kind, path));
+            paths.retain(|path| !self.hashes.contains(&hash(path)));
+            let room = SEEN_MAX - self.hashes.len();
+            paths
+                .iter()
+                .take(room)
+                .for_each(|path| _ = self.hashes.insert(hash(path)));
+        }
+        losses
+    }
+}
+
 /// The number of entities in which each path is affected.
 #[derive(Debug, Default)]
 pub(super) struct Affected {
-    pub(super) counts: BTreeMap<String, u64>,
+    counts: BTreeMap<String, u64>,
     /// A path with the greatest `depth`, once `counts` is full.
     deepest: Option<String>,
 }
@@ -56,33 +88,41 @@ impl Affected {
                 None => {}
             }
             self.counts.insert(path, 1);
-            if self.is_full() {
+            if self.counts.len() == COUNTED_MAX {
                 self.deepest = self.counts.keys().max_by_key(|path| depth(path)).cloned();
             }
         }
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.counts.len() == PATHS_MAX
+        self.counts.len() >= PATHS_MAX
+    }
+
+    /// The least nested paths, and among those the most frequent, in alphabetical order.
+    pub(super) fn named(&self) -> Vec<(&str, u64)> {
+        let mut paths = Vec::from_iter(self.counts.iter().map(|(path, &count)| (path.as_str(), count)));
+        paths.sort_by_key(|&(path, count)| (depth(path), Reverse(count)));
+        paths.truncate(PATHS_MAX);
+        paths.sort_unstable();
+        paths
     }
 
     /// Such as "`name` (2 entities), `status` (1 entity)". `None` if there is no path.
     pub(super) fn text(&self) -> Option<String> {
         let entities = |count: u64| format!("{count} {}", if count == 1 { "entity" } else { "entities" });
         let all = self
-            .counts
-            .iter()
-            .map(|(path, &count)| format!("`{path:.60}` ({})", entities(count)));
+            .named()
+            .into_iter()
+            .map(|(path, count)| format!("`{path:.60}` ({})", entities(count)));
         let more = if self.is_full() { ", and perhaps more" } else { "" };
         (!self.counts.is_empty()).then(|| Vec::from_iter(all).join(", ") + more)
     }
 }
 
-/// Numbers are compared by value, so `1` equals a default of `1.0`.
+/// The spelling does not matter, so `[ 1 ]` equals a default of `[1.0]`.
 pub(super) fn has_default(schema: &Schema, field: &str, value: &str) -> bool {
-    let is_number = value.starts_with(|first: char| first == '-' || first.is_ascii_digit());
     let default = schema.field(field).and_then(|field| field.default.as_ref());
-    default.is_some_and(|default| *default.0 == *value || is_number && document::same(&default.0, value))
+    default.is_some_and(|default| document::same(&default.0, value))
 }
 
 /// The paths of `old` that `new` lacks. A field that has its default loses nothing, because it gets that again.

@@ -100,8 +100,8 @@ impl Tally {
             let fields = |affected: &Affected| {
                 Vec::from_iter(
                     affected
-                        .counts
-                        .iter()
+                        .named()
+                        .into_iter()
                         .map(|(path, count)| json!({"path": path, "entities": count})),
                 )
             };

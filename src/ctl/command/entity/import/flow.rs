@@ -9,6 +9,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::task::JoinSet;
 
 use super::Plan;
+use super::affected::SeenLosses;
 use super::children::StoredChildren;
 use super::ending::Tally;
 use super::mark::{Mark, Reached};
@@ -38,6 +39,7 @@ pub(super) struct Flow<'a> {
     /// The size of an input whose offsets count its own bytes.
     size: Option<u64>,
     tally: Tally,
+    seen: SeenLosses,
     in_flight: JoinSet<(Origin, Put, Outcome)>,
     /// The lines of the records without an outcome, by offset.
     open: BTreeMap<u64, u64>,
@@ -85,6 +87,7 @@ impl<'a> Flow<'a> {
                 rejects,
                 ..Tally::default()
             },
+            seen: SeenLosses::default(),
             in_flight: JoinSet::new(),
             open: BTreeMap::new(),
             keys: BTreeSet::new(),
@@ -206,6 +209,7 @@ impl<'a> Flow<'a> {
         self.deadline = self.deadline.map(|_| Instant::now() + DRAIN);
         match outcome {
             Outcome::Stored { shard, is_new, losses } => {
+                let losses = self.seen.unseen(&key, losses);
                 self.tally.removed.add(losses.removed);
                 self.tally.retyped.add(losses.retyped);
                 self.tally.moved.add(losses.moved);

@@ -96,9 +96,6 @@ impl Put {
     }
 
     fn losses(&self, old: &Stored, schema: Option<&Schema>) -> Losses {
-        if self.is_repeat {
-            return Losses::default();
-        }
         Losses {
             removed: match self.update {
                 Some(_) => Vec::new(),
@@ -240,7 +237,6 @@ impl Writer {
             put.before = Some(found.map(|old| put.losses(&old, self.schema.as_ref())));
         }
         if put.has_children
-            && !put.is_repeat
             && put.of_children.is_none()
             && let Some(stored) = &self.stored_children
         {

@@ -13,14 +13,14 @@ const ENTITIES_MAX: usize = 900_000;
 const SHAPE_BYTES_MAX: usize = 8 << 20;
 /// The memory that a shape takes besides its document.
 const SHAPE_OVERHEAD: usize = 80;
-/// Placeholders for values. They are spelled so that no default equals them.
-const TEXT: &str = r#""\u0000\/""#;
-const NOT_TEXT: &str = "[\t]";
+/// Placeholders for values. They hold a Unicode noncharacter, so that no default equals them.
+const TEXT: &str = r#""\uFDD0""#;
+const NOT_TEXT: &str = r#"["\uFDD0"]"#;
 
 /// What the warnings need to know of a stored entity.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct Shape {
-    /// The fields, with placeholders for all values but objects and defaults.
+    /// The fields, with placeholders for all values but nulls, objects and defaults.
     pub(super) document: Vec<u8>,
     pub(super) expires: bool,
 }
@@ -95,17 +95,15 @@ impl Shape {
 /// `schema` is `None` for a nested object, because only top-level fields have defaults.
 fn write_fields(object: &Document<'_>, schema: Option<&Schema>, out: &mut Vec<u8>) {
     out.push(b'{');
-    for (index, (name, value)) in object.fields().filter(|(_, value)| *value != "null").enumerate() {
+    for (index, (name, value)) in object.fields().enumerate() {
         out.extend_from_slice(if index == 0 { b"" } else { b"," });
         // Writing a string to memory cannot fail.
         let _ = serde_json::to_writer(&mut *out, name);
         out.push(b':');
-        if schema.is_some_and(|schema| has_default(schema, name, value)) {
+        if value == "null" || schema.is_some_and(|schema| has_default(schema, name, value)) {
             out.extend_from_slice(value.as_bytes());
         } else if let Some(Ok(inner)) = value.starts_with('{').then(|| Document::parse(value.as_bytes())) {
             write_fields(&inner, None, out);
-            // An object that differs from its default must not come to equal it.
-            out.insert(out.len() - 1, b'\t');
         } else {
             out.extend_from_slice(if value.starts_with('"') { TEXT } else { NOT_TEXT }.as_bytes());
         }
