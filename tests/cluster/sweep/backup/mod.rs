@@ -22,7 +22,10 @@ fn two_of_three_disks_are_wiped_under_load() {
 #[ignore = "sweep"]
 fn ranges_without_a_survivor_come_from_the_backup() {
     let script = r#"
-        new_cluster a 5; settle; fill 260; isxctl backup create --to b
+        new_cluster a 5
+        # A new cluster of five moves replicas into separate zones, and a recovery cannot rule out a loss during a move.
+        await 'isxctl rebalance plan | grep "zones that may be lost: 1 before" > /dev/null'
+        settle; fill 260; isxctl backup create --to b
         isxctl campaign export | sed 's/"budget"/"later"/' > later.jsonl; isxctl campaign import later.jsonl
         for node in n1 n2 n3 n4 n5; do isxctl dev kill $node; done
         [ -z "$(isxctl recover plan dev/a/n{1,2,3,4}/isxd.toml -o json | grep mayBeLost | grep -v nothing)" ]
