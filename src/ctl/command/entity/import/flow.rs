@@ -158,7 +158,8 @@ impl<'a> Flow<'a> {
         self.keys.insert(put.write.key.clone());
         self.sent += 1;
         self.in_flight.spawn(async move {
-            let outcome = writer.put(&mut put).await;
+            // Spawning copies its future several times, and this one has kilobytes.
+            let outcome = Box::pin(writer.put(&mut put)).await;
             (origin, put, outcome)
         });
         None

@@ -220,9 +220,10 @@ impl Writer {
         }
     }
 
+    /// Rare steps are boxed, so that they do not enlarge the future of every record.
     async fn attempt(&self, put: &mut Put, may_be_stored: bool) -> Result<Outcome, ClientError> {
         for parent @ (service, key) in put.parents.iter().filter(|_| !may_be_stored) {
-            if self.is_deleted(parent).await? {
+            if Box::pin(self.is_deleted(parent)).await? {
                 return Ok(Outcome::Rejected(format!(
                     "its parent {service}/{key} is deleted, and would delete or detach it; import the parents first"
                 )));
@@ -241,7 +242,7 @@ impl Writer {
             && let Some(stored) = &self.stored_children
         {
             let carried = put.children(self.schema.as_ref());
-            put.of_children = Some(stored.losses(&put.write, carried).await?);
+            put.of_children = Some(Box::pin(stored.losses(&put.write, carried)).await?);
         }
         let written = self.client.write(put.write.clone()).await?;
         let before = put.before.take().flatten();
