@@ -186,6 +186,20 @@ losses_of_large_families() {
     done
 }
 
+# Both scans cross the middle shard, which is down and holds none of the file's children.
+children_beside_a_lost_shard() {
+    settle
+    lines "service = 'crew'" "child_relation.hands = { service = 'hand', on_delete = 'cascade' }" > crew.toml
+    lines "service = 'hand'" "parent_relation.crew.service = 'crew'" "fields.age.type = 'integer'" > hand.toml
+    create crew; create hand --replicas 1 --cuts m,n
+    isxctl schema apply -f crew.toml -f hand.toml
+    lines '{"key":"a1","document":{"age":1}}' '{"key":"z1","document":{"age":1}}' | isxctl entity hand import -
+    isxctl dev kill "$(isxctl shard list -o plain --columns LEADER --service hand --filter START=m)"
+    await 'isxctl entity crew list && isxctl schema show hand'
+    lines "{\"key\":\"c\",\"document\":{\"hands\":[$(seq -s, -f '{"key":"a%g"}' 200),{\"key\":\"z1\"}]}}" > crew
+    says 'hands\[\].age. \(2 entities\)' isxctl entity crew import crew --dry-run --timeout 3s
+}
+
 many_lost_fields() {
     lines 'service = "wide"' 'fields = { o.type = "json", v.type = "integer", n = { type = "number", default = 1.0 }, l = { type = "json", default = [1] } }' |
         create wide --schema -

@@ -21,6 +21,12 @@ fn files_give_their_right_results() {
 
 #[test]
 #[ignore = "slow"]
+fn an_import_needs_only_the_shards_of_its_children() {
+    Sandbox::with_nodes(3, "").sh(r#". "$REPO/tests/cluster/files/imports.sh"; children_beside_a_lost_shard"#);
+}
+
+#[test]
+#[ignore = "slow"]
 fn an_interrupted_import_accounts_for_every_record() {
     run("interruptions");
 }

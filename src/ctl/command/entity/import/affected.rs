@@ -10,6 +10,8 @@ use isx_protocol::schema::{Document, Schema, document};
 const PATHS_MAX: usize = 50;
 /// Most paths that are counted.
 const COUNTED_MAX: usize = 1000;
+/// Longer paths are counted by their start.
+const PATH_BYTES_MAX: usize = 1024;
 /// With this many losses, their table takes 10 MB.
 const SEEN_MAX: usize = 900_000;
 /// Stands for the time to live, like the column of that name in an export.
@@ -77,7 +79,9 @@ fn depth(path: &str) -> usize {
 impl Affected {
     /// A path displaces a deeper one if there is no room. A path that was left out never comes back, so the counts are exact.
     pub(super) fn add(&mut self, paths: Vec<String>) {
-        for path in paths {
+        for mut path in paths {
+            path.truncate(path.floor_char_boundary(PATH_BYTES_MAX));
+            path.shrink_to_fit();
             if let Some(count) = self.counts.get_mut(&path) {
                 *count += 1;
                 continue;
@@ -166,5 +170,26 @@ fn collect(outer: Option<&Path>, old: &[u8], new: &[u8], is_affected: Test<'_>, 
     }
     for (path, old, new) in nested {
         collect(Some(&path), old.as_bytes(), new.as_bytes(), is_affected, found);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_displaces_its_deepest_path_and_bounds_each_one() {
+        let mut affected = Affected::default();
+        affected.add(Vec::from_iter((0..COUNTED_MAX).map(|n| format!("o.k{n}"))));
+        let long = "é".repeat(PATH_BYTES_MAX);
+        for _ in 0..2 {
+            affected.add(vec!["o.late".to_owned(), "top".to_owned(), long.clone()]);
+        }
+        assert_eq!(affected.counts.len(), COUNTED_MAX);
+        let count = |path: &str| affected.counts.get(path).copied();
+        assert_eq!(
+            ["o.late", "top", &long[..PATH_BYTES_MAX]].map(count),
+            [None, Some(2), Some(2)]
+        );
     }
 }

@@ -69,6 +69,8 @@ async fn may_exist(client: &Client, service: &str) -> bool {
 
 /// Reads stored children: by range scans while their keys are adjacent, and otherwise by one scan of their whole service. That scan
 /// advances in proportion to the import, so a small import does not read a large service. What it has not reached is read by key.
+///
+/// A scan that fails is no error. It may have met a shard, or the limit of the user's scope, that holds none of the file's children.
 pub(super) struct StoredChildren {
     client: Client,
     services: Vec<ChildService>,
@@ -77,7 +79,7 @@ pub(super) struct StoredChildren {
 
 struct ChildService {
     schema: Schema,
-    /// False for a hashed service, and after a scan that was refused or returned mostly other entities.
+    /// False for a hashed service, and after a scan that failed or returned mostly other entities.
     should_scan: AtomicBool,
     /// How many entities `whole` may have read. Records add to it before they wait for the lock.
     credit: AtomicUsize,
@@ -94,7 +96,7 @@ enum ScanState {
     /// With the continuation token, after the first page.
     Open(Option<String>),
     Complete,
-    /// The scan was refused, or its memory is full.
+    /// The scan failed, or its memory is full.
     Stopped,
 }
 
@@ -136,10 +138,10 @@ impl StoredChildren {
             let is_here = |child: &&Child<'_>| child.relation.service == service.schema.service;
             let mut unread = VecDeque::from_iter(children.iter().filter(is_here));
             while unread.len() >= SCAN_CHILDREN_MIN && service.should_scan.load(Ordering::Relaxed) {
-                all.append(self.scan(parent, &mut unread, service).await?);
+                all.append(self.scan(parent, &mut unread, service).await);
             }
             if !unread.is_empty() {
-                all.append(self.look_up(parent, &mut unread, service).await?);
+                all.append(self.look_up(parent, &mut unread, service).await);
             }
             let mut reads = FuturesUnordered::new();
             // A read's future takes kilobytes, so it is made only when it can start.
@@ -157,19 +159,14 @@ impl StoredChildren {
     }
 
     /// Reads one page, and removes the children that it covers from `unread`, which is in key order.
-    async fn scan(
-        &self,
-        parent: &Write,
-        unread: &mut VecDeque<&Child<'_>>,
-        service: &ChildService,
-    ) -> Result<Losses, ClientError> {
+    async fn scan(&self, parent: &Write, unread: &mut VecDeque<&Child<'_>>, service: &ChildService) -> Losses {
         let (_permit, mut all) = (self.scans.acquire().await, Losses::default());
         let (Some(first), Some(last), true) = (
             unread.front(),
             unread.back(),
             service.should_scan.load(Ordering::Relaxed),
         ) else {
-            return Ok(all);
+            return all;
         };
         let query = ListQuery {
             service: service.schema.service.clone(),
@@ -179,14 +176,9 @@ impl StoredChildren {
             documents: true,
             ..ListQuery::default()
         };
-        let page = match self.client.list(&query).await {
-            Ok(page) => page,
-            // The user's scope, or the limit on keys, may exclude only some of the children.
-            Err(error) if is_unreadable(&error) => {
-                service.should_scan.store(false, Ordering::Relaxed);
-                return Ok(all);
-            }
-            Err(error) => return Err(error),
+        let Ok(page) = self.client.list(&query).await else {
+            service.should_scan.store(false, Ordering::Relaxed);
+            return all;
         };
         let is_covered =
             |key: &str| page.next.is_none() || page.items.last().is_some_and(|last| key <= last.key.as_str());
@@ -200,16 +192,11 @@ impl StoredChildren {
         if covered == 0 || page.items.len() > covered * ITEMS_PER_READ {
             service.should_scan.store(false, Ordering::Relaxed);
         }
-        Ok(all)
+        all
     }
 
     /// Advances the scan of the whole service, and removes the children that it covers from `unread`.
-    async fn look_up(
-        &self,
-        parent: &Write,
-        unread: &mut VecDeque<&Child<'_>>,
-        service: &ChildService,
-    ) -> Result<Losses, ClientError> {
+    async fn look_up(&self, parent: &Write, unread: &mut VecDeque<&Child<'_>>, service: &ChildService) -> Losses {
         let (schema, credit) = (&service.schema, &service.credit);
         credit.fetch_add(unread.len() * CREDIT_PER_READ, Ordering::Relaxed);
         let mut whole = service.whole.lock().await;
@@ -224,8 +211,7 @@ impl StoredChildren {
             };
             whole.state = match self.client.list(&query).await {
                 Ok(page) => whole.take(page, &parent.service, schema),
-                Err(error) if is_unreadable(&error) => ScanState::Stopped,
-                Err(error) => return Err(error),
+                Err(_) => ScanState::Stopped,
             };
         }
         let mut all = Losses::default();
@@ -236,7 +222,7 @@ impl StoredChildren {
             }
             None => !matches!(whole.state, ScanState::Complete),
         });
-        Ok(all)
+        all
     }
 
     async fn read(&self, parent: &Write, child: &Child<'_>, schema: &Schema) -> Result<Losses, ClientError> {
