@@ -12,6 +12,7 @@ pub(crate) mod traffic;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
@@ -40,6 +41,8 @@ pub(crate) struct Cluster {
     /// Members, and hosts that wait to be let in.
     pub(crate) nodes: Vec<NodeInfo>,
     pub(crate) answered: BTreeMap<NodeId, NodeStatus>,
+    /// An index over `answered`, made at its first use.
+    counters: OnceLock<BTreeMap<NodeId, isx_protocol::ShardCounters>>,
     /// Members that did not answer, with the reason.
     pub(crate) silent: BTreeMap<NodeId, String>,
     /// Members that answered only through a peer.
@@ -254,6 +257,7 @@ impl Cluster {
             takes_stale: env.global.stale,
             nodes,
             answered,
+            counters: OnceLock::new(),
             silent,
             shards,
             relayed,

@@ -25,6 +25,7 @@ use self::access::principal;
 #[doc(hidden)]
 pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
+#[doc(hidden)]
 pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]
@@ -38,6 +39,8 @@ pub use self::entity::{commit, generation, outcome, path, predicate, reclaim, re
 use self::entity::{scan, write};
 #[doc(hidden)]
 pub use self::monitoring::observation;
+#[doc(hidden)]
+pub use self::monitoring::shard_counters::ShardCounters;
 use self::monitoring::status;
 pub use self::monitoring::{events, inspection, trace, verify, waits};
 #[doc(hidden)]

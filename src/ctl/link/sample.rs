@@ -46,6 +46,7 @@ pub(crate) fn cluster() -> Cluster {
         handlers: Default::default(),
         schemas: Vec::new(),
         answered: answered.collect(),
+        counters: Default::default(),
         silent: BTreeMap::new(),
         shards: shards.iter().map(|shard| (shard.id, shard.clone())).collect(),
         services: Services::sample(vec![service("campaign"), service("profile")]),

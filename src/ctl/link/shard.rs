@@ -3,9 +3,9 @@ use std::collections::BTreeMap;
 
 use super::Cluster;
 use super::amount::Part;
+use isx_protocol::ShardCounters;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inspection::DATA_DELETED;
-use isx_protocol::level::is_estimate;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
 
@@ -131,10 +131,11 @@ fn said(status: Option<&NodeStatus>, shard: ShardId) -> Said<'_> {
             .iter()
             .any(|text| text.starts_with("this status has no room"))
     };
-    match status.replicas.iter().find(|replica| replica.shard.id == shard) {
-        Some(copy) => Said::Copy(copy),
-        None if is_cut() => Said::Untold,
-        None => Said::Absent,
+    // Every release lists its replicas by id.
+    match status.replicas.binary_search_by_key(&shard, |replica| replica.shard.id) {
+        Ok(index) => Said::Copy(&status.replicas[index]),
+        Err(_) if is_cut() => Said::Untold,
+        Err(_) => Said::Absent,
     }
 }
 
@@ -144,6 +145,12 @@ impl Cluster {
         let voters = || shard.replicas.iter().filter(|replica| replica.role.votes());
         let is_there = |replica: &&ReplicaDescriptor| self.answered.contains_key(&replica.node);
         voters().filter(is_there).count() > voters().count() / 2
+    }
+
+    /// The node must have answered.
+    pub(crate) fn counters_of(&self, node: NodeId) -> &ShardCounters {
+        let index = |(&node, status)| (node, ShardCounters::of(status));
+        &self.counters.get_or_init(|| self.answered.iter().map(index).collect())[&node]
     }
 
     /// Whether a node has answered that its data files were deleted or moved.
@@ -221,9 +228,9 @@ impl Cluster {
             furthest: furthest.map(|(_, status)| status),
             is_estimate: leader
                 .or(furthest)
-                .is_some_and(|(node, status)| is_estimate(&self.answered[&node], status)),
+                .is_some_and(|(node, status)| self.counters_of(node).is_estimate(status)),
             takes_stale: self.takes_stale,
-            deleted: leader.and_then(|(node, _)| isx_protocol::reclaim::deleted(&self.answered[&node], shard.id)),
+            deleted: leader.and_then(|(node, _)| self.counters_of(node).deleted(shard.id)),
             is_closing: is_closing(shard.range.service()),
             lag: leader.map(|(_, leader)| self.lag(shard, leader)),
             leaderless_ms: leaderless_ms.filter(|_| leader.is_none()),

@@ -263,7 +263,7 @@ pub struct NodeLevels {
 }
 
 const LEVEL: &str = "feature_level.";
-const RECOUNTING: &str = "recounting.";
+pub(crate) const RECOUNTING: &str = "recounting.";
 
 impl NodeLevels {
     /// The levels of a node whose replicas have the given levels.
@@ -319,15 +319,14 @@ impl NodeLevels {
     }
 }
 
-pub(crate) fn counter(status: &NodeStatus, prefix: &str, name: &str) -> Option<u64> {
+fn counter(status: &NodeStatus, prefix: &str, name: &str) -> Option<u64> {
     let mut counters = status.counters.iter();
     counters.find_map(|(full, value)| (full.strip_prefix(prefix) == Some(name)).then_some(*value))
 }
 
 /// Whether the entities and bytes of this replica are estimates.
 pub fn is_estimate(status: &NodeStatus, replica: &ReplicaStatus) -> bool {
-    let is_uncounted = NodeLevels::of(status).shards < EXACT_TOTALS && may_have_been_split(&replica.shard);
-    is_uncounted || counter(status, RECOUNTING, &replica.shard.id.to_string()).is_some()
+    crate::ShardCounters::of(status).is_estimate(replica)
 }
 
 /// False only if the shard's totals were never halved. Level 1 keeps no record of that, so a move can look like a split.

@@ -113,6 +113,5 @@ impl Residue {
 
 /// The deleted entities that a shard keeps, and their bytes, from its leader's status. Feature level 1 does not count them.
 pub fn deleted(leader: &NodeStatus, shard: ShardId) -> Option<(u64, u64)> {
-    let read = |unit| crate::level::counter(leader, COUNTER, &format!("{shard}.{unit}")).unwrap_or(0);
-    (crate::level::NodeLevels::of(leader).active >= crate::level::RECLAIMING).then(|| (read("entities"), read("bytes")))
+    crate::ShardCounters::of(leader).deleted(shard)
 }

@@ -15,7 +15,6 @@ use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
 use crate::render::text::{millis, size, span, summary, timestamp};
 use isx_protocol::id::NodeId;
-use isx_protocol::level::is_estimate;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
@@ -253,7 +252,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             .map(|replica| {
                 json!({"shard": replica.shard.id.to_string(), "state": replica.state, "term": replica.term,
                        "applied": replica.applied, "committed": replica.committed, "lastIndex": replica.last_index,
-                       "entities": replica.entities, "bytes": replica.bytes, "estimated": is_estimate(status, replica)})
+                       "entities": replica.entities, "bytes": replica.bytes, "estimated": cluster.counters_of(status.node).is_estimate(replica)})
             })
             .collect();
         let mut object = json!({
@@ -314,10 +313,16 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
         .column("APPLIED", "", |replica| replica.applied)
         .column("COMMITTED", "", |replica| replica.committed)
         .column("ENTITIES", "", |replica| {
-            (marked(replica.entities, is_estimate(status, replica)), replica.entities)
+            (
+                marked(replica.entities, cluster.counters_of(status.node).is_estimate(replica)),
+                replica.entities,
+            )
         })
         .column("SIZE", "", |replica| {
-            marked(size(replica.bytes), is_estimate(status, replica))
+            marked(
+                size(replica.bytes),
+                cluster.counters_of(status.node).is_estimate(replica),
+            )
         })
         .column("REQ/S", "", |replica| replica.requests_per_s)
         .with(&status.replicas);
