@@ -60,8 +60,6 @@ fn dev_and_bench_touch_what_is_theirs() {
 #[ignore = "slow"]
 fn a_node_that_has_left_is_not_started_again() {
     let home = &Sandbox::with_nodes(1, "");
-    // The rebalancer could begin to move a shard to n3, and that move would wait for the dead node.
-    home.sh("settle");
     home.sh("isxctl dev add");
     home.sh("isxctl dev add");
     // One hears that it is no member any more, the other does not live to hear it. The dead one goes first: while it is a member, its

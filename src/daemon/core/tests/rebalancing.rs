@@ -1,7 +1,7 @@
 //! Rebalancing in a running cluster, and the figures and warnings that operations report.
 use super::operator::drain;
 use super::*;
-use isx_protocol::op::{Goal, NodeChange, OpAction, OpState, Scope, Settings};
+use isx_protocol::op::{Goal, NodeChange, OpAction, OpState, Scope, Settings, Task, TaskStep};
 use isx_protocol::operator::{Order, PlacementRule};
 
 impl Cluster {
@@ -233,4 +233,94 @@ fn a_plan_warns_of_a_change_that_will_not_last() {
     assert!(notes(Goal::AddReplica { shard, to }).contains("is set to 3 replicas, not 4"));
     assert!(notes(Goal::RemoveReplica { shard, from }).contains("is set to 3 replicas, not 2"));
     assert_eq!(notes(Goal::Move { shard, from, to }), "");
+}
+
+impl Cluster {
+    /// Four nodes and 120 shards whose leaders report this size. A drain of n4 has begun, and no snapshot ever arrives.
+    fn draining_shards_of(bytes: u64) -> (Self, isx_protocol::op::Op) {
+        let mut cluster = Cluster::configured(4, |config| {
+            config.conducts = true;
+            config.services[0].cuts = (1..120)
+                .map(|n| Position::new("campaign", &format!("{n:03}")))
+                .collect();
+        });
+        for (node, _) in cluster.nodes.values_mut() {
+            node.group
+                .shards
+                .replicas
+                .values_mut()
+                .for_each(|replica| replica.bytes = bytes);
+        }
+        cluster.run(200);
+        let (node, everything) = (NodeId(4), true);
+        let op = cluster.start(1, Goal::Drain { node, everything }, None).expect("begun");
+        cluster.run(60);
+        (cluster, op)
+    }
+
+    /// The most snapshots that tasks send to one node.
+    fn most_incoming(&self) -> usize {
+        let tasks = &self.directory().ledger.tasks;
+        let to = |node| {
+            let is_for =
+                |task: &&Task| matches!(task.step, TaskStep::Swap { add: Some((to, _)), .. } if to == NodeId(node));
+            tasks.values().filter(is_for).count()
+        };
+        (1..=4).map(to).max().unwrap()
+    }
+}
+
+#[test]
+fn bytes_limit_how_many_moves_run_at_once() {
+    for (bytes, expected) in [(0, 9..=32), (4 << 20, 3..=8), (100 << 20, 1..=2)] {
+        let most = Cluster::draining_shards_of(bytes).0.most_incoming();
+        assert!(expected.contains(&most), "{most} moves of {bytes} bytes");
+    }
+}
+
+#[test]
+fn a_pause_also_holds_the_queued_moves() {
+    let (mut cluster, op) = Cluster::draining_shards_of(100 << 20);
+    let tasks = cluster.directory().ledger.tasks.clone();
+    let (action, id) = (OpAction::Pause, RequestId(2));
+    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    // A faster pace would have room for more.
+    let (action, id) = (OpAction::SetPace(isx_protocol::op::Pace::Fast), RequestId(3));
+    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.run(40);
+    assert_eq!(cluster.directory().ledger.tasks, tasks);
+    let (action, id) = (OpAction::Resume, RequestId(4));
+    cluster.ask(1, Request::ControlOp { op: op.id, action, id });
+    cluster.run(40);
+    assert!(cluster.directory().ledger.tasks.len() > tasks.len());
+}
+
+#[test]
+fn moves_to_a_dead_node_end_when_it_is_told_to_leave() {
+    let mut cluster = Cluster::configured(5, |config| {
+        config.conducts = true;
+        config.services[0].cuts = (1..40).map(|n| Position::new("campaign", &format!("{n:03}"))).collect();
+    });
+    cluster.run(200);
+    let (node, everything) = (NodeId(4), true);
+    cluster.start(1, Goal::Drain { node, everything }, None).expect("begun");
+    let aims_at_n5 = |cluster: &Cluster| {
+        let mut tasks = cluster.directory().ledger.tasks.values();
+        tasks.any(|task| {
+            matches!(
+                task.step,
+                TaskStep::Swap {
+                    add: Some((NodeId(5), _)),
+                    ..
+                }
+            )
+        })
+    };
+    cluster.wait_for(aims_at_n5);
+    cluster.nodes.remove(&NodeId(5));
+    cluster.run(280);
+    assert!(aims_at_n5(&cluster), "n5 may still return");
+    cluster.start(2, Goal::Leave { node: NodeId(5) }, None).expect("begun");
+    cluster.run(80);
+    assert!(!aims_at_n5(&cluster));
 }

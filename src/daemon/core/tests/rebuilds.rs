@@ -127,7 +127,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn wait_for(&mut self, holds: impl Fn(&Self) -> bool) {
+    pub(super) fn wait_for(&mut self, holds: impl Fn(&Self) -> bool) {
         for _ in 0..2_000 {
             if holds(self) {
                 return;

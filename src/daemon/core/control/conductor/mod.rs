@@ -36,6 +36,7 @@ mod ending;
 mod expiry;
 mod manual;
 mod orders;
+mod pacing;
 mod planning;
 mod plans;
 mod progress;
@@ -68,6 +69,7 @@ pub(crate) struct Conductor {
     load_changes: u64,
     /// What the last plan was made from.
     planned_from: PlannedFrom,
+    queue: pacing::MoveQueue,
     last_strays: Time,
     last_hand_over: Time,
     /// How often own loads were looked at.
@@ -302,7 +304,9 @@ impl Conductor {
         expiry::expire(see, out);
         self.tell_leaders(see, out);
         self.track_rebalancings(see);
+        self.queue.settle(see);
         self.plan_round(see, out);
+        self.start_moves(see, out);
         self.end_reached(see, out);
         self.measure(see);
     }

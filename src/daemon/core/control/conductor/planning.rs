@@ -8,6 +8,7 @@ use super::{
     SETTLE_FIRST, Seen, align,
 };
 use isx_placement::plan::{self, Goals, Limits, Step, StepKind, Why};
+use isx_placement::price::UNITS_PER_COPY;
 use isx_placement::view::{ClusterView, Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
@@ -15,6 +16,8 @@ use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
 use isx_state::directory::ledger::LedgerCommand;
 use isx_state::time::{Span, Time};
 
+/// Bounds the time of one plan, and of each pass over its queue.
+const STEPS_PER_PLAN_MAX: u32 = 8_192;
 /// From this round trip on, nodes count as far apart.
 const FAR_ROUND_TRIP: Span = Span::millis(100);
 /// The round trips for which a far leader must have lasted before its leadership moves for balance.
@@ -42,6 +45,7 @@ impl Conductor {
         }
         self.planned_from = from;
         self.last_plan = now;
+        self.queue.reset(see);
         let ledger = &directory.ledger;
         for (old, new) in directory.due_replacements() {
             let goal = Goal::Replace { old, new };
@@ -70,6 +74,7 @@ impl Conductor {
         (goals.split, goals.merge) = (ledger.settings.auto_split, ledger.settings.auto_split && are_well);
         let mut running = see.running_steps();
         running.retain(|step| !self.is_repair_stuck(now, step.shard));
+        running.extend(see.steps_of(self.queue.proposed()));
         let within = see.hands_over_within();
         // As long as they count, there may be steps for which the planner has no room.
         let mut under_way = 0;
@@ -89,8 +94,14 @@ impl Conductor {
                 });
             }
         }
-        let (limits, quarantined) = (Limits::of(&view), see.quarantined());
+        let (limits, quarantined) = (see.limits(&view), see.quarantined());
+        goals.steps_max = Some(Limits::of(&view).total as usize * 8 + limits.total as usize * 2);
         let mut steps = plan::next_repairs_and_steps(&view, &goals, &running, &limits, requested_ms, &quarantined);
+        // Splits and merges are not queued, and each merge is an operation. So they keep the limit of a single round.
+        let mut reshapes = 0..Limits::of(&view).light;
+        steps.retain(|step| {
+            !matches!(step.kind, StepKind::Split { .. } | StepKind::Merge { .. }) || reshapes.next().is_some()
+        });
         // What an operation names is its own: a shard that it has moved would come back before it is seen to be done, and
         // then it never would be.
         let named: BTreeSet<ShardId> = ledger
@@ -124,7 +135,7 @@ impl Conductor {
             let Some((view, goals)) = scattered(&view, &op.goal) else {
                 continue;
             };
-            let steps = plan::next_steps_for(&view, &goals, &running, &Limits::of(&view), self.requested_ms(see, op));
+            let steps = plan::next_steps_for(&view, &goals, &running, &limits, self.requested_ms(see, op));
             self.note_planned(see, op, &view, steps.len() as u64 + under_way);
             for step in &steps {
                 self.begin_step(see, step, &view, Some(op), out);
@@ -182,18 +193,13 @@ impl Conductor {
                 Goal::RemoveReplica { shard, from } => begins.push(swap(shard, None, Some(from))),
                 Goal::Replace { old, new } => {
                     let new = see.directory.last_successor(new);
-                    let room = op.pace.copies_per_node() as usize;
-                    let under_way = ledger.tasks.values().filter(|task| task.op == op.id).count();
                     let left = see
                         .map
                         .shards()
                         .filter(|shard| shard.replica_on(old).is_some() && shard.replica_on(new).is_none())
                         .filter(|shard| !ledger.tasks.contains_key(&shard.id));
-                    let left: Vec<ShardId> = left
-                        .map(|shard| shard.id)
-                        .take(room.saturating_sub(under_way))
-                        .collect();
-                    begins.extend(left.into_iter().map(|shard| swap(shard, Some(new), Some(old))));
+                    let left = left.take(see.moves_per_plan() as usize);
+                    begins.extend(left.map(|shard| swap(shard.id, Some(new), Some(old))));
                 }
                 Goal::Merge { left, right } => match (see.map.shard(left), see.map.shard(right)) {
                     (Some(l), Some(r)) if l.range.end < r.range.start => fails.push((
@@ -233,8 +239,11 @@ impl Conductor {
         }
         for task in begins {
             let rests = self.rests(see.now(), task.shard, &task.step) || see.would_delay_repair(&task);
-            if !rests && !ledger.tasks.contains_key(&task.shard) && !self.is_reached(see, &ledger.ops[&task.op].goal) {
-                out.ledger(LedgerCommand::Begin(task));
+            match &ledger.ops[&task.op].goal {
+                _ if rests || ledger.tasks.contains_key(&task.shard) => {}
+                Goal::Replace { .. } => self.queue.push(see, task, false),
+                goal if self.is_reached(see, goal) => {}
+                _ => out.ledger(LedgerCommand::Begin(task)),
             }
         }
         for (op, why) in fails {
@@ -308,10 +317,8 @@ impl Conductor {
             .map
             .shard(step.shard)
             .is_some_and(|shard| !shard.quarantined.is_empty());
-        let (op, is_running) = (
-            op.id,
-            op.state == OpState::Running || (is_rebalance || is_repair) && step.why == Why::Heal,
-        );
+        let ignores_pause = (is_rebalance || is_repair) && step.why == Why::Heal;
+        let (op, is_running) = (op.id, op.state == OpState::Running || ignores_pause);
         let task = Task {
             shard: step.shard,
             op,
@@ -321,7 +328,10 @@ impl Conductor {
             },
         };
         if is_running && !self.rests(see.now(), task.shard, &task.step) {
-            out.ledger(LedgerCommand::Begin(task));
+            match add {
+                Some(_) => self.queue.push(see, task, ignores_pause),
+                None => out.ledger(LedgerCommand::Begin(task)),
+            }
         }
         is_rebalance
     }
@@ -369,6 +379,32 @@ impl Conductor {
 }
 
 impl Seen<'_> {
+    /// How many times longer than in a small cluster a plan has to last.
+    fn plan_intervals(&self) -> u32 {
+        self.pause(PLAN_EVERY_PER_THOUSAND).0.div_ceil(PLAN_EVERY.0).max(1) as u32
+    }
+
+    /// The most moves that one node can finish until the next plan.
+    fn moves_per_plan(&self) -> u32 {
+        (self.pace().copies_per_node() * UNITS_PER_COPY)
+            .saturating_mul(self.plan_intervals())
+            .min(STEPS_PER_PLAN_MAX)
+    }
+
+    /// Enough steps to keep every node busy until the next plan.
+    fn limits(&self, view: &ClusterView) -> Limits {
+        let (round, copies_per_node) = (Limits::of(view), self.moves_per_plan());
+        let light = round.light.saturating_mul(self.plan_intervals());
+        let total = copies_per_node
+            .saturating_mul(view.nodes.len() as u32)
+            .saturating_add(light);
+        Limits {
+            total: total.min(STEPS_PER_PLAN_MAX).max(round.total),
+            copies_per_node,
+            light,
+        }
+    }
+
     /// Whether a shard without a task has copies at both ends of a move, the new one a voter: another change put the other one there.
     fn is_made_idle(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
         let votes_on = |shard: &ShardDescriptor, node: NodeId| {

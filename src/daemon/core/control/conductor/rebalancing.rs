@@ -69,8 +69,8 @@ impl Conductor {
             return;
         };
         // The planner skips shards that have a task, so only a plan made after the last task is final.
-        let tasks = see.directory.ledger.tasks.values().filter(|task| task.op == op.id);
-        let steps = steps + tasks.count() as u64;
+        let tasks = see.directory.ledger.tasks.values().chain(self.queue.proposed());
+        let steps = steps + tasks.filter(|task| task.op == op.id).count() as u64;
         record.left = Some(if steps > 0 {
             record.last_step = see.now();
             // A round plans only the steps that can begin now.

@@ -177,6 +177,10 @@ impl Seen<'_> {
 
     /// What the tasks under way are to the planner.
     pub(super) fn running_steps(&self) -> Vec<Step> {
+        self.steps_of(self.directory.ledger.tasks.values())
+    }
+
+    pub(super) fn steps_of<'t>(&self, tasks: impl Iterator<Item = &'t Task>) -> Vec<Step> {
         let step = |task: &Task| {
             let shard = self.map.shard(task.shard)?;
             let kind = match task.step {
@@ -203,7 +207,7 @@ impl Seen<'_> {
                 bytes: 0,
             })
         };
-        self.directory.ledger.tasks.values().filter_map(step).collect()
+        tasks.filter_map(step).collect()
     }
 
     /// Shards that are the right half of a merge under way.

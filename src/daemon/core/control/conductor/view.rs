@@ -38,6 +38,12 @@ impl Conductor {
                 && silent.as_millis() >= see.directory.ledger.settings.heal_after_ms)
     }
 
+    /// Whether a node is down and was told to leave. The planner then gives it no time to return.
+    pub(super) fn is_abandoned(&self, see: &Seen<'_>, node: NodeId) -> bool {
+        let info = see.directory.map.nodes.get(&node);
+        info.is_some_and(|info| self.view_node(see, info).is_lost(&see.directory.ledger.settings))
+    }
+
     /// The cluster as this node sees it; `emptied` is a node that the question is about.
     pub(super) fn cluster_view(&self, see: &Seen<'_>, emptied: Option<NodeId>) -> ClusterView {
         let assumed = Assumed {
@@ -65,7 +71,6 @@ impl Conductor {
     pub(super) fn view_assuming(&self, see: &Seen<'_>, assumed: &Assumed<'_>) -> ClusterView {
         let directory = see.directory;
         let settings = &directory.ledger.settings;
-        let pace = directory.ledger.open().map(|op| op.pace).max();
         let nodes = directory.map.nodes.values();
         let members = nodes.filter(|info| info.membership != Membership::Gone);
         let mut view = ClusterView {
@@ -73,7 +78,7 @@ impl Conductor {
             now_ms: see.now().since(Time(0)).as_millis(),
             recent: self.recent.iter().copied().collect(),
             settings: Settings {
-                pace: pace.unwrap_or(settings.pace),
+                pace: see.pace(),
                 ..settings.clone()
             },
             nodes: members.map(|info| self.view_node(see, info)).collect(),
