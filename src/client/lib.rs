@@ -42,6 +42,7 @@ mod links;
 mod list;
 mod options;
 mod pipeline;
+mod probe;
 mod query;
 mod route;
 mod sent;
@@ -168,6 +169,7 @@ impl Client {
             cluster: first.cluster,
             started: now,
             state: Mutex::default(),
+            indexes: Default::default(),
             dialled: Notify::new(),
             watch: Arc::new(Notify::new()),
             is_watched: AtomicBool::new(false),
@@ -193,6 +195,9 @@ impl Client {
         // Any node answers this from what it knows; without it the first requests would only take a hop more.
         let deadline = deadline.max(Instant::now() + Duration::from_millis(500));
         let map = client.ask_on(&first, &Request::Map, deadline).await;
+        if let Ok(Response::Map(map)) = &map {
+            client.shared.state().fetched_version = map.version;
+        }
         // If that node has died meanwhile, the client would know no other.
         if matches!(map, Err(ClientError::TimedOut { .. } | ClientError::Unreachable { .. }))
             && let Ok(other) = first_to_answer(&client.shared.dialler, &client.shared.options).await
@@ -477,25 +482,6 @@ impl Client {
     /// Sends a request to where it belongs and repeats it as far as that is safe. The answer is never an error.
     pub async fn request(&self, request: Request) -> Result<Response, ClientError> {
         self.request_within(request, self.timeout()).await
-    }
-
-    /// Asks for the map anew, beside what is going on, where it is older than the router's settings say. What it lacks
-    /// is learnt by being corrected anyway, but only for the keys that requests use.
-    fn refresh_map(&self) {
-        {
-            let mut state = self.shared.state();
-            let every = Duration::from_millis(state.map.policy.router.map_refresh_ms);
-            let now = Instant::now();
-            let asked = *state.map_asked.get_or_insert(now);
-            if now.duration_since(asked) < every {
-                return;
-            }
-            state.map_asked = Some(now);
-        }
-        let client = self.clone();
-        tokio::spawn(async move {
-            let _ = client.route(&Request::Map, Earlier::Never, client.timeout()).await;
-        });
     }
 
     /// Like [`Client::request`], with a time limit of its own.

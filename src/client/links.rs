@@ -1,5 +1,5 @@
 //! Connections to nodes, and what is known of the cluster: who is dialled when, and who looks after requests that wait.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
@@ -16,13 +16,15 @@ use isx_protocol::client_record::RequestIds;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::id::{ClusterId, NodeId};
-use isx_protocol::request::Request;
+use isx_protocol::key::Position;
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardMap};
 
 /// How often time limits and silence are looked at while requests wait.
 const WATCH_EVERY: Duration = Duration::from_millis(25);
-/// How often every node is asked for the leader while requests are slow.
+/// How often the leaders of slow requests are looked up.
 const PROBE_EVERY: Duration = Duration::from_millis(100);
+/// How many connections a client makes when any node will do.
+const SPARE_LINKS: usize = 8;
 /// A silent node is dialled anew after this long: it may have been restarted, and the old connection never notices.
 const REDIAL_SILENT_AFTER: Duration = Duration::from_millis(600);
 /// First pause before a node is dialled again.
@@ -39,6 +41,7 @@ pub(super) struct Shared {
     pub(super) cluster: ClusterId,
     pub(super) started: Instant,
     pub(super) state: Mutex<State>,
+    pub(super) indexes: isx_protocol::query::IndexCache,
     /// A dial ended, either way.
     pub(super) dialled: Notify,
     /// Wakes the watchdog; outlives the rest, so that it can end.
@@ -59,8 +62,12 @@ pub(super) struct Shared {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) map: ShardMap,
-    /// When the whole map was last asked for because it had grown old.
+    /// When the map was last checked for a new version.
     pub(super) map_asked: Option<Instant>,
+    /// The version of the last map that was fetched. `map.version` follows only if the map fits one answer.
+    pub(super) fetched_version: u64,
+    /// The positions of slow requests, for the next probe.
+    pub(super) slow: BTreeSet<Position>,
     pub(super) links: BTreeMap<NodeId, Link>,
 }
 
@@ -86,6 +93,11 @@ impl Link {
             last_error: "not tried yet".to_owned(),
             forbidden: None,
         }
+    }
+
+    /// The connection, unless it is silent.
+    pub(super) fn usable(&self) -> Option<&Arc<Connection>> {
+        self.up.as_ref().filter(|up| !up.is_silent.load(Ordering::Relaxed))
     }
 }
 
@@ -148,12 +160,22 @@ impl Client {
         }
     }
 
-    pub(super) fn dial_all(&self) {
+    /// Dials random nodes until [`SPARE_LINKS`] connections are usable or being dialled.
+    pub(super) fn dial_spares(&self) {
         let mut state = self.shared.state();
-        let mut nodes: Vec<NodeId> = state.links.keys().copied().collect();
-        nodes.extend(state.map.nodes.keys().copied());
+        let is_usable = |link: &Link| link.is_dialling || link.usable().is_some();
+        let mut missing = SPARE_LINKS.saturating_sub(state.links.values().filter(|link| is_usable(link)).count());
+        if missing == 0 {
+            return;
+        }
+        let mut nodes = Vec::from_iter(state.map.nodes.keys().copied());
+        nodes.retain(|node| !state.links.get(node).is_some_and(is_usable));
+        fastrand::shuffle(&mut nodes);
         for node in nodes {
-            self.dial_soon(&mut state, node, false);
+            if missing > 0 {
+                self.dial_soon(&mut state, node, false);
+                missing -= usize::from(state.links.get(&node).is_some_and(is_usable));
+            }
         }
     }
 
@@ -238,37 +260,9 @@ impl Client {
         if is_long && self.shared.next_probe_ms.load(Ordering::Relaxed) <= now_ms {
             let next = now_ms + PROBE_EVERY.as_millis() as u64;
             self.shared.next_probe_ms.store(next, Ordering::Relaxed);
-            tokio::spawn(self.clone().probe(connections));
+            tokio::spawn(self.clone().probe());
         }
         any
-    }
-
-    /// Asks every node for the map, silent nodes included (an answer ends the silence), and makes those who have waited
-    /// for long look at what was learnt.
-    pub(super) async fn probe(self, everybody: Vec<Arc<Connection>>) {
-        let ways = everybody.iter().map(|up| up.way_there_and_back());
-        let deadline = Instant::now() + SILENT_AFTER + ways.max().unwrap_or_default();
-        if everybody
-            .iter()
-            .filter(|up| !up.is_silent.load(Ordering::Relaxed))
-            .count()
-            < 2
-        {
-            self.dial_all();
-        }
-        let mut asked = JoinSet::new();
-        for connection in &everybody {
-            let (client, connection) = (self.clone(), connection.clone());
-            asked.spawn(async move { client.ask_on(&connection, &Request::Map, deadline).await.is_ok() });
-        }
-        while let Some(answer) = asked.join_next().await {
-            if matches!(answer, Ok(true)) {
-                let now = Instant::now();
-                everybody
-                    .iter()
-                    .for_each(|up| up.pipeline.nudge(now, SILENT_AFTER + up.way_there_and_back()));
-            }
-        }
     }
 }
 

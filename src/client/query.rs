@@ -1,9 +1,11 @@
 //! Runs the [query engine](isx_protocol::query) over a client's connections.
+use std::time::Duration;
+
 use tokio::task::JoinSet;
 
 use super::{Client, ClientError, unexpected};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::query::{self, Failure, IndexState, Query, QueryPage, Reader};
+use isx_protocol::query::{self, Failure, IndexCache, IndexState, Query, QueryPage, Reader};
 use isx_protocol::request::{Entity, Request, Response};
 
 impl Client {
@@ -71,6 +73,14 @@ impl Reader for Connections<'_> {
 
     fn code(error: &ClientError) -> Option<Code> {
         error.wire().map(|error| error.code)
+    }
+
+    fn cache(&self) -> Option<(&IndexCache, Duration)> {
+        Some((&self.0.shared.indexes, self.0.shared.started.elapsed()))
+    }
+
+    async fn ask_briefly(&mut self, request: Request) -> Option<Response> {
+        self.0.request_within(request, query::BRIEF).await.ok()
     }
 }
 

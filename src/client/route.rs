@@ -11,7 +11,7 @@ use super::connection::Connection;
 use super::links::LazyState;
 use super::pipeline::{BeginError, Heard, Ticket};
 use super::{Client, ClientError};
-use isx_client_machine::{Call, Cause, Clock, Effect, Input, Outcome, learn};
+use isx_client_machine::{Call, Cause, Clock, Effect, Input, Outcome, learn, position_of};
 use isx_protocol::error::Proof;
 use isx_protocol::id::NodeId;
 use isx_protocol::request::{Request, Response, ResponseFrame};
@@ -119,7 +119,12 @@ impl Driver<'_> {
         let (which, heard) = hear_any(&self.copies).await;
         let attempt = self.copies[which].attempt;
         let input = match heard {
-            Heard::Silent => return Input::Silent,
+            Heard::Silent => {
+                let mut state = self.client.shared.state();
+                let position = position_of(&state.map, self.request.target());
+                state.slow.extend(position);
+                return Input::Silent;
+            }
             Heard::Answer(ResponseFrame { response, hint, .. }) => Input::Answer {
                 attempt,
                 response,
@@ -136,7 +141,7 @@ impl Driver<'_> {
     }
 
     async fn dial(&self, until: Duration) -> Input {
-        self.client.dial_all();
+        self.client.dial_spares();
         let _ = timeout_at((self.began + until).into(), self.client.shared.dialled.notified()).await;
         let tried = self.client.shared.tried_text();
         Input::Dialled { tried }

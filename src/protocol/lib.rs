@@ -26,6 +26,7 @@ use self::access::principal;
 pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
 #[doc(hidden)]
+pub use self::cluster::routes;
 pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]

@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 
 use isx_protocol::id::NodeId;
+use isx_protocol::key::Position;
 use isx_protocol::request::{Response, RouteHint};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_protocol::target::Target;
@@ -65,8 +66,18 @@ pub fn learn(cluster: &mut impl Cluster, response: &Response, hint: Option<&Rout
     if let Some(hint) = hint {
         hint.correct(cluster.map());
     }
-    if let Response::Map(view) = response {
-        cluster.map().learn(view);
+    match response {
+        Response::Map(view) => cluster.map().learn(view),
+        Response::Routes(routes) => routes.correct(cluster.map()),
+        _ => {}
+    }
+}
+
+/// The position whose route leads to the target.
+pub fn position_of(map: &ShardMap, target: Target) -> Option<Position> {
+    match target {
+        Target::Position(position) => Some(position),
+        _ => Some(shard_of(map, &target)?.range.start.clone()),
     }
 }
 

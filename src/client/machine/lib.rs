@@ -15,6 +15,8 @@ mod tests;
 use std::time::Duration;
 
 pub use call::Call;
+#[doc(hidden)]
+pub use cluster::position_of;
 pub use cluster::{Cluster, Link, View, learn};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;

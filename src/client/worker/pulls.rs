@@ -117,14 +117,14 @@ impl Pulls {
                 self.backoff = BACKOFF_MIN;
                 if !tasks.is_empty() {
                     self.busy_until = Instant::now() + BUSY_FOR;
-                    self.client.dial_all();
+                    self.client.dial_spares();
                 }
                 Ok(tasks)
             }
             Err(error) if is_permanent(&error) => Err(error),
             Err(error) => {
                 tracing::warn!(%error, "cannot pull tasks; retrying");
-                self.client.dial_all();
+                self.client.dial_spares();
                 self.turn += 1;
                 self.paused_until = Some(Instant::now() + self.backoff.mul_f64(0.75 + 0.5 * fastrand::f64()));
                 self.backoff = (self.backoff * 2).min(BACKOFF_MAX);

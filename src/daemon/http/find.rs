@@ -1,4 +1,7 @@
 //! Runs the [query engine](isx_protocol::query) for `GET /v1/{service}` with `where` or `sort`.
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
 use hyper::StatusCode;
 use hyper::header::{HeaderValue, RETRY_AFTER};
 use tokio::task::JoinSet;
@@ -10,7 +13,7 @@ use super::entity::unexpected;
 use super::list::{BYTES_ENOUGH, Page, bad_continuation};
 use super::problem::Problem;
 use isx_protocol::error::Code;
-use isx_protocol::query::{self, Failure, Query, Reader};
+use isx_protocol::query::{self, Failure, IndexCache, Query, Reader};
 use isx_protocol::request::{Entity, Request, Response};
 
 /// The time limit of a concurrent read. One that fails is retried alone, within the time limit of the call. Unit: ms.
@@ -92,5 +95,15 @@ impl<N: Node> Reader for Gateway<'_, '_, N> {
 
     fn is_late(&self) -> bool {
         self.call.is_half_over()
+    }
+
+    fn cache(&self) -> Option<(&IndexCache, Duration)> {
+        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Some((self.call.node().indexes(), ORIGIN.elapsed()))
+    }
+
+    async fn ask_briefly(&mut self, request: Request) -> Option<Response> {
+        let (response, _) = self.call.node().ask(request, query::BRIEF.as_millis() as u32).await;
+        Some(response).filter(|response| !matches!(response, Response::Error(_)))
     }
 }

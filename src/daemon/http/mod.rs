@@ -86,6 +86,8 @@ pub(crate) trait Node: Clone + Send + Sync + 'static {
 
     fn feeds(&self) -> &SharedFeeds;
 
+    fn indexes(&self) -> &isx_protocol::query::IndexCache;
+
     /// Changes whenever any user's rights do.
     fn access_version(&self) -> u64;
 

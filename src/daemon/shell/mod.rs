@@ -348,6 +348,7 @@ pub(crate) struct Shared {
     urls: Vec<String>,
     gateways: crate::http::Gateways,
     feeds: crate::http::SharedFeeds,
+    indexes: isx_protocol::query::IndexCache,
     /// What callers hold of this node's memory.
     accounts: Accounts,
     sending: Semaphore,
@@ -561,6 +562,7 @@ fn start(
         access: gateway::access::Access::new(),
         gateways: Default::default(),
         feeds: Default::default(),
+        indexes: Default::default(),
         urls: http
             .iter()
             .filter_map(|listener| listener.url(&config.advertise))

@@ -347,6 +347,7 @@ impl fmt::Display for BriefRequest<'_> {
                 pull.wait_ms
             ),
             Request::Map => f.write_str("map"),
+            Request::Routes(positions) => write!(f, "routes of {} positions", positions.len()),
             Request::MapFrom { from } => write!(f, "map from {from}"),
             Request::Status => f.write_str("status"),
             Request::AllocateIds { count, .. } => write!(f, "allocate {count} ids"),

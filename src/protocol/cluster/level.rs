@@ -90,6 +90,8 @@ pub const QUOTAS: u32 = 3;
 pub const CHAINED_REPLACEMENTS: u32 = 3;
 /// A message that puts the same document again removes the time to live, as every other put does.
 pub const PUTS_END_EXPIRY: u32 = 3;
+/// A client can request the routes of a few keys, and check its cached schema at an entity's shard.
+pub const SMALL_LOOKUPS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;
@@ -132,6 +134,7 @@ impl Request {
             Request::Reservations { .. } | Request::MessageOutcome { .. } => KEPT_OUTCOMES,
             Request::Scan { .. } | Request::ShowIndexes { .. } | Request::Rebuild(_) => QUERIES,
             Request::ChosenIdWrite(..) => CHOSEN_IDS,
+            Request::Routes(_) | Request::SchemaRevision { .. } => SMALL_LOOKUPS,
             Request::BackupDirectory(step)
                 if matches!(**step, DirectoryStep::Report { .. } | DirectoryStep::SetMaxAge { .. }) =>
             {
@@ -199,6 +202,7 @@ impl Request {
         match self {
             _ if self.level() <= level.max(BASE) => Ok(self),
             Request::PullAssignments { pull, .. } => Request::Pull(pull).for_level(level),
+            Request::Routes(_) => Ok(Request::Map),
             _ if let Some((feature, needed)) = self.recent_feature() => {
                 Err(refusal(Code::ProtocolVersion, feature, needed))
             }

@@ -7,6 +7,7 @@ pub mod op;
 pub mod operator;
 pub(super) mod policy;
 pub mod quota;
+pub mod routes;
 pub mod settings;
 pub(super) mod shard;
 pub mod shard_clock;

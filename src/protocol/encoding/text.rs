@@ -210,6 +210,8 @@ rules! {
     "Request::Operations" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Reservations" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::Reservations" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::SchemaRevision" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::SchemaRevision" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "Request::SetSchemas" "because": 0, REASON_BYTES_MAX, Line;
     "Request::SetService" "name": 0, POSITION_BYTES_MAX, Service;
     "Request::ShowIndexes" "service": 1, SERVICE_NAME_BYTES_MAX, Service;

@@ -2,6 +2,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
+use super::cache::Cached;
 use super::candidates::Candidates;
 use super::filter::two_readings;
 use super::plan::{Plan, starting_with};
@@ -54,10 +55,51 @@ pub async fn index_state<R: Reader>(reader: &mut R, service: &str) -> Result<Ind
 
 /// Returns one page of a query.
 pub async fn run<R: Reader>(reader: &mut R, query: &Query) -> Result<QueryPage, Failure<R::Error>> {
+    let mut unconfirmed = None;
+    if let Some(cached) = reader.cache().and_then(|(cache, now)| cache.get(&query.service, now)) {
+        let result = run_with(reader, query, &cached.state).await;
+        // A refusal may come from an outdated state, and a timeout cannot.
+        let is_final = match &result {
+            Ok(found) => is_current(reader, &query.service, &cached, found).await,
+            Err(Failure::Read(error)) => R::code(error).is_none(),
+            Err(_) => false,
+        };
+        if is_final {
+            return result;
+        }
+        unconfirmed = Some((cached.state, result));
+    }
     let state = index_state(reader, &query.service).await?;
-    let found = page(reader, query, &state).await?;
+    let result = match unconfirmed {
+        Some((cached, result)) if *cached == state => result,
+        _ => run_with(reader, query, &state).await,
+    };
+    // Names of services that do not exist must not fill the cache.
+    if let Some((cache, now)) = reader.cache().filter(|_| result.is_ok() || state.schema.is_some()) {
+        cache.put(&query.service, state, now);
+    }
+    result
+}
+
+/// Whether a shard of the service has the cached schema. It asks a shard that the page has needed anyway, if there is one.
+async fn is_current<R: Reader>(reader: &mut R, service: &str, cached: &Cached, found: &QueryPage) -> bool {
+    let key = found.items.first().map_or(&cached.recent_key, |item| &item.key);
+    if let Some((cache, _)) = reader.cache() {
+        cache.note_key(service, key);
+    }
+    let (service, key) = (service.to_owned(), key.clone());
+    let revision = cached.state.schema.as_ref().map_or(0, |schema| schema.revision);
+    reader.ask_briefly(Request::SchemaRevision { service, key }).await == Some(Response::SchemaRevision(revision))
+}
+
+async fn run_with<R: Reader>(
+    reader: &mut R,
+    query: &Query,
+    state: &IndexState,
+) -> Result<QueryPage, Failure<R::Error>> {
+    let found = page(reader, query, state).await?;
     if found.items.is_empty() && found.next.is_none() && query.resume.is_none() {
-        check_other_reading(reader, query, &state).await?;
+        check_other_reading(reader, query, state).await?;
     }
     Ok(found)
 }

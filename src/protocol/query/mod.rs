@@ -2,15 +2,20 @@
 //!
 //! The planner picks a range of one index. An index lags behind its entities, so its entries only nominate candidates. The engine
 //! reads each candidate, and filters and orders by the document that it has read. All I/O goes through a [`Reader`].
+mod cache;
 mod candidates;
 mod execute;
 mod filter;
 mod plan;
 
+use std::time::Duration;
+
 use crate::error::Code;
 use crate::request::{Entity, ListItem, Request, Response};
 
 pub use crate::schema::rebuild::IndexState;
+#[doc(hidden)]
+pub use cache::IndexCache;
 #[doc(hidden)]
 pub use execute::{index_state, run};
 
@@ -18,6 +23,10 @@ pub use execute::{index_state, run};
 pub const CONDITIONS_MAX: usize = 16;
 /// Most entities that a query reads to sort them without the help of an index.
 pub const SORTED_MAX: usize = 10_000;
+
+/// The time limit of [`Reader::ask_briefly`].
+#[doc(hidden)]
+pub const BRIEF: Duration = Duration::from_millis(500);
 
 /// Which entities to return, and in which order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -137,5 +146,15 @@ pub trait Reader {
     /// Whether the page should end as soon as it can.
     fn is_late(&self) -> bool {
         false
+    }
+
+    /// The cache, and the time on its clock. Without one, every query asks the directory.
+    fn cache(&self) -> Option<(&IndexCache, Duration)> {
+        None
+    }
+
+    /// Makes a request that the query can do without. Returns `None` after an error, or after [`BRIEF`].
+    fn ask_briefly(&mut self, _request: Request) -> impl Future<Output = Option<Response>> + Send {
+        std::future::ready(None)
     }
 }

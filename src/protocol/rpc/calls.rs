@@ -155,6 +155,8 @@ calls! {
     ListInboxes { from, .. }: Read, Viewer, Target::Position(from.clone()), None, "inbox";
     HandlerStats(_): Local, Viewer, Target::Any, None, "status";
     PullAssignments { .. }: Local, Role::Writer, Target::Any, None, "pull";
+    Routes(_): Local, Viewer, Target::Any, None, "routes";
+    SchemaRevision { service, key }: Read, Viewer, at(service, key), None, "schema_revision";
 }
 
 impl Request {

@@ -562,6 +562,12 @@ pub enum Request {
         pull: Box<crate::inbox::Pull>,
         isolates: bool,
     },
+    /// The shards and leaders of these positions. Answered by any node without a quorum.
+    #[doc(hidden)]
+    Routes(Vec<Position>),
+    /// The revision of the service's schema that the shard of this key has applied.
+    #[doc(hidden)]
+    SchemaRevision { service: String, key: String },
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -719,6 +725,12 @@ pub enum Response {
     /// The answer to a request about handlers.
     #[doc(hidden)]
     Inbox(Box<crate::inbox::InboxResponse>),
+    /// To `Routes`.
+    #[doc(hidden)]
+    Routes(Box<crate::routes::Routes>),
+    /// To `SchemaRevision`; 0 without a schema.
+    #[doc(hidden)]
+    SchemaRevision(u64),
 }
 
 /// What a joining host gets.

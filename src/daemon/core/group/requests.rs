@@ -92,6 +92,7 @@ impl ShardGroup {
         let own = match &request {
             Request::Map => Response::Map(self.cluster.map.part(None)),
             Request::MapFrom { from } => Response::Map(self.cluster.map.part(Some(from))),
+            Request::Routes(positions) => Response::Routes(Box::new(self.router().routes(positions))),
             Request::Status => Response::Status(Box::new(self.status())),
             Request::Trust(_) => Response::Error(WireError::new(Code::BadRequest, "this node has no certificates")),
             // The driver keeps the views, and has answered the steps about them.

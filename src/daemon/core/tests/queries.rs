@@ -1,13 +1,14 @@
 //! The query engine over a cluster's shards, compared with a scan.
 use std::cmp::Ordering;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::*;
 use isx_protocol::error::WireError;
 use isx_protocol::key::{RowKind, row_key};
-use isx_protocol::query::{self, Failure, Query, QueryPage, Reader, SORTED_MAX};
+use isx_protocol::query::{self, Failure, IndexCache, Query, QueryPage, Reader, SORTED_MAX};
 use isx_protocol::request::Entity;
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::target::Target;
@@ -19,12 +20,15 @@ struct Leaders<'c> {
     cluster: &'c Cluster,
     rows: usize,
     is_late: bool,
+    cache: Option<(&'c IndexCache, Duration)>,
+    directory_reads: usize,
 }
 
 impl Leaders<'_> {
     fn answer(&mut self, request: &Request) -> Result<Response, WireError> {
         let mut nodes = self.cluster.nodes.values();
         let Target::Position(position) = request.target() else {
+            self.directory_reads += 1;
             let state = self.cluster.directory().index_state("campaign");
             return Ok(Response::Indexes(Box::new(state)));
         };
@@ -81,6 +85,14 @@ impl Reader for Leaders<'_> {
     fn is_late(&self) -> bool {
         self.is_late
     }
+
+    fn cache(&self) -> Option<(&IndexCache, Duration)> {
+        self.cache
+    }
+
+    fn ask_briefly(&mut self, request: Request) -> impl Future<Output = Option<Response>> + Send {
+        std::future::ready(self.answer(&request).ok())
+    }
 }
 
 impl Cluster {
@@ -89,6 +101,8 @@ impl Cluster {
             cluster: self,
             rows: 0,
             is_late: false,
+            cache: None,
+            directory_reads: 0,
         }
     }
 
@@ -401,5 +415,78 @@ fn bad_queries_name_the_place() {
     ] {
         let failure = format!("{:?}", cluster.keys_of(query).unwrap_err());
         assert!(failure.contains(text), "{failure}");
+    }
+}
+
+impl Cluster {
+    /// The keys of one page or its error, and how often the query asked the directory.
+    fn cached_query(&self, cache: &IndexCache, seconds: u64, condition: &str) -> (String, usize) {
+        let mut leaders = self.leaders();
+        leaders.cache = Some((cache, Duration::from_secs(seconds)));
+        let text = match leaders.run(&matching(condition)) {
+            Ok(page) => Vec::from_iter(page.items.into_iter().map(|item| item.key)).join(" "),
+            Err(failure) => format!("{failure:?}"),
+        };
+        (text, leaders.directory_reads)
+    }
+}
+
+const TEXT_INDEX: &str = "service = 'campaign'\nfields.at = { type = 'string', index = true }";
+
+fn with_text_index() -> Cluster {
+    let mut cluster = Cluster::conducted(3);
+    cluster.apply_schemas(&[TEXT_INDEX]);
+    cluster.wait_for(|cluster| cluster.directory().rebuilds.is_empty());
+    let at = json!({"at": "2030-01-01T01:00:00+01:00", "n": 1});
+    cluster.write_all("campaign", ["a", "z"].map(|key| (key.to_owned(), at.clone())));
+    cluster.split_service("campaign", "m");
+    cluster.run(40);
+    cluster
+}
+
+#[test]
+fn a_repeated_query_does_not_ask_the_directory() {
+    let (cluster, cache) = (with_text_index(), IndexCache::default());
+    let query = |seconds, condition| cluster.cached_query(&cache, seconds, condition);
+    assert_eq!(query(0, "at>2030"), ("a z".to_owned(), 1));
+    assert_eq!(query(1, "at>2030"), ("a z".to_owned(), 0));
+    assert_eq!(query(9, "at<2030"), (String::new(), 0));
+    assert_eq!(query(10, "at>2030"), ("a z".to_owned(), 1));
+    assert_eq!(query(11, "at>2030"), ("a z".to_owned(), 0));
+}
+
+/// Each schema changes what the query means, or whether an index serves it. Every tick of the rebuild gets a cache of the old schema.
+#[test]
+fn a_cached_schema_never_hides_entities() {
+    for (schema, condition) in [
+        (
+            TEXT_INDEX.replace("string", "timestamp"),
+            "at=2030-01-01T01:00:00+01:00",
+        ),
+        (TEXT_INDEX.replace("true", "false"), "at>2030"),
+        (
+            format!("{TEXT_INDEX}\nfields.n = {{ type = 'integer', index = true }}"),
+            "n=1",
+        ),
+    ] {
+        let mut cluster = with_text_index();
+        let caches = Vec::from_iter((0..120).map(|_| IndexCache::default()));
+        caches
+            .iter()
+            .for_each(|cache| _ = cluster.cached_query(cache, 0, "at>2030"));
+        cluster.apply_schemas(&[&schema]);
+        let mut answers = Vec::new();
+        for cache in &caches {
+            let fresh = cluster.cached_query(&IndexCache::default(), 0, condition).0;
+            let cached = cluster.cached_query(cache, 0, condition).0;
+            assert!(
+                cached == fresh || cached == "a z",
+                "{schema}: {cached} instead of {fresh}"
+            );
+            answers = vec![cached, fresh];
+            cluster.run(1);
+        }
+        assert!(cluster.directory().rebuilds.is_empty());
+        assert_eq!(answers[0], answers[1], "{schema}");
     }
 }

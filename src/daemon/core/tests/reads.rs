@@ -284,6 +284,7 @@ fn questions(name: &str) -> Vec<Request> {
             }))
         })),
         "History" => vec![Request::History { service, key }],
+        "SchemaRevision" => vec![Request::SchemaRevision { service, key }],
         "Inbox" => {
             let queries = [
                 InboxQuery::Show { limit: inbox::LIST_MAX },

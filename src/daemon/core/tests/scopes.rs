@@ -118,12 +118,15 @@ fn aim(request: &mut Request, at_service: &str, at_key: &str) -> Needs {
             pull.handlers = vec![HandlerName::new(at_service, "work")];
             return Needs::WholeService;
         }
-        Request::ShowSchemas { service: Some(service) } | Request::ShowIndexes { service } => {
+        Request::ShowSchemas { service: Some(service) }
+        | Request::ShowIndexes { service }
+        | Request::SchemaRevision { service, .. } => {
             *service = at_service.into();
             return Needs::Service;
         }
         Request::Map
         | Request::MapFrom { .. }
+        | Request::Routes(_)
         | Request::StatusOf(_)
         | Request::ShowSchemas { .. }
         | Request::Gateway

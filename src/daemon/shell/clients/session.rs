@@ -356,6 +356,7 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Reservations(_)
             | Response::Ledger(_)
             | Response::Map(_)
+            | Response::Routes(_)
             | Response::Status(_)
             | Response::Samples(_)
             | Response::Inspected(_)

@@ -119,6 +119,10 @@ impl Node for Arc<Caller> {
         &self.shared.gateways
     }
 
+    fn indexes(&self) -> &isx_protocol::query::IndexCache {
+        &self.shared.indexes
+    }
+
     fn feeds(&self) -> &http::SharedFeeds {
         &self.shared.feeds
     }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use super::task::Task;
 use super::{Act, Client, Turn};
 use crate::check::{Moment, Property, Violation};
-use isx_client_machine::{Call, Clock, Effect, Input, Link, Outcome, View, learn};
+use isx_client_machine::{Call, Clock, Effect, Input, Link, Outcome, View, learn, position_of};
 use isx_core::time::{Span, Time};
 use isx_protocol::error::Proof;
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, Response, RouteHint};
 
-/// After so long without an answer the map is fetched, and the call may hedge.
+/// After so long without an answer the route is fetched, and the call may hedge.
 const SILENT_AFTER: Span = Span::millis(150);
 
 /// What the library's driver keeps.
@@ -79,8 +79,9 @@ impl Client {
                     .links
                     .extend(library.attempts.values().map(|&(_, node)| (node, Link::Silent)));
                 let to = turn.stage.nodes[self.rng.usize(..turn.stage.nodes.len())];
+                let probe = Request::Routes(Vec::from_iter(position_of(&library.view.map, task.request.target())));
                 turn.acts
-                    .push(ask(self.number, task, Request::Map, (to, self.next_tag), turn.now));
+                    .push(ask(self.number, task, probe, (to, self.next_tag), turn.now));
                 self.next_tag += 1;
             }
             _ => {}

@@ -9,13 +9,14 @@ use isx_protocol::level::NodeLevels;
 use isx_protocol::operator::Told;
 use isx_protocol::request::{NodeStatus, Response};
 use isx_protocol::schema::{index, rebuild};
-use isx_protocol::shard_map::MapView;
+use isx_protocol::shard_map::{MapView, ShardDescriptor};
 use isx_protocol::waits::Object;
 
 /// The driver calls this on every answer to a user with a scope, after it has added its own parts.
 pub fn redact(scope: &UserScope, response: &mut Response) {
     match response {
         Response::Map(map) => redact_map(scope, map),
+        Response::Routes(routes) => routes.hints.retain(|hint| is_visible(scope, &hint.shard)),
         Response::Schemas(records) => records.retain(|record| scope.overlaps(&record.schema.service)),
         Response::Status(status) => redact_status(scope, status),
         Response::Inbox(inbox) => {
@@ -34,10 +35,14 @@ pub fn redact(scope: &UserScope, response: &mut Response) {
     }
 }
 
+fn is_visible(scope: &UserScope, shard: &ShardDescriptor) -> bool {
+    shard.id == DIRECTORY_SHARD || scope.overlaps(shard.range.service())
+}
+
 /// Keeps what explains the state of the user's shards. The figures of a service need all of that service.
 fn redact_status(scope: &UserScope, status: &mut NodeStatus) {
     let replicas = &mut status.replicas;
-    replicas.retain(|replica| replica.shard.id == DIRECTORY_SHARD || scope.overlaps(replica.shard.range.service()));
+    replicas.retain(|replica| is_visible(scope, &replica.shard));
     for replica in replicas
         .iter_mut()
         .filter(|replica| !scope.covers(replica.shard.range.service(), ""))
@@ -65,8 +70,7 @@ fn redact_status(scope: &UserScope, status: &mut NodeStatus) {
 
 /// The bounds of a shard are keys, or values in an index.
 fn redact_map(scope: &UserScope, map: &mut MapView) {
-    map.shards
-        .retain(|shard| shard.id == DIRECTORY_SHARD || scope.overlaps(shard.range.service()));
+    map.shards.retain(|shard| is_visible(scope, shard));
     if let Some(next) = map.next.as_mut().filter(|next| !scope.overlaps(next.parts().0)) {
         *next = Position::end_of(next.parts().0);
     }

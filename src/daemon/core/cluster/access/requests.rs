@@ -63,7 +63,9 @@ pub(super) fn check<'r>(
         Request::Changes { ranges, .. } => ranges
             .iter()
             .try_for_each(|since| range(scope, &since.range.start, &since.range.end, map))?,
-        Request::ShowSchemas { service: Some(service) } | Request::ShowIndexes { service }
+        Request::ShowSchemas { service: Some(service) }
+        | Request::ShowIndexes { service }
+        | Request::SchemaRevision { service, .. }
             if !scope.overlaps(service) =>
         {
             whole(scope, service)?
@@ -71,6 +73,8 @@ pub(super) fn check<'r>(
         // Clients need these to find shards, schemas and gateways. The answers are redacted.
         Request::Map
         | Request::MapFrom { .. }
+        | Request::Routes(_)
+        | Request::SchemaRevision { .. }
         | Request::StatusOf(_)
         | Request::ShowSchemas { .. }
         | Request::ShowIndexes { .. }

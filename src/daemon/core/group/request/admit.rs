@@ -10,6 +10,7 @@ use isx_protocol::inbox::{self, InboxQuery, InboxWrite, Outcome, Pull};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{ACTIVITY_ITEMS_MAX, Change, LIST_ITEMS_MAX, Request, STALE_ENTRIES_MAX, Write};
+use isx_protocol::routes;
 use isx_protocol::schema::{Schema, index};
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::timer::{CRON_BYTES_MAX, Schedule, TIMERS_MAX};
@@ -174,7 +175,12 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
             Code::BadRequest,
             format!("at most {ITEMS_MAX} reservations can be named"),
         )),
+        Request::Routes(positions) if positions.len() > routes::POSITIONS_MAX => Err(WireError::new(
+            Code::BadRequest,
+            format!("at most {} routes can be requested", routes::POSITIONS_MAX),
+        )),
         Request::Get { service, key }
+        | Request::SchemaRevision { service, key }
         | Request::Reservations { service, key, .. }
         | Request::MessageOutcome { service, key, .. }
         | Request::ShowRequest { service, key, .. }

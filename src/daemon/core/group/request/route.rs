@@ -8,6 +8,7 @@ use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Receipt;
 use isx_protocol::request::{Request, Response, RouteHint};
+use isx_protocol::routes::Routes;
 use isx_protocol::shard_map::ShardMap;
 use isx_protocol::target::Target;
 use isx_state::shape::refusals::stale_route;
@@ -79,6 +80,22 @@ impl Router<'_> {
     pub(super) fn shard_of(&self, position: &Position) -> Option<ShardId> {
         let here = self.shards.holder_of(position);
         here.or_else(|| self.map.find(position).map(|shard| shard.id))
+    }
+
+    /// A replica on this node knows its leader sooner than the map does.
+    pub(crate) fn routes(&self, positions: &[Position]) -> Routes {
+        let hint = |position: &Position| {
+            let replica = self
+                .shards
+                .holder_of(position)
+                .and_then(|shard| self.shards.replicas.get(&shard));
+            let own = replica.and_then(|replica| hint_of(self.map, replica));
+            // A replica that was left behind can be older than the map.
+            let rank = |hint: &RouteHint| (hint.shard.epoch, hint.leader.map(|(term, _)| term));
+            let both = RouteHint::find(self.map, position).into_iter().chain(own);
+            both.map(|hint| *hint).max_by_key(rank)
+        };
+        Routes::new(self.map, positions.iter().filter_map(hint).collect())
     }
 
     /// The shard that holds an entity, and the node to be asked about it, as far as this node knows.

@@ -58,6 +58,9 @@ impl Reader<'_> {
                 backward,
             } => self.scan(from, to, *limit, *backward)?,
             Request::Rebuild(step) => self.rebuild(step)?,
+            Request::SchemaRevision { .. } => {
+                Response::SchemaRevision(self.replica.schema.texts.first().map_or(0, |own| own.revision))
+            }
             Request::Get { service, key } => self.get(&at(service, key))?,
             Request::ShowPair { service, key, with } => {
                 Response::Pair(Box::new(pair::view(&at(service, key), with, self.rows)?))
