@@ -3,7 +3,7 @@
 
     ISX_BIN=target/release benches/growth.py [CASE...]
 
-The cases are deleted, requests, shards, watchers, index, nodes and drop. Each starts its own clusters.
+The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh and shardmap. Each starts its own clusters.
 """
 
 import contextlib
@@ -195,6 +195,46 @@ def nodes() -> None:
     report("busiest core thread per put with 3 nodes, against 9", *busiest)
 
 
+def loopback_packets() -> int:
+    [line] = [line for line in Path("/proc/net/dev").read_text().splitlines() if line.split()[0] == "lo:"]
+    return int(line.split()[2])
+
+
+def mesh() -> None:
+    """Counts all packets on the loopback device, so nothing else may use it."""
+    rates = []
+    for count in (9, 24):
+        with running(count, count) as cluster:
+            cluster.run("rebalance auto off --yes")
+            # Connections that were made on demand close within this time.
+            time.sleep(45)
+            before = loopback_packets()
+            time.sleep(10)
+            rates.append((loopback_packets() - before) / 10 / count)
+    print(f"idle packets per node and second, 24 nodes against 9: {rates[1]:.0f}, {rates[0]:.0f}", flush=True)
+
+
+def shardmap() -> None:
+    def held(cluster: Cluster) -> int:
+        return len(json.loads(cluster.run("node show n4 -o json"))["replicas"])
+
+    for count in (300, 16_000):
+        with running(count // 2) as cluster:
+            before = sum(os.times()[2:4])
+            for _ in range(10):
+                cluster.run("status")
+            status_ms = (sum(os.times()[2:4]) - before) * 100
+            cluster.run("dev add")
+            while not held(cluster):
+                time.sleep(0.05)
+            first, began = held(cluster), time.monotonic()
+            # A new node's share of 300 shards is 225 replicas.
+            while (last := held(cluster)) < count * 2 // 3 and time.monotonic() < began + 20:
+                time.sleep(0.25)
+            rate = (last - first) / (time.monotonic() - began)
+            print(f"{count} shards: status takes {status_ms:.0f} ms of CPU, a new node gets {rate:.0f} replicas/s")
+
+
 def drop() -> None:
     with running() as cluster:
         cluster.create("q")
@@ -208,7 +248,7 @@ def drop() -> None:
 
 
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (deleted, requests, shards, watchers, index, nodes, drop)}
+    cases = {case.__name__: case for case in (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap)}
     if not set(sys.argv[1:]) <= set(cases):
         sys.exit(__doc__)
     for name in sys.argv[1:] or cases:

@@ -104,6 +104,8 @@ kinds! {
     Handlers: 6, 6;
     /// One pair of faults, by the seed.
     Pairs: 6, 8;
+    /// Another kind on 9 to 12 nodes, which connect to each other on demand.
+    Large: 6, 10;
 }
 
 impl Kind {
@@ -216,6 +218,16 @@ impl Kind {
                 ..usual
             },
             Kind::Faults => usual,
+            Kind::Large => {
+                use Kind::*;
+                let kinds = [
+                    Faults, Handlers, Loss, Indexes, Bank, Visits, Hedging, Tails, Upgrade, Leases, Sleepers,
+                ];
+                Options {
+                    nodes: 9 + seed as usize % 4,
+                    ..kinds[seed as usize % kinds.len()].run(usual)
+                }
+            }
             Kind::Pairs => crate::pairs::run(usual),
             Kind::Reclaiming => reclaiming(usual),
             Kind::Handlers => handling(usual),

@@ -116,6 +116,8 @@ struct Cluster {
     /// Messages between nodes arrive with the next tick but one.
     is_far: bool,
     under_way: Vec<(NodeId, Input)>,
+    /// Messages by sender and receiver.
+    sent: BTreeMap<(u64, u64), usize>,
 }
 
 mod absorbed;
@@ -145,6 +147,7 @@ mod leases;
 mod levels;
 mod liveness;
 mod missed_merge;
+mod neighbours;
 mod operator;
 mod queries;
 mod quotas;
@@ -249,6 +252,7 @@ impl Cluster {
             forwarded_most: 0,
             is_far: false,
             under_way: Vec::new(),
+            sent: BTreeMap::new(),
         };
         for founder in &founders {
             let mut config = config(founder, &founders, false);
@@ -306,6 +310,7 @@ impl Cluster {
             for effect in effects {
                 match effect {
                     Effect::Send { to: peer, message } => {
+                        *self.sent.entry((to.0, peer.0)).or_default() += 1;
                         if let Message::ForwardReply { response, .. } = &message {
                             self.forwarded += 1;
                             forwarded += codec::length(response);

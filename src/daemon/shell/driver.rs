@@ -126,6 +126,7 @@ pub(super) struct Driver {
     faults: FaultFile,
     /// Whether the core was told of a new member since; see `learn_members`.
     map_version: u64,
+    wanted_peers_version: u64,
     /// Version of the map whose tokens the gateway has.
     tokens_version: u64,
     stop_deadline: Option<Instant>,
@@ -167,6 +168,7 @@ impl Driver {
             answered: Vec::new(),
             strain: Strain::new(clock::monotonic()),
             map_version: u64::MAX,
+            wanted_peers_version: u64::MAX,
             tokens_version: u64::MAX,
             stop_deadline: None,
             ended: None,
@@ -235,6 +237,7 @@ impl Driver {
             self.node.settle(clock, &mut self.store, &mut self.effects);
             self.shared.copy_pace.set(self.node.copy_rate());
             self.refuse_old_peers();
+            self.learn_wanted_peers();
             self.shared.access.learn_list(self.node.access_list());
             self.drain();
             replay.take_if(|replay| replay.ends_with(now.elapsed(), &mut self.node, &self.notifier));

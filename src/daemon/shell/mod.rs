@@ -576,6 +576,7 @@ fn start(
         copy_pace: CopyPace::new(Pace::Normal.bytes_per_second()),
     });
     shared.access.learn_list(node.access_list());
+    shared.peers.want(&shared, node.wanted_peers());
     // The founders, or whom the last checkpoint knew: also those that have left.
     shared.peers.learn(&shared, node.map().nodes.values());
     let address = shared.endpoint.local_addr().map_err(system("the socket's address"))?;

@@ -76,6 +76,9 @@ pub const REPORT_EVERY: Span = Span::millis(500);
 pub const HEARS_WITHIN: Span = Span::millis(3 * 500);
 /// A peer unheard of for this long counts as silent.
 pub const PEER_SILENT_AFTER: Span = Span::millis(1500);
+/// Up to this many members, every node stays connected to every other.
+#[doc(hidden)]
+pub const MESH_NODES_MAX: usize = 8;
 /// How long a request id is remembered with its entity, by the shard's own clock, which never runs ahead of real time.
 pub const REQUEST_DEDUP: Span = Span::secs(isx_protocol::error::REQUEST_MEMORY.as_secs());
 /// Requests remembered in the entity's head row; older ones that still count move to rows of their own. Unit: requests.

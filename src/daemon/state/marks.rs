@@ -132,6 +132,8 @@ marks! {
     PullForwarded,
     /// A ready inbox does not fit the leader's list.
     ReadyListOverflows,
+    /// A request waits for the connection to a peer that is no neighbour.
+    HeldForDial,
 }
 
 /// How often each mark was reached.

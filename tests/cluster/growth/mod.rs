@@ -1,4 +1,4 @@
-//! Deletes and families at size. The scripts are in `scenarios.sh`.
+//! Deletes, families and clusters at size. The scripts are in `scenarios.sh`.
 use crate::support::Sandbox;
 
 fn run(home: &Sandbox, function: &str) -> String {
@@ -40,6 +40,15 @@ mod sweep {
     #[ignore = "sweep"]
     fn one_refusal_in_a_large_family_is_reported() {
         run(&Sandbox::with_nodes(1, ""), "make_family 12000; refuse_in_family");
+    }
+
+    #[test]
+    #[ignore = "sweep"]
+    fn twelve_nodes_connect_on_demand() {
+        let home = Sandbox::with_nodes(12, "--presplit 12");
+        for step in ["far_requests", "idle_links_close", "far_requests", "far_failover"] {
+            run(&home, step);
+        }
     }
 
     /// Needs the right to mount.

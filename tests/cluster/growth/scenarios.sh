@@ -121,3 +121,34 @@ fill_and_empty() {
     await 'isxctl campaign put again -f large.json &> /dev/null'
     echo "resumed after $SECONDS s, with $(du -m dev/n1/data/state.redb)"
 }
+
+# `via NODE METHOD KEY [BODY]` sends a request through that node's gateway.
+via() {
+    curl -sSf --cacert dev/ca.pem --cert dev/admin.pem --key dev/admin.key -X "$2" -H 'content-type: application/json' ${4:+-d "$4"} \
+        "$(isxctl node show "$1" | awk '$1 == "gateway" { print $2 }')/v1/campaign/$3"
+}
+links() { isxctl doctor -o json 2> /dev/null | python3 -c 'import json, sys; print(sum(path["from"] == sys.argv[1] for path in json.load(sys.stdin)["paths"]))' "$1" || true; }
+first_keys() { isxctl shard list --service campaign -o json | python3 -c 'import json, sys; print(*((row["start"] or "0") + "x" for row in json.load(sys.stdin)["items"]))'; }
+
+# n7 holds no replica of the directory, and shares no shard with n10, n11 and n12.
+far_requests() {
+    settle
+    for key in $(first_keys); do via n7 PUT "$key" '{"name":"far"}'; via n11 GET "$key" | grep far; done
+}
+
+idle_links_close() {
+    await '[ "$(links n7)" = 8 ]'
+    says 'nothing found' isxctl health
+    [[ $(isxctl doctor 2>&1 || true) != *'does not hear'* ]]
+}
+
+far_failover() {
+    isxctl dev kill n11
+    for key in $(first_keys); do via n7 PUT "$key" '{"name":"again"}'; done
+    await 'finding NODE_DOWN'
+    isxctl dev start n11
+    isxctl dev add
+    isxctl node drain n10 --for leave --yes --timeout 120s
+    await serving
+    for key in $(first_keys); do via n13 GET "$key" | grep again; done
+}

@@ -35,7 +35,7 @@ pub enum DevCommand {
     /// Start the local cluster, one process per node on loopback
     Up {
         /// Number of nodes in a new cluster
-        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
+        #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=32))]
         nodes: u32,
         /// Delete the existing local cluster and its data first
         #[arg(long)]

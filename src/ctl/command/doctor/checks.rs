@@ -147,6 +147,12 @@ pub(super) fn hears(cluster: &Cluster, node: NodeId, other: NodeId) -> bool {
     })
 }
 
+/// False if the node has no use for a connection to the other, which happens only in a large cluster.
+pub(super) fn needs(cluster: &Cluster, node: NodeId, other: NodeId) -> bool {
+    let lists = |status: &NodeStatus| status.peers.iter().any(|peer| peer.node == other);
+    cluster.members() <= isx_state::limits::MESH_NODES_MAX || cluster.answered.get(&node).is_none_or(lists)
+}
+
 pub(super) fn loss_percent(path: &Path) -> f64 {
     100.0 * path.lost as f64 / path.sent.max(1) as f64
 }
@@ -158,7 +164,7 @@ fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
         return found("no other node answers".to_owned(), true, "isxctl status");
     }
     let cut: Vec<String> = others()
-        .filter(|other| !hears(cluster, id, *other))
+        .filter(|&other| needs(cluster, id, other) && !hears(cluster, id, other))
         .map(|other| cluster.node_name(other))
         .collect();
     if !cut.is_empty() {

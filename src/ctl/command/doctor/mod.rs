@@ -182,7 +182,7 @@ fn matrix(cluster: &Cluster, examined: &BTreeMap<NodeId, Examined>, nodes: &[Nod
             .get(&from)
             .map(|own| own.host.paths.iter().find(|path| path.to == to))
         {
-            _ if from == to => "-".to_owned(),
+            _ if from == to || !checks::needs(cluster, from, to) => "-".to_owned(),
             None => "?".to_owned(),
             Some(Some(path)) if checks::hears(cluster, from, to) => {
                 format!(

@@ -10,6 +10,7 @@ use isx_protocol::message::{Message, Report};
 use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::{MapView, ShardDescriptor, ShardMap};
 use isx_state::directory::Directory;
+use isx_state::limits::MESH_NODES_MAX;
 use isx_state::time::{Span, Time};
 
 /// What this node knows of what the directory knows.
@@ -162,9 +163,18 @@ impl Registry {
         if report.map_version == 0 && self.told.version > 0 {
             let mut view = self.told.view();
             view.schemas = map.schemas_since(report.schema_revision);
-            tell(report.node, view, access, retention, turn);
+            tell(report.node, with_leaders(view, map), access, retention, turn);
         }
     }
+}
+
+/// A node of a large cluster gets reports only from its neighbours, so it would not learn the other leaders.
+pub(crate) fn with_leaders(mut view: MapView, map: &ShardMap) -> MapView {
+    if map.nodes.len() > MESH_NODES_MAX {
+        let leader = |shard: &ShardDescriptor| map.leader(shard.id).map(|(term, node)| (shard.id, term, node));
+        view.leaders = view.shards.iter().filter_map(leader).collect();
+    }
+    view
 }
 
 /// Sends a node this much of the map.

@@ -15,6 +15,8 @@ use self::registrar::Registrar;
 #[derive(Default)]
 pub(crate) struct Control {
     pub(crate) conductor: Conductor,
+    /// Leaders that the directory's leader of a large cluster has yet to relay, with their shards and terms.
+    new_leaders: Vec<(isx_protocol::id::ShardId, u64, isx_protocol::id::NodeId)>,
     pub(crate) registrar: Registrar,
     shard_sizes: quotas::ShardSizes,
 }

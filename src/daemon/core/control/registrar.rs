@@ -6,12 +6,12 @@ use crate::turn::Turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
 use isx_protocol::message::Report;
-use isx_protocol::shard_map::{Membership, ShardDescriptor};
+use isx_protocol::shard_map::{Membership, ShardDescriptor, ShardMap};
 use isx_state::command::Command;
 use isx_state::directory::{Directory, DirectoryCommand};
 use isx_state::time::{Span, Time};
 
-use crate::cluster::registry::tell;
+use crate::cluster::registry::{tell, with_leaders};
 
 #[derive(Debug, Default)]
 pub(crate) struct Registrar {
@@ -48,10 +48,23 @@ impl Registrar {
 
     /// A report comes to the directory's leader: it answers with what the sender does not know, and has the directory learn
     /// what it does not know itself.
-    pub(crate) fn answer(&mut self, report: &Report, directory: &Directory, shards: &mut Shards, turn: &mut Turn) {
+    pub(crate) fn answer(
+        &mut self,
+        report: &Report,
+        directory: &Directory,
+        map: &ShardMap,
+        shards: &mut Shards,
+        turn: &mut Turn,
+    ) {
         if directory.map.version > report.map_version {
             let view = directory.view_since(report.map_version, report.schema_revision);
-            tell(report.node, view, &directory.access, &directory.retention, turn);
+            tell(
+                report.node,
+                with_leaders(view, map),
+                &directory.access,
+                &directory.retention,
+                turn,
+            );
         }
         if let Some(known) = directory.map.nodes.get(&report.node) {
             let mut info = known.clone();

@@ -12,14 +12,18 @@ use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::message::{Message, Report};
 use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::MapView;
+use isx_state::limits::MESH_NODES_MAX;
 
 /// Shards that one report names in turn.
 const LED_PER_REPORT: usize = 256;
+/// Most changes of leaders that one report relays. Nodes learn the others from the answers to their requests.
+const NEW_LEADERS_MAX: usize = 1_024;
 
 impl Control {
     /// Tells the others how this node is. Of the shards that it leads a report names only some, in turn: there may be
     /// thousands, and hardly any has changed.
     pub(crate) fn report(&mut self, group: &mut ShardGroup, effects: &mut Effects) {
+        group.renew_links();
         let named = group.shards.next_led(LED_PER_REPORT, &mut group.cluster.registry);
         group.plan_cleanups(&named);
         let report = self.own_report(group, &named);
@@ -39,7 +43,13 @@ impl Control {
             .cluster
             .registry
             .next_voucher(&group.cluster.map, group.shards.own_directory(), peers, now);
-        for node in group.cluster.peers.audience(group.config.node, &group.cluster.map) {
+        let leaders = std::mem::take(&mut self.new_leaders);
+        let watched = group.cluster.peers.links.watched().map(Vec::from_iter);
+        for node in watched.unwrap_or_else(|| group.cluster.peers.audience(group.config.node, &group.cluster.map)) {
+            if !group.cluster.peers.links.is_neighbour(node) {
+                turn!(group, effects).send(node, Message::Ping { at: now.0 });
+                continue;
+            }
             let loaded = if tells_all { &group.shards.watch.led } else { &named };
             let load = || {
                 group
@@ -58,6 +68,16 @@ impl Control {
                 turn.send(node, Message::Level(progress));
             }
             turn.send(node, Message::Report(report));
+            if !leaders.is_empty() {
+                let leaders = leaders.clone();
+                turn.send(
+                    node,
+                    Message::Map(MapView {
+                        leaders,
+                        ..MapView::default()
+                    }),
+                );
+            }
             turn.send(node, Message::Ping { at: turn.now().0 });
         }
     }
@@ -91,8 +111,11 @@ impl Control {
 
     /// `Message::Report`: each part takes what it is for.
     pub(crate) fn reported(&mut self, group: &mut ShardGroup, from: NodeId, report: &Report, effects: &mut Effects) {
+        let relays = group.shards.lead_directory() && group.cluster.map.nodes.len() > MESH_NODES_MAX;
         for &(shard, term) in &report.leads {
-            group.cluster.map.learn_leader(shard, term, from);
+            if group.cluster.map.learn_leader(shard, term, from) && relays && self.new_leaders.len() < NEW_LEADERS_MAX {
+                self.new_leaders.push((shard, term, from));
+            }
         }
         for shard in &report.news {
             group.cluster.map.learn_shard(shard);
@@ -118,7 +141,8 @@ impl Control {
         }
         self.conductor.led_reported(from, report);
         if let Some(directory) = &group.cluster.directory {
-            self.registrar.answer(report, directory, &mut group.shards, turn);
+            self.registrar
+                .answer(report, directory, &group.cluster.map, &mut group.shards, turn);
         }
     }
 

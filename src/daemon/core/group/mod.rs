@@ -27,6 +27,7 @@ mod delivery;
 mod directory;
 mod leases;
 mod lifecycle;
+mod neighbours;
 mod peers;
 mod periodic;
 pub(crate) mod quotas;

@@ -24,7 +24,7 @@ impl ShardGroup {
     }
 
     pub(crate) fn connection(&mut self, peer: NodeId, up: bool, effects: &mut Effects) {
-        self.cluster.peers.connection(peer, up);
+        self.cluster.peers.connection(peer, up, effects);
         if up {
             self.cluster.clockwork.report_with_tick();
             self.shards.wake_leaders_of(peer, true);

@@ -37,6 +37,9 @@ impl ShardGroup {
     /// Notices silent peers, and wakes the replicas that have to act.
     pub(crate) fn tend_peers(&mut self, effects: &mut Effects) {
         let now = self.clock.now;
+        for peer in self.cluster.peers.links.overdue_dials(now) {
+            self.connection(peer, false, effects);
+        }
         let turn = &mut turn!(self, effects);
         for peer in self
             .cluster

@@ -154,7 +154,9 @@ impl ShardGroup {
         let waiting = asked.waiting;
         let route = match asked.request {
             Request::Pull(_) | Request::PullAssignments { .. } => return self.pulled(asked, state, effects),
-            Request::StatusOf(node) | Request::HandlerStats(node) if self.cluster.peers.is_connected(node) => {
+            Request::StatusOf(node) | Request::HandlerStats(node)
+                if self.cluster.peers.is_reachable(node, &self.cluster.map) =>
+            {
                 Route::There(node)
             }
             Request::StatusOf(node) | Request::HandlerStats(node) => {

@@ -36,8 +36,10 @@ impl Node {
         state: &mut dyn State,
         effects: &mut Effects,
     ) -> Result<Self, StateError> {
+        let mut group = ShardGroup::new(config, recovered, clock, state, effects)?;
+        group.renew_links();
         Ok(Self {
-            group: ShardGroup::new(config, recovered, clock, state, effects)?,
+            group,
             control: Control::default(),
         })
     }
@@ -239,6 +241,7 @@ impl Node {
             turn,
         );
         group.maybe_checkpoint(state, effects);
+        group.cluster.peers.hold_unconnected(clock.now, effects);
         let is_done = || group.shards.are_handed_over(&group.cluster.peers.alive(clock.now));
         group.cluster.life.end(is_done, &mut turn!(group, effects));
         // A check looks at all that the node knows: behind one log write in eight, which is a fifth of the time of a simulation less.

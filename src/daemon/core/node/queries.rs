@@ -48,6 +48,19 @@ impl Node {
         &self.group.cluster.map
     }
 
+    /// The peers that the driver must keep connections to. `None` stands for all members. It may close any other connection once
+    /// the peer has stopped using it.
+    #[doc(hidden)]
+    pub fn wanted_peers(&self) -> Option<impl Iterator<Item = isx_protocol::id::NodeId>> {
+        self.group.cluster.peers.links.watched()
+    }
+
+    /// Changes whenever [`Node::wanted_peers`] does.
+    #[doc(hidden)]
+    pub fn wanted_peers_version(&self) -> u64 {
+        self.group.cluster.peers.links.version()
+    }
+
     /// The node's copies of shards, for status and for checks.
     pub fn replicas(&self) -> impl Iterator<Item = &Replica> {
         self.group.shards.replicas.values()
@@ -162,10 +175,10 @@ impl Node {
         }
     }
 
-    /// How many shards lack a majority among the nodes that this one hears. Includes hibernating shards, and those with no replica here.
+    /// How many shards lack a majority without the nodes that this one misses. Includes hibernating shards, and those with no replica here.
     pub fn shards_without_quorum(&self) -> usize {
-        let mut alive = self.group.cluster.peers.alive(self.group.clock.now);
-        alive.insert(self.group.config.node);
+        let (peers, now) = (&self.group.cluster.peers, self.group.clock.now);
+        let is_up = |node| node == self.group.config.node || !peers.is_missed(node, now);
         // A shard that is changing its voters needs the old and the new majority.
         let lacks_quorum = |shard: &&ShardDescriptor| {
             [ReplicaRole::Incoming, ReplicaRole::Outgoing].into_iter().any(|side| {
@@ -173,7 +186,7 @@ impl Node {
                     .replicas
                     .iter()
                     .filter(|replica| [ReplicaRole::Voter, side].contains(&replica.role));
-                2 * voters.clone().filter(|voter| alive.contains(&voter.node)).count() <= voters.count()
+                2 * voters.clone().filter(|voter| is_up(voter.node)).count() <= voters.count()
             })
         };
         self.group.cluster.map.shards().filter(lacks_quorum).count()

@@ -431,7 +431,8 @@ impl Cluster {
     }
 }
 
-const TEXT_INDEX: &str = "service = 'campaign'\nfields.at = { type = 'string', index = true }";
+const TEXT_INDEX: &str =
+    "service = 'campaign'\nfields.at = { type = 'string', index = true }\nfields.n.type = 'integer'";
 
 fn with_text_index() -> Cluster {
     let mut cluster = Cluster::conducted(3);
@@ -464,10 +465,7 @@ fn a_cached_schema_never_hides_entities() {
             "at=2030-01-01T01:00:00+01:00",
         ),
         (TEXT_INDEX.replace("true", "false"), "at>2030"),
-        (
-            format!("{TEXT_INDEX}\nfields.n = {{ type = 'integer', index = true }}"),
-            "n=1",
-        ),
+        (format!("{TEXT_INDEX}\nfields.n.index = true"), "n=1"),
     ] {
         let mut cluster = with_text_index();
         let caches = Vec::from_iter((0..120).map(|_| IndexCache::default()));

@@ -236,13 +236,11 @@ fn a_plan_warns_of_a_change_that_will_not_last() {
 }
 
 impl Cluster {
-    /// Four nodes and 120 shards whose leaders report this size. A drain of n4 has begun, and no snapshot ever arrives.
+    /// Four nodes and 48 shards whose leaders report this size. A drain of n4 has begun, and no snapshot ever arrives.
     fn draining_shards_of(bytes: u64) -> (Self, isx_protocol::op::Op) {
         let mut cluster = Cluster::configured(4, |config| {
-            config.conducts = true;
-            config.services[0].cuts = (1..120)
-                .map(|n| Position::new("campaign", &format!("{n:03}")))
-                .collect();
+            (config.conducts, config.hibernation) = (true, Hibernation::USUAL);
+            config.services[0].cuts = (1..48).map(|n| Position::new("campaign", &format!("{n:03}"))).collect();
         });
         for (node, _) in cluster.nodes.values_mut() {
             node.group
@@ -298,7 +296,7 @@ fn a_pause_also_holds_the_queued_moves() {
 #[test]
 fn moves_to_a_dead_node_end_when_it_is_told_to_leave() {
     let mut cluster = Cluster::configured(5, |config| {
-        config.conducts = true;
+        (config.conducts, config.hibernation) = (true, Hibernation::USUAL);
         config.services[0].cuts = (1..40).map(|n| Position::new("campaign", &format!("{n:03}"))).collect();
     });
     cluster.run(200);

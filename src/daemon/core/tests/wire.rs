@@ -378,7 +378,8 @@ pub(crate) fn most_of(response: &str) -> Option<usize> {
         }
         "Indexes" => SCHEMA_BYTES_MAX + 2 * MAP_BASE_BYTES_MAX,
         "Rebuild" => (isx_protocol::schema::rebuild::TASKS_MAX + 2) * (ENTITY + POSITION_BYTES_MAX + FEW),
-        "Ids" | "Asked" | "Settings" => FEW,
+        "Routes" => isx_protocol::routes::POSITIONS_MAX * (SHARD + FEW) + MAP_BASE_BYTES_MAX,
+        "Ids" | "Asked" | "Settings" | "SchemaRevision" => FEW,
         "Split" => 2 * SHARD,
         "Shard" => SHARD,
         "Token" => TOKEN_BYTES_MAX,

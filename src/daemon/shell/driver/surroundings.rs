@@ -54,6 +54,15 @@ impl Driver {
         }
     }
 
+    pub(super) fn learn_wanted_peers(&mut self) {
+        let version = self.node.wanted_peers_version();
+        if std::mem::replace(&mut self.wanted_peers_version, version) != version {
+            // The core may want a peer that it has only just heard of.
+            self.learn_members();
+            self.shared.peers.want(&self.shared, self.node.wanted_peers());
+        }
+    }
+
     pub(super) fn learn_faults(&mut self, clock: Clock) {
         for shard in self.faults.read() {
             let row = "(damaged on purpose)".to_owned();

@@ -50,6 +50,8 @@ pub(in crate::shell) enum Close {
     Crowded = 12,
     /// The certificate that the other end proved itself by is over.
     CertificateEnded = 9,
+    /// Neither of two peers needs the connection any more.
+    Idle = 13,
 }
 
 impl Close {

@@ -1,7 +1,7 @@
 //! Peers: one connection to each, an outbox with a bound, reconnecting with backoff.
 //!
 //! The node with the lower id dials. The other one dials too when it has had no connection for a while: the lower one
-//! may not know its address yet, or any more. A peer that connects again replaces its old connection, which a crash may
+//! may not know its address yet, or any more. In a large cluster a node dials only the peers that its core wants. A peer that connects again replaces its old connection, which a crash may
 //! have left standing at our end only.
 mod addresses;
 pub(super) mod failed_start;
@@ -10,7 +10,7 @@ pub(super) mod observer;
 pub(super) mod pace;
 pub(super) mod snapshots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -43,11 +43,15 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 /// The node with the higher id leaves dialling to the other for this long.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The same in a large cluster, where the other node may not want the connection.
+const SHORT_PATIENCE: Duration = Duration::from_millis(300);
 
 /// Who the peers are, and who of them is connected.
 pub(super) struct Peers {
     me: NodeId,
     known: Mutex<BTreeMap<NodeId, Known>>,
+    /// See [`isx_core::node::Node::wanted_peers`]. It is locked after `known`.
+    wanted: Mutex<Option<BTreeSet<NodeId>>>,
 }
 
 #[derive(Default)]
@@ -84,7 +88,38 @@ impl Peers {
         Self {
             me,
             known: Mutex::default(),
+            wanted: Mutex::default(),
         }
+    }
+
+    /// Dials the peers that the core has begun to want.
+    pub(super) fn want(&self, shared: &Arc<Shared>, wanted: Option<impl Iterator<Item = NodeId>>) {
+        let mut known = self.lock();
+        *self.wanted() = wanted.map(BTreeSet::from_iter);
+        for (&node, peer) in known.iter_mut() {
+            self.start_dialling(shared, node, peer);
+        }
+    }
+
+    fn start_dialling(&self, shared: &Arc<Shared>, node: NodeId, peer: &mut Known) {
+        if !peer.dialling && peer.is_member() && self.is_wanted(node) {
+            peer.dialling = true;
+            tokio::spawn(dial(shared.clone(), node));
+        }
+    }
+
+    fn is_wanted(&self, node: NodeId) -> bool {
+        self.wanted().as_ref().is_none_or(|wanted| wanted.contains(&node))
+    }
+
+    fn wanted(&self) -> MutexGuard<'_, Option<BTreeSet<NodeId>>> {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How long the node with the higher id waits for the other one to dial.
+    fn patience(&self) -> Duration {
+        let is_large = self.known() >= isx_core::limits::MESH_NODES_MAX;
+        jittered(if is_large { SHORT_PATIENCE } else { PATIENCE })
     }
 
     /// Takes in what the core knows of the members, all of them: new ones are dialled, changed ones under their new
@@ -107,10 +142,7 @@ impl Peers {
             }
             peer.key = node.key.or(peer.key);
             peer.signs = node.signs;
-            if !peer.dialling && peer.is_member() {
-                peer.dialling = true;
-                tokio::spawn(dial(shared.clone(), node.id));
-            }
+            self.start_dialling(shared, node.id, peer);
         }
         for link in known.values().filter_map(|peer| peer.link.as_ref()) {
             if let Err(error) = self.judge(&known, &link.hello, link.key.as_ref()) {
@@ -218,38 +250,34 @@ impl Known {
     }
 }
 
-/// Keeps one peer connected for as long as it is a member.
+/// Keeps one peer connected for as long as it is a member and the core wants it.
 async fn dial(shared: Arc<Shared>, node: NodeId) {
     let mut backoff = BACKOFF_MIN;
     let mut told = String::new();
+    let mut is_first = true;
     loop {
-        let (address, connected, gone, changed) = {
-            let known = shared.peers.lock();
-            let Some(peer) = known.get(&node) else { return };
-            (
-                peer.address.clone(),
-                peer.link.is_some(),
-                !peer.is_member(),
-                peer.changed.clone(),
-            )
-        };
-        if gone {
-            if let Some(peer) = shared.peers.lock().get_mut(&node) {
+        let (address, connected, changed) = {
+            let mut known = shared.peers.lock();
+            let Some(peer) = known.get_mut(&node) else { return };
+            if !peer.is_member() || !shared.peers.is_wanted(node) {
                 peer.dialling = false;
+                return;
             }
-            return;
-        }
+            (peer.address.clone(), peer.link.is_some(), peer.changed.clone())
+        };
         if connected || address.is_empty() {
             changed.notified().await;
             // The other side's turn, for a while.
             if shared.node > node && !connected_now(&shared, node) {
-                let _ = timeout(jittered(PATIENCE), changed.notified()).await;
+                let _ = timeout(shared.peers.patience(), changed.notified()).await;
             }
             continue;
         }
-        if shared.node > node && backoff == BACKOFF_MIN {
+        // A request may be waiting for the first connection.
+        let is_on_demand = std::mem::take(&mut is_first) && shared.peers.wanted().is_some();
+        if shared.node > node && backoff == BACKOFF_MIN && !is_on_demand {
             backoff = BACKOFF_MIN * 2;
-            if timeout(jittered(PATIENCE), changed.notified()).await.is_ok() {
+            if timeout(shared.peers.patience(), changed.notified()).await.is_ok() {
                 continue;
             }
         }

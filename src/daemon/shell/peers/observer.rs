@@ -14,6 +14,8 @@ use isx_protocol::observation::{self, Observation, Reach};
 
 /// A peer that sends nothing for so long is silent: it reports twice a second.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// A connection that the core does not want is closed after this many looks without traffic from the peer.
+const IDLE_LOOKS: u32 = 3;
 /// A host sends about one ICMP error per second to each address, and dialling uses up most of them.
 const CLOSED_COUNTS_FOR: Duration = Duration::from_secs(10);
 /// Loss is measured in windows of at least so many packets, and reported if this many in a row exceed the limit.
@@ -30,6 +32,7 @@ pub(super) struct Observed {
     probe: Option<(Instant, Reach)>,
     /// The counts of its connection: batches at the last look, and packets sent and lost at the start of the window.
     batches: u64,
+    idle_looks: u32,
     packets: (u64, u64),
     /// The latest windows, newest first. Unit: percent.
     loss: [u64; LOSSY_WINDOWS],
@@ -40,6 +43,7 @@ impl Observed {
     fn look(&mut self, link: Option<&Link>) -> bool {
         let batches = link.map_or(self.batches, |link| link.batches.load(Ordering::Relaxed));
         let has_sent = std::mem::replace(&mut self.batches, batches) != batches;
+        self.idle_looks = if has_sent { 0 } else { self.idle_looks.saturating_add(1) };
         let Some(link) = link.filter(|_| has_sent) else {
             return false;
         };
@@ -96,7 +100,7 @@ impl Observed {
 pub(in crate::shell) async fn observe(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
-        let silent = shared.peers.silent().into_iter();
+        let silent = shared.peers.look().into_iter();
         let probes = silent.map(|(node, address)| async move { Some((node, isx_dial::probe::reach(&address).await?)) });
         for (node, reach) in join_all(probes).await.into_iter().flatten() {
             if let Some(peer) = shared.peers.lock().get_mut(&node) {
@@ -107,13 +111,23 @@ pub(in crate::shell) async fn observe(shared: Arc<Shared>) {
 }
 
 impl Peers {
-    fn silent(&self) -> Vec<(NodeId, String)> {
-        let mut known = self.lock();
-        let members = known.iter_mut().filter(|(_, peer)| peer.is_member());
-        let silent = members.filter_map(|(&node, peer)| {
-            (!peer.observed.look(peer.link.as_deref())).then(|| (node, peer.address.clone()))
-        });
-        silent.collect()
+    /// Returns the wanted peers that are silent, and closes the idle connections to others.
+    fn look(&self) -> Vec<(NodeId, String)> {
+        let mut silent = Vec::new();
+        for (&node, peer) in self.lock().iter_mut().filter(|(_, peer)| peer.is_member()) {
+            let has_sent = peer.observed.look(peer.link.as_deref());
+            if self.is_wanted(node) {
+                silent.extend((!has_sent).then(|| (node, peer.address.clone())));
+            } else if peer.observed.idle_looks >= IDLE_LOOKS {
+                // Nothing would tell this node that the peer has recovered.
+                (peer.observed, peer.is_data_missing) = (Observed::default(), false);
+                if let Some(link) = &peer.link {
+                    link.connection
+                        .close(Close::Idle.code(), b"neither node uses this connection");
+                }
+            }
+        }
+        silent
     }
 
     /// Tells the connected peers why this node stops. Clients do not get the reason, because it can name files.

@@ -58,6 +58,7 @@ impl World {
             process.inbox.extend(asked.into_iter().chain(others));
         }
         let mut effects = Effects::new();
+        let wanted_before = process.node.wanted_peers_version();
         self.judges.commands.begins(&process.node);
         while let Some(input) = process.inbox.pop_front() {
             self.trace.note(&[10, owner.id.0, clock.now.0, kind_of(&input)]);
@@ -75,6 +76,10 @@ impl World {
             .judge(owner.id, &process.node, &effects, self.plan.turn_bytes)?;
         self.judges.commands.judge(owner.id, &process.node)?;
         self.judges.why.answers(owner.id, &effects);
+        if process.node.wanted_peers_version() != wanted_before {
+            self.schedule
+                .after(Span::millis(self.machine_rng.u64(1..40)), Event::Dialled);
+        }
         // In a scenario the world's time stands still.
         if !self.is_manual {
             self.judges.promises.judge(owner.id, &process.node, &effects, now)?;
@@ -324,6 +329,9 @@ impl World {
             let Some(to) = self.machines.iter().position(|machine| machine.id == to) else {
                 continue;
             };
+            if !self.is_link_wanted(machine, to) {
+                continue;
+            }
             self.frames += 1;
             let messages = if self.frames.is_multiple_of(64) {
                 recoded(messages)

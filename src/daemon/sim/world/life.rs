@@ -212,14 +212,27 @@ impl World {
         );
     }
 
+    /// Whether either node keeps a connection to the other. Frames need one.
+    pub(super) fn is_link_wanted(&self, a: usize, b: usize) -> bool {
+        let wants = |from: usize, to: usize| {
+            let wanted = self.machines[from]
+                .process
+                .as_ref()
+                .map(|process| process.node.wanted_peers());
+            wanted.is_some_and(|wanted| wanted.is_none_or(|mut peers| peers.any(|peer| peer == self.machines[to].id)))
+        };
+        // A node that has just stopped still sends its last frames.
+        self.machines[a].process.is_none() || wants(a, b) || wants(b, a)
+    }
+
     /// Tells nodes which connections stand.
     pub(super) fn look_at_connections(&mut self) {
         let mut told = Vec::new();
         for a in 0..self.machines.len() {
             for b in 0..self.machines.len() {
                 let peer = self.machines[b].id;
-                let stands =
-                    self.machines[b].process.is_some() && !self.network.is_cut(a, b) && !self.network.is_cut(b, a);
+                let is_open = !self.network.is_cut(a, b) && !self.network.is_cut(b, a);
+                let stands = self.machines[b].process.is_some() && is_open && self.is_link_wanted(a, b);
                 let Some(process) = &mut self.machines[a].process else {
                     continue;
                 };

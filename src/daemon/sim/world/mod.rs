@@ -218,6 +218,8 @@ enum Event {
     Forge { machine: usize },
     /// The directory's leader dies.
     Forsake,
+    /// A node's dials have had their time.
+    Dialled,
     /// The sickness of the plan begins.
     FallSick,
     /// The cluster has had time to adapt to it.
@@ -484,6 +486,7 @@ impl World {
             Event::Start { machine } => self.start(machine)?,
             Event::Forge { machine } => self.forge(machine)?,
             Event::Forsake => self.forsake(),
+            Event::Dialled => self.look_at_connections(),
             Event::FallSick => self.fall_sick(),
             Event::Settled => self.sick.elections = self.counts.elections,
             Event::GetRoom => self.get_room()?,

@@ -4,9 +4,11 @@
 //! * [`standing`]: peers that have lost acknowledged writes are refused.
 //! * [`distance`]: round trips, and what they mean for elections and for silence.
 //! * [`liveness`]: heartbeats between nodes, which renew the leases of sleeping shards.
+//! * [`links`]: which peers a node of a large cluster keeps connections to.
 //! * [`copies`]: how fast snapshots leave this node.
 mod copies;
 mod distance;
+mod links;
 pub(crate) mod liveness;
 mod standing;
 
@@ -14,7 +16,9 @@ use std::collections::BTreeSet;
 
 use self::copies::Copies;
 use self::distance::Distances;
+use self::links::Links;
 use self::standing::Standings;
+use crate::effect::Effects;
 use crate::event::Event;
 use crate::small_map::SmallMap;
 use crate::turn::Turn;
@@ -39,6 +43,7 @@ pub(crate) struct Peers {
     blocked: SmallMap<NodeId, Vec<BlockedEntry>>,
     /// The directory's leader that loads were last told to, and how often.
     load_told: (Option<NodeId>, u32),
+    pub(crate) links: Links,
     pub(crate) distances: Distances,
     pub(crate) standings: Standings,
     pub(crate) copies: Copies,
@@ -53,6 +58,7 @@ impl Peers {
             sealed: SmallMap::default(),
             blocked: SmallMap::default(),
             load_told: (None, 0),
+            links: Links::default(),
             distances: Distances::default(),
             standings: Standings::default(),
             copies: Copies::new(now),
@@ -73,11 +79,23 @@ impl Peers {
     }
 
     /// A connection to a peer came up or went down.
-    pub(crate) fn connection(&mut self, peer: NodeId, up: bool) {
+    pub(crate) fn connection(&mut self, peer: NodeId, up: bool, effects: &mut Effects) {
+        self.links.connection(peer, up, effects);
         match up {
             true => self.connected.insert(peer),
             false => self.connected.remove(&peer),
         };
+    }
+
+    /// See [`Links::renew`].
+    pub(crate) fn renew_links(&mut self, neighbours: Option<BTreeSet<NodeId>>, in_use: &BTreeSet<NodeId>, now: Time) {
+        self.links.renew(neighbours, in_use, now);
+        self.silent.retain(|&peer| self.links.watched_since(peer).is_some());
+    }
+
+    /// See [`Links::hold_unconnected`].
+    pub(crate) fn hold_unconnected(&mut self, now: Time, effects: &mut Effects) {
+        self.links.hold_unconnected(&self.connected, now, effects);
     }
 
     /// On each tick: returns the peers that have just become silent.
@@ -85,7 +103,8 @@ impl Peers {
         let now = turn.now();
         let mut lost = Vec::new();
         for (&peer, &heard) in &self.heard {
-            if now.since(heard) > self.distances.silent_after(peer) && self.silent.insert(peer) {
+            let quiet = self.links.watched_since(peer).map(|since| now.since(heard.max(since)));
+            if quiet > Some(self.distances.silent_after(peer)) && self.silent.insert(peer) {
                 turn.tell(Event::Peer {
                     node: peer,
                     alive: false,
@@ -94,7 +113,15 @@ impl Peers {
             }
         }
         // Who was not heard since the start is as good as silent: shards need not stay awake for it.
-        if turn.config.hibernation.after_ticks.is_some() && now.since(started) > UNHEARD_AFTER {
+        if let Some(watched) = self.links.watched() {
+            let is_overdue = |peer| {
+                self.links
+                    .watched_since(peer)
+                    .is_some_and(|since| now.since(since) > UNHEARD_AFTER)
+            };
+            self.silent
+                .extend(watched.filter(|&peer| !self.heard.contains_key(&peer) && is_overdue(peer)));
+        } else if turn.config.hibernation.after_ticks.is_some() && now.since(started) > UNHEARD_AFTER {
             let members = map.nodes.keys().filter(|&&node| node != turn.config.node);
             let unheard = members.filter(|node| !self.heard.contains_key(node));
             self.silent.extend(unheard);
@@ -134,6 +161,20 @@ impl Peers {
         self.connected.contains(&peer)
     }
 
+    /// Whether a request can be sent to a peer: over a connection, or over one that is made for it.
+    pub(crate) fn is_reachable(&self, peer: NodeId, map: &ShardMap) -> bool {
+        let is_member = || map.nodes.get(&peer).is_some_and(|info| info.membership.is_member());
+        self.is_connected(peer) || self.links.dials_on_demand(peer) && is_member()
+    }
+
+    /// Whether a peer is missed. A node of a large cluster misses only the peers that it has watched for some time.
+    pub(crate) fn is_missed(&self, peer: NodeId, now: Time) -> bool {
+        match self.links.neighbours() {
+            None => !self.is_alive(peer, now),
+            Some(_) => self.silent.contains(&peer),
+        }
+    }
+
     /// What a peer reports of its replicas and writes. True where its replicas have applied other seals than before.
     pub(crate) fn reported(&mut self, from: NodeId, report: &Report, now: Time) -> bool {
         self.blocked.insert(from, report.blocked.clone());
@@ -165,19 +206,26 @@ impl Peers {
             let (of, since) = (Object::Node(info.id), self.heard_at(info.id).unwrap_or(started));
             if self.standings.is_refused(info.id, map) {
                 reasons.add(WaitCode::NodeRefused, of);
-            } else if !reasons.alive.contains(&info.id) {
+            } else if !reasons.alive.contains(&info.id) && self.is_missed(info.id, reasons.now) {
                 reasons.add(WaitCode::NodeSilent, of).since(since);
             }
         }
     }
 
-    /// Who hears this node's reports.
+    /// All other members.
     pub(crate) fn audience(&self, own: NodeId, map: &ShardMap) -> Vec<NodeId> {
         let members = map.nodes.values().filter(|info| info.membership != Membership::Pending);
         // Who is connected and not known joined while this node was away, and may be the only one that knows the others.
-        let unknown = self.connected.iter().filter(|&node| !map.nodes.contains_key(node));
-        let all = members.map(|info| info.id).chain(unknown.copied());
+        let all = members.map(|info| info.id).chain(self.unknown(map));
         all.filter(|&node| node != own).collect()
+    }
+
+    /// Connected peers that the map lacks.
+    pub(crate) fn unknown(&self, map: &ShardMap) -> impl Iterator<Item = NodeId> {
+        self.connected
+            .iter()
+            .copied()
+            .filter(|node| !map.nodes.contains_key(node))
     }
 
     /// Whether the next report to the directory's leader tells the loads of all shards that are led here: a new leader has none, and

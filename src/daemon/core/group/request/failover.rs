@@ -59,6 +59,8 @@ impl Router<'_> {
             return None;
         }
         let mut nodes = self.map.shard(shard)?.replicas.iter().map(|replica| replica.node);
-        nodes.find(|&other| other != self.me && self.peers.is_connected(other) && self.has_contact(shard, other))
+        nodes.find(|&other| {
+            other != self.me && self.peers.is_reachable(other, self.map) && self.has_contact(shard, other)
+        })
     }
 }

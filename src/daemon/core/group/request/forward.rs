@@ -135,6 +135,11 @@ impl Requests {
         self.forwards.take_if(is_hopeless)
     }
 
+    /// The nodes that owe an answer.
+    pub(crate) fn forwarded_to(&self) -> BTreeSet<NodeId> {
+        self.forwards.open.values().map(|forwarded| forwarded.to).collect()
+    }
+
     /// Takes out what was not answered in time.
     pub(crate) fn unanswered(&mut self, now: Time) -> Vec<Forwarded> {
         self.forwards.take_if(|forwarded| forwarded.waiting.deadline <= now)

@@ -132,16 +132,15 @@ impl Router<'_> {
         let leader = initialized.and_then(Replica::leader);
         let told = self.map.leader(shard).map(|(_, node)| node);
         let known = self.map.shard(shard);
+        let reachable = |node: &NodeId| *node != self.me && self.peers.is_reachable(*node, self.map);
         // A node that has a replica knows better than this one who leads.
         let has_replica = || {
             let replicas = known.map(|shard| shard.replicas.as_slice()).unwrap_or_default();
             let here = replicas.iter().any(|replica| replica.node == self.me);
-            replicas
-                .iter()
-                .map(|replica| replica.node)
-                .find(|&node| !here && self.peers.is_connected(node))
+            let nodes = replicas.iter().map(|replica| replica.node);
+            let usable = nodes.filter(|node| !here && reachable(node));
+            usable.min_by_key(|&node| !self.peers.is_connected(node))
         };
-        let reachable = |node: &NodeId| *node != self.me && self.peers.is_connected(*node);
         match leader
             .filter(reachable)
             .or_else(|| told.filter(reachable))

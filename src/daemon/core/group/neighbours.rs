@@ -1,0 +1,83 @@
+//! Chooses the peers that a node of a large cluster always stays connected to.
+use std::collections::BTreeSet;
+
+use super::ShardGroup;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
+use isx_protocol::level;
+use isx_protocol::shard_map::NodeInfo;
+use isx_state::limits::MESH_NODES_MAX;
+use isx_state::time::Span;
+
+/// A node that misses the directory or a signer tries other members for this long each.
+const TRY_FOR: Span = Span::secs(5);
+/// How many members it tries at a time for the directory.
+const TRIED_AT_ONCE: usize = 3;
+
+impl ShardGroup {
+    pub(crate) fn renew_links(&mut self) {
+        let neighbours = self.neighbours();
+        let in_use = neighbours.as_ref().map(|_| self.requests.forwarded_to());
+        let peers = &mut self.cluster.peers;
+        peers.renew_links(neighbours, &in_use.unwrap_or_default(), self.clock.now);
+    }
+
+    /// `None` stands for all members.
+    fn neighbours(&self) -> Option<BTreeSet<NodeId>> {
+        let (map, peers) = (&self.cluster.map, &self.cluster.peers);
+        let members = || map.nodes.values().filter(|info| info.membership.is_member());
+        // The directory's nodes judge all others. A recovering replica may not know its voters.
+        if members().count() <= MESH_NODES_MAX
+            || self.cluster.levels.progress().target < level::NEIGHBOURS
+            || self.shards.replicas.contains_key(&DIRECTORY_SHARD)
+            || self.recovery.is_running()
+        {
+            return None;
+        }
+        let directory = [map, self.cluster.registry.told()].map(|map| map.shard(DIRECTORY_SHARD));
+        let mut all = BTreeSet::from_iter(
+            directory
+                .iter()
+                .flatten()
+                .flat_map(|shard| &shard.replicas)
+                .map(|replica| replica.node),
+        );
+        all.extend(map.leader(DIRECTORY_SHARD).map(|(_, node)| node));
+        if all.iter().all(|&node| peers.is_missed(node, self.clock.now)) {
+            all.extend(self.in_turn(members().collect(), TRIED_AT_ONCE));
+        }
+        for replica in self.shards.replicas.values() {
+            // An empty replica has no descriptor yet, and one that lags has an old one.
+            let known = [Some(&replica.shard), map.shard(replica.shard.id)]
+                .into_iter()
+                .flatten();
+            all.extend(known.flat_map(|shard| &shard.replicas).map(|replica| replica.node));
+        }
+        all.extend(peers.unknown(map));
+        // Certificates are renewed over a connection to a node with the CA's key.
+        let signers = Vec::from_iter(members().filter(|info| info.signs));
+        let connected = signers
+            .iter()
+            .map(|info| info.id)
+            .filter(|&node| peers.is_connected(node));
+        match connected.min_by_key(|node| !all.contains(node)) {
+            _ if self.config.signs => {}
+            Some(signer) => _ = all.insert(signer),
+            None => all.extend(self.in_turn(signers, 1)),
+        }
+        all.remove(&self.config.node);
+        Some(all)
+    }
+
+    /// A choice that differs between nodes, and moves on over time.
+    fn in_turn(&self, nodes: Vec<&NodeInfo>, count: usize) -> Vec<NodeId> {
+        let turn = (self.clock.now.0 / TRY_FOR.0).wrapping_add(self.config.node.0);
+        let first = (turn as usize).wrapping_mul(count) % nodes.len().max(1);
+        nodes
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(count)
+            .map(|info| info.id)
+            .collect()
+    }
+}
