@@ -275,7 +275,7 @@ impl Cluster {
 
     /// How it stands with messages between entities. Each shard's are counted by its leader, so without one some are missing.
     pub(crate) fn messages(&self) -> Messages {
-        let is_led = self.in_order().iter().all(|health| health.leader.is_some());
+        let is_led = self.shards.values().all(|shard| self.health_of(shard).leader.is_some());
         let counted = |name: &str| {
             let of = move |status: &NodeStatus| {
                 let mut counters = status.counters.iter();

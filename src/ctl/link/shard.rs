@@ -139,6 +139,19 @@ fn said(status: Option<&NodeStatus>, shard: ShardId) -> Said<'_> {
     }
 }
 
+/// Entries that the slowest copy is behind. What copies say that do not answer is what the leader knows of them.
+fn lag(all: &[(&ReplicaDescriptor, Said<'_>)], leader: &ReplicaStatus) -> u64 {
+    let has = |(replica, said): &(&ReplicaDescriptor, Said<'_>)| match said {
+        Said::Copy(status) => Some(status.applied),
+        _ => {
+            let known = leader.matched.iter().find(|(node, _)| *node == replica.node);
+            known.map(|(_, matched)| *matched)
+        }
+    };
+    let slowest = all.iter().filter_map(has).min();
+    slowest.map_or(0, |applied| leader.committed.saturating_sub(applied))
+}
+
 impl Cluster {
     /// Whether a majority of a shard's voters is on nodes that answered. Without it a copy that says that it leads may only remember.
     fn can_be_led(&self, shard: &ShardDescriptor) -> bool {
@@ -178,12 +191,13 @@ impl Cluster {
     }
 
     pub(crate) fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
-        let of = |replica: &ReplicaDescriptor| said(self.answered.get(&replica.node), shard.id);
+        let of = |replica: &'a ReplicaDescriptor| (replica, said(self.answered.get(&replica.node), shard.id));
+        let all = Vec::from_iter(shard.replicas.iter().map(of));
         let (mut quarantined, mut absent, mut untold, mut voters) = (0, 0, 0, 0);
         let (mut without_files, mut sound) = (0, Vec::new());
-        for replica in shard.replicas.iter().filter(|replica| replica.role.votes()) {
+        for (replica, said) in all.iter().filter(|(replica, _)| replica.role.votes()) {
             voters += 1;
-            match of(replica) {
+            match said {
                 Said::Copy(copy) if matches!(copy.state.as_str(), "recovering" | "diverged") => {}
                 Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
                 Said::Copy(_) if self.has_lost_files(replica.node) => without_files += 1,
@@ -194,11 +208,10 @@ impl Cluster {
             }
         }
         let copies = || {
-            let told = |replica: &ReplicaDescriptor| match of(replica) {
-                Said::Copy(status) => Some((replica.node, status)),
+            all.iter().filter_map(|(replica, said)| match said {
+                Said::Copy(status) => Some((replica.node, *status)),
                 _ => None,
-            };
-            shard.replicas.iter().filter_map(told)
+            })
         };
         // Two may think so for a moment; the higher term is right.
         let leader = copies()
@@ -232,7 +245,7 @@ impl Cluster {
             takes_stale: self.takes_stale,
             deleted: leader.and_then(|(node, _)| self.counters_of(node).deleted(shard.id)),
             is_closing: is_closing(shard.range.service()),
-            lag: leader.map(|(_, leader)| self.lag(shard, leader)),
+            lag: leader.map(|(_, leader)| lag(&all, leader)),
             leaderless_ms: leaderless_ms.filter(|_| leader.is_none()),
             is_leaderless_longer: has_just_started,
         }
@@ -261,19 +274,6 @@ impl Cluster {
                 _ => return all - nodes.len(),
             }
         }
-    }
-
-    /// Entries that the slowest copy is behind. What copies say that do not answer is what the leader knows of them.
-    fn lag(&self, shard: &ShardDescriptor, leader: &ReplicaStatus) -> u64 {
-        let has = |replica: &ReplicaDescriptor| match said(self.answered.get(&replica.node), shard.id) {
-            Said::Copy(status) => Some(status.applied),
-            _ => {
-                let known = leader.matched.iter().find(|(node, _)| *node == replica.node);
-                known.map(|(_, matched)| *matched)
-            }
-        };
-        let slowest = shard.replicas.iter().filter_map(has).min();
-        slowest.map_or(0, |applied| leader.committed.saturating_sub(applied))
     }
 
     /// Zones that may still go, whichever they are, before a shard refuses writes.
