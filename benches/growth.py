@@ -228,9 +228,9 @@ def shardmap() -> None:
             while not held(cluster):
                 time.sleep(0.05)
             first, began = held(cluster), time.monotonic()
-            # A new node's share of 300 shards is 225 replicas.
-            while (last := held(cluster)) < count * 2 // 3 and time.monotonic() < began + 20:
-                time.sleep(0.25)
+            # The new node shares a zone with another one, so it gets half of the shards.
+            while (last := held(cluster)) < count * 0.45 and time.monotonic() < began + 20:
+                time.sleep(0.1 if count < 1_000 else 5)
             rate = (last - first) / (time.monotonic() - began)
             print(f"{count} shards: status takes {status_ms:.0f} ms of CPU, a new node gets {rate:.0f} replicas/s")
 

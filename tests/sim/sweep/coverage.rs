@@ -53,6 +53,10 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             }
             counts
         }
+        Kind::Large => {
+            let held = sum(|run| run.marks.contains_key(&Mark::HeldForDial).into());
+            vec![("runs with a request that waits for its connection", held, runs / 4)]
+        }
         Kind::Hashed => vec![("merges", merges, 0)],
         Kind::Stragglers => {
             let complete = sum(|run| {

@@ -47,6 +47,7 @@ impl ShardGroup {
             counters: Counters::default(),
             shards: Shards::default(),
             commit_indexes: Default::default(),
+            raft_peers: Default::default(),
             requests: Requests::new(next_forward),
             integrity: Integrity::new(now),
             recovery: Recovery::load(names.u64(..), state)?,

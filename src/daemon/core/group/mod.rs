@@ -63,6 +63,7 @@ pub(crate) struct ShardGroup {
     pub(crate) cluster: Cluster,
     pub(crate) shards: Shards,
     commit_indexes: commit_indexes::CommitIndexes,
+    raft_peers: neighbours::RaftPeers,
     pub(crate) requests: Requests,
     pub(crate) integrity: Integrity,
     pub(crate) recovery: Recovery,

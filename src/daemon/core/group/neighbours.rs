@@ -2,9 +2,11 @@
 use std::collections::BTreeSet;
 
 use super::ShardGroup;
+use super::shards::Shards;
+use super::shards::watch::Cursor;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::level;
-use isx_protocol::shard_map::NodeInfo;
+use isx_protocol::shard_map::{NodeInfo, ShardMap};
 use isx_state::limits::MESH_NODES_MAX;
 use isx_state::time::Span;
 
@@ -12,6 +14,35 @@ use isx_state::time::Span;
 const TRY_FOR: Span = Span::secs(5);
 /// How many members it tries at a time for the directory.
 const TRIED_AT_ONCE: usize = 3;
+
+/// The nodes that share a shard with this one.
+#[derive(Debug, Default)]
+pub(super) struct RaftPeers {
+    cursor: Cursor,
+    /// Those of the last complete scan, and of the one under way.
+    found: [BTreeSet<NodeId>; 2],
+}
+
+impl RaftPeers {
+    fn scan(&mut self, shards: &Shards, map: &ShardMap) -> BTreeSet<NodeId> {
+        for shard in self
+            .cursor
+            .next(|from| shards.replicas.range(from..).map(|(&shard, _)| shard))
+        {
+            // An empty replica has no descriptor yet, and one that lags has an old one.
+            let known = [
+                shards.replicas.get(&shard).map(|replica| &replica.shard),
+                map.shard(shard),
+            ];
+            let replicas = known.into_iter().flatten().flat_map(|shard| &shard.replicas);
+            self.found[1].extend(replicas.map(|replica| replica.node));
+        }
+        if self.cursor.is_at_start() {
+            self.found[0] = std::mem::take(&mut self.found[1]);
+        }
+        &self.found[0] | &self.found[1]
+    }
+}
 
 impl ShardGroup {
     pub(crate) fn renew_links(&mut self) {
@@ -22,7 +53,7 @@ impl ShardGroup {
     }
 
     /// `None` stands for all members.
-    fn neighbours(&self) -> Option<BTreeSet<NodeId>> {
+    fn neighbours(&mut self) -> Option<BTreeSet<NodeId>> {
         let (map, peers) = (&self.cluster.map, &self.cluster.peers);
         let members = || map.nodes.values().filter(|info| info.membership.is_member());
         // The directory's nodes judge all others. A recovering replica may not know its voters.
@@ -45,13 +76,7 @@ impl ShardGroup {
         if all.iter().all(|&node| peers.is_missed(node, self.clock.now)) {
             all.extend(self.in_turn(members().collect(), TRIED_AT_ONCE));
         }
-        for replica in self.shards.replicas.values() {
-            // An empty replica has no descriptor yet, and one that lags has an old one.
-            let known = [Some(&replica.shard), map.shard(replica.shard.id)]
-                .into_iter()
-                .flatten();
-            all.extend(known.flat_map(|shard| &shard.replicas).map(|replica| replica.node));
-        }
+        all.extend(self.raft_peers.scan(&self.shards, map));
         all.extend(peers.unknown(map));
         // Certificates are renewed over a connection to a node with the CA's key.
         let signers = Vec::from_iter(members().filter(|info| info.signs));

@@ -1,5 +1,6 @@
 //! What a pass does to the cluster as it will be. Each change is a step of the plan.
 use super::{Draft, NONE};
+use crate::price::copy_units;
 use crate::steps::{Step, StepKind, Why};
 
 impl Draft<'_> {
@@ -32,7 +33,7 @@ impl Draft<'_> {
         if let Some(source) = source {
             let source = &mut self.node[source as usize];
             source.sent += bytes;
-            source.steps += 1;
+            source.units += u64::from(copy_units(bytes));
         }
         let is_new = self.copies[shard].put(node, true, true);
         debug_assert!(is_new, "room for one more copy was checked");
@@ -43,7 +44,7 @@ impl Draft<'_> {
             node.used = node.used.saturating_add(bytes);
             node.peak = node.peak.max(node.used);
             node.received += bytes;
-            node.steps += 1;
+            node.units += u64::from(copy_units(bytes));
         });
     }
 
@@ -120,7 +121,7 @@ impl Draft<'_> {
             }
         }
         self.depart(shard, node);
-        self.node[node as usize].steps += 1;
+        self.node[node as usize].units += u64::from(copy_units(self.bytes_of(shard)));
         let id = self.node[node as usize].id;
         self.step(shard, StepKind::RemoveReplica { node: id }, why, 0);
     }

@@ -455,7 +455,8 @@ impl<'v> Draft<'v> {
         let pace = self.view.settings.pace;
         let of = |node: &NodeDraft| {
             let copying = node.sent.max(node.received) / (pace.bytes_per_second() / 1000).max(1);
-            copying.max(node.steps * STEP_MS / u64::from(pace.copies_per_node()))
+            let steps = node.units.div_ceil(super::price::UNITS_PER_COPY.into());
+            copying.max(steps * STEP_MS / u64::from(pace.copies_per_node()))
         };
         let busiest = self.node.iter().map(of).max().unwrap_or(0);
         let light = self.steps.iter().filter(|step| step.receiver().is_none()).count() as u64;

@@ -28,7 +28,8 @@ pub(crate) struct NodeDraft {
     pub total: u64,
     pub(super) sent: u64,
     pub(super) received: u64,
-    pub(super) steps: u64,
+    /// The size of its steps, by [`copy_units`](crate::price::copy_units).
+    pub(super) units: u64,
 }
 
 /// In what nodes are compared.
@@ -64,7 +65,7 @@ impl NodeDraft {
             total: member.disk_total,
             sent: 0,
             received: 0,
-            steps: 0,
+            units: 0,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{AskedKind, Asks, Conductor, RETRY_AFTER, Seen};
+use crate::cluster::clockwork::is_due;
 use crate::waiting::Waiting;
 use crate::waiting::step_id;
 use isx_protocol::error::{Code, WireError};
@@ -168,6 +169,13 @@ impl Conductor {
 
     /// Opens shards that are closed for a drop that was given up.
     fn open_again(&mut self, see: &Seen<'_>, out: &mut Asks) {
+        if !is_due(
+            &mut self.last_reopening,
+            see.pause(REOPEN_EVERY_PER_THOUSAND),
+            see.now(),
+        ) {
+            return;
+        }
         let directory = see.directory;
         let Some(proof) = directory.map.shard(DIRECTORY_SHARD).cloned() else {
             return;
@@ -283,3 +291,4 @@ const DROP_FOR: Span = Span::secs(10);
 const NOT_ALL_KNOWN: &str = "not all of its shards were known to be closed in time";
 const FINISH_TOPIC: u64 = 2 << 40;
 const CANCEL_TOPIC: u64 = 3 << 40;
+const REOPEN_EVERY_PER_THOUSAND: Span = Span::millis(50);

@@ -71,6 +71,7 @@ pub(crate) struct Conductor {
     planned_from: PlannedFrom,
     queue: pacing::MoveQueue,
     last_strays: Time,
+    last_reopening: Time,
     last_hand_over: Time,
     /// How often own loads were looked at.
     own_looked: u64,

@@ -57,13 +57,17 @@ pub(crate) fn refusal(replica: &Replica) -> Option<WireError> {
 
 /// Entries that copies on this node can't apply.
 pub(crate) fn here(shards: &Shards) -> Vec<BlockedEntry> {
-    let blocked = shards.replicas.values().filter_map(|replica| replica.blocked());
+    let noted = shards.watch.blocked.iter();
+    let blocked = noted.filter_map(|shard| shards.replicas.get(shard)?.blocked());
     blocked.map(|blocked| blocked.at).collect()
 }
 
 /// A copy that leads and can't go on hands over to one that can.
 pub(crate) fn hand_over(shards: &mut Shards, alive: &BTreeSet<NodeId>, peers: &Peers, now: Time) {
-    for replica in shards.replicas.values_mut().filter(|replica| replica.is_leader()) {
+    for shard in &shards.watch.blocked {
+        let Some(replica) = shards.replicas.get_mut(shard).filter(|replica| replica.is_leader()) else {
+            continue;
+        };
         let Some(blocked) = replica.blocked() else {
             continue;
         };

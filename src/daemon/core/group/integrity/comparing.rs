@@ -144,7 +144,9 @@ impl Integrity {
             }
         }
         let mut due: Vec<(bool, Time, &Replica)> = Vec::new();
-        for replica in shards.leaders() {
+        let next = self.due_scan.next(|from| shards.watch.led.range(from..).copied());
+        let next = next.iter().filter_map(|shard| shards.replicas.get(shard));
+        for replica in next.filter(|replica| replica.is_leader()) {
             let shard = &replica.shard;
             if !is_comparable(replica) || self.passes.contains_key(&shard.id) {
                 continue;
@@ -175,7 +177,9 @@ impl Integrity {
             self.passes.insert(replica.shard.id, Pass::new(replica.term(), now));
         }
         let is_led = |shard: &ShardId| shards.replicas.get(shard).is_some_and(Replica::is_leader);
-        self.compared.retain(|shard, _| is_led(shard));
+        if self.due_scan.is_at_start() {
+            self.compared.retain(|shard, _| is_led(shard));
+        }
     }
 
     /// Whether this leader has read all replicas that are not quarantined from end to end since the shard last changed, and

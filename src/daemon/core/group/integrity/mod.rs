@@ -24,6 +24,8 @@ pub(crate) struct Integrity {
     passes: BTreeMap<ShardId, pass::Pass>,
     /// How that ended last.
     compared: BTreeMap<ShardId, comparing::Compared>,
+    /// Where the search for due comparisons continues.
+    due_scan: crate::group::shards::watch::Cursor,
     /// Slices that the driver sums up, by shard and index: the replica, and the node that asked.
     summing: BTreeMap<(ShardId, u64), (ReplicaId, NodeId)>,
     /// Shards whose replica on this node is damaged or quarantined.
@@ -48,6 +50,7 @@ impl Integrity {
             started: now,
             passes: BTreeMap::new(),
             compared: BTreeMap::new(),
+            due_scan: Default::default(),
             summing: BTreeMap::new(),
             ailing: BTreeSet::new(),
             skips_heeded: 0,

@@ -65,6 +65,7 @@ impl Shards {
             ("awake", &watch.awake, !replica.is_asleep()),
             ("leading", &watch.led, replica.is_leader()),
             ("unsynced", &watch.unsynced, !replica.is_idle()),
+            ("blocked", &watch.blocked, replica.blocked().is_some()),
             ("frozen", &watch.sealed, replica.shard.sealed.is_some()),
         ] {
             let noted = noted.contains(&shard);

@@ -39,7 +39,7 @@ mod support;
 mod tails;
 mod ticks;
 pub(crate) mod unseal;
-mod watch;
+pub(crate) mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -96,6 +96,7 @@ pub(crate) struct Shards {
     pub(crate) condemned: BTreeMap<ShardId, &'static str>,
     /// The map, the directory's word and the copies at which condemned copies were last looked for.
     condemned_at: (u64, u64, u64),
+    condemned_scan: watch::Cursor,
     /// Shards whose copy's destruction is not on disk yet.
     pub(crate) burying: BTreeSet<ShardId>,
     /// Installs under way, and the copies that are destroyed with each.

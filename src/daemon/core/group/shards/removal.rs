@@ -20,14 +20,21 @@ impl Shards {
     pub(crate) fn find_condemned(&mut self, told: &ShardMap, map: &ShardMap) {
         // A copy is proven superfluous by what the map, the directory and the copies beside it say: the same says the same.
         let seen = (told.changes(), map.changes(), self.watch.changes);
-        if std::mem::replace(&mut self.condemned_at, seen) == seen {
+        if self.condemned_scan.is_at_start() && std::mem::replace(&mut self.condemned_at, seen) == seen {
             return;
         }
         let mut found = Vec::new();
-        for (&shard, replica) in self.replicas.iter() {
-            if self.condemned.contains_key(&shard) {
+        for shard in self
+            .condemned_scan
+            .next(|from| self.replicas.range(from..).map(|(&shard, _)| shard))
+        {
+            let Some(replica) = self
+                .replicas
+                .get(&shard)
+                .filter(|_| !self.condemned.contains_key(&shard))
+            else {
                 continue;
-            }
+            };
             if replica.is_behind_its_log() && !replica.is_installing() {
                 // After a restart other copies may yet have to be born of it.
                 self.condemned_at = (0, 0, 0);

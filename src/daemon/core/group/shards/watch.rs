@@ -16,6 +16,25 @@ use isx_protocol::shard_map::ShardDescriptor;
 use isx_state::stored::LogSeq;
 use isx_state::time::Time;
 
+/// Where a periodic scan continues. It takes several calls on a node with many replicas, so that no call holds up requests.
+#[derive(Debug, Default)]
+pub(crate) struct Cursor(ShardId);
+
+impl Cursor {
+    /// Whether the last scan is complete.
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.0 == ShardId::default()
+    }
+
+    /// The next shards. `from` lists them in order, from an id on.
+    pub(crate) fn next<I: Iterator<Item = ShardId>>(&mut self, from: impl FnOnce(ShardId) -> I) -> Vec<ShardId> {
+        let mut rest = from(self.0);
+        let next = rest.by_ref().take(SCANNED_AT_ONCE).collect();
+        self.0 = rest.next().unwrap_or_default();
+        next
+    }
+}
+
 /// Replicas by what they are noted for.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
@@ -31,6 +50,8 @@ pub(crate) struct Watch {
     pub(crate) sending: BTreeSet<ShardId>,
     /// Stand still for a merge.
     pub(crate) sealed: BTreeSet<ShardId>,
+    /// Stand before an entry that they cannot apply.
+    pub(crate) blocked: BTreeSet<ShardId>,
     /// Led here, and perhaps at an epoch that the directory has not heard of.
     untold: BTreeSet<ShardId>,
     /// Grows when a copy comes, goes, or its shard changes.
@@ -42,6 +63,10 @@ impl Watch {
     fn note(&mut self, replica: &mut Replica) {
         let shard = replica.shard.id;
         self.busy.extend(replica.has_requests().then_some(shard));
+        match replica.blocked() {
+            Some(_) => self.blocked.insert(shard),
+            None => self.blocked.remove(&shard),
+        };
         let (now, before) = replica.note_standing();
         if before == now {
             return;
@@ -74,6 +99,7 @@ impl Watch {
             &mut self.unsynced,
             &mut self.sending,
             &mut self.sealed,
+            &mut self.blocked,
             &mut self.untold,
         ] {
             set.remove(&shard);
@@ -233,9 +259,30 @@ impl Shards {
     }
 }
 
+/// Each replica costs a scan about a microsecond.
+const SCANNED_AT_ONCE: usize = 2_048;
 /// Shards that one report tells news of.
 const NEWS_MAX: usize = 256;
 /// Leaderships handed over at a time.
 const HAND_OVERS_AT_ONCE: usize = 200;
 /// Awake shards that one report names at most.
 const AWAKE_TOLD_MAX: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_visits_each_shard_once_per_scan() {
+        let all = BTreeSet::from_iter((0..2 * SCANNED_AT_ONCE as u64 + 1).map(|id| ShardId(3 * id)));
+        let mut cursor = Cursor::default();
+        for _ in 0..2 {
+            let calls = [false, false, true].map(|is_last| {
+                let next = cursor.next(|from| all.range(from..).copied());
+                assert_eq!(cursor.is_at_start(), is_last);
+                next
+            });
+            assert!(calls.iter().flatten().eq(&all));
+        }
+    }
+}
