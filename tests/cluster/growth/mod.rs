@@ -13,6 +13,7 @@ fn a_prefix_is_deleted_and_a_service_is_dropped_with_its_data() {
     let home = Sandbox::with_nodes(1, "");
     run(&home, "delete_prefix");
     run(&home, "drop_with_data 5000");
+    run(&home, "drop_with_undeclared_index");
 }
 
 mod sweep {

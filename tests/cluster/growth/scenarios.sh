@@ -52,6 +52,16 @@ drop_with_data() {
     [ -z "$(isxctl shard list -o plain --columns SERVICE | grep big)" ]
 }
 
+drop_with_undeclared_index() {
+    isxctl service create u --replicas 1 --schema - <<< $'service = "u"\nfields.a = { type = "integer", index = true }'
+    for key in j k; do isxctl entity u put $key --data '{"a":1}'; done
+    await 'isxctl entity u list --where a=1 -o name | grep k'
+    isxctl schema apply -f - --yes <<< $'service = "u"\nfields.a = { type = "integer" }'
+    isxctl entity u delete j --yes
+    says 'dropped, with 1 entity' isxctl service drop u --with-data --confirm u --timeout 60s
+    [ -z "$(isxctl shard list -o plain --columns SERVICE | grep -E '^u(\.|$)')" ]
+}
+
 make_family() {
     cat > parent.toml <<'END'
 service = "campaign"

@@ -344,6 +344,26 @@ async fn compare_with(
     report(env, &work, &tally, wish, dry_run)
 }
 
+/// Has the deleted entities of `service` retract the entries that an index still holds, and returns how many it found.
+pub(crate) async fn clear(env: &Environment, client: &Client, service: &str, name: &str) -> Result<u64, CtlError> {
+    let work = Arc::new(Work {
+        client: client.clone(),
+        service: service.to_owned(),
+        name: name.to_owned(),
+        field: None,
+        level: client.index_state(service).await?.level,
+        limit: env.global.timeout,
+        mends: true,
+    });
+    let (bar, mut tally) = (
+        env.progress(None, "{spinner} {pos} entries, {elapsed}"),
+        Tally::default(),
+    );
+    let done = walk(&work, "", &mut tally, &bar).await;
+    bar.finish_and_clear();
+    done.map(|()| tally.rows)
+}
+
 fn report(env: &Environment, work: &Work, tally: &Tally, wish: Wish, dry_run: bool) -> Ended {
     let faults = tally.missing + tally.stale;
     let name = &work.name;

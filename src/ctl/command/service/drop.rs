@@ -107,7 +107,7 @@ async fn drop_with_data(env: &Environment, client: &Client, name: &str, dry_run:
                 error.exit = exit::PARTLY;
             }
             error.causes.push(format!(
-                "{} of {name} were deleted, and the drop has not finished",
+                "the drop deleted {} of {name}, and has not finished",
                 entities(count)
             ));
             error.with_committed(Committed::Yes).next(env.again(&[], &[]))
@@ -183,6 +183,25 @@ async fn drop_emptied(
     service: &ServiceInfo,
 ) -> Result<(), CtlError> {
     let (name, limit) = (service.name.as_str(), env.global.timeout.max(DRAINS_WITHIN));
+    until_drained(client, name, limit).await?;
+    let indexes: Vec<&ServiceInfo> = indexes_of(map, name).collect();
+    // A delete leaves its entries in an index that the schema no longer declares.
+    for index in &indexes {
+        if crate::command::index::clear(env, client, name, &index.name).await? > 0 {
+            until_drained(client, name, limit).await?;
+        }
+    }
+    if !indexes.is_empty() {
+        clear_schema(client, name, false).await?;
+    }
+    for service in indexes.into_iter().chain([service]) {
+        ask_drop(client, service, false).await?;
+        until_dropped(client, service, limit).await?;
+    }
+    Ok(())
+}
+
+async fn until_drained(client: &Client, name: &str, limit: Duration) -> Result<(), CtlError> {
     waiting::wait_for("the messages of the deleted entities");
     let deadline = Instant::now() + limit;
     while let Err(error) = try_closing(client, &client.map().await?, name).await {
@@ -201,14 +220,6 @@ async fn drop_emptied(
             return Err(error);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
-    }
-    let indexes: Vec<&ServiceInfo> = indexes_of(map, name).collect();
-    if !indexes.is_empty() {
-        clear_schema(client, name, false).await?;
-    }
-    for service in indexes.into_iter().chain([service]) {
-        ask_drop(client, service, false).await?;
-        until_dropped(client, service, limit).await?;
     }
     Ok(())
 }
