@@ -184,7 +184,9 @@ fn network(cluster: &Cluster, id: NodeId, host: &Host) -> Found {
         );
         return found(detail, true, "look for drops with `netstat -su` and `ip -s link`");
     }
-    let mut detail = match others().count() {
+    let unused = others().filter(|&other| !needs(cluster, id, other)).count();
+    let mut detail = match others().count() - unused {
+        count if unused > 0 => format!("hears {count} others, and has not checked the {unused} that it does not use"),
         count if count + 1 < cluster.members() => format!("hears {count} of {} others", cluster.members() - 1),
         count => format!("hears all {count} others"),
     };

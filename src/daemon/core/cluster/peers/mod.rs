@@ -207,7 +207,10 @@ impl Peers {
             if self.standings.is_refused(info.id, map) {
                 reasons.add(WaitCode::NodeRefused, of);
             } else if !reasons.alive.contains(&info.id) && self.is_missed(info.id, reasons.now) {
-                reasons.add(WaitCode::NodeSilent, of).since(since);
+                let watched = self.links.neighbours().and(self.links.watched_since(info.id));
+                reasons
+                    .add(WaitCode::NodeSilent, of)
+                    .since(watched.map_or(since, |watched| watched.max(since)));
             }
         }
     }
