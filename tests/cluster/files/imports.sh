@@ -191,7 +191,7 @@ children_beside_a_lost_shard() {
     settle
     lines "service = 'crew'" "child_relation.hands = { service = 'hand', on_delete = 'cascade' }" > crew.toml
     lines "service = 'hand'" "parent_relation.crew.service = 'crew'" "fields.age.type = 'integer'" > hand.toml
-    create crew; create hand --replicas 1 --cuts m,n
+    isxctl service create crew; create hand --cuts m,n
     isxctl schema apply -f crew.toml -f hand.toml
     lines '{"key":"a1","document":{"age":1}}' '{"key":"z1","document":{"age":1}}' | isxctl entity hand import -
     isxctl dev kill "$(isxctl shard list -o plain --columns LEADER --service hand --filter START=m)"
