@@ -183,7 +183,8 @@ pub(crate) async fn audited(
     sample: Option<usize>,
 ) -> Result<Found, CtlError> {
     let side = of.map(|service| Side::Service(service.to_owned()));
-    let own: BTreeSet<String> = ranges(client, side.as_ref())?
+    let own: BTreeSet<String> = ranges(client, side.as_ref())
+        .await?
         .into_iter()
         .map(|(from, _)| from.parts().0.to_owned())
         .collect();
@@ -192,7 +193,7 @@ pub(crate) async fn audited(
     // By either end: holder, then requester.
     let mut tentative: Sample<Pair> = Sample::new(sample);
     // What is sent to the service is told by its senders, which may be any.
-    for (from, to) in ranges(client, None)? {
+    for (from, to) in ranges(client, None).await? {
         bar.set_message(format!("reading what {} sends", from.parts().0));
         let mut take = |item: ActivityItem| {
             let is_wanted = |position: &Position| of.is_none_or(|of| position.parts().0 == of);

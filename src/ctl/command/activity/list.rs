@@ -81,8 +81,9 @@ pub(crate) async fn walk(
 }
 
 /// The ranges of all shards that hold what is wanted, in their order.
-pub(crate) fn ranges(client: &Client, of: Option<&Side>) -> Result<Vec<(Position, Position)>, CtlError> {
-    let map = client.cached_map();
+pub(crate) async fn ranges(client: &Client, of: Option<&Side>) -> Result<Vec<(Position, Position)>, CtlError> {
+    // The cached map of a large cluster is incomplete.
+    let map = client.map().await?;
     if map.shards.is_empty() {
         let text = "the shards are not known: no node said which there are";
         return Err(CtlError::new(exit::UNREACHABLE, text).next("isxctl status"));
@@ -160,7 +161,7 @@ pub(crate) async fn list(env: &Environment, wanted: Wanted) -> Ended {
         }
         None => Ok(()),
     };
-    let ranges = ranges(&client, wanted.of.as_ref());
+    let ranges = ranges(&client, wanted.of.as_ref()).await;
     let range_count = ranges.as_ref().map_or(0, Vec::len);
     let listed = match ranges {
         Err(error) => Err(error),

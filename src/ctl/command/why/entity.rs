@@ -70,7 +70,7 @@ pub(super) async fn explain(
     // A receiver does not know what is on its way to it: all senders are asked, for their pairs that wait.
     let senders = match partner {
         Some(partner) => vec![range_of(entity), range_of(partner)],
-        None => ranges(client, None).unwrap_or_default(),
+        None => ranges(client, None).await.unwrap_or_default(),
     };
     // A user with a scope sees only the shards of its services, and with a key prefix may not list a whole shard.
     let misses_senders = cluster.is_scoped && partner.is_none();

@@ -156,6 +156,13 @@ nothing_is_lost() {
     holds campaign 00 {}; holds later a {}
     everything | grep -v '"key":"00"' | diff - before
 }
+# The map that a client gets when it connects ends before the sender's shard.
+last_shard_is_searched() {
+    isx profile put zzzz --data {}
+    isx profile send zzzz --to campaign/absent --action ping
+    await 'isx activity list --parked --of profile/zzzz | grep campaign/absent'
+    isx activity list --parked | grep profile/zzzz
+}
 
 # `last_revocation` needs 9,999 revoked keys.
 last_revocation() {

@@ -105,6 +105,7 @@ fn a_cluster_of_16_384_initial_shards_grows_and_loses_nothing() {
     for step in ["founding 16384", "more_shards 16384", "restart", "nothing_is_lost"] {
         run(&home, step);
     }
+    run(&home, "last_shard_is_searched");
 }
 
 #[test]
