@@ -65,12 +65,17 @@ impl Media {
 
     /// Damages the log's last record, unless a checkpoint covers it or the log would end before write `keep`.
     pub fn damage_tail(&self, chance: u64, keep: LogSeq) -> bool {
+        // On a node that has never held a replica, the latest write is the file's header.
+        let has_no_record = || {
+            let undamaged = self.disk.image().open(self.check);
+            undamaged.is_ok_and(|opened| opened.recovered.last_seq == LogSeq(0))
+        };
         let trial = self.disk.image();
         trial.damage_log_tail(chance);
         let opens = match trial.open(self.check) {
             Ok(opened) => opened.recovered.last_seq >= keep,
             // The latest write began a segment or sealed one, which is no last record. Any other error fails the next start.
-            Err(OpenError::Damaged { source, .. }) => !source.to_string().contains("segment"),
+            Err(OpenError::Damaged { source, .. }) => !source.to_string().contains("segment") && !has_no_record(),
             Err(error) => !matches!(error, OpenError::LogBehind { .. }),
         };
         if opens {
