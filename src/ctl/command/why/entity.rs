@@ -69,9 +69,10 @@ pub(super) async fn explain(
     let range_of = |end: &Position| (end.clone(), end.successor());
     // A receiver does not know what is on its way to it: all senders are asked, for their pairs that wait.
     let senders = match partner {
-        Some(partner) => vec![range_of(entity), range_of(partner)],
-        None => ranges(client, None).await.unwrap_or_default(),
+        Some(partner) => Some(vec![range_of(entity), range_of(partner)]),
+        None => timeout(patience, ranges(client, None)).await.ok().and_then(Result::ok),
     };
+    let (knows_senders, senders) = (senders.is_some(), senders.unwrap_or_default());
     // A user with a scope sees only the shards of its services, and with a key prefix may not list a whole shard.
     let misses_senders = cluster.is_scoped && partner.is_none();
     let own_range = Vec::from_iter(misses_senders.then(|| range_of(entity)));
@@ -87,7 +88,7 @@ pub(super) async fn explain(
         pairs.splice(..0, own);
     }
     let (held, asked) = (held.ok().flatten(), asked.ok().flatten());
-    is_whole &= held.is_some() && asked.is_some() && inboxes.is_some();
+    is_whole &= knows_senders && held.is_some() && asked.is_some() && inboxes.is_some();
     causes.extend(inboxes.into_iter().flatten());
     // A shard's parked messages matter only if they are this entity's, and then its pairs name the remedy.
     let knows_own_pairs = is_whole || misses_senders && is_own_whole;
