@@ -198,6 +198,11 @@ children_beside_a_lost_shard() {
     await 'isxctl entity crew list && isxctl schema show hand'
     lines "{\"key\":\"c\",\"document\":{\"hands\":[$(seq -s, -f '{"key":"a%g"}' 200),{\"key\":\"z1\"}]}}" > crew
     says 'hands\[\].age. \(2 entities\)' isxctl entity crew import crew --dry-run --timeout 3s
+
+    lines '{"key":"c","document":{"hands":[{"key":"m1"}]}}' > lost
+    if isxctl entity crew import lost --timeout 1s --patience 6s 2> stopped; then return 1; fi
+    says '^1$' grep -c '^note: retrying .* up to 6s.*reading the child hand/m1' stopped
+    says 'stopped before line 1: not done within ([6-9]|[1-9][0-9])s.*reading the child hand/m1' cat stopped
 }
 
 many_lost_fields() {

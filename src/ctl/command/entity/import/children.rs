@@ -7,6 +7,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, Semaphore};
 
 use super::affected::{self, Losses};
+use super::put::while_reading;
 use super::shapes::{Shape, Shapes};
 use crate::command::entity::children::schema_of;
 use crate::error::CtlError;
@@ -228,7 +229,7 @@ impl StoredChildren {
     async fn read(&self, parent: &Write, child: &Child<'_>, schema: &Schema) -> Result<Losses, ClientError> {
         match self.client.get(&schema.service, child.key()).await {
             Ok(Some(old)) => Ok(child.losses(parent, &old.document, old.expires_ms, schema)),
-            Err(error) if !is_unreadable(&error) => Err(error),
+            Err(error) if !is_unreadable(&error) => Err(while_reading(error, "child", &schema.service, child.key())),
             _ => Ok(Losses::default()),
         }
     }

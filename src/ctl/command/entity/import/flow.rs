@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::mpsc::Receiver;
+use tokio::sync::mpsc::{self, Receiver};
 use tokio::task::JoinSet;
 
 use super::Plan;
@@ -34,6 +34,8 @@ pub(super) struct Flow<'a> {
     env: &'a Environment,
     plan: &'a Plan,
     writer: Arc<Writer>,
+    /// Closed after the first reason for a long retry.
+    delays: Receiver<String>,
     mark: Option<Mark>,
     bar: Progress,
     /// The size of an input whose offsets count its own bytes.
@@ -67,6 +69,7 @@ impl<'a> Flow<'a> {
         schema: Option<Schema>,
         stored_children: Option<StoredChildren>,
     ) -> Self {
+        let (report_delay, delays) = mpsc::channel(1);
         let writer = Arc::new(Writer {
             client: client.clone(),
             patience: plan.args.patience,
@@ -74,12 +77,14 @@ impl<'a> Flow<'a> {
             schema,
             stored_children,
             expects_new: true.into(),
+            delays: report_delay,
         });
         let size = mark.as_ref().and_then(|mark| mark.size);
         Self {
             env,
             plan,
             writer,
+            delays,
             mark,
             size,
             bar: env.progress(size, if size.is_some() { BAR } else { SPINNER }),
@@ -121,6 +126,7 @@ impl<'a> Flow<'a> {
             tokio::select! {
                 item = items.recv(), if may_go_on && self.waiting.is_none() && !self.tally.rejects.is_full() => self.take(item)?,
                 Some(ended) = self.in_flight.join_next() => self.count(ended.map_err(|error| unexpected(&error))?),
+                Some(reason) = self.delays.recv(), if !self.delays.is_closed() => self.report_delay(&reason),
                 () = pause => {}
                 _ = interrupts.recv() => self.deadline = Some(Instant::now() + self.deadline.map_or(DRAIN, |_| Duration::ZERO)),
             }
@@ -131,6 +137,13 @@ impl<'a> Flow<'a> {
                 marked = Instant::now();
             }
         }
+    }
+
+    fn report_delay(&mut self, reason: &str) {
+        self.delays.close();
+        let patience = self.plan.args.patience;
+        let note = format!("note: retrying each record for up to {patience:?} (--patience): {reason}");
+        self.bar.suspend(|| self.env.say(&note));
     }
 
     fn is_stopping(&self) -> bool {

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::mpsc::Sender;
 
 use super::affected::{self, Losses};
 use super::children::{self, Child, StoredChildren};
@@ -17,6 +18,8 @@ use isx_protocol::request::{Change, Condition, Entity as Stored, Write};
 use isx_protocol::schema::{Document, Pool, Schema};
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// A record that is retried for this long is reported.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
 const PARENTS_CACHED_MAX: usize = 10_000;
 
 /// A service and a key.
@@ -160,6 +163,14 @@ fn concern(code: Code) -> Concern {
     }
 }
 
+/// Names the related entity whose read timed out, because its shard is not the record's own.
+pub(super) fn while_reading(mut error: ClientError, relation: &str, service: &str, key: &str) -> ClientError {
+    if let ClientError::TimedOut { last, .. } = &mut error {
+        *last = format!("reading the {relation} {service}/{key}: {last}");
+    }
+    error
+}
+
 pub(super) struct Writer {
     pub(super) client: Client,
     pub(super) patience: Duration,
@@ -170,18 +181,20 @@ pub(super) struct Writer {
     pub(super) stored_children: Option<StoredChildren>,
     /// Whether the latest record was new. Such runs need no read: each write requires that its entity is absent.
     pub(super) expects_new: AtomicBool,
+    /// Takes the reasons for long retries, while it has room.
+    pub(super) delays: Sender<String>,
 }
 
 impl Writer {
     /// Retries under the same request id until there is an answer or patience ends.
     pub(super) async fn put(&self, put: &mut Put) -> Outcome {
-        let (until, mut was_unknown) = (Instant::now() + self.patience, false);
+        let (began, mut was_unknown) = (Instant::now(), false);
         let mut may_expect_new = !put.is_repeat;
         loop {
             if put.before.is_none() && may_expect_new && self.expects_new.load(Ordering::Relaxed) {
                 (put.write.condition, put.before) = (Condition::IfAbsent, Some(None));
             }
-            let error = match self.attempt(put, was_unknown).await {
+            let mut error = match self.attempt(put, was_unknown).await {
                 Ok(outcome) => return outcome,
                 Err(error) => error,
             };
@@ -195,6 +208,11 @@ impl Writer {
                 continue;
             }
             was_unknown |= error.is_unknown();
+            let elapsed = began.elapsed();
+            if let ClientError::TimedOut { after, .. } = &mut error {
+                // The client knows only of the last attempt.
+                *after = Duration::from_secs(elapsed.as_secs()).max(*after);
+            }
             let concern = match &error {
                 ClientError::Refused(wire) if isx_protocol::quota::is_refusal(wire) => Concern::All,
                 ClientError::Refused(wire) => concern(wire.code),
@@ -207,7 +225,12 @@ impl Writer {
             match concern {
                 // Of this line: others may have been put.
                 Concern::Line => return Outcome::Rejected(without_claims(error.to_string())),
-                Concern::Moment if Instant::now() < until => tokio::time::sleep(RETRY_AFTER).await,
+                Concern::Moment if elapsed < self.patience => {
+                    if elapsed >= REPORT_AFTER {
+                        _ = self.delays.try_send(without_claims(error.to_string()));
+                    }
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
                 _ if was_unknown => {
                     let why = match error {
                         ClientError::Unknown { last, .. } => last,
@@ -261,10 +284,9 @@ impl Writer {
         if known().contains(parent) {
             return Ok(false);
         }
-        let is_deleted = self
-            .client
-            .history(&parent.0, &parent.1)
-            .await?
+        let history = self.client.history(&parent.0, &parent.1).await;
+        let is_deleted = history
+            .map_err(|error| while_reading(error, "parent", &parent.0, &parent.1))?
             .first()
             .is_some_and(|latest| latest.bytes == 0);
         let mut known = known();
