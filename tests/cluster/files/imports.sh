@@ -203,6 +203,11 @@ children_beside_a_lost_shard() {
     if isxctl entity crew import lost --timeout 1s --patience 6s 2> stopped; then return 1; fi
     says '^1$' grep -c '^note: retrying .* up to 6s.*reading the child hand/m1' stopped
     says 'stopped before line 1: not done within ([6-9]|[1-9][0-9])s.*reading the child hand/m1' cat stopped
+    isxctl entity crew put b --data '{}' --ttl 1h
+    { lines '{"key":"b","document":{}}'; cat lost; } > partly
+    if isxctl entity crew import partly --dry-run --timeout 1s --patience 1s 2> stopped; then return 1; fi
+    says 'would remove .*isx.expires' cat stopped
+    fails 1 '^0$' grep -c -- --merge stopped
 }
 
 many_lost_fields() {

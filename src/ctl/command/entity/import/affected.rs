@@ -164,7 +164,10 @@ fn collect(outer: Option<&Path>, old: &[u8], new: &[u8], is_affected: Test<'_>, 
         match new.field(name) {
             _ if found.len() == PATHS_MAX => return,
             other if is_affected(&path, value, other) => found.push(path.to_string()),
-            Some(other) if value.starts_with('{') => nested.push((path, value, other)),
+            // Text in place of an object is reported by `retyped`. Any other value lacks all of the object's members.
+            Some(other) if value.starts_with('{') && other != "null" && !other.starts_with('"') => {
+                nested.push((path, value, if other.starts_with('{') { other } else { "{}" }));
+            }
             _ => {}
         }
     }
@@ -176,6 +179,24 @@ fn collect(outer: Option<&Path>, old: &[u8], new: &[u8], is_affected: Test<'_>, 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_object_loses_its_members_to_any_value_but_text() {
+        let lost = |new: &str| {
+            removed(
+                br#"{"o":{"x":1,"y":{"z":2}}}"#,
+                format!(r#"{{"o":{new}}}"#).as_bytes(),
+                false,
+                None,
+            )
+        };
+        for new in ["5", "true", "[1]", "{}"] {
+            assert_eq!(lost(new), ["o.x", "o.y"], "{new}");
+        }
+        assert_eq!(lost(r#"{"x":1,"y":0}"#), ["o.y.z"]);
+        assert_eq!(lost("null"), ["o"]);
+        assert!(lost(r#""text""#).is_empty());
+    }
 
     #[test]
     fn a_full_table_displaces_its_deepest_path_and_bounds_each_one() {

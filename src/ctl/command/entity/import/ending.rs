@@ -69,6 +69,9 @@ impl Tally {
     }
 
     pub(super) fn unknown(&mut self, service: &str, line: u64, key: String, id: RequestId, why: String) {
+        // The message names the first line without an outcome, so it needs that line's key.
+        let is_first = self.unknown.iter().all(|&(other, _)| line < other);
+        self.stop.take_if(|stop| is_first && stop.exit == exit::UNKNOWN);
         self.unknown.push((line, id));
         let error = || {
             CtlError::from(ClientError::Unknown {
@@ -172,7 +175,7 @@ impl Tally {
                 ));
             }
         }
-        if self.has_children && !plan.is_dry {
+        if self.has_children && self.done > 0 && !plan.is_dry {
             env.say(
                 "children follow their parents as messages, and may still be refused: isxctl activity list --parked",
             );
@@ -262,8 +265,9 @@ impl Tally {
         Some(match plan.args.rejects {
             Some(_) => error.next(format!("{}   after you correct them in the input", plan.again(&[]))),
             None => error.next(format!(
-                "{}   lists them all",
-                plan.again(&["--rejects", "rejected.jsonl"])
+                "{}   {}lists them all",
+                plan.again(&["--rejects", "rejected.jsonl"]),
+                if plan.is_dry { "" } else { "imports again, and " }
             )),
         })
     }
@@ -284,6 +288,15 @@ fn removal_warning(plan: &Plan, fields: &str, has_children: bool) -> String {
 mod tests {
     use super::*;
     use isx_protocol::error::{Code, WireError};
+
+    #[test]
+    fn the_error_names_the_first_unknown_record() {
+        let mut tally = Tally::default();
+        for line in [4, 2, 3] {
+            tally.unknown("s", line, format!("k{line}"), RequestId::random(), String::new());
+        }
+        assert!(tally.stop.unwrap().message.contains("s/k2"));
+    }
 
     fn rejects(count: usize) -> Rejects {
         let mut rejects = Rejects::default();

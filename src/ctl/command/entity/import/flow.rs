@@ -220,6 +220,7 @@ impl<'a> Flow<'a> {
     fn count(&mut self, (origin, put, outcome): (Origin, Put, Outcome)) {
         let key = put.write.key;
         self.keys.remove(&key);
+        self.tally.has_children |= put.has_children && !matches!(outcome, Outcome::Rejected(_));
         self.deadline = self.deadline.map(|_| Instant::now() + DRAIN);
         match outcome {
             Outcome::Stored { shard, is_new, losses } => {
@@ -227,7 +228,6 @@ impl<'a> Flow<'a> {
                 self.tally.removed.add(losses.removed);
                 self.tally.retyped.add(losses.retyped);
                 self.tally.moved.add(losses.moved);
-                self.tally.has_children |= put.has_children;
                 self.tally.stored(shard, is_new, put.is_repeat.then_some(key));
             }
             Outcome::Rejected(why) => self.tally.rejects.add(origin.place, origin.text, why.into()),
