@@ -19,6 +19,8 @@
 pub mod apply;
 pub mod check;
 mod draft;
+#[doc(hidden)]
+pub mod lanes;
 mod leaders;
 mod load;
 pub mod plan;

@@ -1,0 +1,57 @@
+//! Planning for hosts that run several lanes.
+//!
+//! The planner sees each host as one node, so it never puts two voters on a host, and its zones, disks and tolerance need no
+//! knowledge of lanes. This module then chooses a lane for each of its steps, and adds the moves within hosts.
+//!
+//! A shard's replicas follow its leader into the lanes with the same number. A lane therefore has one Raft peer on each other host.
+mod hosts;
+mod moves;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::hosts::hosts;
+use self::moves::Lanes;
+use super::plan::{self, Goals, Limits, Step};
+use super::view::ClusterView;
+use isx_protocol::id::{NodeId, ShardId};
+
+/// The share of time that each lane's thread works, in thousandths and smoothed like the loads of shards.
+pub type Utilization = BTreeMap<NodeId, u32>;
+
+/// [`plan::next_repairs_and_steps`] for a view whose nodes are lanes.
+pub fn next_steps(
+    view: &ClusterView,
+    utilization: &Utilization,
+    goals: &Goals,
+    running: &[Step],
+    limits: &Limits,
+    requested_ms: Option<u64>,
+    quarantined: &BTreeMap<ShardId, NodeId>,
+) -> Vec<Step> {
+    if view.nodes.iter().all(|node| node.id.lane() == 0) {
+        return plan::next_repairs_and_steps(view, goals, running, limits, requested_ms, quarantined);
+    }
+    let mut lanes = Lanes::new(view, utilization, running);
+    let mut host_view = hosts(view);
+    for shard in &mut host_view.shards {
+        // A merge would undo the split that spread this load.
+        shard.is_sticky |= shard.load > 0 && shard.leader.is_some_and(|host| !lanes.is_quiet(host));
+    }
+    let host_running = Vec::from_iter(running.iter().map(hosts::step));
+    let damaged = BTreeMap::from_iter(quarantined.iter().map(|(&shard, node)| (shard, node.host())));
+    let mut steps = plan::next_repairs_and_steps(&host_view, goals, &host_running, limits, requested_ms, &damaged);
+    lanes.assign(&mut steps);
+
+    let mut taken = BTreeSet::from_iter(running.iter().chain(&steps).flat_map(Step::shards));
+    taken.extend(quarantined.keys());
+    let mut room = BTreeMap::from_iter(host_view.nodes.iter().map(|host| (host.id, limits.copies_per_node)));
+    for receiver in running.iter().chain(&steps).filter_map(Step::receiver) {
+        room.entry(receiver.host())
+            .and_modify(|room| *room = room.saturating_sub(1));
+    }
+    let left = (limits.total as usize).saturating_sub(running.len() + steps.len());
+    steps.extend(lanes.plan(goals, taken, room).into_iter().take(left));
+    steps
+}

@@ -1,0 +1,326 @@
+//! Chooses lanes for the planner's steps, and plans the moves within hosts.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Utilization;
+use crate::plan::{Goals, SplitBy, Step, StepKind, Why};
+use crate::quorum::{Quorum, majority};
+use crate::view::{ClusterView, Moved, NodeView, ShardView};
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::shard_map::ReplicaRole;
+
+/// From this utilization on, a lane gives up load. Below it, larger batches are worth more than another core.
+const BUSY: u64 = 700;
+/// Below this utilization of all its lanes, a host's small shards may merge again.
+const QUIET: u64 = 250;
+/// The least relief for which a shard is copied, as utilization.
+const RELIEF_MIN: u64 = 100;
+/// A smaller difference between two lanes is not worth a move.
+const BYTES_GAP_MIN: u64 = 256 << 20;
+
+#[derive(Default)]
+struct Lane {
+    /// It may take replicas.
+    is_open: bool,
+    utilization: u64,
+    /// Of all its replicas, also those that it does not lead.
+    load: u64,
+    bytes: u64,
+    /// Indexes into the view's shards.
+    led: Vec<usize>,
+}
+
+pub(super) struct Lanes<'v> {
+    view: &'v ClusterView,
+    lanes: BTreeMap<NodeId, Lane>,
+    /// The lanes of each host that stay, in order.
+    hosts: BTreeMap<NodeId, Vec<NodeId>>,
+    /// Hosts whose measurements do not yet show the steps that have begun.
+    changing: BTreeSet<NodeId>,
+    taken: BTreeSet<ShardId>,
+    /// How many more copies each host may receive.
+    room: BTreeMap<NodeId, u32>,
+    steps: Vec<Step>,
+}
+
+impl<'v> Lanes<'v> {
+    pub(super) fn new(view: &'v ClusterView, utilization: &Utilization, running: &[Step]) -> Self {
+        let (mut lanes, mut hosts) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<NodeId>>::new());
+        for node in &view.nodes {
+            let lane = Lane {
+                is_open: node.is_target(),
+                utilization: utilization.get(&node.id).map_or(0, |&share| share.into()),
+                ..Lane::default()
+            };
+            lanes.insert(node.id, lane);
+            if node.id.lane() == 0 || !node.is_leaving() {
+                hosts.entry(node.id.host()).or_default().push(node.id);
+            }
+        }
+        for (index, shard) in view.shards.iter().enumerate() {
+            for replica in &shard.replicas {
+                if let Some(lane) = lanes.get_mut(&replica.node) {
+                    lane.load += shard.load;
+                    lane.bytes += shard.bytes;
+                    lane.led.extend((shard.leader == Some(replica.node)).then_some(index));
+                }
+            }
+        }
+        Self {
+            view,
+            lanes,
+            hosts,
+            changing: running.iter().flat_map(Step::nodes).map(NodeId::host).collect(),
+            taken: BTreeSet::new(),
+            room: BTreeMap::new(),
+            steps: Vec::new(),
+        }
+    }
+
+    pub(super) fn is_quiet(&self, host: NodeId) -> bool {
+        self.of(host).iter().all(|lane| self.lanes[lane].utilization < QUIET)
+    }
+
+    fn of(&self, host: NodeId) -> &[NodeId] {
+        self.hosts.get(&host.host()).map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether two lanes hold the same shards. If their hosts differ in size, a lane of the smaller one pairs with several.
+    fn are_paired(&self, a: NodeId, b: NodeId) -> bool {
+        let count = self.of(a).len().min(self.of(b).len()).max(1) as u32;
+        a.lane() % count == b.lane() % count
+    }
+
+    /// The open lane of `host` for a replica of `shard`: paired with `model` if possible, and then the least used.
+    fn choose(&self, shard: ShardId, host: NodeId, model: Option<NodeId>) -> Option<NodeId> {
+        let is_allowed = |id: &NodeId| self.lanes[id].is_open && (shard != DIRECTORY_SHARD || id.lane() == 0);
+        self.of(host).iter().copied().filter(is_allowed).min_by_key(|&id| {
+            let is_paired = model.is_none_or(|model| self.are_paired(id, model));
+            let lane = &self.lanes[&id];
+            (!is_paired, lane.utilization >= BUSY, lane.bytes, id)
+        })
+    }
+
+    /// Replaces the hosts in these steps with lanes. Each shard has at most one step.
+    pub(super) fn assign(&mut self, steps: &mut [Step]) {
+        let wanted = BTreeSet::from_iter(steps.iter().map(|step| step.shard));
+        let indexes = self
+            .view
+            .shards
+            .iter()
+            .enumerate()
+            .map(|(index, shard)| (shard.id, index));
+        let indexes = BTreeMap::from_iter(indexes.filter(|(id, _)| wanted.contains(id)));
+        for step in steps {
+            let index = indexes[&step.shard];
+            let shard = &self.view.shards[index];
+            // A replica that moves for a merge joins its left neighbour.
+            let neighbour = index.checked_sub(1).filter(|_| step.why == Why::Small);
+            let model = shard.leader.or(shard.replicas.first().map(|replica| replica.node));
+            let lane = |host: NodeId| {
+                replica_on(shard, host)
+                    .or_else(|| replica_on(&self.view.shards[neighbour?], host))
+                    .or_else(|| self.choose(shard.id, host, model))
+                    .unwrap_or(host)
+            };
+            match &mut step.kind {
+                StepKind::AddReplica { node } | StepKind::RemoveReplica { node } => *node = lane(*node),
+                StepKind::SwapReplica { from, to, lead } => {
+                    (*from, *to, *lead) = (lane(*from), lane(*to), lead.map(lane))
+                }
+                StepKind::TransferLeader { from, to } => (*from, *to) = (lane(*from), lane(*to)),
+                StepKind::Split { .. } => {}
+                StepKind::Merge { .. } => {
+                    let right = &self.view.shards[index + 1];
+                    let mut pairs = right
+                        .replicas
+                        .iter()
+                        .map(|replica| (replica.node, lane(replica.node.host())));
+                    if let Some((from, to)) = pairs.find(|(from, to)| from != to) {
+                        self.taken.insert(shard.id);
+                        *step = swap(right, from, to, Why::Small);
+                    }
+                }
+            }
+            self.changing.extend(step.nodes().map(NodeId::host));
+        }
+    }
+
+    /// The moves within hosts, the most urgent first. It leaves the `taken` shards alone.
+    pub(super) fn plan(mut self, goals: &Goals, taken: BTreeSet<ShardId>, room: BTreeMap<NodeId, u32>) -> Vec<Step> {
+        self.taken.extend(taken);
+        self.room = room;
+        let view = self.view;
+        view.shards.iter().for_each(|shard| self.repair(shard, goals));
+        if goals.load || goals.bytes {
+            view.shards.iter().for_each(|shard| self.follow_leader(shard));
+        }
+        let is_cooling = |at_ms: u64| at_ms.saturating_add(view.settings.cooldown_ms) > view.now_ms;
+        let recent = view.recent.iter().filter(|moved| moved.what == Moved::Replica);
+        self.taken
+            .extend(recent.filter(|moved| is_cooling(moved.at_ms)).map(|moved| moved.shard));
+        for host in Vec::from_iter(self.hosts.keys().copied()) {
+            if goals.load && !self.changing.contains(&host) {
+                self.spread_load(host, goals.split);
+            }
+            if goals.bytes && !self.changing.contains(&host) {
+                self.spread_bytes(host);
+            }
+        }
+        self.steps
+    }
+
+    fn may_change(&self, shard: &ShardView) -> bool {
+        let quorum = Quorum::of(self.view, shard);
+        !shard.is_busy && !self.taken.contains(&shard.id) && quorum.good >= majority(quorum.voters)
+    }
+
+    /// Whether the shard may move for balance.
+    fn is_settled(&self, shard: &ShardView) -> bool {
+        let is_healthy = Quorum::of(self.view, shard).good as usize == shard.replicas.len();
+        shard.id != DIRECTORY_SHARD && is_healthy && self.may_change(shard)
+    }
+
+    /// Adds a step, unless its host has no room for another copy.
+    fn push(&mut self, shard: &ShardView, step: Step) {
+        if let Some(to) = step.receiver() {
+            let host = self.view.node(to.host());
+            let fits = host.is_some_and(|host| {
+                host.is_target() && host.disk_used.saturating_add(step.bytes) <= host.disk_limit(&self.view.settings)
+            });
+            match self.room.get_mut(&to.host()).filter(|room| fits && **room > 0) {
+                Some(room) => *room -= 1,
+                None => return,
+            }
+            self.lanes.entry(to).and_modify(|lane| lane.bytes += step.bytes);
+        }
+        self.changing
+            .extend(shard.replicas.iter().map(|replica| replica.node.host()));
+        self.taken.insert(shard.id);
+        self.steps.push(step);
+    }
+
+    /// Removes the learner of an interrupted move within a host, or takes a replica out of a lane that is lost or leaves.
+    fn repair(&mut self, shard: &ShardView, goals: &Goals) {
+        for replica in &shard.replicas {
+            let (node, lane) = (replica.node, self.view.node(replica.node));
+            let has_sibling = || {
+                shard
+                    .replicas
+                    .iter()
+                    .any(|other| other.node != node && other.node.host() == node.host())
+            };
+            let why = match lane {
+                _ if replica.role == ReplicaRole::Learner && has_sibling() => Why::Excess,
+                _ if node.lane() == 0 || has_sibling() => continue,
+                _ if goals.heal && lane.is_none_or(|lane| lane.is_lost(&self.view.settings)) => Why::Heal,
+                _ if goals.drain && lane.is_some_and(NodeView::is_leaving) => Why::Drain,
+                _ => continue,
+            };
+            if !self.may_change(shard) {
+                return;
+            }
+            if why == Why::Excess {
+                self.push(shard, step(shard, StepKind::RemoveReplica { node }, why));
+            } else if let Some(to) = self.choose(shard.id, node.host(), shard.leader) {
+                self.push(shard, swap(shard, node, to, why));
+            }
+        }
+    }
+
+    /// Moves one follower into a lane that is paired with its leader's.
+    fn follow_leader(&mut self, shard: &ShardView) {
+        let Some(leader) = shard.leader else { return };
+        let mut strays = shard
+            .replicas
+            .iter()
+            .filter(|replica| !self.are_paired(replica.node, leader));
+        let found = strays.find_map(|replica| {
+            let to = self.choose(shard.id, replica.node.host(), Some(leader))?;
+            self.are_paired(to, leader).then_some((replica.node, to))
+        });
+        if let Some((from, to)) = found.filter(|_| self.is_settled(shard)) {
+            self.push(shard, swap(shard, from, to, Why::Load));
+        }
+    }
+
+    /// The open lanes of a host with the most and the least of something.
+    fn extremes(&self, host: NodeId, key: fn(&Lane) -> u64) -> Option<(NodeId, NodeId)> {
+        let open = || self.of(host).iter().copied().filter(|id| self.lanes[id].is_open);
+        let key = |id: &NodeId| key(&self.lanes[id]);
+        Some((open().max_by_key(key)?, open().min_by_key(key)?))
+    }
+
+    fn movable(&self, lane: NodeId) -> impl Iterator<Item = &'v ShardView> {
+        let view = self.view;
+        let led = self.lanes[&lane].led.iter().map(move |&index| &view.shards[index]);
+        led.filter(|shard| self.is_settled(shard))
+    }
+
+    /// Moves the shard that evens out a busy lane and the idlest one best. If each would only move the problem, splits the busiest.
+    fn spread_load(&mut self, host: NodeId, may_split: bool) {
+        let Some((from, to)) = self.extremes(host, |lane| lane.utilization) else {
+            return;
+        };
+        let (busy, load) = (self.lanes[&from].utilization, self.lanes[&from].load.max(1));
+        let gap = busy - self.lanes[&to].utilization;
+        if busy < BUSY || gap < 2 * RELIEF_MIN {
+            return;
+        }
+        let share = |shard: &ShardView| (u128::from(busy) * u128::from(shard.load) / u128::from(load)) as u64;
+        let helps = |shard: &&ShardView| share(shard) > 0 && share(shard) + RELIEF_MIN <= gap;
+        let busiest = self.movable(from).max_by_key(|shard| shard.load);
+        let large = busiest.filter(|shard| may_split && shard.entities >= 2 && share(shard) + RELIEF_MIN > gap);
+        let best = self
+            .movable(from)
+            .filter(helps)
+            .min_by_key(|shard| share(shard).abs_diff(gap / 2));
+        match (best, large) {
+            (Some(shard), _) if large.is_none() || share(shard) >= RELIEF_MIN => {
+                self.push(shard, swap(shard, from, to, Why::Load));
+            }
+            (_, Some(shard)) => {
+                let by = SplitBy::Load;
+                self.push(shard, step(shard, StepKind::Split { by, into: 2 }, Why::Hot));
+            }
+            _ => {}
+        }
+    }
+
+    /// Moves a shard without requests, so that a light load stays together.
+    fn spread_bytes(&mut self, host: NodeId) {
+        let Some((from, to)) = self.extremes(host, |lane| lane.bytes) else {
+            return;
+        };
+        let gap = self.lanes[&from].bytes - self.lanes[&to].bytes;
+        let helps = |shard: &&ShardView| shard.load == 0 && (1..=gap / 2).contains(&shard.bytes);
+        let best = self.movable(from).filter(helps).max_by_key(|shard| shard.bytes);
+        if let Some(shard) = best.filter(|_| gap >= BYTES_GAP_MIN.max(self.lanes[&from].bytes / 5)) {
+            self.push(shard, swap(shard, from, to, Why::Bytes));
+        }
+    }
+}
+
+fn replica_on(shard: &ShardView, host: NodeId) -> Option<NodeId> {
+    shard
+        .replicas
+        .iter()
+        .map(|replica| replica.node)
+        .find(|node| node.host() == host)
+}
+
+fn step(shard: &ShardView, kind: StepKind, why: Why) -> Step {
+    let is_copy = matches!(kind, StepKind::SwapReplica { .. });
+    Step {
+        shard: shard.id,
+        epoch: shard.epoch,
+        kind,
+        why,
+        bytes: if is_copy { shard.bytes } else { 0 },
+    }
+}
+
+/// A leader stays on its host.
+fn swap(shard: &ShardView, from: NodeId, to: NodeId, why: Why) -> Step {
+    let lead = (shard.leader == Some(from)).then_some(to);
+    step(shard, StepKind::SwapReplica { from, to, lead }, why)
+}

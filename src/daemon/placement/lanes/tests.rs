@@ -1,0 +1,237 @@
+use super::*;
+use crate::apply::Applier;
+use crate::check::tolerance;
+use crate::plan::{StepKind, Why};
+use crate::synthetic::Synthetic;
+use crate::view::{Health, Intent, NodeView, ReplicaView};
+use isx_protocol::id::{DIRECTORY_SHARD, ReplicaId};
+use isx_protocol::shard_map::{Membership, ReplicaRole};
+
+/// The requests per second that fill a lane.
+const CAPACITY: u64 = 1_000;
+
+fn cluster(shape: Synthetic, lanes: impl Fn(u64) -> u32) -> ClusterView {
+    let mut view = shape.build();
+    view.services[0].split_load = 0;
+    for host in view.nodes.clone() {
+        let lane = |lane| NodeView {
+            id: host.id.with_lane(lane),
+            ..host.clone()
+        };
+        view.nodes.extend((1..lanes(host.id.0)).map(lane));
+    }
+    view.nodes.sort_by_key(|node| node.id);
+    view
+}
+
+fn three_hosts(shards: u32, shard_bytes: u64, load: u64) -> ClusterView {
+    let mut view = cluster(
+        Synthetic {
+            nodes: 3,
+            shards,
+            shard_bytes,
+            ..Synthetic::default()
+        },
+        |_| 4,
+    );
+    view.shards.iter_mut().for_each(|shard| shard.load = load);
+    view
+}
+
+fn utilization(view: &ClusterView) -> Utilization {
+    let mut loads = BTreeMap::<NodeId, u64>::new();
+    for shard in &view.shards {
+        for replica in &shard.replicas {
+            *loads.entry(replica.node).or_default() += shard.load;
+        }
+    }
+    loads
+        .into_iter()
+        .map(|(lane, load)| (lane, (load * 1000 / CAPACITY).min(1000) as u32))
+        .collect()
+}
+
+/// Applies steps until there are none, even after the cooldown, and checks the invariants after each.
+fn settle(view: &mut ClusterView, goals: &Goals) -> Vec<Step> {
+    let (mut applier, mut all, mut was_idle) = (Applier::new(view), Vec::new(), false);
+    for _ in 0..2_000 {
+        let steps = next_steps(
+            view,
+            &utilization(view),
+            goals,
+            &[],
+            &Limits::of(view),
+            None,
+            &BTreeMap::new(),
+        );
+        if steps.is_empty() && was_idle {
+            return all;
+        }
+        was_idle = steps.is_empty();
+        view.now_ms += if was_idle { view.settings.cooldown_ms } else { 1_000 };
+        let touched = Vec::from_iter(steps.iter().flat_map(Step::shards));
+        assert_eq!(touched.len(), BTreeSet::from_iter(&touched).len(), "{steps:?}");
+        for step in &steps {
+            let nodes = |id| {
+                let shard = view.shards.iter().find(|shard| shard.id == id).unwrap();
+                BTreeSet::from_iter(shard.replicas.iter().map(|replica| replica.node))
+            };
+            match step.kind {
+                StepKind::Merge { right } => assert_eq!(nodes(step.shard), nodes(right), "{step}"),
+                StepKind::TransferLeader { from, to } => assert!(nodes(step.shard).is_superset(&[from, to].into())),
+                StepKind::SwapReplica { from, .. } => assert!(nodes(step.shard).contains(&from), "{step}"),
+                _ => {}
+            }
+            assert!(
+                step.receiver().is_none_or(|to| view.node(to).unwrap().is_target()),
+                "{step}"
+            );
+            assert!(applier.apply(view, step));
+            for shard in &view.shards {
+                let voters = shard
+                    .replicas
+                    .iter()
+                    .filter(|replica| replica.role == ReplicaRole::Voter);
+                let hosts = Vec::from_iter(voters.map(|replica| replica.node.host()));
+                assert_eq!(
+                    hosts.len(),
+                    BTreeSet::from_iter(&hosts).len(),
+                    "after {step}: {shard:?}"
+                );
+                assert!(shard.id != DIRECTORY_SHARD || shard.replicas.iter().all(|replica| replica.node.lane() == 0));
+            }
+        }
+        all.extend(steps);
+    }
+    panic!("the planner does not stop: {:?}", &all[all.len() - 12..]);
+}
+
+fn used_lanes(view: &ClusterView) -> BTreeSet<u32> {
+    view.shards
+        .iter()
+        .flat_map(|shard| &shard.replicas)
+        .map(|replica| replica.node.lane())
+        .collect()
+}
+
+fn is_paired(view: &ClusterView) -> bool {
+    view.shards.iter().all(|shard| {
+        shard
+            .replicas
+            .iter()
+            .all(|replica| replica.node.lane() == shard.leader.unwrap().lane())
+    })
+}
+
+#[test]
+fn a_light_load_stays_in_one_lane() {
+    let mut view = three_hosts(30, 64 << 20, 20);
+    settle(&mut view, &Goals::all());
+    assert_eq!(used_lanes(&view), [0].into());
+}
+
+#[test]
+fn a_busy_shard_is_split_and_spread_and_merges_when_it_is_quiet() {
+    let mut view = three_hosts(1, 1 << 20, 2_400);
+    settle(&mut view, &Goals::all());
+    assert!(
+        utilization(&view).values().all(|&share| share < 700),
+        "{:?}",
+        utilization(&view)
+    );
+    assert!(is_paired(&view));
+    assert_eq!(view.shards.len(), 4);
+
+    view.shards.iter_mut().for_each(|shard| shard.load = 1);
+    settle(&mut view, &Goals::all());
+    assert_eq!(view.shards.len(), 1);
+}
+
+#[test]
+fn one_hot_entity_is_not_passed_around() {
+    let mut view = three_hosts(1, 1 << 20, 2_400);
+    view.shards[0].entities = 1;
+    assert_eq!(settle(&mut view, &Goals::all()), []);
+}
+
+#[test]
+fn idle_data_fills_new_lanes_and_leaves_those_that_close() {
+    let mut view = three_hosts(60, 256 << 20, 0);
+    assert_eq!(settle(&mut view, &Goals::needful()), []);
+    settle(&mut view, &Goals::all());
+    assert_eq!(used_lanes(&view), [0, 1, 2, 3].into());
+    assert!(is_paired(&view));
+
+    for node in view.nodes.iter_mut().filter(|node| node.id.lane() >= 2) {
+        node.membership = Membership::Leaving;
+    }
+    let steps = settle(&mut view, &Goals::needful());
+    assert!(steps.iter().all(|step| step.why == Why::Drain));
+    assert_eq!(used_lanes(&view), [0, 1].into());
+}
+
+#[test]
+fn a_lost_lane_costs_tolerance_and_is_healed_on_its_host() {
+    let mut view = three_hosts(20, 256 << 20, 0);
+    settle(&mut view, &Goals::all());
+    let lost = NodeId(2).with_lane(1);
+    let lane = view.nodes.iter_mut().find(|node| node.id == lost).unwrap();
+    (lane.health, lane.down_ms) = (Health::Down, u64::MAX);
+    assert_eq!(tolerance(&hosts(&view)).nodes, 0);
+    settle(&mut view, &Goals::needful());
+    assert_eq!(tolerance(&hosts(&view)).nodes, 1);
+}
+
+#[test]
+fn the_learner_of_an_interrupted_move_is_removed_and_not_promoted() {
+    let mut view = three_hosts(1, 1 << 20, 0);
+    let node = NodeId(1).with_lane(2);
+    let learner = ReplicaView {
+        node,
+        id: ReplicaId(99),
+        role: ReplicaRole::Learner,
+        is_caught_up: true,
+    };
+    view.shards[0].replicas.insert(0, learner);
+    view.rules[0].replicas = 5;
+    let steps = settle(&mut view, &Goals::all());
+    assert_eq!(
+        Vec::from_iter(steps.iter().map(|step| step.kind)),
+        [StepKind::RemoveReplica { node }]
+    );
+}
+
+#[test]
+fn random_clusters_settle_with_one_voter_on_each_host() {
+    for seed in 0..100 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let shape = Synthetic {
+            nodes: rng.u32(5..8),
+            zones: rng.u32(1..4),
+            shards: rng.u32(2..25),
+            shard_bytes: [1 << 20, 200 << 20][rng.usize(..2)],
+            shard_load: [0, 20, 400][rng.usize(..3)],
+            seed,
+            ..Synthetic::default()
+        };
+        let mut view = cluster(shape, |host| 1 + ((seed + host * (seed % 3)) % 4) as u32);
+        (view.shards[0].id, view.services[0].min_shards) = (DIRECTORY_SHARD, 1);
+        settle(&mut view, &Goals::all());
+
+        let (lost, drained) = (NodeId(1), NodeId(2));
+        for node in &mut view.nodes {
+            match node.id {
+                id if id.host() == lost => (node.health, node.down_ms) = (Health::Down, u64::MAX),
+                id if id == drained => node.intent = Intent::DrainAll,
+                id if id.lane() == 3 => node.membership = Membership::Leaving,
+                _ => {}
+            }
+        }
+        settle(&mut view, &Goals::all());
+        for shard in &view.shards {
+            let stays = |node: NodeId| ![lost, drained].contains(&node.host()) && node.lane() < 3;
+            let count = shard.replicas.iter().filter(|replica| stays(replica.node)).count();
+            assert_eq!((count, shard.replicas.len()), (3, 3), "seed {seed}: {shard:?}");
+        }
+    }
+}
