@@ -573,10 +573,19 @@ fn running(home: &Path) -> Option<i32> {
     let is_config = |argument: &[u8]| is_one_file(Path::new(OsStr::from_bytes(argument)), &config);
     let is_ours = line.split(|&b| b == 0).any(is_config);
     let stat = std::fs::read_to_string(process.join("stat")).ok()?;
-    // A killed process keeps its socket until its last thread is gone, also when its first one is a zombie already.
-    let is_zombie = stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('Z'));
     let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);
-    ((is_ours || is_zombie) && (!is_zombie || threads > 1)).then_some(pid)
+    holds_its_files(&stat, is_ours, threads).then_some(pid)
+}
+
+/// A killed process loses its command line first. It keeps its socket and its locks until it is a zombie without other threads.
+fn holds_its_files(stat: &str, is_ours: bool, threads: usize) -> bool {
+    const PF_EXITING: u64 = 4;
+    let mut fields = stat.rsplit(") ").next().unwrap_or_default().split(' ');
+    let (state, flags) = (fields.next(), fields.nth(5).and_then(|flags| flags.parse::<u64>().ok()));
+    match state {
+        Some("Z") => threads > 1,
+        _ => is_ours || flags.is_some_and(|flags| flags & PF_EXITING != 0),
+    }
 }
 
 /// The node's process where no pid file names it: two commands may have started the node at once, and the one that failed has
@@ -673,6 +682,16 @@ mod tests {
             );
             assert_eq!(directory_of(&context), None);
         }
+    }
+
+    #[test]
+    fn a_killed_node_runs_until_it_has_closed_its_files() {
+        let stat = |state: &str, flags: u64| format!("9 (isxd) {state} 1 9 9 0 -1 {flags} 0 0");
+        assert!(holds_its_files(&stat("S", 0x40_0000), true, 5));
+        assert!(!holds_its_files(&stat("S", 0x40_0000), false, 5));
+        assert!(holds_its_files(&stat("R", 0x40_040c), false, 1));
+        assert!(holds_its_files(&stat("Z", 0x40_040c), false, 2));
+        assert!(!holds_its_files(&stat("Z", 0x40_040c), false, 1));
     }
 
     #[test]
