@@ -74,25 +74,6 @@ numbered!(
     NodeId, "n", "a node id such as `n1`"
 );
 
-/// A host runs one node for each of its lanes. Lane 0 has the host's id, which fits in 32 bits, and the bits above number the others.
-#[doc(hidden)]
-impl NodeId {
-    /// The host that runs this node.
-    pub fn host(self) -> Self {
-        Self(self.0 & u64::from(u32::MAX))
-    }
-
-    /// The number of this node's lane on its host.
-    pub fn lane(self) -> u32 {
-        (self.0 >> u32::BITS) as u32
-    }
-
-    /// The node that runs `lane` on the same host.
-    pub fn with_lane(self, lane: u32) -> Self {
-        Self(self.host().0 | u64::from(lane) << u32::BITS)
-    }
-}
-
 numbered!(
     /// A key range with its own Raft group; given by the directory, never reused. `s-0` is the directory itself.
     ShardId, "s-", "a shard id such as `s-17`"

@@ -25,9 +25,9 @@ use self::access::principal;
 #[doc(hidden)]
 pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
-#[doc(hidden)]
-pub use self::cluster::routes;
 pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
+#[doc(hidden)]
+pub use self::cluster::{lanes, routes};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]
 #[doc(hidden)]

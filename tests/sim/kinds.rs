@@ -106,6 +106,8 @@ kinds! {
     Pairs: 6, 8;
     /// Another kind on 9 to 12 nodes, which connect to each other on demand.
     Large: 6, 10;
+    /// Another kind on three or four hosts with two to four lanes each.
+    Lanes: 6, 25;
 }
 
 impl Kind {
@@ -226,6 +228,22 @@ impl Kind {
                 Options {
                     nodes: 9 + seed as usize % 4,
                     ..kinds[seed as usize % kinds.len()].run(usual)
+                }
+            }
+            Kind::Lanes => {
+                let kinds = [Kind::Faults, Kind::Handlers, Kind::Indexes, Kind::Bank, Kind::Hedging];
+                let run = kinds[seed as usize % kinds.len()].run(usual);
+                let mut plan = Plan {
+                    conducts: true,
+                    ..run.faults()
+                };
+                plan.kinds
+                    .extend([Fault::Split, Fault::Merge, Fault::Move, Fault::Drain]);
+                Options {
+                    nodes: 3 + seed as usize % 2,
+                    lanes: 2 + (seed / 3 % 3) as u32,
+                    plan: Some(plan),
+                    ..run
                 }
             }
             Kind::Pairs => crate::pairs::run(usual),

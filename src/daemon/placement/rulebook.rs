@@ -67,7 +67,10 @@ fn add_directory(view: &mut ClusterView, emptied: Option<NodeId>) {
     // is no other node for its copy.
     let stays = |node: &&NodeView| {
         // A node that is drained for a restart keeps its copies.
-        node.membership == Membership::Active && node.intent != Intent::DrainAll && Some(node.id) != emptied
+        node.id.lane() == 0
+            && node.membership == Membership::Active
+            && node.intent != Intent::DrainAll
+            && Some(node.id) != emptied
     };
     let members = view.nodes.iter().filter(stays).count();
     let is_there = |node: &&NodeView| stays(node) && !node.is_lost(&view.settings);

@@ -20,6 +20,8 @@ pub(super) struct Machine {
     pub media: Media,
     /// What runs on it; `None` while the process is down.
     pub process: Option<Process>,
+    /// False for a lane that its host has not heard of, or that has left.
+    pub is_member: bool,
     /// Counts processes: events for an earlier one are ignored.
     pub boot: u64,
     /// Faults that keep the process from being started.

@@ -253,6 +253,7 @@ impl fmt::Display for BriefMessage<'_> {
             Message::Leases(handover) => write!(f, "hands over {} leases of {}", handover.leases.len(), handover.shard),
             Message::Quotas(status) => write!(f, "reports the usage {:?}", status.used),
             Message::Usage(usage) => write!(f, "reports the sizes of {} shards", usage.shards.len()),
+            Message::Lanes(lanes) => write!(f, "reports {lanes:?}"),
             Message::GiveUp(nodes) => write!(f, "gives up {nodes:?}"),
             Message::Support(support) => write!(f, "{support:?}"),
             Message::SleepAccepted(offer) | Message::Pledge(offer, _) => {

@@ -94,6 +94,8 @@ pub const PUTS_END_EXPIRY: u32 = 3;
 pub const SMALL_LOOKUPS: u32 = 3;
 /// A node of a large cluster reports only to its neighbours, and connects to other peers on demand.
 pub const NEIGHBOURS: u32 = 3;
+/// A host can run several [lanes](crate::lanes).
+pub const LANES: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

@@ -1,6 +1,7 @@
 //! Shards, nodes, placement rules and operations.
 pub mod extension;
 pub mod faults;
+pub mod lanes;
 pub mod level;
 pub mod member;
 pub mod op;

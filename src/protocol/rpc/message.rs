@@ -139,6 +139,9 @@ pub enum Message {
     /// With each report, while there are quotas.
     #[doc(hidden)]
     Usage(Box<crate::quota::Usage>),
+    /// To the directory's leader, with each report of a host that has or wants several lanes.
+    #[doc(hidden)]
+    Lanes(Box<crate::lanes::HostLanes>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

@@ -57,6 +57,10 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             let held = sum(|run| run.marks.contains_key(&Mark::HeldForDial).into());
             vec![("runs with a request that waits for its connection", held, runs / 4)]
         }
+        Kind::Lanes => vec![
+            ("replicas outside lane 0", sum(|run| run.lanes[0] as u64), runs),
+            ("lanes that have left", sum(|run| run.lanes[1] as u64), 0),
+        ],
         Kind::Hashed => vec![("merges", merges, 0)],
         Kind::Stragglers => {
             let complete = sum(|run| {

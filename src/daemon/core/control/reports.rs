@@ -37,6 +37,7 @@ impl Control {
             (_, nodes) => self.give_up(group, &nodes),
         }
         self.report_usage(group, directory, effects);
+        self.report_lanes(group, directory, effects);
         let tells_all = group.cluster.peers.tells_all_loads(directory);
         let (now, peers) = (group.clock.now, &group.cluster.peers);
         let voucher = group

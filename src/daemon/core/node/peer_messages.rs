@@ -80,6 +80,7 @@ impl Node {
             }
             Message::Quotas(status) => crate::control::quotas::quotas_heard(group, from, *status),
             Message::Usage(usage) => self.control.usage_reported(group, from, &usage),
+            Message::Lanes(lanes) => self.control.lanes_reported(group, from, &lanes),
             Message::GiveUp(nodes) => self.control.give_up(group, &nodes),
             Message::Ping { at } => turn!(group, effects).send(from, Message::Pong { at }),
             Message::Pong { at } => {

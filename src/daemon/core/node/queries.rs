@@ -149,6 +149,12 @@ impl Node {
         self.group.shards.disable_leases();
     }
 
+    /// Tells lane 0 of its host's lanes. The driver starts each lane once it is a member in this node's map.
+    #[doc(hidden)]
+    pub fn set_lanes(&mut self, lanes: isx_protocol::lanes::HostLanes) {
+        self.control.lanes = lanes;
+    }
+
     /// Makes this node stand in for an older binary in a simulation.
     #[doc(hidden)]
     pub fn limit_level(&mut self, level: u32) {

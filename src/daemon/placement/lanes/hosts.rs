@@ -1,19 +1,24 @@
 //! Views and steps with each host as one node.
+use std::collections::BTreeSet;
+
 use crate::plan::{Step, StepKind};
 use crate::view::{ClusterView, Health, RecentMove, ReplicaView};
 use isx_protocol::shard_map::ReplicaRole;
 
 /// The view with each host as one node. Lane 0 stands for its host's zone, disk, health and membership.
-pub fn hosts(lanes: &ClusterView) -> ClusterView {
-    let mut view = lanes.clone();
+pub fn hosts(mut view: ClusterView) -> ClusterView {
+    if view.nodes.iter().all(|node| node.id.lane() == 0) {
+        return view;
+    }
+    let up = view.nodes.iter().filter(|lane| lane.health == Health::Up);
+    let up = BTreeSet::from_iter(up.map(|lane| lane.id));
     view.nodes.retain(|node| node.id.lane() == 0);
     for shard in &mut view.shards {
         let mut replicas: Vec<ReplicaView> = Vec::with_capacity(shard.replicas.len());
         for replica in &shard.replicas {
-            let is_up = lanes.node(replica.node).is_some_and(|lane| lane.health == Health::Up);
             let replica = ReplicaView {
                 node: replica.node.host(),
-                is_caught_up: replica.is_caught_up && is_up,
+                is_caught_up: replica.is_caught_up && up.contains(&replica.node),
                 ..*replica
             };
             // During a move within a host, the voter stands for both replicas.

@@ -3,7 +3,7 @@
 //! The planner sees each host as one node, so it never puts two voters on a host, and its zones, disks and tolerance need no
 //! knowledge of lanes. This module then chooses a lane for each of its steps, and adds the moves within hosts.
 //!
-//! A shard's replicas follow its leader into the lanes with the same number. A lane therefore has one Raft peer on each other host.
+//! A shard's replicas follow its newest one into the lanes with the same number. A lane therefore has one Raft peer on each other host.
 mod hosts;
 mod moves;
 #[cfg(test)]
@@ -17,8 +17,8 @@ use super::plan::{self, Goals, Limits, Step};
 use super::view::ClusterView;
 use isx_protocol::id::{NodeId, ShardId};
 
-/// The share of time that each lane's thread works, in thousandths and smoothed like the loads of shards.
-pub type Utilization = BTreeMap<NodeId, u32>;
+/// The share of time that each lane's thread works, in thousandths, by host and lane number.
+pub type Utilization = BTreeMap<NodeId, Vec<u32>>;
 
 /// [`plan::next_repairs_and_steps`] for a view whose nodes are lanes.
 pub fn next_steps(
@@ -34,7 +34,7 @@ pub fn next_steps(
         return plan::next_repairs_and_steps(view, goals, running, limits, requested_ms, quarantined);
     }
     let mut lanes = Lanes::new(view, utilization, running);
-    let mut host_view = hosts(view);
+    let mut host_view = hosts(view.clone());
     for shard in &mut host_view.shards {
         // A merge would undo the split that spread this load.
         shard.is_sticky |= shard.load > 0 && shard.leader.is_some_and(|host| !lanes.is_quiet(host));

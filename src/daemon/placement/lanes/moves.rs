@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Utilization;
 use crate::plan::{Goals, SplitBy, Step, StepKind, Why};
 use crate::quorum::{Quorum, majority};
-use crate::view::{ClusterView, Moved, NodeView, ShardView};
+use crate::view::{ClusterView, Moved, NodeView, RecentMove, ShardView};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::lanes::are_paired;
 use isx_protocol::shard_map::ReplicaRole;
 
 /// From this utilization on, a lane gives up load. Below it, larger batches are worth more than another core.
@@ -14,6 +15,8 @@ const BUSY: u64 = 700;
 const QUIET: u64 = 250;
 /// The least relief for which a shard is copied, as utilization.
 const RELIEF_MIN: u64 = 100;
+/// The time over which hosts measure utilization.
+const MEASURED_MS: u64 = 10_000;
 /// A smaller difference between two lanes is not worth a move.
 const BYTES_GAP_MIN: u64 = 256 << 20;
 
@@ -26,7 +29,7 @@ struct Lane {
     load: u64,
     bytes: u64,
     /// Indexes into the view's shards.
-    led: Vec<usize>,
+    shards: Vec<usize>,
 }
 
 pub(super) struct Lanes<'v> {
@@ -34,7 +37,7 @@ pub(super) struct Lanes<'v> {
     lanes: BTreeMap<NodeId, Lane>,
     /// The lanes of each host that stay, in order.
     hosts: BTreeMap<NodeId, Vec<NodeId>>,
-    /// Hosts whose measurements do not yet show the steps that have begun.
+    /// Hosts whose measurements do not yet show the latest moves between their lanes.
     changing: BTreeSet<NodeId>,
     taken: BTreeSet<ShardId>,
     /// How many more copies each host may receive.
@@ -46,9 +49,12 @@ impl<'v> Lanes<'v> {
     pub(super) fn new(view: &'v ClusterView, utilization: &Utilization, running: &[Step]) -> Self {
         let (mut lanes, mut hosts) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<NodeId>>::new());
         for node in &view.nodes {
+            let share = utilization
+                .get(&node.id.host())
+                .and_then(|shares| shares.get(node.id.lane() as usize));
             let lane = Lane {
                 is_open: node.is_target(),
-                utilization: utilization.get(&node.id).map_or(0, |&share| share.into()),
+                utilization: share.map_or(0, |&share| share.into()),
                 ..Lane::default()
             };
             lanes.insert(node.id, lane);
@@ -56,12 +62,22 @@ impl<'v> Lanes<'v> {
                 hosts.entry(node.id.host()).or_default().push(node.id);
             }
         }
+        let is_fresh =
+            |moved: &&RecentMove| moved.from.host() == moved.to.host() && moved.at_ms + MEASURED_MS > view.now_ms;
+        let is_within =
+            |step: &&Step| matches!(step.kind, StepKind::SwapReplica { from, to, .. } if from.host() == to.host());
+        let mut moved = BTreeSet::from_iter(view.recent.iter().filter(is_fresh).map(|moved| moved.shard));
+        moved.extend(running.iter().filter(is_within).map(|step| step.shard));
+        let mut changing = BTreeSet::new();
         for (index, shard) in view.shards.iter().enumerate() {
+            if shard.load > 0 && moved.contains(&shard.id) {
+                changing.extend(shard.replicas.iter().map(|replica| replica.node.host()));
+            }
             for replica in &shard.replicas {
                 if let Some(lane) = lanes.get_mut(&replica.node) {
                     lane.load += shard.load;
                     lane.bytes += shard.bytes;
-                    lane.led.extend((shard.leader == Some(replica.node)).then_some(index));
+                    lane.shards.push(index);
                 }
             }
         }
@@ -69,7 +85,7 @@ impl<'v> Lanes<'v> {
             view,
             lanes,
             hosts,
-            changing: running.iter().flat_map(Step::nodes).map(NodeId::host).collect(),
+            changing,
             taken: BTreeSet::new(),
             room: BTreeMap::new(),
             steps: Vec::new(),
@@ -84,10 +100,21 @@ impl<'v> Lanes<'v> {
         self.hosts.get(&host.host()).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether two lanes hold the same shards. If their hosts differ in size, a lane of the smaller one pairs with several.
     fn are_paired(&self, a: NodeId, b: NodeId) -> bool {
-        let count = self.of(a).len().min(self.of(b).len()).max(1) as u32;
-        a.lane() % count == b.lane() % count
+        are_paired((a, self.of(a).len()), (b, self.of(b).len()))
+    }
+
+    /// The lane that a shard's other replicas follow: that of its newest one on the largest hosts. The leader cannot serve for
+    /// this, because it hands over before it moves.
+    fn model(&self, shard: &ShardView) -> Option<NodeId> {
+        let open = shard
+            .replicas
+            .iter()
+            .filter(|replica| self.lanes.get(&replica.node).is_some_and(|lane| lane.is_open));
+        Some(
+            open.max_by_key(|replica| (self.of(replica.node).len(), replica.id))?
+                .node,
+        )
     }
 
     /// The open lane of `host` for a replica of `shard`: paired with `model` if possible, and then the least used.
@@ -115,7 +142,7 @@ impl<'v> Lanes<'v> {
             let shard = &self.view.shards[index];
             // A replica that moves for a merge joins its left neighbour.
             let neighbour = index.checked_sub(1).filter(|_| step.why == Why::Small);
-            let model = shard.leader.or(shard.replicas.first().map(|replica| replica.node));
+            let model = self.model(shard);
             let lane = |host: NodeId| {
                 replica_on(shard, host)
                     .or_else(|| replica_on(&self.view.shards[neighbour?], host))
@@ -141,7 +168,6 @@ impl<'v> Lanes<'v> {
                     }
                 }
             }
-            self.changing.extend(step.nodes().map(NodeId::host));
         }
     }
 
@@ -152,7 +178,7 @@ impl<'v> Lanes<'v> {
         let view = self.view;
         view.shards.iter().for_each(|shard| self.repair(shard, goals));
         if goals.load || goals.bytes {
-            view.shards.iter().for_each(|shard| self.follow_leader(shard));
+            view.shards.iter().for_each(|shard| self.follow_model(shard));
         }
         let is_cooling = |at_ms: u64| at_ms.saturating_add(view.settings.cooldown_ms) > view.now_ms;
         let recent = view.recent.iter().filter(|moved| moved.what == Moved::Replica);
@@ -221,22 +247,22 @@ impl<'v> Lanes<'v> {
             }
             if why == Why::Excess {
                 self.push(shard, step(shard, StepKind::RemoveReplica { node }, why));
-            } else if let Some(to) = self.choose(shard.id, node.host(), shard.leader) {
+            } else if let Some(to) = self.choose(shard.id, node.host(), self.model(shard)) {
                 self.push(shard, swap(shard, node, to, why));
             }
         }
     }
 
-    /// Moves one follower into a lane that is paired with its leader's.
-    fn follow_leader(&mut self, shard: &ShardView) {
-        let Some(leader) = shard.leader else { return };
+    /// Moves one replica into a lane that is paired with the shard's model.
+    fn follow_model(&mut self, shard: &ShardView) {
+        let Some(model) = self.model(shard) else { return };
         let mut strays = shard
             .replicas
             .iter()
-            .filter(|replica| !self.are_paired(replica.node, leader));
+            .filter(|replica| !self.are_paired(replica.node, model));
         let found = strays.find_map(|replica| {
-            let to = self.choose(shard.id, replica.node.host(), Some(leader))?;
-            self.are_paired(to, leader).then_some((replica.node, to))
+            let to = self.choose(shard.id, replica.node.host(), Some(model))?;
+            self.are_paired(to, model).then_some((replica.node, to))
         });
         if let Some((from, to)) = found.filter(|_| self.is_settled(shard)) {
             self.push(shard, swap(shard, from, to, Why::Load));
@@ -252,8 +278,8 @@ impl<'v> Lanes<'v> {
 
     fn movable(&self, lane: NodeId) -> impl Iterator<Item = &'v ShardView> {
         let view = self.view;
-        let led = self.lanes[&lane].led.iter().map(move |&index| &view.shards[index]);
-        led.filter(|shard| self.is_settled(shard))
+        let held = self.lanes[&lane].shards.iter().map(move |&index| &view.shards[index]);
+        held.filter(|shard| self.is_settled(shard))
     }
 
     /// Moves the shard that evens out a busy lane and the idlest one best. If each would only move the problem, splits the busiest.
@@ -319,7 +345,6 @@ fn step(shard: &ShardView, kind: StepKind, why: Why) -> Step {
     }
 }
 
-/// A leader stays on its host.
 fn swap(shard: &ShardView, from: NodeId, to: NodeId, why: Why) -> Step {
     let lead = (shard.leader == Some(from)).then_some(to);
     step(shard, StepKind::SwapReplica { from, to, lead }, why)

@@ -39,16 +39,14 @@ fn three_hosts(shards: u32, shard_bytes: u64, load: u64) -> ClusterView {
 }
 
 fn utilization(view: &ClusterView) -> Utilization {
-    let mut loads = BTreeMap::<NodeId, u64>::new();
+    let mut hosts = Utilization::new();
     for shard in &view.shards {
         for replica in &shard.replicas {
-            *loads.entry(replica.node).or_default() += shard.load;
+            let share = &mut hosts.entry(replica.node.host()).or_insert(vec![0; 4])[replica.node.lane() as usize];
+            *share = (*share + (shard.load * 1000 / CAPACITY) as u32).min(1000);
         }
     }
-    loads
-        .into_iter()
-        .map(|(lane, load)| (lane, (load * 1000 / CAPACITY).min(1000) as u32))
-        .collect()
+    hosts
 }
 
 /// Applies steps until there are none, even after the cooldown, and checks the invariants after each.
@@ -135,7 +133,7 @@ fn a_busy_shard_is_split_and_spread_and_merges_when_it_is_quiet() {
     let mut view = three_hosts(1, 1 << 20, 2_400);
     settle(&mut view, &Goals::all());
     assert!(
-        utilization(&view).values().all(|&share| share < 700),
+        utilization(&view).values().flatten().all(|&share| share < 700),
         "{:?}",
         utilization(&view)
     );
@@ -177,9 +175,9 @@ fn a_lost_lane_costs_tolerance_and_is_healed_on_its_host() {
     let lost = NodeId(2).with_lane(1);
     let lane = view.nodes.iter_mut().find(|node| node.id == lost).unwrap();
     (lane.health, lane.down_ms) = (Health::Down, u64::MAX);
-    assert_eq!(tolerance(&hosts(&view)).nodes, 0);
+    assert_eq!(tolerance(&hosts(view.clone())).nodes, 0);
     settle(&mut view, &Goals::needful());
-    assert_eq!(tolerance(&hosts(&view)).nodes, 1);
+    assert_eq!(tolerance(&hosts(view.clone())).nodes, 1);
 }
 
 #[test]

@@ -186,6 +186,7 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             Message::WorkWanted(_)
             | Message::WorkOffered(_)
             | Message::GiveUp(_)
+            | Message::Lanes(_)
             | Message::Leases(_)
             | Message::Quotas(_)
             | Message::Usage(_) => codec::length(message),

@@ -137,7 +137,7 @@ fn choose_op(
         _ => match (shard.replicas.first(), free.first()) {
             (Some(from), Some(&to)) => Goal::Move {
                 shard: shard.id,
-                from: from.node,
+                from: from.node.host(),
                 to,
             },
             _ => Goal::Rebalance,

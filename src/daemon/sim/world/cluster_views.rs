@@ -29,7 +29,7 @@ impl World {
         self.look(&Request::ListOps { all: true })?;
         self.look(&Request::Question(Question::Users { name: None }))?;
         for machine in 0..self.machines.len() {
-            if !self.is_lost(machine) {
+            if !self.is_lost(machine) && self.machines[machine].is_member {
                 self.soon(|world| world.judge_map(machine))?;
                 self.soon(|world| world.judge_status(machine, listings))?;
             }
@@ -205,7 +205,7 @@ impl World {
             .judges
             .cover
             .shards()
-            .filter(|shard| shard.replica_on(node).is_some() && !is_named(shard.id.to_string()))
+            .filter(|shard| shard.replica_on_host(node).is_some() && !is_named(shard.id.to_string()))
             .collect();
         shows(&plan, (plan.steps.len() as u64, left), (plan.steps_total, Vec::new()))
     }

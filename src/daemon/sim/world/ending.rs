@@ -297,6 +297,7 @@ impl World {
             pairs: self.counts.pairs.clone(),
             struck: self.counts.struck.clone(),
             marks: isx_core::marks::take(),
+            lanes: self.count_lanes(),
             frames: self.frames,
             backups: self.backups.counts,
             handled: self.judges.work.counts(),

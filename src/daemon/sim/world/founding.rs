@@ -191,8 +191,13 @@ impl World {
             compares: options.compares,
             allows_damage: options.allows_damage,
             schedule: Schedule::new(),
-            network: Network::new(nodes + clients, stream(options.seed, 2), plan.weather),
+            network: Network::new(
+                nodes * options.lanes as usize + clients,
+                stream(options.seed, 2),
+                plan.weather,
+            ),
             machines: Vec::new(),
+            lanes: options.lanes,
             clients: Vec::new(),
             janitor: 0,
             visitors: 0..0,
@@ -281,7 +286,13 @@ impl World {
             })
             .collect();
         let (cluster, is_manual) = (self.cluster(), self.is_manual);
-        for info in &founders {
+        let lanes = (0..self.lanes).flat_map(|lane| {
+            founders.iter().map(move |host| NodeInfo {
+                id: host.id.with_lane(lane),
+                ..host.clone()
+            })
+        });
+        for info in &Vec::from_iter(lanes) {
             let store_id = rng.u128(1..);
             let config = self.config_of(info, store_id, &founders, &services);
             let identity = StoreIdentity {
@@ -307,6 +318,7 @@ impl World {
                 clock: MachineClock::new(Time(0), shown, if is_manual { 0 } else { drift }),
                 media: Media::new(engine, identity),
                 process: None,
+                is_member: info.id.lane() == 0,
                 boot: 0,
                 held_down: 0,
                 busy_until: Time(0),

@@ -28,11 +28,16 @@ impl World {
             _ => (0..self.machines.len()).try_for_each(|machine| self.judge_leases_of(machine))?,
         }
         for (shard, committed) in news.voters {
+            Voters::judge_hosts(&shard)?;
             Voters::judge(&shard, |replica| self.is_fit(shard.id, replica, committed))?;
         }
         self.judges.judge_destroyed(id)?;
         // Before every founder has started, some first shards have not been seen anywhere.
-        if self.machines.iter().all(|machine| machine.boot > 0) {
+        if self
+            .machines
+            .iter()
+            .all(|machine| machine.boot > 0 || machine.id.lane() > 0)
+        {
             self.judges.cover.judge(&self.services)?;
         }
         Ok(())

@@ -21,7 +21,7 @@ impl World {
         let is_gone = self
             .lost
             .is_some_and(|loss| loss.machine == machine && !loss.comes_back);
-        if owner.process.is_some() || owner.held_down > 0 || is_gone {
+        if owner.process.is_some() || owner.held_down > 0 || is_gone || !owner.is_member {
             return Ok(());
         }
         if let Some(loss) = self
@@ -122,8 +122,12 @@ impl World {
         Ok(())
     }
 
-    /// The process is gone, with all that was not synced. With `power` the machine was off, too.
+    /// The process is gone, with all its lanes and all that was not synced. With `power` the machine was off, too.
     pub(super) fn crash(&mut self, machine: usize, power: bool) {
+        self.siblings(machine).for_each(|lane| self.crash_lane(lane, power));
+    }
+
+    pub(super) fn crash_lane(&mut self, machine: usize, power: bool) {
         let now = self.schedule.now();
         let chance = self.disk_chance();
         let good_syncs = (chance >> 63) as u32;

@@ -167,7 +167,7 @@ impl World {
     pub(super) fn living(&self) -> impl Iterator<Item = &Machine> {
         let machines = self.machines.iter().enumerate();
         machines
-            .filter(|(place, _)| !self.is_lost(*place))
+            .filter(|(place, machine)| !self.is_lost(*place) && machine.is_member)
             .map(|(_, machine)| machine)
     }
 

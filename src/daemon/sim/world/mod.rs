@@ -4,7 +4,7 @@
 //! | file | what of it |
 //! |---|---|
 //! | `options.rs`, `founding.rs`, `ending.rs` | what a run is like, how it begins, how it ends and is judged |
-//! | `life.rs`, `driver.rs`, `storage.rs`, `copying.rs` | a process: its start and end, its rounds and effects, its disk, its snapshots |
+//! | `life.rs`, `driver.rs`, `storage.rs`, `copying.rs`, `lanes.rs` | a process: its start and end, its lanes, its rounds and effects, its disk, its snapshots |
 //! | `callers.rs` | requests of clients, and their answers |
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `inboxes.rs`, `visits.rs` | shows nodes to the judges |
@@ -45,6 +45,7 @@ mod forgery;
 mod founding;
 mod inboxes;
 mod inspect;
+mod lanes;
 mod late;
 mod leap;
 mod life;
@@ -77,7 +78,9 @@ pub struct World {
     plan: Plan,
     schedule: Schedule<Event>,
     network: Network,
+    /// Lane 0 of each host, and then the other lanes.
     machines: Vec<Machine>,
+    lanes: u32,
     clients: Vec<Client>,
     /// Number of the first of three clients that are quiet until the end.
     janitor: usize,
@@ -474,6 +477,7 @@ impl World {
             }
             Event::Housekeeping => {
                 self.housekeeping()?;
+                self.tend_lanes()?;
                 self.advance_upgrade();
                 self.change_users();
                 self.order_retention();
@@ -483,7 +487,7 @@ impl World {
             Event::Late(event) => self.schedule.after(Span(0), *event),
             Event::Strike => self.strike(),
             Event::Relief(relief) => self.relieve(relief),
-            Event::Start { machine } => self.start(machine)?,
+            Event::Start { machine } => self.start_host(machine)?,
             Event::Forge { machine } => self.forge(machine)?,
             Event::Forsake => self.forsake(),
             Event::Dialled => self.look_at_connections(),

@@ -17,6 +17,8 @@ pub struct Options {
     pub seed: u64,
     /// Nodes; drawn from 3 and 5 where 0.
     pub nodes: usize,
+    /// Lanes of each node. In every third seed, the hosts later give up the last one.
+    pub lanes: u32,
     /// First shards of each of the two services; drawn from 1 to 3 where 0.
     pub shards: usize,
     /// What the files are made of; drawn where `None`.
@@ -68,6 +70,7 @@ impl Options {
         Self {
             seed,
             nodes: 0,
+            lanes: 1,
             shards: 0,
             engine: None,
             plan: None,
@@ -163,6 +166,8 @@ pub struct Report {
     pub hedged: [u64; 3],
     /// Rare branches that nodes reached.
     pub marks: Reached,
+    /// Replicas outside lane 0 at the end, and lanes that have left.
+    pub lanes: [usize; 2],
     /// Frames that nodes sent each other.
     pub frames: u64,
     /// Complete backups, the pending messages in them, and cuts that failed.

@@ -55,9 +55,9 @@ impl World {
                 })
             }
             Fault::Move => {
-                let nodes = self.machines.iter().map(|machine| machine.id);
-                let free = Vec::from_iter(nodes.filter(|&node| shard.replica_on(node).is_none()));
-                let from = self.fault_rng.choice(&shard.replicas)?.node;
+                let nodes = self.stage.nodes.iter().copied();
+                let free = Vec::from_iter(nodes.filter(|&node| shard.replica_on_host(node).is_none()));
+                let from = self.fault_rng.choice(&shard.replicas)?.node.host();
                 Some(Goal::Move {
                     shard: shard.id,
                     from,
@@ -65,7 +65,7 @@ impl World {
                 })
             }
             Fault::Drain => Some(Goal::Drain {
-                node: self.machines[machine].id,
+                node: self.machines[machine].id.host(),
                 everything: self.fault_rng.u8(..4) > 0,
             }),
             _ => None,
@@ -79,7 +79,7 @@ impl World {
                 .schedule
                 .after(Span::secs(1), Event::Relief(Relief::Undrain(machine)));
         };
-        let (node, change) = (self.machines[machine].id, NodeChange::Undrain);
+        let (node, change) = (self.machines[machine].id.host(), NodeChange::Undrain);
         self.send_as_checker(
             leader,
             &Request::ChangeNode {

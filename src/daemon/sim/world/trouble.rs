@@ -78,6 +78,7 @@ impl World {
             self.counts.took_effect(kind);
         }
         self.inflict(kind, machine, length);
+        self.inflict_on_siblings(kind, machine, length);
     }
 
     /// The directory's leader dies, with all that it was about to ask for; or another node, which may have yet to confirm the seal.
@@ -243,7 +244,7 @@ impl World {
             }
             Fault::Flap => {
                 let every = Span::millis(self.fault_rng.u64(50..1_500));
-                let cuts = vec![(machine, other), (other, machine)];
+                let cuts = self.between_hosts(vec![(machine, other), (other, machine)]);
                 let times = self.fault_rng.u32(2..8);
                 self.relieve(Relief::Flap {
                     cuts,
@@ -315,7 +316,7 @@ impl World {
         let mut inside = vec![false; places];
         for (place, is_inside) in inside.iter_mut().enumerate() {
             *is_inside = if place < self.machines.len() {
-                side.contains(&place)
+                self.siblings(place).any(|lane| side.contains(&lane))
             } else {
                 self.fault_rng.u32(..3) == 0
             };
@@ -332,6 +333,7 @@ impl World {
     }
 
     pub(super) fn cut(&mut self, cuts: Vec<(Place, Place)>, length: Span) {
+        let cuts = self.between_hosts(cuts);
         for &(from, to) in &cuts {
             self.network.cut(from, to);
         }

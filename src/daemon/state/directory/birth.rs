@@ -128,12 +128,15 @@ pub(super) fn are_cuts_of(name: &str, cuts: &[Position]) -> bool {
 /// Copies of shards by node, and the node's zone.
 pub(crate) type CopiesByNode<'a> = BTreeMap<NodeId, (usize, &'a str)>;
 
-/// How many copies each active node has, and its zone. Goes over all shards.
+/// How many copies each active host has, and its zone. A new service begins in lane 0. Goes over all shards.
 pub(crate) fn copies_by_node(map: &ShardMap) -> CopiesByNode<'_> {
-    let active = map.nodes.values().filter(|node| node.membership == Membership::Active);
+    let active = map
+        .nodes
+        .values()
+        .filter(|node| node.membership == Membership::Active && node.id.lane() == 0);
     let mut copies: CopiesByNode<'_> = active.map(|node| (node.id, (0, node.zone.as_str()))).collect();
     for replica in map.shards().flat_map(|shard| &shard.replicas) {
-        if let Some((count, _)) = copies.get_mut(&replica.node) {
+        if let Some((count, _)) = copies.get_mut(&replica.node.host()) {
             *count += 1;
         }
     }

@@ -146,6 +146,15 @@ pub enum DirectoryCommand {
     },
     /// Makes all nodes refuse these nodes, unless a shard needs one of them for its majority.
     GiveUp(Vec<NodeId>),
+    /// Brings a host's lanes one step closer to what it wants.
+    SetLanes {
+        /// The host.
+        host: NodeId,
+        /// How many lanes it wants.
+        count: u32,
+        /// Its lanes whose files are gone.
+        lost: Vec<NodeId>,
+    },
 }
 
 impl DirectoryCommand {
@@ -183,6 +192,7 @@ impl DirectoryCommand {
             | DirectoryCommand::Level { .. }
             | DirectoryCommand::Rebuilt { .. }
             | DirectoryCommand::GiveUp(_)
+            | DirectoryCommand::SetLanes { .. }
             | DirectoryCommand::LearnLeaders(_) => false,
         }
     }

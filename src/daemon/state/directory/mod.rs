@@ -15,6 +15,7 @@ mod given_up;
 pub mod history;
 mod http_tokens;
 mod journal;
+mod lanes;
 pub mod ledger;
 mod legacy;
 mod level;
@@ -376,6 +377,7 @@ impl Directory {
                 Response::Asked
             }
             DirectoryCommand::GiveUp(nodes) => self.give_up(nodes, state),
+            DirectoryCommand::SetLanes { host, count, lost } => self.set_lanes(*host, *count, lost, state),
             DirectoryCommand::Level { level, fenced } => self.raise_level(*level, fenced, state),
             DirectoryCommand::Register(node) if is_legacy && node.id.0 == 0 => {
                 self.legacy_join(node, state);

@@ -57,6 +57,7 @@ impl Directory {
     pub(super) fn at_address(&self, node: &NodeInfo, replaced: Option<NodeId>) -> Option<&NodeInfo> {
         let is_there = |other: &&NodeInfo| {
             other.id != node.id
+                && other.id.lane() == 0
                 && other.membership != Membership::Gone
                 && is_same_address(&other.address, &node.address)
         };
@@ -92,7 +93,7 @@ impl Directory {
         state: &mut dyn State,
     ) -> Response {
         let known = self.map.nodes.get(&node).cloned();
-        let Some(mut info) = known.filter(|known| known.membership != Membership::Gone) else {
+        let Some(mut info) = known.filter(|known| known.membership != Membership::Gone && node.lane() == 0) else {
             let text = format!("{node} is no member of this cluster; nothing was changed");
             return Response::Error(WireError::new(Code::NoSuchNode, text));
         };
@@ -152,7 +153,7 @@ impl Directory {
             }
             NodeChange::Maintenance(until_ms) => info.overlay.maintenance_until_ms = *until_ms,
             NodeChange::Forget => {
-                if self.map.shards().any(|shard| shard.replica_on(node).is_some()) {
+                if self.map.shards().any(|shard| shard.replica_on_host(node).is_some()) {
                     let text = format!("{node} still holds copies of shards; nothing was changed");
                     return Response::Error(WireError::new(Code::UnsafeOp, text));
                 }
@@ -164,7 +165,7 @@ impl Directory {
     }
 
     pub(super) fn dismiss(&mut self, node: NodeId, op: OpId, wall_ms: u64, state: &mut dyn State) -> Response {
-        let holds = self.map.shards().find(|shard| shard.replica_on(node).is_some());
+        let holds = self.map.shards().find(|shard| shard.replica_on_host(node).is_some());
         if let Some(shard) = holds {
             let text = format!("{node} still holds a copy of {}; nothing was changed", shard.id);
             return Response::Error(WireError::new(Code::UnsafeOp, text));
@@ -212,6 +213,13 @@ impl Directory {
                 .note_own(ClusterEvent::new(self.wall_ms, EventKind::Node, node.id, &told), state);
             self.history.add(told, self.wall_ms, state);
         }
+        if node.id.lane() == 0 {
+            self.update_lanes(&node, state);
+        }
+        self.store_node(node, state);
+    }
+
+    pub(super) fn store_node(&mut self, node: NodeInfo, state: &mut dyn State) {
         put(state, b'n', &node.id.0.to_be_bytes(), &node);
         self.map.nodes.insert(node.id, node);
     }

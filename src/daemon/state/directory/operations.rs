@@ -63,7 +63,7 @@ impl Directory {
             self.map
                 .nodes
                 .get(node)
-                .is_none_or(|known| known.membership == Membership::Gone)
+                .is_none_or(|known| known.membership == Membership::Gone || node.lane() > 0)
         })?;
         let text = format!("{unknown} is no member of this cluster; nothing was changed");
         Some(WireError::new(Code::NoSuchNode, text))

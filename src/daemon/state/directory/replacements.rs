@@ -33,7 +33,7 @@ impl Directory {
         by: &str,
         state: &mut dyn State,
     ) -> Response {
-        if !self.members().any(|node| node.id == old) {
+        if !self.members().any(|node| node.id == old && old.lane() == 0) {
             return Response::Error(WireError::new(
                 Code::NoSuchNode,
                 format!("{old} is not a member of this cluster"),

@@ -221,7 +221,12 @@ impl Directory {
 
     /// The id of a new node. One whose name is spelt like an id gets that id: commands take both.
     fn new_id(&self, name: &str) -> Result<NodeId, WireError> {
-        let next = self.map.nodes.keys().next_back().map_or(1, |last| last.0 + 1);
+        let next = self
+            .map
+            .nodes
+            .keys()
+            .rfind(|id| id.lane() == 0)
+            .map_or(1, |last| last.0 + 1);
         let Some(wanted) = id_in(name) else {
             return Ok(NodeId(next));
         };

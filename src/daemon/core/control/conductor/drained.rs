@@ -85,14 +85,16 @@ impl Conductor {
             let Some(pin) = marks.at(see.clock.wall_ms).pin else {
                 continue;
             };
-            let Some((_, leader)) = see.map.leader(id).filter(|(_, leader)| *leader != pin.node) else {
+            let Some((_, leader)) = see.map.leader(id).filter(|(_, leader)| leader.host() != pin.node) else {
                 continue;
             };
+            let pinned = see.map.shard(id).and_then(|shard| shard.replica_on_host(pin.node));
+            let to = pinned.map_or(pin.node, |replica| replica.node);
             let asked = self.handed_over.get(&id);
-            let votes = see.map.shard(id).is_some_and(|shard| is_sound_voter(shard, pin.node));
-            let may_lead = votes && see.is_up(pin.node) && see.is_up(leader) && !drained.contains(&pin.node);
+            let votes = see.map.shard(id).is_some_and(|shard| is_sound_voter(shard, to));
+            let may_lead = votes && see.is_up(to) && see.is_up(leader) && !drained.contains(&to);
             if may_lead && asked.is_none_or(|&(at, _)| now.since(at) >= within) {
-                transfers.push((id, pin.node));
+                transfers.push((id, to));
             }
         }
         transfers

@@ -19,14 +19,15 @@ impl Conductor {
                 node,
                 everything: false,
             } => {
-                let led = see
-                    .map
-                    .shards()
-                    .filter(|shard| see.map.leader(shard.id).is_some_and(|(_, leader)| leader == node));
+                let led = see.map.shards().filter(|shard| {
+                    see.map
+                        .leader(shard.id)
+                        .is_some_and(|(_, leader)| leader.host() == node)
+                });
                 (led.count() as u64, 0)
             }
             Goal::Drain { node, .. } | Goal::Leave { node } | Goal::Heal { node } | Goal::Replace { old: node, .. } => {
-                let held = see.map.shards().filter(|shard| shard.replica_on(node).is_some());
+                let held = see.map.shards().filter(|shard| shard.replica_on_host(node).is_some());
                 held.fold((0, 0), |(count, sum), shard| (count + 1, sum + bytes(shard.id)))
             }
             Goal::Rebalance | Goal::Scatter { .. } => (self.spread_left(see, goal), 0),
@@ -111,15 +112,15 @@ impl Conductor {
         };
         let votes_on = |shard: &ShardDescriptor, node: NodeId| {
             shard
-                .replica_on(node)
+                .replica_on_host(node)
                 .is_some_and(|replica| replica.role == ReplicaRole::Voter)
         };
         match *goal {
-            Goal::Move { shard, from, to } => {
-                shard_is(shard, &|shard| votes_on(shard, to) && shard.replica_on(from).is_none())
-            }
+            Goal::Move { shard, from, to } => shard_is(shard, &|shard| {
+                votes_on(shard, to) && shard.replica_on_host(from).is_none()
+            }),
             Goal::AddReplica { shard, to } => shard_is(shard, &|shard| votes_on(shard, to)),
-            Goal::RemoveReplica { shard, from } => shard_is(shard, &|shard| shard.replica_on(from).is_none()),
+            Goal::RemoveReplica { shard, from } => shard_is(shard, &|shard| shard.replica_on_host(from).is_none()),
             Goal::Merge { right, .. } => see.map.absorber(right).is_some(),
             _ => self.left_of(see, goal).0 == 0,
         }
@@ -185,7 +186,8 @@ impl Conductor {
                     dismissals.push((op.id, node));
                 }
                 Goal::Drain { node, everything }
-                    if self.is_done(see, &op.goal) && self.leads_nothing(see, op.id, node) =>
+                    if self.is_done(see, &op.goal)
+                        && see.lanes_of(node).all(|lane| self.leads_nothing(see, op.id, lane)) =>
                 {
                     let holds = if everything { "holds nothing" } else { "leads nothing" };
                     ends.push((op.id, OpState::Done, format!("{node} {holds} any more")));

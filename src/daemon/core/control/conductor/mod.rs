@@ -34,6 +34,7 @@ mod drop_blockers;
 mod dropping;
 mod ending;
 mod expiry;
+mod lanes;
 mod manual;
 mod orders;
 mod pacing;
@@ -61,6 +62,7 @@ pub(crate) use seen::Seen;
 pub(crate) struct Conductor {
     /// What nodes last said of their disks: total and free. Unit: bytes.
     disks: SmallMap<NodeId, (u64, u64)>,
+    utilization: isx_placement::lanes::Utilization,
     /// What a shard's leader last said of it, and who that was.
     loads: BTreeMap<ShardId, (NodeId, ShardLoad)>,
     /// Shards that serve requests, or did a while ago.
@@ -382,9 +384,11 @@ fn align(left: &ShardDescriptor, right: &ShardDescriptor) -> Result<Option<(Node
             r.len()
         ));
     }
-    let add = l.difference(&r).next().copied();
-    let remove = r.difference(&l).next().copied();
-    Ok(add.zip(remove))
+    // Moves within hosts come first, so that no other move can meet a replica on its target's host.
+    let pairs = l
+        .difference(&r)
+        .flat_map(|&add| r.difference(&l).map(move |&remove| (add, remove)));
+    Ok(pairs.min_by_key(|(add, remove)| add.host() != remove.host()))
 }
 
 fn told(blocker: &Blocker) -> OpBlocker {

@@ -77,7 +77,7 @@ impl Conductor {
                 change: MarkChange::Pin(pin),
             } => {
                 let known = see.map.shard(*shard);
-                let copy = known.and_then(|known| known.replica_on(pin.node));
+                let copy = known.and_then(|known| known.replica_on_host(pin.node));
                 if known.is_some() && copy.is_none_or(|copy| copy.role != ReplicaRole::Voter) {
                     let text = format!("{} is no voter of {shard}; nothing was changed", pin.node);
                     return Err(WireError::new(Code::BadTarget, text));

@@ -125,13 +125,13 @@ impl Seen<'_> {
         ledger.open().map(|op| op.pace).max().unwrap_or(ledger.settings.pace)
     }
 
-    /// The receiver and the sender of a task's snapshot.
+    /// The hosts that receive and send a task's snapshot.
     fn ends_of(&self, task: &Task) -> impl Iterator<Item = NodeId> + use<> {
         let receiver = match task.step {
-            TaskStep::Swap { add, .. } => add.map(|(node, _)| node),
+            TaskStep::Swap { add, .. } => add.map(|(node, _)| node.host()),
             TaskStep::Merge { .. } => None,
         };
-        let sender = receiver.and(self.map.leader(task.shard)).map(|(_, node)| node);
+        let sender = receiver.and(self.map.leader(task.shard)).map(|(_, node)| node.host());
         receiver.into_iter().chain(sender.filter(|_| sender != receiver))
     }
 

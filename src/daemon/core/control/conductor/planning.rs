@@ -7,7 +7,8 @@ use super::{
     Asks, BECAUSE_MAX, Conductor, OWN, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, PlannedFrom,
     SETTLE_FIRST, Seen, align,
 };
-use isx_placement::plan::{self, Goals, Limits, Step, StepKind, Why};
+use isx_placement::lanes;
+use isx_placement::plan::{Goals, Limits, Step, StepKind, Why};
 use isx_placement::price::UNITS_PER_COPY;
 use isx_placement::view::{ClusterView, Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
@@ -58,7 +59,7 @@ impl Conductor {
             plans_repairs: true,
             ..Assumed::default()
         };
-        let mut view = self.view_assuming(see, &assumed);
+        let mut view = self.view_of_lanes(see, &assumed);
         keep_added_replicas(see, &mut view);
         let rebalancing = ledger
             .open()
@@ -96,7 +97,15 @@ impl Conductor {
         }
         let (limits, quarantined) = (see.limits(&view), see.quarantined());
         goals.steps_max = Some(Limits::of(&view).total as usize * 8 + limits.total as usize * 2);
-        let mut steps = plan::next_repairs_and_steps(&view, &goals, &running, &limits, requested_ms, &quarantined);
+        let mut steps = lanes::next_steps(
+            &view,
+            &self.utilization,
+            &goals,
+            &running,
+            &limits,
+            requested_ms,
+            &quarantined,
+        );
         // Splits and merges are not queued, and each merge is an operation. So they keep the limit of a single round.
         let mut reshapes = 0..Limits::of(&view).light;
         steps.retain(|step| {
@@ -135,7 +144,15 @@ impl Conductor {
             let Some((view, goals)) = scattered(&view, &op.goal) else {
                 continue;
             };
-            let steps = plan::next_steps_for(&view, &goals, &running, &limits, self.requested_ms(see, op));
+            let steps = lanes::next_steps(
+                &view,
+                &Default::default(),
+                &goals,
+                &running,
+                &limits,
+                self.requested_ms(see, op),
+                &Default::default(),
+            );
             self.note_planned(see, op, &view, steps.len() as u64 + under_way);
             for step in &steps {
                 self.begin_step(see, step, &view, Some(op), out);
@@ -176,10 +193,7 @@ impl Conductor {
             let swap = |shard: ShardId, add: Option<NodeId>, remove: Option<NodeId>| Task {
                 shard,
                 op: op.id,
-                step: TaskStep::Swap {
-                    add: add.map(|node| (node, ReplicaId(0))),
-                    remove,
-                },
+                step: see.swap_hosts(shard, add, remove),
             };
             match op.goal {
                 Goal::Move { shard, from, to } => match see.is_made_idle(shard, from, to) {
@@ -196,7 +210,7 @@ impl Conductor {
                     let left = see
                         .map
                         .shards()
-                        .filter(|shard| shard.replica_on(old).is_some() && shard.replica_on(new).is_none())
+                        .filter(|shard| shard.replica_on_host(old).is_some() && shard.replica_on_host(new).is_none())
                         .filter(|shard| !ledger.tasks.contains_key(&shard.id));
                     let left = left.take(see.moves_per_plan() as usize);
                     begins.extend(left.map(|shard| swap(shard.id, Some(new), Some(old))));
@@ -218,7 +232,14 @@ impl Conductor {
                             || l.is_frozen(see.clock.wall_ms)
                             || r.is_frozen(see.clock.wall_ms) => {}
                     (Some(l), Some(r)) => match align(l, r) {
-                        Ok(Some((add, remove))) => begins.push(swap(right, Some(add), Some(remove))),
+                        Ok(Some((add, remove))) => begins.push(Task {
+                            shard: right,
+                            op: op.id,
+                            step: TaskStep::Swap {
+                                add: Some((add, ReplicaId(0))),
+                                remove: Some(remove),
+                            },
+                        }),
                         Ok(None) => begins.push(Task {
                             shard: left,
                             op: op.id,
@@ -286,8 +307,12 @@ impl Conductor {
             StepKind::SwapReplica { from, to, .. } => (Some(to), Some(from)),
             StepKind::RemoveReplica { node } => (None, Some(node)),
         };
-        let for_node = remove.and_then(|from| running(&|goal: &Goal| goal.node() == Some(from)));
-        let lost = remove
+        // A move within a host is part of no drain or healing of that host.
+        let left_host = remove
+            .map(NodeId::host)
+            .filter(|&host| Some(host) != add.map(NodeId::host));
+        let for_node = left_host.and_then(|from| running(&|goal: &Goal| goal.node() == Some(from)));
+        let lost = left_host
             .and_then(|from| view.node(from))
             .filter(|node| node.is_lost(&view.settings));
         // Replicas that are added or removed because an operator set their number.
@@ -408,13 +433,13 @@ impl Seen<'_> {
     /// Whether a shard without a task has copies at both ends of a move, the new one a voter: another change put the other one there.
     fn is_made_idle(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
         let votes_on = |shard: &ShardDescriptor, node: NodeId| {
-            let copy = shard.replica_on(node);
+            let copy = shard.replica_on_host(node);
             copy.is_some_and(|copy| copy.role == ReplicaRole::Voter)
         };
         !self.directory.ledger.tasks.contains_key(&shard)
             && self
                 .map
                 .shard(shard)
-                .is_some_and(|shard| shard.replica_on(from).is_some() && votes_on(shard, to))
+                .is_some_and(|shard| shard.replica_on_host(from).is_some() && votes_on(shard, to))
     }
 }

@@ -68,6 +68,12 @@ impl Conductor {
             let text = format!("{} ({}) is in the way; nothing was changed", other.id, other.goal);
             return Err(WireError::new(Code::OpConflict, text));
         }
+        if let Goal::Move { from, .. } | Goal::RemoveReplica { from, .. } = *goal
+            && from.lane() > 0
+        {
+            let text = format!("{from} is a lane; name its host {}; nothing was changed", from.host());
+            return Err(WireError::new(Code::NoSuchNode, text));
+        }
         let mut view = self.cluster_view(see, goal.emptied());
         view.settings.pace = op.pace;
         let planned = match goal {
@@ -92,7 +98,7 @@ impl Conductor {
             Goal::Scatter { service, .. } => Ok(plan_scatter(&view, goal, service)?),
             Goal::Move { shard, from, to } => see.plan_move(&view, *shard, *from, *to)?,
             Goal::AddReplica { shard, to } => {
-                if see.shard(*shard)?.replica_on(*to).is_some() {
+                if see.shard(*shard)?.replica_on_host(*to).is_some() {
                     return Err(bad_change(format!("{shard} has a copy on {to} already")));
                 }
                 check_target(&view, *to)?;
@@ -104,7 +110,7 @@ impl Conductor {
             }
             Goal::RemoveReplica { shard: id, from } => {
                 let shard = see.shard(*id)?;
-                if shard.replica_on(*from).is_none() {
+                if shard.replica_on_host(*from).is_none() {
                     return Err(bad_change(format!("{id} has no copy on {from}")));
                 }
                 if shard.replicas.len() <= 1 {
@@ -206,16 +212,16 @@ impl Seen<'_> {
             return Err(bad_change(format!("{new} can't take copies now")));
         }
         // Where both have a copy, the old one's goes to a third node, or the shard has one copy fewer for good.
-        let place = |shard: &ShardDescriptor| match shard.replica_on(new) {
+        let place = |shard: &ShardDescriptor| match shard.replica_on_host(new) {
             None => Some(new),
             Some(_) => {
                 let mut targets = view.nodes.iter().filter(|node| node.is_target() && node.id != old);
                 targets
-                    .find(|node| shard.replica_on(node.id).is_none())
+                    .find(|node| shard.replica_on_host(node.id).is_none())
                     .map(|node| node.id)
             }
         };
-        let held = self.map.shards().filter(|shard| shard.replica_on(old).is_some());
+        let held = self.map.shards().filter(|shard| shard.replica_on_host(old).is_some());
         let (mut steps, mut homeless) = (Vec::new(), Vec::new());
         for shard in held {
             match place(shard) {
@@ -231,10 +237,10 @@ impl Seen<'_> {
 
     fn plan_move(&self, view: &ClusterView, id: ShardId, from: NodeId, to: NodeId) -> Result<Planned, WireError> {
         let shard = self.shard(id)?;
-        if shard.replica_on(from).is_none() {
+        if shard.replica_on_host(from).is_none() {
             return Err(bad_change(format!("{id} has no copy on {from}")));
         }
-        if shard.replica_on(to).is_some() {
+        if shard.replica_on_host(to).is_some() {
             return Err(bad_change(format!("{id} has a copy on {to} already")));
         }
         check_target(view, to)?;
@@ -349,7 +355,7 @@ pub(super) fn plan_merge(
     if let Err(why) = left.range.keeps_order_with(&right.range) {
         return Err(WireError::new(Code::BadMerge, format!("{why}; nothing was changed")));
     }
-    let nodes = |shard: &ShardDescriptor| shard.replicas.iter().map(|r| r.node).collect::<BTreeSet<_>>();
+    let nodes = |shard: &ShardDescriptor| shard.replicas.iter().map(|r| r.node.host()).collect::<BTreeSet<_>>();
     let (there, here) = (nodes(left), nodes(right));
     let moves = here.difference(&there).zip(there.difference(&here));
     let mut steps: Vec<_> = moves.map(|(&from, &to)| swap(right.id, from, to)).collect();

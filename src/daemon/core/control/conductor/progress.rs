@@ -109,13 +109,13 @@ impl Conductor {
             let led = see
                 .map
                 .shards()
-                .filter(|shard| see.map.leader(shard.id).is_some_and(|(_, at)| at == node));
+                .filter(|shard| see.map.leader(shard.id).is_some_and(|(_, at)| at.host() == node));
             led.count() as u64
         };
         let held = |node: NodeId| {
             see.map
                 .shards()
-                .filter(|shard| shard.replica_on(node).is_some())
+                .filter(|shard| shard.replica_on_host(node).is_some())
                 .count() as u64
         };
         let is_member = |node: NodeId| {

@@ -21,7 +21,9 @@ impl Conductor {
             // A copy on a node that will not come back would hold up the shard's healing for ever.
             let aims_at_lost = match task.step {
                 TaskStep::Swap { add: Some((to, _)), .. } => {
-                    self.is_lost(see, to) || self.is_abandoned(see, to) || see.directory.last_successor(to) != to
+                    self.is_lost(see, to)
+                        || self.is_abandoned(see, to)
+                        || see.directory.last_successor(to.host()) != to.host()
                 }
                 _ => false,
             };

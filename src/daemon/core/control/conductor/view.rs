@@ -67,8 +67,12 @@ impl Conductor {
         view
     }
 
-    /// The cluster as this node sees it, but for what is assumed.
+    /// The cluster as this node sees it, but for what is assumed. Each host is one node.
     pub(super) fn view_assuming(&self, see: &Seen<'_>, assumed: &Assumed<'_>) -> ClusterView {
+        isx_placement::lanes::hosts(self.view_of_lanes(see, assumed))
+    }
+
+    pub(super) fn view_of_lanes(&self, see: &Seen<'_>, assumed: &Assumed<'_>) -> ClusterView {
         let directory = see.directory;
         let settings = &directory.ledger.settings;
         let nodes = directory.map.nodes.values();
@@ -109,7 +113,7 @@ impl Conductor {
             true => see.disk,
             false => self.disks.get(&info.id).copied().unwrap_or_default(),
         };
-        let replaces = |goal: &Goal| matches!(*goal, Goal::Replace { old, .. } if old == info.id);
+        let replaces = |goal: &Goal| matches!(*goal, Goal::Replace { old, .. } if old == info.id.host());
         let is_replaced = see.directory.ledger.open().any(|op| replaces(&op.goal));
         NodeView {
             id: info.id,

@@ -97,6 +97,7 @@ impl Seen<'_> {
             return Err(replica::change_pending(shard.id));
         }
         let voters_after = well_formed(shard, changes)?;
+        check_hosts(shard, changes, |id| voters_after.contains(&id))?;
 
         let alive = self.peers.alive(self.now);
         let follows = |id: ReplicaId, node: NodeId| -> Result<(), String> {
@@ -167,7 +168,12 @@ impl Seen<'_> {
     fn wanted(&self, shard: &ShardDescriptor) -> usize {
         if shard.id == DIRECTORY_SHARD {
             // As the planner wants it. With more than there are nodes for, the last but one could never leave.
-            let staying = self.map.nodes.values().filter(|node| node.stays()).count();
+            let staying = self
+                .map
+                .nodes
+                .values()
+                .filter(|node| node.stays() && node.id.lane() == 0)
+                .count();
             return DIRECTORY_VOTERS_MIN.min(staying.max(1));
         }
         if let Some(replicas) = self.map.policy.replicas_of(shard) {
@@ -176,6 +182,31 @@ impl Seen<'_> {
         let service = self.map.services.get(shard.range.service());
         service.map_or(DIRECTORY_VOTERS_MIN, |service| service.replicas as usize)
     }
+}
+
+/// No host gets two voters of a shard, and only lane 0 holds the directory.
+fn check_hosts(
+    shard: &ShardDescriptor,
+    changes: &[ReplicaChange],
+    votes: impl Fn(ReplicaId) -> bool,
+) -> Result<(), WireError> {
+    let voters = Vec::from_iter(shard.replicas.iter().filter(|replica| votes(replica.id)));
+    let hosts = BTreeSet::from_iter(voters.iter().map(|voter| voter.node.host()));
+    let is_promotion = |change: &ReplicaChange| matches!(change, ReplicaChange::Promote { .. });
+    let is_to_lane =
+        |change: &ReplicaChange| matches!(change, ReplicaChange::AddLearner { node, .. } if node.lane() > 0);
+    // An only voter that changes its lane needs a second one to hand over to.
+    let why = if changes.iter().any(is_promotion) && hosts.len() < voters.len() && voters.len() > 2 {
+        "would have two voters on one host"
+    } else if shard.id == DIRECTORY_SHARD && changes.iter().any(is_to_lane) {
+        "is the directory, which only lane 0 of a host can hold"
+    } else {
+        return Ok(());
+    };
+    Err(WireError::new(
+        Code::BadChange,
+        format!("{} {why}; nothing was changed", shard.id),
+    ))
 }
 
 /// Ends a step that goes through a joint configuration, if this is the leader and the time has come.

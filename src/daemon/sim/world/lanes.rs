@@ -1,0 +1,107 @@
+//! Hosts with several lanes. Each lane is a machine here, and those of one host start, crash and are cut off together.
+use super::World;
+use crate::check::Violation;
+use crate::fault::Fault;
+use crate::network::Place;
+use isx_core::time::{Span, Time};
+use isx_protocol::lanes::HostLanes;
+
+/// When the hosts of every third seed give up their last lane.
+const SHRINK_AFTER: Span = Span::secs(15);
+
+impl World {
+    /// The machines of all lanes of a machine's host, in order.
+    pub(super) fn siblings(&self, machine: usize) -> impl Iterator<Item = usize> + use<> {
+        let hosts = self.machines.len() / self.lanes as usize;
+        (machine % hosts..self.machines.len()).step_by(hosts)
+    }
+
+    pub(super) fn start_host(&mut self, machine: usize) -> Result<(), Violation> {
+        self.siblings(machine).try_for_each(|lane| self.start(lane))
+    }
+
+    /// Does what a host's driver does: it tells lane 0 of the lanes, and starts and stops them as that lane's map says.
+    pub(super) fn tend_lanes(&mut self) -> Result<(), Violation> {
+        if self.lanes == 1 {
+            return Ok(());
+        }
+        for host in 0..self.stage.nodes.len() {
+            let lanes = self.lanes_of(host);
+            let Some(process) = &mut self.machines[host].process else {
+                continue;
+            };
+            process.node.set_lanes(lanes);
+            for lane in self.siblings(host).skip(1) {
+                let map = self.machines[host].process.as_ref().map(|process| process.node.map());
+                let known = map.and_then(|map| map.nodes.get(&self.machines[lane].id));
+                match known.map(|known| known.membership.is_member()) {
+                    Some(true) if self.machines[lane].boot == 0 => {
+                        self.machines[lane].is_member = true;
+                        self.start(lane)?;
+                    }
+                    Some(false) => {
+                        self.machines[lane].is_member = false;
+                        self.crash_lane(lane, false);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Until the faults end, a lane with two replicas counts as busy.
+    fn lanes_of(&self, host: usize) -> HostLanes {
+        let shrinks = self.seed.is_multiple_of(3) && self.schedule.now() > Time(0) + SHRINK_AFTER;
+        let share = |lane: usize| match &self.machines[lane].process {
+            Some(process) if !self.is_healed => (process.node.replicas().count() as u32 * 400).min(1000),
+            _ => 300,
+        };
+        let lanes = self.siblings(host).take(self.lanes as usize - usize::from(shrinks));
+        HostLanes {
+            utilization: lanes.map(share).collect(),
+            lost: Vec::new(),
+        }
+    }
+
+    /// A fault of the disk or the wall clock meets all lanes. One of the processor meets all or one.
+    pub(super) fn inflict_on_siblings(&mut self, kind: Fault, machine: usize, length: Span) {
+        let is_shared = match kind {
+            Fault::SlowDisk | Fault::StalledDisk | Fault::FullDisk | Fault::WallClock => true,
+            Fault::Pause | Fault::SlowNode => self.lanes > 1 && self.fault_rng.bool(),
+            _ => false,
+        };
+        for lane in self.siblings(machine).filter(|&lane| is_shared && lane != machine) {
+            self.inflict(kind, lane, length);
+        }
+    }
+
+    /// Widens cuts to all lanes at both ends. Nothing is cut within a host.
+    pub(super) fn between_hosts(&self, cuts: Vec<(Place, Place)>) -> Vec<(Place, Place)> {
+        if self.lanes == 1 {
+            return cuts;
+        }
+        let ends = |place: Place| match place < self.machines.len() {
+            true => Vec::from_iter(self.siblings(place)),
+            false => vec![place],
+        };
+        let mut all = Vec::new();
+        for (from, to) in cuts
+            .into_iter()
+            .map(|(from, to)| (ends(from), ends(to)))
+            .filter(|(from, to)| from != to)
+        {
+            all.extend(from.iter().flat_map(|&from| to.iter().map(move |&to| (from, to))));
+        }
+        all
+    }
+
+    pub(super) fn count_lanes(&self) -> [usize; 2] {
+        let replicas = self.judges.cover.shards().flat_map(|shard| &shard.replicas);
+        let left = self
+            .machines
+            .iter()
+            .filter(|machine| !machine.is_member && machine.boot > 0);
+        [replicas.filter(|replica| replica.node.lane() > 0).count(), left.count()]
+    }
+}
