@@ -27,15 +27,17 @@ fn ranges_without_a_survivor_come_from_the_backup() {
         await 'isxctl rebalance plan | grep "zones that may be lost: 1 before" > /dev/null'
         settle; fill 260; isxctl backup create --to b
         isxctl campaign export | sed 's/"budget"/"later"/' > later.jsonl; isxctl campaign import later.jsonl
+        # The planner decides which node holds some of the three shards, and not all.
+        survivor=$(isxctl shard list --service campaign -o plain --columns REPLICAS | grep -o 'n[0-9]' | sort | uniq -c | awk '$1 < 3 && !found++ { print $2 }')
         for node in n1 n2 n3 n4 n5; do isxctl dev kill $node; done
         [ -z "$(isxctl recover plan dev/a/n{1,2,3,4}/isxd.toml -o json | grep mayBeLost | grep -v nothing)" ]
-        isxd inspect --salvage --config dev/a/n1/isxd.toml --out n1.salvage
-        fails 17 'the same node' isxctl recover plan n1.salvage dev/a/n1/isxd.toml
-        sed '1s/campaign/Campaign/' n1.salvage > altered; fails 17 checksum isxctl recover plan altered
-        head -3 n1.salvage > truncated; fails 17 incomplete isxctl recover plan truncated
+        isxd inspect --salvage --config dev/a/$survivor/isxd.toml --out one.salvage
+        fails 17 'the same node' isxctl recover plan one.salvage dev/a/$survivor/isxd.toml
+        sed '1s/campaign/Campaign/' one.salvage > altered; fails 17 checksum isxctl recover plan altered
+        head -3 one.salvage > truncated; fails 17 incomplete isxctl recover plan truncated
         new_cluster new 3
-        fails 13 allow-gaps isxctl recover run n1.salvage --to b --yes
-        says 'campaign .* backup ' isxctl recover run n1.salvage --from b --yes
+        fails 13 allow-gaps isxctl recover run one.salvage --to b --yes
+        says 'campaign .* backup ' isxctl recover run one.salvage --from b --yes
         isxctl campaign export > recovered
         [ $(wc -l < recovered) = 260 ]; grep -q '"later"' recovered; grep -q '"budget"' recovered"#;
     on(&Sandbox::empty(), "a", script);
