@@ -80,6 +80,7 @@ impl ShardGroup {
             Consequence::EpochRaised => self.announce(&replica.shard),
             Consequence::Members(members) => {
                 replica.follow_members(entry, &members);
+                self.shards.review_sleepers();
                 replica.pin_commit();
                 self.announce(&replica.shard);
                 effects.push(Effect::Event(Event::Changed {

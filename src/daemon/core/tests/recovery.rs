@@ -278,3 +278,30 @@ fn a_node_without_a_directory_answers_the_probes_of_unregistered_peers() {
     };
     assert!(effects.into_iter().any(is_answer));
 }
+
+#[test]
+fn a_replica_that_becomes_the_only_voter_late_in_its_replay_is_elected() {
+    let mut cluster = Cluster::configured(3, |config| {
+        (config.conducts, config.hibernation) = (true, Hibernation::USUAL);
+    });
+    cluster.run(200);
+    for id in 1..=300 {
+        cluster.put(1, id, "k");
+    }
+    let shard = cluster.campaign();
+    let goal = isx_protocol::op::Goal::SetReplicas {
+        of: isx_protocol::op::Scope::Shard(shard),
+        replicas: Some(1),
+    };
+    let op = cluster.start(1_000, goal, None).unwrap();
+    cluster.until_over(&op);
+    let only = cluster.leader_node(shard);
+    cluster.put(only.0, 301, "k");
+
+    let mut image = stop(&mut cluster, only.0);
+    cluster.nodes.clear();
+    image.0.turn_bytes = 1;
+    start(&mut cluster, image).unwrap();
+    cluster.run(1_000);
+    assert_eq!(cluster.leader_node(shard), only);
+}

@@ -179,6 +179,11 @@ impl Shards {
         self.sleep_queue.stuck_among = None;
     }
 
+    /// A shard's voters have changed, so a replica that sleeps for lack of them may now be elected.
+    pub(crate) fn review_sleepers(&mut self) {
+        self.sleep_queue.stuck_among = None;
+    }
+
     pub(crate) fn wake_in_turn(&mut self, shards: impl Iterator<Item = ShardId>) {
         self.sleep_queue.waking[1].extend(shards);
     }
