@@ -147,6 +147,23 @@ then refuses that voter, so that `isxd inspect` can still export them. Replace i
         #[arg(long, required = true)]
         yes: bool,
     },
+    /// Let a stopped node start without a lane whose files are lost
+    #[command(after_help = "\
+Example:
+  isxd forget-lane 2 --yes --config /etc/isx/isxd.toml
+
+A node does not start while the directory of one of its lanes is missing. After this command it does. The cluster then \
+rebuilds the lane's replicas from those on other nodes, and the node starts an empty lane in its place. A shard that had \
+its only replica in that lane is lost.")]
+    ForgetLane {
+        /// Number of the lane, as in data/lanes/NUMBER
+        lane: u32,
+        #[command(flatten)]
+        file: ConfigFile,
+        /// Confirm that the lane's files will not come back
+        #[arg(long, required = true)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -321,6 +338,17 @@ fn run(command: Command) -> Result<(), RunError> {
             };
             answer(&format!(
                 "{} {outcome}\nnext   isxd run --config {}\n",
+                config.name,
+                file.config.display()
+            ))
+        }
+        Command::ForgetLane { lane, file, yes: _ } => {
+            let config = load(&file.config)?;
+            act_as(Account::owner(&config.data_dir), || {
+                isx::daemon::forget_lane(&config, lane)
+            })?;
+            answer(&format!(
+                "{} will start without the files of lane {lane}\nnext   isxd run --config {}\n",
                 config.name,
                 file.config.display()
             ))

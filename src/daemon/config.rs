@@ -24,6 +24,7 @@ use isx_security::lives::{LIFE, Lives};
 
 mod file;
 mod http;
+mod lanes;
 mod log_filter;
 mod reference;
 mod resolver;
@@ -272,9 +273,10 @@ impl Config {
         let log_level = r.optional("log.level", raw.log.level, "info".to_owned())?;
         log_filter(&log_level).map_err(|why| r.wrong("log.level", why))?;
         let io_threads = r.number("runtime.io_threads", raw.runtime.io_threads, 0, 0..=64)?;
+        let lanes = lanes::resolve(&mut r, raw.runtime.lanes, raw.runtime.drain_lanes)?;
         let memory = raw.runtime.memory.map(|quantity| quantity.0);
         let memory = r.optional("runtime.memory", memory, "auto".to_owned())?;
-        let memory = r.checked("runtime.memory", memory_bytes(&memory))?;
+        let memory = r.checked("runtime.memory", memory_bytes(&memory, lanes))?;
         let stop_timeout = r.span(
             "runtime.stop_timeout_s",
             raw.runtime.stop_timeout_s,
@@ -449,8 +451,10 @@ pub fn presplit_cuts(service: &str, count: u32) -> Vec<Position> {
         .collect()
 }
 
-fn memory_bytes(text: &str) -> Result<Option<u64>, String> {
-    let (least, most) = (Memory::BYTES_MIN, Memory::BYTES_MAX);
+/// The upper limit holds for each lane. `None` stands for `auto`.
+fn memory_bytes(text: &str, lanes: Option<u32>) -> Result<Option<u64>, String> {
+    let lanes = lanes.unwrap_or(isx_protocol::lanes::LANES_MAX);
+    let (least, most) = (Memory::BYTES_MIN, Memory::BYTES_MAX * u64::from(lanes));
     match parse_size(text) {
         _ if text == "auto" => Ok(None),
         Ok(bytes) if (least..=most).contains(&bytes) => Ok(Some(bytes)),

@@ -5,6 +5,8 @@
 //! is replayed in memory, and nothing else is written: the start is not counted, no vote is given, no peer is asked.
 mod salvage;
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -12,6 +14,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use super::config::Config;
+use super::lane_files::{self, LaneFiles, LaneState};
 use isx_core::entity::machine;
 use isx_core::limits::{LOG_TAIL_ENTRIES_MAX, PENDING_REQUESTS_MAX};
 use isx_core::memory::Memory;
@@ -21,7 +24,7 @@ use isx_core::state::{State as _, StateError, StoreIdentity};
 use isx_core::time::{Clock, Span, Time};
 use isx_protocol::export::export_line;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
-use isx_protocol::key::{self, Position, RowKind};
+use isx_protocol::key::{self, KeyRange, Position, RowKind};
 use isx_protocol::request::Entity;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_store::{OpenError, Store};
@@ -83,12 +86,21 @@ pub enum Tail {
 
 /// A data directory, opened and replayed.
 pub struct Inspection {
+    /// The store of the directory itself comes first.
+    lanes: Vec<Lane>,
+    /// Lanes that are listed and have no store, or that cannot be opened.
+    missing: Vec<String>,
+    warning: Option<String>,
+}
+
+/// The store of one lane.
+struct Lane {
     identity: StoreIdentity,
     node: Node,
     store: Store,
     /// Shards of which only log entries are here: no checkpoint was written since they came.
     unreadable: Vec<ShardId>,
-    log_times: std::collections::BTreeMap<ShardId, salvage::LogTimes>,
+    log_times: BTreeMap<ShardId, salvage::LogTimes>,
     log_warning: Option<String>,
 }
 
@@ -149,6 +161,153 @@ impl Inspection {
     /// `founding` is the node's configuration. A founder that never wrote a checkpoint has its first shards from there and
     /// not from its disk.
     pub fn open(dir: &Path, founding: Option<&Config>, tail: Tail) -> Result<Self, InspectError> {
+        let (mut lanes, mut missing) = (vec![Lane::open(dir, founding, tail)?], Vec::new());
+        let mut numbers = lane_files::stored(dir);
+        if let Ok(files) = LaneFiles::read(dir, lanes[0].identity.node) {
+            numbers.extend(files.with_state(LaneState::Present).into_iter().map(NodeId::lane));
+        }
+        // One damaged lane must not keep the others from being rescued.
+        for number in numbers {
+            match Lane::open(&lane_files::dir(dir, number), None, tail) {
+                Ok(lane)
+                    if lane.identity.cluster == lanes[0].identity.cluster
+                        && lane.identity.node.host() == lanes[0].identity.node =>
+                {
+                    lanes.push(lane)
+                }
+                Ok(_) => missing.push(format!("lane {number} is left out: its store belongs to another node")),
+                Err(error) => missing.push(format!("lane {number} is left out: {}", crate::shell::chain(&error))),
+            }
+        }
+        let warnings = Vec::from_iter(
+            lanes
+                .iter()
+                .filter_map(|lane| lane.log_warning.clone())
+                .take(1)
+                .chain(missing.clone()),
+        );
+        let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
+        Ok(Self {
+            lanes,
+            missing,
+            warning,
+        })
+    }
+
+    /// Why the node's data may lack writes that it acknowledged, if it may.
+    pub fn log_warning(&self) -> Option<&str> {
+        self.warning.as_deref()
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = (&Lane, &Replica)> {
+        let all = self
+            .lanes
+            .iter()
+            .flat_map(|lane| lane.node.replicas().map(move |replica| (lane, replica)));
+        all.filter(|(_, replica)| replica.is_initialized())
+    }
+
+    /// Shards of which no lane has more than log entries.
+    fn unreadable(&self) -> Vec<ShardId> {
+        let mut all = BTreeSet::from_iter(self.lanes.iter().flat_map(|lane| lane.unreadable.clone()));
+        self.replicas()
+            .for_each(|(_, replica)| _ = all.remove(&replica.shard.id));
+        all.into_iter().collect()
+    }
+
+    /// What it holds. Reads every row once to count the entities.
+    pub fn found(&self) -> Result<Found, InspectError> {
+        let mut copies = Vec::new();
+        for (lane, replica) in self.replicas() {
+            let shard = &replica.shard;
+            let mut entities = 0;
+            lane.entities(shard, &mut |_, _| {
+                entities += 1;
+                Ok(())
+            })?;
+            let (service, start) = shard.range.start.parts();
+            let end = match shard.range.end.parts() {
+                (same, Some(end)) if same == service => Some(end.to_owned()),
+                _ => None,
+            };
+            copies.push(CopyFound {
+                shard: shard.id,
+                service: if shard.id == DIRECTORY_SHARD {
+                    String::new()
+                } else {
+                    service.to_owned()
+                },
+                start: start.unwrap_or_default().to_owned(),
+                end,
+                epoch: shard.epoch.0,
+                nodes: shard.replicas.iter().map(|replica| replica.node.host()).collect(),
+                term: replica.term(),
+                applied: replica.applied(),
+                committed: replica.committed(),
+                last: replica.last_index(),
+                entities,
+                damaged: replica.is_quarantined(),
+            });
+        }
+        copies.sort_by_key(|copy| (copy.shard, copy.epoch));
+        Ok(Found {
+            cluster: self.lanes[0].identity.cluster.to_string(),
+            node: self.lanes[0].identity.node,
+            copies,
+            unreadable: self.unreadable(),
+        })
+    }
+
+    /// Writes a service's entities in key order as the lines that `isxctl SERVICE import` reads, and tells what it left out.
+    pub fn export(&self, service: &str, out: &mut dyn Write) -> Result<Exported, InspectError> {
+        let (mut copies, others): (Vec<_>, Vec<_>) = self
+            .replicas()
+            .filter(|(_, replica)| replica.shard.id != DIRECTORY_SHARD)
+            .partition(|(_, replica)| replica.shard.range.service() == service);
+        if copies.is_empty() {
+            let mut known: Vec<String> = others
+                .iter()
+                .map(|(_, copy)| copy.shard.range.service().to_owned())
+                .collect();
+            known.sort();
+            known.dedup();
+            let service = service.to_owned();
+            return Err(InspectError::NoService { service, known });
+        }
+        let (mut count, mut left) = (0, self.missing.clone());
+        left.extend(remove_outdated(&mut copies));
+        copies.sort_by(|(_, a), (_, b)| a.shard.range.start.cmp(&b.shard.range.start));
+        let mut behind = Position::new(service, "");
+        for (lane, copy) in copies {
+            let shard = &copy.shard;
+            left.extend(gap(&behind, &shard.range.start));
+            behind = behind.max(shard.range.end.clone());
+            if copy.is_quarantined() {
+                left.push(format!("{} is damaged: rows are missing or wrong", shard.id));
+            }
+            let open = copy.last_index().saturating_sub(copy.applied());
+            if open > 0 {
+                left.push(format!(
+                    "{open} log entries of {} that are not known to be committed: --assume-committed applies them",
+                    shard.id
+                ));
+            }
+            lane.entities(shard, &mut |key, entity| {
+                count += 1;
+                out.write_all(&export_line(key, entity.expires_ms, &entity.document))
+            })?;
+        }
+        left.extend(gap(&behind, &Position::end_of(service)));
+        let without_rows =
+            |shard: &ShardId| format!("{shard}: only log entries are here, without the rows that they build on");
+        left.extend(self.unreadable().iter().map(without_rows));
+        out.flush()?;
+        Ok(Exported { count, left })
+    }
+}
+
+impl Lane {
+    fn open(dir: &Path, founding: Option<&Config>, tail: Tail) -> Result<Self, InspectError> {
         let opened = isx_store::inspect(dir).map_err(|source| InspectError::Open {
             path: dir.to_owned(),
             source: Box::new(source),
@@ -157,7 +316,7 @@ impl Inspection {
             .doubt_about_log()
             .map(|cause| format!("this node may lack its latest acknowledged writes: {cause}"));
         let mut recovered = opened.recovered;
-        let known: std::collections::BTreeSet<ShardId> = recovered.replicas.iter().map(|meta| meta.shard.id).collect();
+        let known: BTreeSet<ShardId> = recovered.replicas.iter().map(|meta| meta.shard.id).collect();
         let mut unreadable: Vec<ShardId> = Vec::new();
         for (_, batch) in &recovered.log {
             let strange = batch
@@ -212,99 +371,6 @@ impl Inspection {
         })
     }
 
-    /// Why the log may lack writes that the node acknowledged, if it may.
-    pub fn log_warning(&self) -> Option<&str> {
-        self.log_warning.as_deref()
-    }
-
-    /// What it holds. Reads every row once to count the entities.
-    pub fn found(&self) -> Result<Found, InspectError> {
-        let mut copies = Vec::new();
-        for replica in self.node.replicas().filter(|replica| replica.is_initialized()) {
-            let shard = &replica.shard;
-            let mut entities = 0;
-            self.entities(shard, &mut |_, _| {
-                entities += 1;
-                Ok(())
-            })?;
-            let (service, start) = shard.range.start.parts();
-            let end = match shard.range.end.parts() {
-                (same, Some(end)) if same == service => Some(end.to_owned()),
-                _ => None,
-            };
-            copies.push(CopyFound {
-                shard: shard.id,
-                service: if shard.id == DIRECTORY_SHARD {
-                    String::new()
-                } else {
-                    service.to_owned()
-                },
-                start: start.unwrap_or_default().to_owned(),
-                end,
-                epoch: shard.epoch.0,
-                nodes: shard.replicas.iter().map(|replica| replica.node).collect(),
-                term: replica.term(),
-                applied: replica.applied(),
-                committed: replica.committed(),
-                last: replica.last_index(),
-                entities,
-                damaged: replica.is_quarantined(),
-            });
-        }
-        Ok(Found {
-            cluster: self.identity.cluster.to_string(),
-            node: self.identity.node,
-            copies,
-            unreadable: self.unreadable.clone(),
-        })
-    }
-
-    /// Writes a service's entities in key order as the lines that `isxctl SERVICE import` reads, and tells what it left out.
-    pub fn export(&self, service: &str, out: &mut dyn Write) -> Result<Exported, InspectError> {
-        let all = self.node.replicas().filter(|replica| replica.is_initialized());
-        let (mut copies, others): (Vec<&Replica>, Vec<&Replica>) = all
-            .filter(|replica| replica.shard.id != DIRECTORY_SHARD)
-            .partition(|replica| replica.shard.range.service() == service);
-        if copies.is_empty() {
-            let mut known: Vec<String> = others
-                .iter()
-                .map(|copy| copy.shard.range.service().to_owned())
-                .collect();
-            known.sort();
-            known.dedup();
-            let service = service.to_owned();
-            return Err(InspectError::NoService { service, known });
-        }
-        copies.sort_by(|a, b| a.shard.range.start.cmp(&b.shard.range.start));
-        let (mut count, mut left) = (0, Vec::new());
-        let mut behind = Position::new(service, "");
-        for copy in copies {
-            let shard = &copy.shard;
-            left.extend(gap(&behind, &shard.range.start));
-            behind = behind.max(shard.range.end.clone());
-            if copy.is_quarantined() {
-                left.push(format!("{} is damaged: rows are missing or wrong", shard.id));
-            }
-            let open = copy.last_index().saturating_sub(copy.applied());
-            if open > 0 {
-                left.push(format!(
-                    "{open} log entries of {} that are not known to be committed: --assume-committed applies them",
-                    shard.id
-                ));
-            }
-            self.entities(shard, &mut |key, entity| {
-                count += 1;
-                out.write_all(&export_line(key, entity.expires_ms, &entity.document))
-            })?;
-        }
-        left.extend(gap(&behind, &Position::end_of(service)));
-        let without_rows =
-            |shard: &ShardId| format!("{shard}: only log entries are here, without the rows that they build on");
-        left.extend(self.unreadable.iter().map(without_rows));
-        out.flush()?;
-        Ok(Exported { count, left })
-    }
-
     /// Visits the entities of a shard in key order.
     fn entities(
         &self,
@@ -342,6 +408,35 @@ impl Inspection {
         scanned.map_err(|source| InspectError::Read { what: what(), source })?;
         failed.map_or(Ok(()), Err)
     }
+}
+
+/// A lane can still have a replica that has moved to another lane. Returns a note for each one with a different range.
+fn remove_outdated(copies: &mut Vec<(&Lane, &Replica)>) -> Vec<String> {
+    copies.sort_by_key(|(_, copy)| Reverse((copy.shard.epoch, !copy.is_quarantined(), copy.applied())));
+    let (mut kept, mut notes) = (BTreeMap::<&Position, (NodeId, &KeyRange)>::new(), Vec::new());
+    copies.retain(|&(lane, copy)| {
+        let (node, range) = (lane.identity.node, &copy.shard.range);
+        let before = kept
+            .range::<&Position, _>(..&range.end)
+            .next_back()
+            .map(|(_, &found)| found);
+        match before.filter(|(other, known)| *other != node && known.overlaps(range)) {
+            Some((_, known)) if known != range => {
+                notes.push(format!(
+                    "an older replica of {} in lane {}; inspect that lane's directory",
+                    copy.shard.id,
+                    node.lane()
+                ));
+            }
+            Some(_) => {}
+            None => {
+                kept.insert(&range.start, (node, range));
+                return true;
+            }
+        }
+        false
+    });
+    notes
 }
 
 /// Keys of a service that no copy on this disk has.

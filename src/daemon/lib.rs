@@ -3,13 +3,15 @@ pub mod config;
 pub mod error;
 mod http;
 pub mod inspect;
+mod lane_files;
 pub mod layout;
 mod metrics;
 pub mod shell;
 use isx_security::first_start::write_mark;
 
-use self::config::{Config, LogFormat};
+use self::config::{Config, ConfigError, LogFormat, Source};
 use self::error::{RunError, exit};
+use self::lane_files::{LaneFiles, LaneState};
 use self::shell::{RunningNode, Surroundings, stderr};
 
 /// Runs a node as this process until it is told to stop, by SIGTERM or SIGINT.
@@ -89,18 +91,68 @@ pub fn init_data(config: &Config, never_started: bool) -> Result<(), RunError> {
 /// Lets a stopped node vote with its log as it is, although that may lack acknowledged writes. Returns whether the node was waiting for
 /// other voters.
 pub fn accept_loss(config: &Config) -> Result<bool, RunError> {
-    let expected = isx_store::StoreIdentityCheck {
-        cluster: config.cluster,
-        node: config.node,
-        create: None,
+    let others = read_lane_files(config)?.with_state(LaneState::Present);
+    let mut was_waiting = false;
+    // Lane 0 stays open meanwhile: its lock keeps isxd from starting.
+    let mut stores = Vec::new();
+    for node in std::iter::once(config.node).chain(others) {
+        let expected = isx_store::StoreIdentityCheck {
+            cluster: config.cluster,
+            node,
+            create: None,
+        };
+        let path = lane_files::dir(&config.data_dir, node.lane());
+        let mut opened = isx_store::open(&path, expected).map_err(|source| inspect::InspectError::Open {
+            path: path.clone(),
+            source: Box::new(source),
+        })?;
+        was_waiting |= opened.accept_loss().map_err(|error| RunError::Write {
+            path,
+            source: std::io::Error::other(error),
+        })?;
+        stores.extend(stores.is_empty().then_some(opened));
+    }
+    Ok(was_waiting)
+}
+
+/// Lets a stopped node start without a lane whose files are lost. The cluster then rebuilds that lane's replicas.
+pub fn forget_lane(config: &Config, lane: u32) -> Result<(), RunError> {
+    let refused = |why: String| ConfigError::Value {
+        path: config.data_dir.clone(),
+        key: format!("lane {lane}"),
+        source_of: Source::File,
+        why: format!("{why}; nothing was changed"),
     };
-    let path = &config.data_dir;
-    let mut opened = isx_store::open(path, expected).map_err(|source| inspect::InspectError::Open {
-        path: path.clone(),
-        source: Box::new(source),
-    })?;
-    opened.accept_loss().map_err(|error| RunError::Write {
-        path: path.clone(),
-        source: std::io::Error::other(error),
+    let unwritable = |source| RunError::Write {
+        path: config.data_dir.clone(),
+        source,
+    };
+    let lock = std::fs::File::open(&config.data_dir).map_err(unwritable)?;
+    if lock.try_lock().is_err() {
+        return Err(refused("a node is running on this data directory; stop it first".to_owned()).into());
+    }
+    let mut files = read_lane_files(config)?;
+    let find = |state| files.with_state(state).into_iter().find(|id| id.lane() == lane);
+    let why = match find(LaneState::Present).or(find(LaneState::Lost)) {
+        _ if lane == 0 => {
+            "it holds the node's identity; replace the whole node with `isxctl node add --replaces NODE`".to_owned()
+        }
+        None => format!("{} has no such lane", config.name),
+        Some(_) if lane_files::has_store(&config.data_dir, lane) => {
+            let dir = lane_files::dir(&config.data_dir, lane);
+            format!(
+                "`{}` still has a store; if that is damaged, first move it out of the data directory",
+                dir.display()
+            )
+        }
+        Some(id) => return files.set(id, LaneState::Lost).map_err(unwritable),
+    };
+    Err(refused(why).into())
+}
+
+fn read_lane_files(config: &Config) -> Result<LaneFiles, ConfigError> {
+    LaneFiles::read(&config.data_dir, config.node).map_err(|source| ConfigError::Read {
+        path: config.data_dir.join(lane_files::LIST),
+        source,
     })
 }

@@ -23,7 +23,7 @@ enum TextOrNumber {
 }
 
 macro_rules! numbered {
-    ($(#[$doc:meta])* $name:ident, $prefix:literal, $expected:literal) => {
+    ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $name(pub u64);
@@ -49,6 +49,9 @@ macro_rules! numbered {
                 }
             }
         }
+    };
+    ($(#[$doc:meta])* $name:ident, $prefix:literal, $expected:literal) => {
+        numbered!($(#[$doc])* $name);
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -71,7 +74,7 @@ macro_rules! numbered {
 
 numbered!(
     /// A member of the cluster; given once, never reused.
-    NodeId, "n", "a node id such as `n1`"
+    NodeId
 );
 
 numbered!(

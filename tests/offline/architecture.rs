@@ -105,6 +105,7 @@ const LAYERS: &[Layer] = &[
             "isx-store",
             "isx-dial",
             "isx-text",
+            "isx-durable",
         ],
         never: &["clap"],
     },

@@ -237,6 +237,10 @@ impl Kind {
                     conducts: true,
                     ..run.faults()
                 };
+                // These runs lose the files of one lane, or of a whole host.
+                if seed % 5 == 0 {
+                    plan = with_a_loss(seed);
+                }
                 plan.kinds
                     .extend([Fault::Split, Fault::Merge, Fault::Move, Fault::Drain]);
                 Options {

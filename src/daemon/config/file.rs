@@ -76,6 +76,8 @@ pub(super) struct RawRuntime {
     pub(super) memory: Option<Quantity>,
     pub(super) stop_timeout_s: Option<Quantity>,
     pub(super) leases: Option<bool>,
+    pub(super) lanes: Option<Quantity>,
+    pub(super) drain_lanes: Option<bool>,
 }
 
 #[derive(Debug, Default, Deserialize)]

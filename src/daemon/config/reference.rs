@@ -7,7 +7,7 @@ use isx_protocol::inspection::Setting;
 use isx_protocol::settings::{daemon_keys, variable};
 
 /// What each key says, in the order of the file. `bootstrap` is described with its sections.
-pub(super) const KEYS: [(&str, &str); 32] = [
+pub(super) const KEYS: [(&str, &str); 34] = [
     (
         "cluster.id",
         "Cluster id: 26 characters, the same on every node. `isxctl cluster init` generates it.",
@@ -62,11 +62,19 @@ pub(super) const KEYS: [(&str, &str); 32] = [
     ),
     (
         "runtime.io_threads",
-        "Threads for encryption, parsing and encoding, 1 to 64. With 1, the core thread does this work. 0 selects automatically: 1 for up to three available CPUs, otherwise half of them, at most 8.",
+        "Threads for encryption, parsing and encoding, 1 to 64. With 1, the core thread does this work. 0 selects automatically: 1 for up to three available CPUs, otherwise half of them, at most 8. It has no effect with several lanes, where each lane does this work.",
+    ),
+    (
+        "runtime.lanes",
+        "How many cores the node uses: 1 to 256, or `auto` for one lane with up to three available CPUs and otherwise three for every four. [Lanes](../sizing.md#lanes)",
+    ),
+    (
+        "runtime.drain_lanes",
+        "Allows a start with fewer lanes than hold replicas. The surplus lanes then run until their replicas have moved, and are removed.",
     ),
     (
         "runtime.memory",
-        "Memory budget for caches, memtables and logs: 128MiB to 64GiB, or `auto` for a quarter of the machine's memory. Allocated as needed. [Memory use](../deploy.md#memory)",
+        "Memory budget for caches, memtables and logs: 128MiB to 64GiB for each lane, or `auto` for a quarter of the machine's memory. Allocated as needed. [Memory use](../deploy.md#memory)",
     ),
     (
         "runtime.stop_timeout_s",

@@ -13,7 +13,7 @@ use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level::BACKUP_FORMAT;
 
-use super::{InspectError, Inspection};
+use super::{InspectError, Inspection, Lane};
 
 /// The most keys of one replica that are listed as possibly uncommitted.
 const UNCOMMITTED_MAX: usize = 10_000;
@@ -66,17 +66,21 @@ impl Inspection {
         };
         let mut salvage = Salvage {
             format: BACKUP_FORMAT,
-            cluster: self.identity.cluster.to_string(),
-            node: self.identity.node,
-            catalog: self.node.backup_catalog(),
-            warnings: self.unreadable.iter().map(lacks_rows).collect(),
+            cluster: self.lanes[0].identity.cluster.to_string(),
+            node: self.lanes[0].identity.node,
+            catalog: self.lanes[0].node.backup_catalog(),
+            warnings: self
+                .unreadable()
+                .iter()
+                .map(lacks_rows)
+                .chain(self.missing.clone())
+                .collect(),
             ..Salvage::default()
         };
         let mut length = 0;
-        for replica in self
-            .node
+        for (lane, replica) in self
             .replicas()
-            .filter(|replica| replica.is_initialized() && replica.shard.id != DIRECTORY_SHARD)
+            .filter(|(_, replica)| replica.shard.id != DIRECTORY_SHARD)
         {
             let shard = replica.shard.id;
             if replica.is_quarantined() || replica.shard.is_restoring() {
@@ -85,10 +89,10 @@ impl Inspection {
                     .push(format!("{shard} is left out: it is damaged, or was being restored"));
                 continue;
             }
-            if let Some(range) = self.orphaned_rows_after(replica) {
+            if let Some(range) = lane.orphaned_rows_after(replica) {
                 let lost =
                     format!("the rows of {range} belong to no replica; they are used where no replica has these keys");
-                match self.salvage_replica(replica, Some(range), &mut length, out) {
+                match lane.salvage_replica(replica, Some(range), &mut length, out) {
                     Err(InspectError::Read { source, .. }) => salvage
                         .warnings
                         .push(format!("rows behind {shard} are left out: {source}")),
@@ -98,7 +102,7 @@ impl Inspection {
                     }
                 }
             }
-            match self.salvage_replica(replica, None, &mut length, out) {
+            match lane.salvage_replica(replica, None, &mut length, out) {
                 Err(InspectError::Read { source, .. }) => {
                     salvage.warnings.push(format!("{shard} is left out: {source}"))
                 }
@@ -113,7 +117,9 @@ impl Inspection {
         out.write_all(&json::line(&salvage))?;
         Ok(out.flush()?)
     }
+}
 
+impl Lane {
     /// The range behind a replica, if it has rows here but no replica. Releases up to 0.2.0 could split off a half and never create it.
     fn orphaned_rows_after(&self, left: &Replica) -> Option<KeyRange> {
         let (start, service_end) = (&left.shard.range.end, Position::end_of(left.shard.range.service()));
@@ -144,7 +150,7 @@ impl Inspection {
         length: &mut u64,
         out: &mut dyn Write,
     ) -> Result<SalvagedReplica, InspectError> {
-        let shard = &replica.shard;
+        let (shard, me) = (&replica.shard, self.identity.node);
         let unreadable = |source| InspectError::Read {
             what: shard.id.to_string(),
             source,
@@ -157,6 +163,8 @@ impl Inspection {
             voters: shard
                 .settled_nodes()
                 .filter(|_| is_replayed && shard.sealed.is_none())
+                // A replica that has moved to another lane must not vote in that lane's place.
+                .filter(|voters| voters.iter().all(|&voter| voter == me || voter.host() != me.host()))
                 .unwrap_or_default(),
             complete_ms: if is_replayed { times.last_committed } else { 0 },
             bytes: *length..*length,

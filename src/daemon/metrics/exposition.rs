@@ -6,6 +6,7 @@ use super::{Histogram, OUTCOMES, Requests, handlers, process};
 use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
 use isx_protocol::hello::PROTOCOL_NEWEST;
 use isx_protocol::inbox::HandlerStats;
+use isx_protocol::lanes::LaneStatus;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
 
@@ -18,7 +19,7 @@ pub(crate) struct Sources<'a> {
     pub(crate) requests: &'a Requests,
     pub(crate) handlers: &'a [HandlerStats],
     /// By service: its bytes in the shards that this node leads, and its quota.
-    pub(crate) services: &'a BTreeMap<&'a str, (u64, Option<u64>)>,
+    pub(crate) services: &'a BTreeMap<String, (u64, Option<u64>)>,
     /// When the operator's certificate for the gateway ends. Unit: ms since 1970.
     pub(crate) gateway_ends_ms: Option<u64>,
     /// Waits of requests for their turn.
@@ -73,6 +74,7 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     );
     disk(&mut text, sources);
     shards(&mut text, status);
+    lanes(&mut text, status);
     text.gauge(
         "isx_shards_without_quorum",
         "Shards of the cluster of which this node hears no majority of voters.",
@@ -270,6 +272,26 @@ fn shards(text: &mut Text, status: &NodeStatus) {
         "isx_apply_lag_entries",
         "Committed log entries that a copy here has not applied, at most.",
         unapplied.max().unwrap_or(0),
+    );
+}
+
+fn lanes(text: &mut Text, status: &NodeStatus) {
+    let lanes = LaneStatus::all_of(status);
+    let mut gauge = |name: &str, help: &str, value: fn(&LaneStatus) -> f64| {
+        text.family(name, "gauge", help);
+        for lane in &lanes {
+            text.sample(name, &[("lane", &lane.lane.to_string())], value(lane));
+        }
+    };
+    gauge(
+        "isx_lane_busy_ratio",
+        "The share of the last ten seconds in which a lane ran or waited for a CPU, on nodes with several lanes.",
+        |lane| lane.busy_percent as f64 / 100.0,
+    );
+    gauge(
+        "isx_lane_replicas",
+        "Replicas in a lane, on nodes with several lanes.",
+        |lane| lane.replicas as f64,
     );
 }
 

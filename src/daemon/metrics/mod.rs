@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use isx_protocol::error::{Class, Code};
+use isx_protocol::inbox::HandlerStats;
 use isx_protocol::request::Response;
 
 pub(crate) use self::exposition::{Sources, exposition};
@@ -115,6 +116,14 @@ impl Histogram {
         add(&self.sum_us, took.us);
     }
 
+    /// Adds the times of another histogram.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        let own = self.counts.iter_mut().chain(&mut self.native).chain([&mut self.sum_us]);
+        for (sum, more) in own.zip(other.counts.iter().chain(&other.native).chain([&other.sum_us])) {
+            *sum.get_mut() += more.load(Ordering::Relaxed);
+        }
+    }
+
     /// All times together. Unit: us.
     pub(crate) fn sum_us(&self) -> u64 {
         self.sum_us.load(Ordering::Relaxed)
@@ -142,6 +151,32 @@ impl Histogram {
 
     fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// What lanes measure beside their status.
+#[derive(Debug, Default)]
+pub(crate) struct Figures {
+    pub(crate) requests: Requests,
+    pub(crate) handlers: Vec<HandlerStats>,
+    /// By service: its bytes in the shards that are led here, and its quota.
+    pub(crate) services: BTreeMap<String, (u64, Option<u64>)>,
+    pub(crate) queue: Histogram,
+    pub(crate) log_sync: Histogram,
+    pub(crate) checkpoint: Histogram,
+}
+
+impl Figures {
+    /// Adds those of another lane.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.requests.merge(&other.requests);
+        self.handlers = HandlerStats::merge(self.handlers.drain(..).chain(other.handlers));
+        for (service, (bytes, quota)) in other.services {
+            self.services.entry(service).or_insert((0, quota)).0 += bytes;
+        }
+        self.queue.merge(&other.queue);
+        self.log_sync.merge(&other.log_sync);
+        self.checkpoint.merge(&other.checkpoint);
     }
 }
 
@@ -219,6 +254,18 @@ impl Requests {
         self.verbs.push(verb);
         self.by_service.entry(service.into()).or_default().push((verb, series));
         series
+    }
+
+    /// Adds the requests that another lane has counted.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (service, known) in &other.by_service {
+            for &(verb, series) in known {
+                let own = self.series(service, verb, || true);
+                for (sum, more) in self.by_outcome[own.0].iter_mut().zip(&other.by_outcome[series.0]) {
+                    sum.merge(more);
+                }
+            }
+        }
     }
 
     /// The kind of request that a series counts.

@@ -99,6 +99,14 @@ impl Timeline {
     }
 }
 
+/// Whether this counter of a timeline is a time, which cannot be added up.
+pub(crate) fn is_time(counter: &str) -> bool {
+    let figure = counter
+        .strip_prefix("timeline.")
+        .and_then(|rest| rest.rsplit('.').next());
+    figure.is_some_and(|figure| !FIGURES[..COUNTS].contains(&figure))
+}
+
 /// The timelines of several nodes. Counts are added up, and a latency is that of the slowest node.
 pub(crate) struct Merged {
     now_ms: u64,

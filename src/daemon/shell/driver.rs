@@ -22,6 +22,7 @@ use super::clients::strain::Strain;
 use super::disk::Disk;
 use super::faults::FaultFile;
 use super::inbox::{DiskReport, Report};
+use super::lanes::fold;
 use super::os::clock;
 use super::os::data_files::DataFiles;
 use super::os::notify::Notifier;
@@ -30,6 +31,7 @@ use super::peers::snapshots;
 use super::peers::snapshots::ToSend;
 use super::pki::issuing::{Issuing, certificates};
 use super::pki::join::{INTERNAL, Intercepted, Joins};
+use super::telemetry::health::stalled_lane;
 use super::telemetry::{count, tell};
 use super::{Shared, StopReason};
 use isx_core::effect::Effect;
@@ -45,11 +47,13 @@ use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame, Rout
 use isx_store::Store;
 
 mod backups;
+mod lanes;
 mod logins;
 mod measuring;
 mod serving;
 mod starting;
 mod surroundings;
+mod survey;
 mod watching;
 
 use super::pki::rotation;
@@ -57,6 +61,7 @@ use isx_core::event::Event;
 use isx_protocol::trust::TrustStep;
 use measuring::{Measured, Timed};
 use serving::{Ask, Asker, HandedOn, lane};
+use survey::{Recipient, Survey};
 
 /// The core is told of disk space this often.
 const DISK_SPACE_EVERY: Duration = Duration::from_secs(2);
@@ -97,7 +102,6 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     node: Node,
     store: Store,
-    spool: super::spool::Spool,
     data_files: DataFiles,
     disk: Disk,
     notifier: Arc<Notifier>,
@@ -112,6 +116,9 @@ pub(super) struct Driver {
     heavy: HashMap<(SessionId, u64), u32>,
     /// Requests that peers handed on, in the core.
     handed_on: HashMap<(NodeId, u64), HandedOn>,
+    /// Requests in the core whose answers have to cover all lanes.
+    surveys: HashMap<Recipient, Survey>,
+    lane: lanes::LaneWatch,
     links: BTreeMap<NodeId, Arc<Link>>,
     /// What the core was last told of peers' logs.
     peer_persisted: BTreeMap<NodeId, u64>,
@@ -147,8 +154,7 @@ impl Driver {
             joins: Joins::new(shared.clone()),
             measured: Measured::new(&shared.config, clock::monotonic()),
             watched: Default::default(),
-            data_files: DataFiles::open(&shared.config.data_dir),
-            spool: super::spool::Spool::new(shared.config.data_dir.clone()),
+            data_files: DataFiles::open(&shared.data_dir),
             faults,
             shared,
             node,
@@ -161,6 +167,8 @@ impl Driver {
             queue: FairQueue::new(clock::monotonic()),
             heavy: HashMap::new(),
             handed_on: HashMap::new(),
+            surveys: HashMap::new(),
+            lane: Default::default(),
             links: BTreeMap::new(),
             peer_persisted: BTreeMap::new(),
             effects,
@@ -189,7 +197,9 @@ impl Driver {
         loop {
             if let Some(reason) = self.ended.take() {
                 self.see_off().await;
-                self.disk.finish();
+                self.leave_host();
+                // The thread also serves connections of other lanes.
+                let _ = tokio::task::spawn_blocking(move || self.disk.finish()).await;
                 return reason;
             }
             let mut due = wake_at(self.node.next_deadline() + self.node.slack()).min(disk_space_due);
@@ -238,11 +248,14 @@ impl Driver {
             self.shared.copy_pace.set(self.node.copy_rate());
             self.refuse_old_peers();
             self.learn_wanted_peers();
-            self.shared.access.learn_list(self.node.access_list());
+            let is_first = self.shared.node.lane() == 0;
+            if is_first {
+                self.shared.access.learn_list(self.node.access_list());
+            }
             self.drain();
             replay.take_if(|replay| replay.ends_with(now.elapsed(), &mut self.node, &self.notifier));
             // Until the log is replayed, the map may have tokens that were revoked.
-            if replay.is_none() {
+            if replay.is_none() && is_first {
                 self.learn_tokens(now >= members_due);
             }
             // A node that halts leaves its last entry as it is.
@@ -255,8 +268,9 @@ impl Driver {
                 members_due = now + MEMBERS_EVERY;
                 self.learn_members();
                 self.learn_faults(clock);
+                self.update_host();
             }
-            if let Some(interval) = watchdog.filter(|_| now >= watchdog_due) {
+            if let Some(interval) = watchdog.filter(|_| now >= watchdog_due && stalled_lane(&self.shared).is_none()) {
                 watchdog_due = now + interval;
                 self.notifier.alive();
             }
@@ -309,7 +323,7 @@ impl Driver {
                 let from = link.node;
                 let current = self.links.get(&from);
                 if !current.is_some_and(|current| Arc::ptr_eq(current, &link))
-                    || self.faults.now.cut_from.contains(&from)
+                    || self.faults.now.cut_from.contains(&from.host())
                 {
                     // Of a connection that was replaced, or of a peer that was refused.
                     return;
@@ -355,13 +369,12 @@ impl Driver {
                 }
             }
             Report::Spooled(session, tag, bytes, response) => self.answer(session, tag, *response, None, bytes),
-            Report::Removed => {
-                tracing::error!("{} has left the cluster for good: a peer says so", self.shared.node);
-                self.ended = Some(StopReason::Removed);
-            }
+            Report::Removed => self.removed(": a peer says so"),
+            Report::Run(work) => work(self),
+            Report::LaneFailed(reason) => self.ended = Some(reason),
             Report::Refused(why) => {
                 tracing::error!("a peer does not accept this node: {why}");
-                if let Err(error) = isx_store::mark_refused(&self.shared.config.data_dir) {
+                if let Err(error) = isx_store::mark_refused(&self.shared.data_dir) {
                     tracing::error!("the refusal is not recorded: {error}");
                 }
                 self.ended = Some(StopReason::Refused(why));
@@ -371,9 +384,15 @@ impl Driver {
                 self.shared.health.stops();
                 let limit = self.shared.config.stop_timeout;
                 self.notifier.stopping("handing over leaderships", limit * 2);
-                self.stop_deadline.get_or_insert(Instant::now() + limit);
-                self.step(clock, Input::StopAsked);
+                // Lane 0 goes last, and forwards the requests of the lanes that have stopped.
+                let is_first = self.shared.node.lane() == 0;
+                self.stop_deadline
+                    .get_or_insert(Instant::now() + if is_first { limit } else { limit / 2 });
+                if !(is_first && self.shared.lanes.stop()) {
+                    self.step(clock, Input::StopAsked);
+                }
             }
+            Report::LanesStopped => self.step(clock, Input::StopAsked),
         }
     }
 
@@ -424,8 +443,7 @@ impl Driver {
         self.heavy.retain(|(of, _), _| *of != id);
         let bytes = waiting.iter().map(|ask| ask.bytes).sum();
         session.account.give(Held::RequestBytes, bytes);
-        session.account.give(Held::Requests, session.in_hand.held());
-        session.account.give(Held::Streams, 1);
+        session.release();
     }
 
     /// A request goes to the core, unless it is about certificates: the core has none.
@@ -461,6 +479,7 @@ impl Driver {
         if self.spool_answers(session, (tag, bytes), &request) {
             return;
         }
+        self.note_survey(Recipient::Caller(session.id, tag), &request);
         let call = request.call().name;
         let intercepted = match request {
             Request::Gateway => Intercepted::Answer(self.gateway(session, clock)),
@@ -529,9 +548,12 @@ impl Driver {
                     if let Message::ForwardReply { id, response, .. } = &mut message
                         && let Some(handed) = self.handed_on.remove(&(to, *id))
                     {
-                        self.complete_status(response);
-                        self.add_timeline(response);
                         self.left_peer(handed);
+                        let recipient = Recipient::Peer(to, *id);
+                        if let Some(survey) = self.take_survey(recipient) {
+                            self.survey(survey, std::mem::replace(response, Response::Asked), recipient);
+                            continue;
+                        }
                     }
                     self.sends.entry(to).or_default().push(message);
                 }
@@ -629,7 +651,11 @@ impl Driver {
             if messages.is_empty() {
                 continue;
             }
-            match self.links.get(to).filter(|_| !self.faults.now.cut_from.contains(to)) {
+            match self
+                .links
+                .get(to)
+                .filter(|_| !self.faults.now.cut_from.contains(&to.host()))
+            {
                 Some(link) => link.send(messages, &self.shared.counters),
                 None => {
                     let unsent = &self.shared.counters.messages_unsent;
@@ -698,21 +724,31 @@ impl Driver {
     }
 
     /// Answers a request that the core has answered, or never had.
-    fn send(&mut self, session: SessionId, tag: u64, mut response: Response, hint: Option<Box<RouteHint>>) {
-        let timed = self.take_timed(session, tag);
+    fn send(&mut self, session: SessionId, tag: u64, response: Response, hint: Option<Box<RouteHint>>) {
+        let (timed, recipient) = (self.take_timed(session, tag), Recipient::Caller(session, tag));
+        let survey = self.take_survey(recipient);
         let Some(session) = self.sessions.get(&session).map(|open| open.session.clone()) else {
             return;
         };
-        self.complete_status(&mut response);
         if let Some(timed) = timed {
-            self.ends(timed, &session, &mut response);
+            self.ends(timed, &session, &response);
         }
+        match survey {
+            Some(survey) => self.survey(survey, response, recipient),
+            None => self.deliver(session, tag, response, hint),
+        }
+    }
+
+    /// Adds an answer to a session that is open in this lane.
+    fn deliver(&mut self, session: Arc<Session>, tag: u64, mut response: Response, mut hint: Option<Box<RouteHint>>) {
         if let Some(scope) = self.node.access_list().scopes.get(&session.principal.name) {
             isx_core::access::redact(scope, &mut response);
         }
         if let Some(translator) = &session.translator {
             response = translator.after_core(tag, response, self.node.map());
         }
+        fold::response(&mut response);
+        hint.iter_mut().for_each(|hint| fold::hint(hint));
         let hint = session.pass_hint(hint);
         let frame = ResponseFrame { tag, response, hint };
         if session.answer(&self.shared.counters, &frame) == Appended::First {

@@ -54,6 +54,12 @@ pub(super) enum Report {
     Disk(DiskReport),
     /// A request to stop the node: gracefully, or at once.
     Stop { at_once: bool },
+    /// Work for the driver's thread.
+    Run(Box<dyn FnOnce(&mut super::driver::Driver) + Send>),
+    /// To lane 0: the other lanes have stopped as they were asked to.
+    LanesStopped,
+    /// To lane 0: another lane cannot go on, so the whole node stops.
+    LaneFailed(super::StopReason),
     /// A peer said that this node is no member any more.
     Removed,
     /// A peer said that this node's disk is not the one it knows.

@@ -17,6 +17,8 @@ mod driver;
 mod faults;
 mod gateway;
 mod inbox;
+mod lanes;
+mod launch;
 mod machine;
 mod net;
 pub(crate) mod os;
@@ -51,12 +53,14 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Semaphore;
 
 use self::clients::accounts::Accounts;
-use self::disk::Disk;
 use self::driver::Driver;
 use self::inbox::{Inbox, Report};
+use self::lanes::Lanes;
+use self::lanes::plan::Plan;
+use self::lanes::supervisor::{self, Supervisor};
+use self::launch::{Lane, Sockets};
 use self::machine::{Machine, RealMachine};
-use self::net::door::Door;
-use self::net::wire::Close;
+use self::net::quic::Port;
 use self::os::notify::Notifier;
 use self::os::shutdown::Signals;
 use self::peers::Peers;
@@ -67,21 +71,19 @@ use self::read_ahead::ReadAhead;
 use self::telemetry::Counters;
 use self::telemetry::health::Health;
 use super::config::Config;
-use isx_core::limits::{
-    CHECKPOINT_EVERY, CLOSE_SESSIONS_AFTER, PENDING_REQUESTS_MAX, SCRUB_EVERY, TURN_BYTES_MAX, UNSEAL_AFTER,
-    VERIFY_EVERY,
-};
-use isx_core::node::{Hibernation, Node, NodeConfig, Planted};
+use crate::lane_files::LaneError;
 use isx_core::state::StateError;
 use isx_protocol::id::{ClusterId, NodeId};
 use isx_protocol::observation::{ASKED_TO_STOP, Observation};
 use isx_protocol::op::Pace;
 use isx_security::ca::{CaError, FileError};
 use isx_security::tls::TlsError;
-use isx_store::{OpenError, Staging, StoreIdentityCheck};
+use isx_store::{OpenError, Staging};
 
 /// More would only wait for the one core. Unit: threads.
 const IO_THREADS_USUAL_MAX: usize = 8;
+/// A lane's store, sockets and runtimes need fewer descriptors than this.
+const FILES_PER_LANE: usize = 24;
 /// How long connections get to hear that we are gone.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -95,8 +97,8 @@ pub struct Surroundings {
 /// Why a node did not start. Nothing was changed but, at most, that an empty store was made.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// A certificate or key can't be read.
-    #[error("cannot read `{path}`")]
+    /// A certificate or key can't be read, or the lanes do not fit the data directory.
+    #[error("{} `{path}`", failed_step(source))]
     File {
         /// The file.
         path: PathBuf,
@@ -206,6 +208,13 @@ pub enum StartError {
     },
 }
 
+fn failed_step(source: &io::Error) -> &'static str {
+    match source.get_ref().is_some_and(|cause| cause.is::<LaneError>()) {
+        true => "cannot run the lanes of",
+        false => "cannot read",
+    }
+}
+
 /// Why a node that ran does not any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopReason {
@@ -312,38 +321,18 @@ impl Drop for RunningNode {
     }
 }
 
-/// What all tasks of a node share.
-pub(crate) struct Shared {
+/// What all lanes of a node share.
+pub(crate) struct Host {
     cluster: ClusterId,
-    node: NodeId,
-    store_id: u128,
-    /// How many times the store has been started.
-    life: u64,
-    /// Tells this process from any other on a copy of its disk.
-    boot: u64,
-    /// Where the log ended at the start.
-    started_at: u64,
-    /// Where it is synced to by now.
-    persisted: std::sync::atomic::AtomicU64,
-    /// See [`Node::required_level`].
-    required_level: std::sync::atomic::AtomicU32,
     config: Config,
     credentials: Credentials,
-
-    endpoint: quinn::Endpoint,
-    door: Arc<Door>,
-    inbox: Arc<Inbox>,
-    peers: Peers,
+    lanes: Lanes,
     places: Arc<net::places::Places>,
     /// Whether this node can sign the certificates of hosts that join.
     signs_joins: bool,
-    counters: Arc<Counters>,
-    health: Health,
     access: gateway::access::Access,
     spans: telemetry::spans::Spans,
     overview: crate::http::Overview,
-    /// How its runs since the last clean stop have ended.
-    exits: Vec<Observation>,
     /// Base addresses of the HTTP gateway.
     urls: Vec<String>,
     gateways: crate::http::Gateways,
@@ -353,16 +342,55 @@ pub(crate) struct Shared {
     accounts: Accounts,
     sending: Semaphore,
     receiving: Semaphore,
+    snapshot_pace: CopyPace,
+    spool: spool::Spool,
+}
+
+/// What all tasks of one lane share. Clients' connections belong to lane 0.
+pub(crate) struct Shared {
+    host: Arc<Host>,
+    node: NodeId,
+    data_dir: PathBuf,
+    store_id: u128,
+    /// How many times the store has been started.
+    life: u64,
+    /// Tells this process from any other on a copy of its disk.
+    boot: u64,
+    /// Where the log ended at the start.
+    started_at: u64,
+    /// Where it is synced to by now.
+    persisted: std::sync::atomic::AtomicU64,
+    /// See [`isx_core::node::Node::required_level`].
+    required_level: std::sync::atomic::AtomicU32,
+    port: Port,
+    /// With one lane, this is the port's endpoint.
+    dialer: quinn::Endpoint,
+    inbox: Arc<Inbox>,
+    peers: Peers,
+    counters: Arc<Counters>,
+    health: Health,
+    /// How the node's runs since the last clean stop have ended.
+    exits: Vec<Observation>,
     staging: Arc<Staging>,
     copy_pace: CopyPace,
     read_ahead: Arc<ReadAhead>,
 }
 
+impl std::ops::Deref for Shared {
+    type Target = Host;
+
+    fn deref(&self) -> &Host {
+        &self.host
+    }
+}
+
 type Started = Result<(Arc<Inbox>, SocketAddr), StartError>;
 
-/// The node's thread, from start to stop.
+/// The thread of lane 0, from start to stop.
 fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started>) -> StopReason {
-    let runtime = match runtime(config.io_threads) {
+    // With several lanes, each thread does its own network work.
+    let has_lanes = Plan::of(config).is_ok_and(|(plan, _)| plan.threads > 1);
+    let runtime = match runtime(if has_lanes { 1 } else { config.io_threads }) {
         Ok(runtime) => runtime,
         Err(source) => {
             let what = "a runtime";
@@ -371,7 +399,7 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
         }
     };
     let reason = runtime.block_on(async {
-        let node = match start(config, surroundings, &RealMachine) {
+        let (shared, driver, keeper, stop_lanes) = match start(config, surroundings, &RealMachine) {
             Ok(node) => node,
             Err(error) => {
                 peers::failed_start::report(config, &error).await;
@@ -379,18 +407,16 @@ fn run(config: &Config, surroundings: Surroundings, started: &SyncSender<Started
                 return StopReason::Asked;
             }
         };
-        let (shared, driver, keeper) = node;
-        let address = shared.endpoint.local_addr().unwrap_or(config.listen);
+        let address = shared.port.endpoint.local_addr().unwrap_or(config.listen);
         let _ = started.send(Ok((shared.inbox.clone(), address)));
-        tokio::spawn(net::quic::accept(shared.clone()));
+        tokio::spawn(net::quic::accept(shared.clone(), shared.port.clone()));
         tokio::spawn(pki::credentials::keep(shared.clone(), keeper));
         tokio::spawn(peers::observer::observe(shared.clone()));
         let reason = driver.run().await;
         shared.peers.say_goodbye(reason.fault().unwrap_or(ASKED_TO_STOP));
+        tokio::join!(stop_lanes, shared.port.close());
         os::exits::end_run(&config.data_dir, reason.fault());
-        shared.endpoint.close(Close::Stopping.code(), b"the node stops");
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, shared.endpoint.wait_idle()).await;
-        shared.door.close();
+        shared.spool.close();
         reason
     });
     runtime.shutdown_timeout(CLOSE_TIMEOUT);
@@ -415,11 +441,12 @@ fn runtime(io_threads: usize) -> io::Result<Runtime> {
     builder.enable_all().thread_name("isx-io").build()
 }
 
-fn start(
+/// Returns lane 0, and a future that stops the other lanes. Those are running already.
+fn start<M: Machine>(
     config: &Config,
     surroundings: Surroundings,
-    machine: &impl Machine,
-) -> Result<(Arc<Shared>, Driver, Keeper), StartError> {
+    machine: &M,
+) -> Result<(Arc<Shared>, Driver, Keeper, impl Future<Output = ()> + use<M>), StartError> {
     let began = std::time::Instant::now();
     let notifier = Arc::new(if surroundings.is_service {
         Notifier::from_environment()
@@ -428,17 +455,18 @@ fn start(
     });
     check_data_dir(config)?;
     let loaded = Material::read(config)?.load(config)?;
-    let (seed, server) = (loaded.material.key.clone(), loaded.server.clone());
-    let (key, signs) = (loaded.facts.key_hash, config.ca_key.is_some());
+    let (plan, mut files) = Plan::of(config)?;
     let counters = Arc::new(Counters::default());
+    let system = |what| move |source| StartError::System { what, source };
     for address in [Some(config.listen), config.http].into_iter().flatten() {
         if surroundings.is_service {
-            let what = "an address to listen on";
-            os::address::wait_for(address, &notifier).map_err(|source| StartError::System { what, source })?;
+            os::address::wait_for(address, &notifier).map_err(system("an address to listen on"))?;
         }
     }
-    let bound = net::quic::bind(machine, config.listen, &seed, config.mtu_max, server, counters.clone());
-    let (endpoint, door) = bound.map_err(|source| StartError::Bind {
+    let bound = bind(config, plan, machine, |socket| {
+        Port::new(socket, &loaded, config.mtu_max, counters.clone())
+    });
+    let (sockets, other_sockets) = bound.map_err(|source| StartError::Bind {
         listen: config.listen,
         source,
     })?;
@@ -447,117 +475,29 @@ fn start(
     os::room::wait_for_room(&config.data_dir, &notifier);
     notifier.status("opening the store");
     notifier.extend(config.stop_timeout * 4);
-    let check = StoreIdentityCheck {
-        cluster: config.cluster,
-        node: config.node,
-        create: Some(random()),
-    };
-    let (progress, patience) = (notifier.clone(), config.stop_timeout * 4);
-    let tell = move |file: &'static str, done: f64| {
-        let work = match file == isx_store::CONVERSION {
-            true => format!("converting {file}"),
-            false => format!("repairing {file} after a crash"),
-        };
-        progress.status(&format!("{work}, {:.0} %", done * 100.0));
-        progress.extend(patience);
-    };
     private(&config.data_dir).map_err(|source| StartError::File {
         path: config.data_dir.clone(),
         source,
     })?;
-    let memory = os::memory::of(config.memory);
-    let opened = machine
-        .open(&config.data_dir, check, memory, tell)
-        .map_err(|source| StartError::Store {
-            path: config.data_dir.clone(),
-            source: Box::new(source),
-        })?;
+    tracing::info!("{} MiB of memory for data (runtime.memory)", plan.memory_bytes >> 20);
+    let store = launch::open_store(config, config.node, plan, &notifier, machine)?;
+    let other_stores = supervisor::open_stores(config, plan, &mut files, &notifier)?;
     notifier.status("recovering");
-    let started_at = opened.recovered.last_seq.0;
-    let mut store = opened.store;
-    let mut effects = Vec::new();
-    let mut node = Node::new(
-        NodeConfig {
-            cluster: config.cluster,
-            node: config.node,
-            name: config.name.clone(),
-            address: config.advertise.clone(),
-            zone: config.zone.clone(),
-            store_id: opened.identity.store_id,
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            seed: random() as u64,
-            founders: config.founders.clone(),
-            services: config.services.clone(),
-            conducts: true,
-            requests_max: PENDING_REQUESTS_MAX,
-            memory,
-            turn_bytes: TURN_BYTES_MAX,
-            log_tail_entries: machine.log_tail_entries(),
-            checkpoint_every: CHECKPOINT_EVERY,
-            hibernation: Hibernation::USUAL,
-            close_sessions_after: CLOSE_SESSIONS_AFTER,
-            unseal_after: UNSEAL_AFTER,
-            tells_messages: false,
-            key: Some(key),
-            signs,
-            verify_every: VERIFY_EVERY,
-            scrub_every: SCRUB_EVERY,
-            skips: config.skip_entries.clone(),
-            planted: Planted::default(),
-        },
-        opened.recovered,
-        os::clock::now(),
-        &mut store,
-        &mut effects,
-    )
-    .map_err(|source| StartError::Recover {
-        path: config.data_dir.clone(),
-        source,
-    })?;
-    if !config.uses_leases() {
-        node.disable_leases();
-    }
-
-    let system = |what| move |source| StartError::System { what, source };
-    let inbox = Arc::new(Inbox::default());
-    let read_ahead = ReadAhead::start(store.reader(), machine.cold_wait());
-    let mut faults = faults::FaultFile::new(config.faults.clone());
-    // Damage that was caused before this start is in the store.
-    faults.read();
-    let disk = Disk::start(
-        machine,
-        opened.log,
-        opened.writer,
-        read_ahead.clone(),
-        &inbox,
-        &counters,
-        faults.sync_delay_ms.clone(),
-    )
-    .map_err(system("the disk threads"))?;
-    if surroundings.is_service {
-        let signals = Signals::listen().map_err(system("signals"))?;
-        tokio::spawn(signals.forward(inbox.clone()));
-    }
-    let shared = Arc::new(Shared {
+    let signals = surroundings
+        .is_service
+        .then(Signals::listen)
+        .transpose()
+        .map_err(system("signals"))?;
+    let (lanes, events) = Lanes::new(plan, config.node, &sockets.port).map_err(system("the socket's address"))?;
+    let spare_files = os::open_files::spare().saturating_sub(FILES_PER_LANE * other_sockets.len());
+    let host = Arc::new(Host {
         cluster: config.cluster,
-        node: config.node,
-        store_id: opened.identity.store_id,
-        life: opened.life,
-        boot: random() as u64,
-        started_at,
-        persisted: started_at.into(),
-        required_level: isx_protocol::level::BASE.into(),
         config: config.clone(),
         credentials,
-        signs_joins: signs,
-        endpoint,
-        door,
-        inbox,
-        peers: Peers::new(config.node),
-        places: Arc::new(net::places::Places::new(os::open_files::spare())),
+        lanes,
+        signs_joins: config.ca_key.is_some(),
+        places: Arc::new(net::places::Places::new(spare_files)),
         spans: telemetry::spans::Spans::start(config, &counters),
-        counters,
-        health: Health::default(),
         overview: Default::default(),
         access: gateway::access::Access::new(),
         gateways: Default::default(),
@@ -567,19 +507,26 @@ fn start(
             .iter()
             .filter_map(|listener| listener.url(&config.advertise))
             .collect(),
-        exits: os::exits::begin_run(&config.data_dir),
         accounts: Accounts::default(),
         sending: Semaphore::new(peers::snapshots::SENDING_MAX),
         receiving: Semaphore::new(peers::snapshots::RECEIVING_MAX),
-        staging: store.staging().clone(),
-        read_ahead,
-        copy_pace: CopyPace::new(Pace::Normal.bytes_per_second()),
+        snapshot_pace: CopyPace::new(Pace::Normal.bytes_per_second()),
+        spool: spool::Spool::new(config.data_dir.clone()),
     });
-    shared.access.learn_list(node.access_list());
-    shared.peers.want(&shared, node.wanted_peers());
-    // The founders, or whom the last checkpoint knew: also those that have left.
-    shared.peers.learn(&shared, node.map().nodes.values());
-    let address = shared.endpoint.local_addr().map_err(system("the socket's address"))?;
+    let lane = Lane {
+        store,
+        seeds: config.founders.clone(),
+    };
+    let (shared, driver) = launch::launch(&host, lane, sockets, counters, notifier.clone(), machine)?;
+    let mut supervisor = Supervisor::new(shared.clone(), events, files, lanes::hosts(driver.map()));
+    let stop_lanes = supervisor
+        .start(other_sockets, other_stores)
+        .and_then(|()| supervisor.spawn().map_err(system("a thread")))
+        .inspect_err(|error| os::exits::end_run(&config.data_dir, Some(&chain(error))))?;
+    if let Some(signals) = signals {
+        tokio::spawn(signals.forward(shared.inbox.clone()));
+    }
+    let address = shared.port.endpoint.local_addr().unwrap_or(config.listen);
     tracing::info!(
         node = %config.node,
         cluster = %config.cluster,
@@ -591,8 +538,35 @@ fn start(
     );
     gateway::start(&shared, http);
     notifier.ready(&format!("serving on {address}"));
-    let driver = Driver::new(shared.clone(), node, store, disk, notifier, faults, effects);
-    Ok((shared, driver, keeper))
+    Ok((shared, driver, keeper, stop_lanes))
+}
+
+/// Returns the sockets of lane 0, and one on the same port for each other lane.
+fn bind(
+    config: &Config,
+    plan: Plan,
+    machine: &impl Machine,
+    serve: impl FnOnce(Arc<dyn quinn::AsyncUdpSocket>) -> io::Result<Port>,
+) -> io::Result<(Sockets, Vec<std::net::UdpSocket>)> {
+    if plan.threads == 1 {
+        let port = serve(machine.bind(config.listen)?)?;
+        return Ok((
+            Sockets {
+                dialer: port.endpoint.clone(),
+                port,
+            },
+            Vec::new(),
+        ));
+    }
+    let mut sockets = machine::bind_shared(config.listen, plan.threads as usize)?;
+    let port = serve(machine::register(sockets.remove(0))?)?;
+    Ok((
+        Sockets {
+            port,
+            dialer: net::quic::dialer(config)?,
+        },
+        sockets,
+    ))
 }
 
 /// Takes away what others may do with the data directory and the files in it: they hold all documents, and an older isxd
@@ -619,7 +593,8 @@ fn private(dir: &std::path::Path) -> io::Result<()> {
 /// Whether the files that a configuration names are there and belong together.
 pub fn check_files(config: &Config) -> Result<(), StartError> {
     check_data_dir(config)?;
-    Material::read(config)?.load(config).map(drop)
+    Material::read(config)?.load(config)?;
+    Plan::of(config).map(drop)
 }
 
 /// The data directory may be missing, which the store judges; a file in its place is a mistake in the configuration.

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -38,7 +39,7 @@ pub(super) enum Job {
 /// The handle of the thread, which starts with the first job. The bounds on requests limit its queue.
 pub(super) struct Spool {
     dir: PathBuf,
-    jobs: Option<Sender<(u64, Job)>>,
+    jobs: Mutex<Option<Sender<(u64, Job)>>>,
 }
 
 struct Cut {
@@ -52,11 +53,20 @@ struct Cut {
 
 impl Spool {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, jobs: None }
+        Self {
+            dir,
+            jobs: Mutex::default(),
+        }
     }
 
-    pub(super) fn send(&mut self, cut: u64, job: Job) {
-        let jobs = self.jobs.get_or_insert_with(|| {
+    /// Ends the thread, which drops its views.
+    pub(super) fn close(&self) {
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner).take();
+    }
+
+    pub(super) fn send(&self, cut: u64, job: Job) {
+        let mut sender = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let jobs = sender.get_or_insert_with(|| {
             let ((jobs, queue), dir) = (channel(), self.dir.clone());
             _ = std::thread::Builder::new()
                 .name("isx-spool".to_owned())
@@ -64,7 +74,7 @@ impl Spool {
             jobs
         });
         if let Err(unsent) = jobs.send((cut, job)) {
-            self.jobs = None;
+            *sender = None;
             if let (_, Job::Step(_, answer)) = unsent.0 {
                 answer(Response::Error(interrupted(
                     "the node cannot start a thread for the backup",

@@ -5,9 +5,16 @@
 //! | 0 to 31 | the host; lane 0 has no other bits |
 //! | 32 to 39 | the lane's number |
 //! | 52 to 63 | how many earlier lanes of the host had that number, because no id is used twice |
+//!
+//! Lane 2 of host `n1` is written `n1/2`, and its first successor `n1/2.1`.
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
 use serde::{Deserialize, Serialize};
 
-use crate::id::NodeId;
+use crate::id::{NodeId, ParseIdError, ShardId};
+use crate::request::NodeStatus;
 use crate::shard::{ReplicaDescriptor, ShardDescriptor};
 
 /// The most lanes of a host.
@@ -34,6 +41,45 @@ impl NodeId {
     /// The id of the lane that takes this one's number after it has left.
     pub fn next_generation(self) -> Option<Self> {
         self.0.checked_add(1 << GENERATION_SHIFT).map(Self)
+    }
+}
+
+fn lane_id(host: u64, lane: u64, generation: u64) -> NodeId {
+    NodeId(NodeId(host).with_lane(lane as u32).0 | generation << GENERATION_SHIFT)
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (host, lane, generation) = (self.host().0, self.lane(), self.0 >> GENERATION_SHIFT);
+        f.pad(&match generation {
+            _ if lane == 0 || lane_id(host, lane.into(), generation) != *self => format!("n{}", self.0),
+            0 => format!("n{host}/{lane}"),
+            _ => format!("n{host}/{lane}.{generation}"),
+        })
+    }
+}
+
+impl FromStr for NodeId {
+    type Err = ParseIdError;
+
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let number = |digits: &str| {
+            digits
+                .parse()
+                .ok()
+                .filter(|_| digits.bytes().all(|b| b.is_ascii_digit()))
+        };
+        let digits = text.strip_prefix('n').unwrap_or(text);
+        let lane = || {
+            let (host, lane) = digits.split_once('/')?;
+            let (lane, generation) = lane.split_once('.').unwrap_or((lane, "0"));
+            let id = lane_id(number(host)?, number(lane)?, number(generation)?);
+            (id.to_string() == text).then_some(id)
+        };
+        number(digits).map(Self).or_else(lane).ok_or_else(|| ParseIdError {
+            text: text.to_owned(),
+            expected: "a node id such as `n1`",
+        })
     }
 }
 
@@ -71,9 +117,159 @@ pub fn are_paired((a, of_a): (NodeId, usize), (b, of_b): (NodeId, usize)) -> boo
     a.lane() % count == b.lane() % count
 }
 
+/// The figures of lanes travel as counters of their host's status, because released clients cannot decode a new field.
+pub(crate) const COUNTER: &str = "lane.";
+
+/// What a lane is doing.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum LaneState {
+    /// It is configured, and the cluster has not admitted it yet.
+    #[default]
+    Waiting,
+    /// It takes replicas.
+    Active,
+    /// It is no longer configured, and gives up its replicas.
+    Draining,
+}
+
+impl fmt::Display for LaneState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Waiting => "waiting",
+            Self::Active => "active",
+            Self::Draining => "draining",
+        })
+    }
+}
+
+/// One lane in its host's status.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct LaneStatus {
+    /// Its number on the host.
+    pub lane: u32,
+    /// What it is doing.
+    pub state: LaneState,
+    /// The replicas that it holds.
+    pub replicas: u64,
+    /// The shards that it leads.
+    pub leaders: u64,
+    /// The share of the last ten seconds in which its thread ran or waited for a CPU.
+    pub busy_percent: u64,
+    /// The size of its files.
+    pub store_bytes: u64,
+}
+
+impl LaneStatus {
+    /// A lane without figures.
+    pub fn new(lane: u32, state: LaneState) -> Self {
+        Self {
+            lane,
+            state,
+            ..Self::default()
+        }
+    }
+
+    /// The figures of the one lane that a status describes.
+    pub fn of(status: &NodeStatus, state: LaneState, busy_percent: u64) -> Self {
+        Self {
+            lane: status.node.lane(),
+            state,
+            replicas: status.replicas.len() as u64,
+            leaders: status
+                .replicas
+                .iter()
+                .filter(|replica| replica.state == "leader")
+                .count() as u64,
+            busy_percent,
+            store_bytes: status.store_bytes,
+        }
+    }
+
+    /// Adds the lane, and the shards that it holds, to its host's status.
+    pub fn add_to(&self, status: &mut NodeStatus, shards: impl Iterator<Item = ShardId>) {
+        let (lane, counters) = (self.lane, &mut status.counters);
+        let figures = [
+            ("state", self.state as u64),
+            ("replicas", self.replicas),
+            ("leaders", self.leaders),
+            ("busy_percent", self.busy_percent),
+            ("store_bytes", self.store_bytes),
+        ];
+        counters.extend(figures.map(|(name, value)| (format!("{COUNTER}{lane}.{name}"), value)));
+        counters.extend(
+            shards
+                .filter(|_| lane > 0)
+                .map(|shard| (format!("{COUNTER}{shard}"), lane.into())),
+        );
+    }
+
+    /// The lanes of a host, in order. A host with one lane lists none.
+    pub fn all_of(status: &NodeStatus) -> Vec<Self> {
+        let mut lanes = BTreeMap::new();
+        for (name, value) in counters(status) {
+            let Some((Ok(lane), figure)) = name.split_once('.').map(|(lane, figure)| (lane.parse(), figure)) else {
+                continue;
+            };
+            let lane = lanes.entry(lane).or_insert_with(|| Self::new(lane, LaneState::Waiting));
+            match (figure, value) {
+                ("state", 1) => lane.state = LaneState::Active,
+                ("state", 2) => lane.state = LaneState::Draining,
+                ("replicas", _) => lane.replicas = value,
+                ("leaders", _) => lane.leaders = value,
+                ("busy_percent", _) => lane.busy_percent = value,
+                ("store_bytes", _) => lane.store_bytes = value,
+                _ => {}
+            }
+        }
+        lanes.into_values().collect()
+    }
+
+    /// The lanes of a host's replicas. Those in lane 0 are left out.
+    pub(crate) fn by_shard(status: &NodeStatus) -> BTreeMap<ShardId, u32> {
+        counters(status)
+            .filter_map(|(name, lane)| Some((name.parse().ok()?, lane as u32)))
+            .collect()
+    }
+}
+
+fn counters(status: &NodeStatus) -> impl Iterator<Item = (&str, u64)> {
+    status
+        .counters
+        .iter()
+        .filter_map(|(name, value)| Some((name.strip_prefix(COUNTER)?, *value)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_id_has_one_text() {
+        let lane = NodeId(7).with_lane(2);
+        let odd = NodeId(1 << 40 | lane.0);
+        let ids = [NodeId(7), lane, lane.next_generation().unwrap(), odd];
+        assert_eq!(
+            ids.map(|id| id.to_string()),
+            ["n7", "n7/2", "n7/2.1", &format!("n{}", odd.0)]
+        );
+        assert_eq!(ids.map(|id| id.to_string().parse()), ids.map(Ok));
+        for text in [
+            "n7/0",
+            "n7/256",
+            "n7/2.0",
+            "n7/2.4096",
+            "n4294967296/1",
+            "n7/",
+            "n7/+2",
+            "7/2",
+        ] {
+            assert!(text.parse::<NodeId>().is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn every_generation_of_a_lane_keeps_its_host_and_number() {

@@ -14,7 +14,7 @@ pub struct Routes {
     pub version: u64,
     /// One for each position whose shard is known.
     pub hints: Vec<RouteHint>,
-    /// The nodes that hold those shards.
+    /// The hosts that hold those shards.
     pub nodes: Vec<NodeInfo>,
 }
 
@@ -22,7 +22,7 @@ impl Routes {
     /// Adds the version and the nodes from `map`.
     pub fn new(map: &ShardMap, hints: Vec<RouteHint>) -> Self {
         let replicas = hints.iter().flat_map(|hint| &hint.shard.replicas);
-        let nodes = std::collections::BTreeSet::from_iter(replicas.map(|replica| replica.node));
+        let nodes = std::collections::BTreeSet::from_iter(replicas.map(|replica| replica.node.host()));
         Self {
             version: map.version,
             nodes: Vec::from_iter(nodes.iter().filter_map(|node| map.nodes.get(node)).cloned()),

@@ -35,9 +35,14 @@ pub const DAEMON_KEYS: [&str; 28] = [
 
 /// All keys of isxd's configuration that a variable can override.
 pub fn daemon_keys() -> impl Iterator<Item = &'static &'static str> {
-    DAEMON_KEYS
-        .iter()
-        .chain(&["http.certificate", "http.key", "http.idle_timeout_s", "runtime.leases"])
+    DAEMON_KEYS.iter().chain(&[
+        "http.certificate",
+        "http.key",
+        "http.idle_timeout_s",
+        "runtime.leases",
+        "runtime.lanes",
+        "runtime.drain_lanes",
+    ])
 }
 
 /// Variables that `isxctl` reads.

@@ -11,6 +11,7 @@ use crate::request::{NodeStatus, ReplicaStatus};
 pub struct ShardCounters {
     levels: NodeLevels,
     by_shard: BTreeMap<ShardId, Figures>,
+    lanes: BTreeMap<ShardId, u32>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -39,7 +40,17 @@ impl ShardCounters {
             }
         }
         let levels = NodeLevels::of(status);
-        Self { levels, by_shard }
+        let lanes = crate::lanes::LaneStatus::by_shard(status);
+        Self {
+            levels,
+            by_shard,
+            lanes,
+        }
+    }
+
+    /// The lane that holds the node's replica of a shard.
+    pub fn lane(&self, shard: ShardId) -> u32 {
+        self.lanes.get(&shard).copied().unwrap_or(0)
     }
 
     /// See [`level::is_estimate`].

@@ -61,11 +61,12 @@ impl NodeStatus {
         self.counters.push((format!("{GATEWAY}{url}"), 0));
     }
 
-    /// The counters, without those that carry the gateway's address or an observation.
+    /// The counters, without those that carry the gateway's address, an observation or a lane's figures.
     pub fn counts(&self) -> impl Iterator<Item = &(String, u64)> {
+        let prefixes = [GATEWAY, super::observation::COUNTER, crate::lanes::COUNTER];
         self.counters
             .iter()
-            .filter(|(name, _)| !name.starts_with(GATEWAY) && !name.starts_with(super::observation::COUNTER))
+            .filter(move |(name, _)| !prefixes.iter().any(|prefix| name.starts_with(prefix)))
     }
 }
 

@@ -59,6 +59,7 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
         }
         Kind::Lanes => vec![
             ("replicas outside lane 0", sum(|run| run.lanes[0] as u64), runs),
+            ("runs that lose a lane or a host", sum(|run| run.lost.into()), 0),
             ("lanes that have left", sum(|run| run.lanes[1] as u64), 0),
         ],
         Kind::Hashed => vec![("merges", merges, 0)],

@@ -85,7 +85,7 @@ impl ShardGroup {
             .map(|info| info.id)
             .filter(|&node| peers.is_connected(node));
         match connected.min_by_key(|node| !all.contains(node)) {
-            _ if self.config.signs => {}
+            _ if self.config.signs || self.config.node.lane() > 0 => {}
             Some(signer) => _ = all.insert(signer),
             None => all.extend(self.in_turn(signers, 1)),
         }

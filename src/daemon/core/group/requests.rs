@@ -457,12 +457,9 @@ impl ShardGroup {
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
-        // Operators name hosts.
-        let on_host = replica.shard.replica_on_host(to).filter(|_| to.lane() == 0);
-        let to = on_host.map_or(to, |there| there.node);
         let response = match may_lead(&replica.shard, to) {
             Ok(target) => {
-                if to != self.config.node {
+                if target != replica.id {
                     replica.transfer(target, self.clock.now);
                 }
                 self.touch(shard);

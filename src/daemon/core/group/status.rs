@@ -58,7 +58,7 @@ impl ShardGroup {
 
     // --- how the node is ---------------------------------------------------------------------------------------
 
-    pub(super) fn status(&self) -> NodeStatus {
+    pub(crate) fn status(&self) -> NodeStatus {
         let mut ailments = blocked::findings(&self.shards);
         ailments.extend(quarantine::findings(&self.shards));
         ailments.extend(self.shards.overdue_births());

@@ -47,9 +47,12 @@ fn try_close(group: &ShardGroup, replica: &Replica, state: &dyn State) -> Result
     }
 }
 
-/// The copy on this node, where it may lead the shard.
+/// The replica on this node, if it may lead the shard. Operators name hosts, so lane 0 stands for any lane.
 pub(crate) fn may_lead(shard: &ShardDescriptor, node: NodeId) -> Result<ReplicaId, WireError> {
-    match shard.replica_on(node) {
+    let voter = shard
+        .replica_on(node)
+        .filter(|replica| matches!(replica.role, ReplicaRole::Voter | ReplicaRole::Incoming));
+    match voter.or_else(|| shard.replica_on_host(node).filter(|_| node.lane() == 0)) {
         // It would hand the lead back at once, and each new term restarts the check that its replacement waits for.
         Some(copy) if shard.is_quarantined(copy.id) => {
             let text = format!(

@@ -149,6 +149,12 @@ impl Node {
         self.group.shards.disable_leases();
     }
 
+    /// The answer to `Request::Status`, for a driver that adds up the lanes of a host.
+    #[doc(hidden)]
+    pub fn status(&self) -> isx_protocol::request::NodeStatus {
+        self.group.status()
+    }
+
     /// Tells lane 0 of its host's lanes. The driver starts each lane once it is a member in this node's map.
     #[doc(hidden)]
     pub fn set_lanes(&mut self, lanes: isx_protocol::lanes::HostLanes) {

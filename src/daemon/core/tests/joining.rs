@@ -292,7 +292,9 @@ fn nobody_joins_without_a_token() {
             let (mut directory, mut rows) = founded();
             let before: Vec<NodeId> = directory.map.nodes.keys().copied().collect();
             directory.apply(&sample.value, 1, &mut rows);
-            let after: Vec<NodeId> = directory.map.nodes.keys().copied().collect();
+            // A member adds its own lanes, which share its certificate.
+            let hosts = directory.map.nodes.keys().map(|node| node.host());
+            let after = Vec::from_iter(std::collections::BTreeSet::from_iter(hosts));
             assert_eq!(after, before, "seed {seed}: {}", sample.variant);
             commands += 1;
         }

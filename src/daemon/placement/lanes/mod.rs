@@ -6,6 +6,7 @@
 //! A shard's replicas follow its newest one into the lanes with the same number. A lane therefore has one Raft peer on each other host.
 mod hosts;
 mod moves;
+mod scatter;
 #[cfg(test)]
 mod tests;
 
@@ -30,10 +31,65 @@ pub fn next_steps(
     requested_ms: Option<u64>,
     quarantined: &BTreeMap<ShardId, NodeId>,
 ) -> Vec<Step> {
+    steps_for(
+        view,
+        Spread::AsNeeded(utilization),
+        goals,
+        running,
+        limits,
+        requested_ms,
+        quarantined,
+    )
+}
+
+/// The same for a scatter, whose view has the shards of one service. With the goal `load`, each lane gets as many of them.
+pub fn next_scatter_steps(
+    view: &ClusterView,
+    goals: &Goals,
+    running: &[Step],
+    limits: &Limits,
+    requested_ms: Option<u64>,
+) -> Vec<Step> {
+    steps_for(
+        view,
+        Spread::ByCount,
+        goals,
+        running,
+        limits,
+        requested_ms,
+        &BTreeMap::new(),
+    )
+}
+
+/// All moves within hosts that such a scatter would make.
+pub fn plan_scatter(view: &ClusterView, goals: &Goals) -> Vec<Step> {
+    match goals.load {
+        true => Lanes::new(view, Spread::ByCount, &[]).all_moves_by_count(),
+        false => Vec::new(),
+    }
+}
+
+/// What moves shards between the lanes of a host.
+#[derive(Clone, Copy)]
+enum Spread<'a> {
+    /// A lane is busy, or has far more bytes than another.
+    AsNeeded(&'a Utilization),
+    ByCount,
+}
+
+fn steps_for(
+    view: &ClusterView,
+    spread: Spread<'_>,
+    goals: &Goals,
+    running: &[Step],
+    limits: &Limits,
+    requested_ms: Option<u64>,
+    quarantined: &BTreeMap<ShardId, NodeId>,
+) -> Vec<Step> {
     if view.nodes.iter().all(|node| node.id.lane() == 0) {
         return plan::next_repairs_and_steps(view, goals, running, limits, requested_ms, quarantined);
     }
-    let mut lanes = Lanes::new(view, utilization, running);
+    let mut lanes = Lanes::new(view, spread, running);
     let mut host_view = hosts(view.clone());
     for shard in &mut host_view.shards {
         // A merge would undo the split that spread this load.

@@ -1,7 +1,7 @@
 //! Chooses lanes for the planner's steps, and plans the moves within hosts.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Utilization;
+use super::Spread;
 use crate::plan::{Goals, SplitBy, Step, StepKind, Why};
 use crate::quorum::{Quorum, majority};
 use crate::view::{ClusterView, Moved, NodeView, RecentMove, ShardView};
@@ -32,8 +32,18 @@ struct Lane {
     shards: Vec<usize>,
 }
 
+impl Lane {
+    /// The part of its utilization that is due to one of its shards.
+    fn share_of(&self, shard: &ShardView) -> u64 {
+        (u128::from(self.utilization) * u128::from(shard.load) / u128::from(self.load.max(1))) as u64
+    }
+}
+
 pub(super) struct Lanes<'v> {
-    view: &'v ClusterView,
+    pub(super) view: &'v ClusterView,
+    is_scatter: bool,
+    /// The lanes that running steps copy their shards into.
+    pub(super) receivers: BTreeMap<ShardId, NodeId>,
     lanes: BTreeMap<NodeId, Lane>,
     /// The lanes of each host that stay, in order.
     hosts: BTreeMap<NodeId, Vec<NodeId>>,
@@ -46,12 +56,15 @@ pub(super) struct Lanes<'v> {
 }
 
 impl<'v> Lanes<'v> {
-    pub(super) fn new(view: &'v ClusterView, utilization: &Utilization, running: &[Step]) -> Self {
+    pub(super) fn new(view: &'v ClusterView, spread: Spread<'_>, running: &[Step]) -> Self {
         let (mut lanes, mut hosts) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<NodeId>>::new());
         for node in &view.nodes {
-            let share = utilization
-                .get(&node.id.host())
-                .and_then(|shares| shares.get(node.id.lane() as usize));
+            let share = match spread {
+                Spread::AsNeeded(utilization) => utilization
+                    .get(&node.id.host())
+                    .and_then(|shares| shares.get(node.id.lane() as usize)),
+                Spread::ByCount => None,
+            };
             let lane = Lane {
                 is_open: node.is_target(),
                 utilization: share.map_or(0, |&share| share.into()),
@@ -83,6 +96,11 @@ impl<'v> Lanes<'v> {
         }
         Self {
             view,
+            is_scatter: matches!(spread, Spread::ByCount),
+            receivers: running
+                .iter()
+                .filter_map(|step| Some((step.shard, step.receiver()?)))
+                .collect(),
             lanes,
             hosts,
             changing,
@@ -96,17 +114,21 @@ impl<'v> Lanes<'v> {
         self.of(host).iter().all(|lane| self.lanes[lane].utilization < QUIET)
     }
 
-    fn of(&self, host: NodeId) -> &[NodeId] {
+    pub(super) fn is_open(&self, lane: NodeId) -> bool {
+        self.lanes[&lane].is_open
+    }
+
+    pub(super) fn of(&self, host: NodeId) -> &[NodeId] {
         self.hosts.get(&host.host()).map_or(&[], Vec::as_slice)
     }
 
-    fn are_paired(&self, a: NodeId, b: NodeId) -> bool {
+    pub(super) fn are_paired(&self, a: NodeId, b: NodeId) -> bool {
         are_paired((a, self.of(a).len()), (b, self.of(b).len()))
     }
 
     /// The lane that a shard's other replicas follow: that of its newest one on the largest hosts. The leader cannot serve for
     /// this, because it hands over before it moves.
-    fn model(&self, shard: &ShardView) -> Option<NodeId> {
+    pub(super) fn model(&self, shard: &ShardView) -> Option<NodeId> {
         let open = shard
             .replicas
             .iter()
@@ -118,7 +140,7 @@ impl<'v> Lanes<'v> {
     }
 
     /// The open lane of `host` for a replica of `shard`: paired with `model` if possible, and then the least used.
-    fn choose(&self, shard: ShardId, host: NodeId, model: Option<NodeId>) -> Option<NodeId> {
+    pub(super) fn choose(&self, shard: ShardId, host: NodeId, model: Option<NodeId>) -> Option<NodeId> {
         let is_allowed = |id: &NodeId| self.lanes[id].is_open && (shard != DIRECTORY_SHARD || id.lane() == 0);
         self.of(host).iter().copied().filter(is_allowed).min_by_key(|&id| {
             let is_paired = model.is_none_or(|model| self.are_paired(id, model));
@@ -179,6 +201,14 @@ impl<'v> Lanes<'v> {
         view.shards.iter().for_each(|shard| self.repair(shard, goals));
         if goals.load || goals.bytes {
             view.shards.iter().for_each(|shard| self.follow_model(shard));
+        }
+        if self.is_scatter {
+            for (shard, from, to) in self.moves_by_count().into_iter().filter(|_| goals.load) {
+                if self.is_settled(shard) {
+                    self.push(shard, swap(shard, from, to, Why::Load));
+                }
+            }
+            return self.steps;
         }
         let is_cooling = |at_ms: u64| at_ms.saturating_add(view.settings.cooldown_ms) > view.now_ms;
         let recent = view.recent.iter().filter(|moved| moved.what == Moved::Replica);
@@ -282,26 +312,60 @@ impl<'v> Lanes<'v> {
         held.filter(|shard| self.is_settled(shard))
     }
 
+    /// The first step of a shard's move into `lane`. The other replicas will follow, so the move must even out their hosts too,
+    /// taken together. Otherwise two hosts could undo each other's moves. `weigh` returns what a lane has, and the shard's part of it.
+    fn begin_move(
+        &self,
+        shard: &ShardView,
+        lane: NodeId,
+        weigh: impl Fn(&Lane) -> (u64, u64),
+    ) -> Option<(NodeId, NodeId)> {
+        let paired = |host: NodeId, with: NodeId| {
+            let chosen = self.choose(shard.id, host, Some(with));
+            chosen.filter(|&chosen| self.are_paired(chosen, with))
+        };
+        // Only a replica on one of the largest hosts is followed.
+        let model = match self.model(shard)? {
+            model if self.of(model).len() > self.of(lane).len() => paired(model.host(), lane)?,
+            _ => lane,
+        };
+        let (mut before, mut after) = (0, 0);
+        for from in shard.replicas.iter().map(|replica| replica.node) {
+            let to = match from.host() == model.host() {
+                true => Some(model),
+                false => paired(from.host(), model).filter(|_| !self.are_paired(from, model)),
+            };
+            if let Some((to, from)) = to.filter(|&to| to != from).zip(self.lanes.get(&from)) {
+                let (total, part) = weigh(from);
+                before += total;
+                after += weigh(&self.lanes[&to]).0 + part;
+            }
+        }
+        Some((replica_on(shard, model.host())?, model)).filter(|&(from, to)| from != to && after < before)
+    }
+
     /// Moves the shard that evens out a busy lane and the idlest one best. If each would only move the problem, splits the busiest.
     fn spread_load(&mut self, host: NodeId, may_split: bool) {
         let Some((from, to)) = self.extremes(host, |lane| lane.utilization) else {
             return;
         };
-        let (busy, load) = (self.lanes[&from].utilization, self.lanes[&from].load.max(1));
+        let busy = self.lanes[&from].utilization;
         let gap = busy - self.lanes[&to].utilization;
         if busy < BUSY || gap < 2 * RELIEF_MIN {
             return;
         }
-        let share = |shard: &ShardView| (u128::from(busy) * u128::from(shard.load) / u128::from(load)) as u64;
+        let share = |shard: &ShardView| self.lanes[&from].share_of(shard);
         let helps = |shard: &&ShardView| share(shard) > 0 && share(shard) + RELIEF_MIN <= gap;
         let busiest = self.movable(from).max_by_key(|shard| shard.load);
         let large = busiest.filter(|shard| may_split && shard.entities >= 2 && share(shard) + RELIEF_MIN > gap);
-        let best = self
-            .movable(from)
-            .filter(helps)
-            .min_by_key(|shard| share(shard).abs_diff(gap / 2));
-        match (best, large) {
-            (Some(shard), _) if large.is_none() || share(shard) >= RELIEF_MIN => {
+        let begin = |shard: &'v ShardView| {
+            let weigh = |lane: &Lane| (lane.utilization, lane.share_of(shard));
+            Some((shard, self.begin_move(shard, to, weigh)?))
+        };
+        let mut candidates = Vec::from_iter(self.movable(from).filter(helps));
+        candidates.sort_by_key(|shard| share(shard).abs_diff(gap / 2));
+        match (candidates.into_iter().find_map(begin), large) {
+            (Some((shard, (from, to))), _) if large.is_none() || share(shard) >= RELIEF_MIN => {
                 self.push(shard, swap(shard, from, to, Why::Load));
             }
             (_, Some(shard)) => {
@@ -318,9 +382,14 @@ impl<'v> Lanes<'v> {
             return;
         };
         let gap = self.lanes[&from].bytes - self.lanes[&to].bytes;
+        if gap < BYTES_GAP_MIN.max(self.lanes[&from].bytes / 5) {
+            return;
+        }
         let helps = |shard: &&ShardView| shard.load == 0 && (1..=gap / 2).contains(&shard.bytes);
-        let best = self.movable(from).filter(helps).max_by_key(|shard| shard.bytes);
-        if let Some(shard) = best.filter(|_| gap >= BYTES_GAP_MIN.max(self.lanes[&from].bytes / 5)) {
+        let begin = |shard: &'v ShardView| Some((shard, self.begin_move(shard, to, |lane| (lane.bytes, shard.bytes))?));
+        let mut candidates = Vec::from_iter(self.movable(from).filter(helps));
+        candidates.sort_by_key(|shard| std::cmp::Reverse(shard.bytes));
+        if let Some((shard, (from, to))) = candidates.into_iter().find_map(begin) {
             self.push(shard, swap(shard, from, to, Why::Bytes));
         }
     }
@@ -345,7 +414,7 @@ fn step(shard: &ShardView, kind: StepKind, why: Why) -> Step {
     }
 }
 
-fn swap(shard: &ShardView, from: NodeId, to: NodeId, why: Why) -> Step {
+pub(super) fn swap(shard: &ShardView, from: NodeId, to: NodeId, why: Why) -> Step {
     let lead = (shard.leader == Some(from)).then_some(to);
     step(shard, StepKind::SwapReplica { from, to, lead }, why)
 }

@@ -233,3 +233,27 @@ fn random_clusters_settle_with_one_voter_on_each_host() {
         }
     }
 }
+
+#[test]
+fn a_scatter_makes_the_moves_of_its_plan_and_fills_the_lanes_evenly() {
+    let mut view = three_hosts(10, 1 << 20, 0);
+    view.shards.retain(|shard| shard.id != DIRECTORY_SHARD);
+    let goals = Goals {
+        load: true,
+        ..Goals::none()
+    };
+    let (planned, mut applier, mut made) = (plan_scatter(&view, &goals).len(), Applier::new(&view), 0);
+    while let steps @ [_, ..] = &next_scatter_steps(&view, &goals, &[], &Limits::of(&view), Some(0))[..] {
+        assert!(steps.iter().all(|step| applier.apply(&mut view, step)));
+        made += steps.len();
+        assert!(made <= planned, "{steps:?}");
+    }
+    let count = |lane| {
+        view.shards
+            .iter()
+            .filter(|shard| shard.leader.unwrap().lane() == lane)
+            .count()
+    };
+    assert_eq!((made, [0, 1, 2, 3].map(count)), (21, [3, 3, 2, 2]));
+    assert!(is_paired(&view));
+}

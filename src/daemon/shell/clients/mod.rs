@@ -160,16 +160,21 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Con
             Ok((frame, content.len() as u32))
         };
         let outcome = frames.batch_with(&mut requests, decode).await;
-        let Ok(bytes) = outcome else {
+        if outcome.is_err() {
             break outcome;
-        };
-        if session.principal.role > Role::Nobody {
-            let rows = shared
+        }
+        if session.principal.role == Role::Nobody {
+            hand_in(&shared, &session, requests);
+            continue;
+        }
+        for (lane, requests) in shared.lanes.partition(requests) {
+            let lane = lane.as_ref().unwrap_or(&shared);
+            let rows = lane
                 .read_ahead
                 .rows_of(requests.iter().map(|(frame, _)| &frame.request));
-            shared.read_ahead.load(&session.account, rows).await;
+            lane.read_ahead.load(&session.account, rows).await;
+            hand_in(lane, &session, requests);
         }
-        hand_in(&shared, &session, requests, bytes);
     };
     if let Err(error) = end {
         error.count(&shared);
@@ -177,17 +182,16 @@ async fn read(shared: Arc<Shared>, session: Arc<Session>, connection: quinn::Con
         tracing::debug!(session = session.id.0, "session ended: {error}");
     }
     session.close();
-    shared.inbox.push(Report::SessionClosed(session.id));
+    session.report_closed(&shared.inbox);
 }
 
 /// Passes requests that arrived together to the driver, with the bytes that each takes. Those that are over their principal's share are
 /// refused here.
-pub(super) fn hand_in(
-    shared: &Shared,
-    session: &Arc<Session>,
-    mut requests: Vec<(RequestFrame, u32)>,
-    mut bytes: usize,
-) {
+pub(super) fn hand_in(shared: &Shared, session: &Arc<Session>, mut requests: Vec<(RequestFrame, u32)>) {
+    if shared.node.lane() > 0 && !session.open_in(&shared.inbox) {
+        return;
+    }
+    let mut bytes = requests.iter().map(|(_, each)| *each as usize).sum();
     session.in_hand.add(requests.len());
     let account = &session.account;
     let take = |count: usize, bytes: usize| {
@@ -244,7 +248,7 @@ async fn write(shared: Arc<Shared>, session: Arc<Session>, mut send: quinn::Send
             let bytes = chunk.len();
             let sent = send.write_chunk(chunk.freeze()).await;
             if session.sent(bytes) {
-                shared.inbox.push(Report::Reads(session.clone()));
+                session.report_reads(&shared.inbox);
             }
             if sent.is_err() {
                 break;
@@ -258,7 +262,7 @@ async fn write(shared: Arc<Shared>, session: Arc<Session>, mut send: quinn::Send
     }
     // The reader may be waiting for stalled requests to leave the queue, and only the reader ends the session.
     if session.drop_answers() {
-        shared.inbox.push(Report::Reads(session));
+        session.report_reads(&shared.inbox);
     }
 }
 

@@ -266,6 +266,15 @@ impl<T> FairQueue<T> {
         gone
     }
 
+    /// Takes out everything, when the driver stops.
+    pub(in crate::shell) fn take_all(&mut self) -> impl Iterator<Item = T> + use<T> {
+        let parties = std::mem::replace(self, Self::new(self.marked)).parties;
+        parties
+            .into_iter()
+            .flatten()
+            .flat_map(|queue| queue.lanes.into_values().flatten())
+    }
+
     /// Call now and then: what is in the core grows old, and principals that have nothing here go.
     pub(in crate::shell) fn mark(&mut self, now: Time) {
         if now.since(self.marked) < STUCK_AFTER {

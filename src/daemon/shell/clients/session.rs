@@ -8,6 +8,7 @@ use bytes::BytesMut;
 use super::accounts::Account;
 use super::protocol_1::Translator;
 use crate::shell::gateway::access::Fingerprint;
+use crate::shell::inbox::{Inbox, Report};
 use crate::shell::net::unread::Unread;
 use crate::shell::net::wire::Close;
 use crate::shell::peers::link::response_bytes;
@@ -59,6 +60,16 @@ pub(in crate::shell) struct Session {
     line: Line,
     /// The certificate of a caller over QUIC.
     pub(in crate::shell) fingerprint: Option<Fingerprint>,
+    lanes: std::sync::Mutex<OpenLanes>,
+}
+
+/// Lane 0 has every session, and another lane has it from its first request there.
+#[derive(Default)]
+struct OpenLanes {
+    others: Vec<Arc<Inbox>>,
+    is_closed: bool,
+    /// The drivers that have let go of it.
+    released: usize,
 }
 
 /// What the answers of a session leave by.
@@ -129,7 +140,48 @@ impl Session {
                 Line::Http => None,
             },
             line,
+            lanes: Default::default(),
         }
+    }
+
+    /// Tells a lane other than lane 0 of the session, unless it knows. Returns false if the session is closed.
+    pub(in crate::shell) fn open_in(self: &Arc<Self>, inbox: &Arc<Inbox>) -> bool {
+        let mut lanes = self.lanes();
+        if !lanes.is_closed && !lanes.others.iter().any(|known| Arc::ptr_eq(known, inbox)) {
+            lanes.others.push(inbox.clone());
+            inbox.push(Report::SessionOpened(self.clone()));
+        }
+        !lanes.is_closed
+    }
+
+    /// Tells all its lanes that its answers are being read again. `first` is the inbox of lane 0.
+    pub(in crate::shell) fn report_reads(self: &Arc<Self>, first: &Arc<Inbox>) {
+        for inbox in self.lanes().others.iter().chain([first]) {
+            inbox.push(Report::Reads(self.clone()));
+        }
+    }
+
+    /// Tells all its lanes that it has ended. `first` is the inbox of lane 0.
+    pub(in crate::shell) fn report_closed(&self, first: &Arc<Inbox>) {
+        let mut lanes = self.lanes();
+        lanes.is_closed = true;
+        for inbox in lanes.others.iter().chain([first]) {
+            inbox.push(Report::SessionClosed(self.id));
+        }
+    }
+
+    /// A driver will give no more answers. The last one returns the stream and the unanswered requests to the account.
+    pub(in crate::shell) fn release(&self) {
+        let mut lanes = self.lanes();
+        lanes.released += 1;
+        if lanes.released > lanes.others.len() {
+            self.account.give(Held::Requests, self.in_hand.held());
+            self.account.give(Held::Streams, 1);
+        }
+    }
+
+    fn lanes(&self) -> std::sync::MutexGuard<'_, OpenLanes> {
+        self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the hint to send with an answer. The gateway needs only the leader, so it is spared decoding the shard's descriptor.

@@ -54,6 +54,14 @@ impl Strain {
         }
     }
 
+    /// How long the thread has run or waited for a CPU, if the system reports it. Unit: ns.
+    pub(in crate::shell) fn busy_ns(&self) -> Option<u64> {
+        self.statistics
+            .as_ref()
+            .and_then(read)
+            .map(|(ran, waited)| ran + waited)
+    }
+
     /// Whether a flood has to wait at this moment.
     pub(in crate::shell) fn holds_floods_back(&mut self, now: Time) -> bool {
         let since = now.since(self.looked);

@@ -6,7 +6,7 @@ use isx_protocol::id::ShardId;
 use isx_protocol::key::KeyRange;
 use isx_protocol::request::Request;
 
-use super::{Driver, Report, Session};
+use super::{Driver, INTERNAL, Report, Session};
 use crate::shell::spool::{Job, Rows};
 
 impl Driver {
@@ -24,7 +24,7 @@ impl Driver {
             })),
             Err(error) => Box::new(std::iter::once(Err(error))),
         };
-        self.spool.send(cut, Job::Keep(shard, rows));
+        self.shared.spool.send(cut, Job::Keep(shard, rows));
     }
 
     /// Returns false if the core is to answer: it refuses callers without the right, and ends the holds of a released cut.
@@ -35,6 +35,22 @@ impl Driver {
         if self.node.authorize(&session.principal, request).is_err() {
             return false;
         }
+        // Each lane has its own holds, and its own record of the running backup.
+        for lane in self
+            .shared
+            .lanes
+            .others()
+            .filter(|_| !matches!(step, NodeStep::Read { .. }))
+        {
+            lane.inbox.push(Report::Input(Input::Asked {
+                session: INTERNAL,
+                tag: 0,
+                timeout_ms: 1_000,
+                principal: session.principal.clone(),
+                request: request.clone(),
+                bytes: 0,
+            }));
+        }
         let (shared, session, answers) = (self.shared.clone(), session.id, step != NodeStep::Release);
         let answer = move |response| {
             if answers {
@@ -43,7 +59,7 @@ impl Driver {
                     .push(Report::Spooled(session, tag, bytes, Box::new(response)));
             }
         };
-        self.spool.send(cut, Job::Step(step, Box::new(answer)));
+        self.shared.spool.send(cut, Job::Step(step, Box::new(answer)));
         answers
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Driver;
 use crate::config::Config;
 use crate::metrics::timeline::Timeline;
-use crate::metrics::{Format, Histogram, Observation, Outcome, Requests, Series, Sources, exposition};
+use crate::metrics::{Figures, Format, Histogram, Observation, Outcome, Requests, Series, Sources, exposition};
 use crate::shell::clients::session::Session;
 use crate::shell::os::clock;
 use crate::shell::peers::link::response_bytes;
@@ -77,8 +77,6 @@ pub(super) struct Timed {
     is_traffic: bool,
     /// It may wait for a worker, so its time says nothing about the node.
     waits: bool,
-    wants_metrics: Option<Format>,
-    wants_timeline: bool,
 }
 
 impl Timed {
@@ -118,12 +116,10 @@ impl Driver {
         target: Target,
         (arrived, bytes): (Time, usize),
     ) {
-        let wants_metrics = match frame.request {
-            Request::Metrics => Some(Format::Text),
-            Request::MetricsProtobuf => Some(Format::Protobuf),
-            _ if self.shared.config.request_metrics => None,
-            _ => return,
-        };
+        if !self.shared.config.request_metrics && !matches!(frame.request, Request::Metrics | Request::MetricsProtobuf)
+        {
+            return;
+        }
         let served = self.measured.round;
         self.measured.now = served;
         self.measured
@@ -151,8 +147,6 @@ impl Driver {
             is_write: request.is_remembered(),
             is_traffic: request.is_traffic(),
             waits: request.wait_ms() > 0,
-            wants_metrics,
-            wants_timeline: matches!(request, Request::StatusOf(_)),
         };
         self.measured.begun.push_back((session.id, frame.tag, timed));
     }
@@ -195,38 +189,37 @@ impl Driver {
         }
     }
 
-    /// Adds what only the shell knows to this node's status.
-    pub(super) fn complete_status(&mut self, response: &mut Response) {
-        if let Response::Status(status) = response
-            && status.node == self.shared.node
-        {
-            status.counters.extend(self.shared.counters.list());
-            // A number that only grows is a connection that is not let go.
-            let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
-            status.counters.push(("shell.tasks".to_owned(), tasks as u64));
-            status.certificate_ends_ms = self.shared.credentials.current().facts.validity.ends_ms;
-            status
-                .findings
-                .extend(self.shared.credentials.findings(&self.shared.access));
-            status.findings.extend(self.shared.peers.findings());
-            status.findings.extend(self.shared.places.finding());
-            status
-                .findings
-                .extend(self.shared.access.token_findings(clock::now_ms()));
-            for observation in self.shared.peers.observations().iter().chain(&self.shared.exits) {
-                observation.add_to(status);
-            }
-            status.findings.extend(self.address_finding(status.uptime_ms));
-            status.waits = isx_core::waits::told(&self.waits().0);
-            status.load = self.load();
-            if let Some(url) = self.shared.urls.iter().find(|url| url.starts_with("https:")) {
-                status.set_gateway(url);
-            }
+    /// Adds what only the shell knows to this lane's status.
+    pub(super) fn complete_status(&mut self, status: &mut NodeStatus) {
+        status.counters.extend(self.shared.counters.list());
+        // A number that only grows is a connection that is not let go.
+        let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        status.counters.push(("shell.tasks".to_owned(), tasks as u64));
+        status.waits = isx_core::waits::told(&self.waits().0);
+        status.load = self.load();
+        if self.shared.node.lane() > 0 {
+            return;
+        }
+        status.certificate_ends_ms = self.shared.credentials.current().facts.validity.ends_ms;
+        status
+            .findings
+            .extend(self.shared.credentials.findings(&self.shared.access));
+        status.findings.extend(self.shared.peers.findings());
+        status.findings.extend(self.shared.places.finding());
+        status
+            .findings
+            .extend(self.shared.access.token_findings(clock::now_ms()));
+        for observation in self.shared.peers.observations().iter().chain(&self.shared.exits) {
+            observation.add_to(status);
+        }
+        status.findings.extend(self.address_finding(status.uptime_ms));
+        if let Some(url) = self.shared.urls.iter().find(|url| url.starts_with("https:")) {
+            status.set_gateway(url);
         }
     }
 
     /// A request is answered.
-    pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: &mut Response) {
+    pub(super) fn ends(&mut self, mut timed: Timed, session: &Session, response: &Response) {
         if session.is_http() && Outcome::after_retries(response).is_some() {
             return;
         }
@@ -240,14 +233,8 @@ impl Driver {
                 .timeline
                 .add(self.measured.now, timed.is_write, took, outcome);
         }
-        if timed.wants_timeline {
-            self.add_timeline(response);
-        }
         if let Some(position) = timed.position.take() {
             self.sample(&timed, position, session, response);
-        }
-        if let (Response::Status(status), Some(format)) = (&*response, timed.wants_metrics) {
-            *response = self.metrics(status, format);
         }
     }
 
@@ -264,35 +251,46 @@ impl Driver {
         }
     }
 
-    /// Completes this node's answer to a console's `StatusOf`.
-    pub(super) fn add_timeline(&mut self, response: &mut Response) {
-        if let Response::Status(status) = response
-            && status.node == self.shared.node
-            && self.shared.config.request_metrics
-        {
+    /// Completes this lane's answer to a console's `StatusOf`.
+    pub(super) fn add_timeline(&mut self, status: &mut NodeStatus) {
+        if self.shared.config.request_metrics {
             status
                 .counters
                 .extend(self.measured.timeline.counters(self.measured.round));
         }
     }
 
-    fn metrics(&self, status: &NodeStatus, format: Format) -> Response {
-        let counters = &self.shared.counters;
+    /// A copy of what this lane has measured.
+    pub(super) fn figures(&self) -> Figures {
+        let services = self.node.service_sizes().into_iter();
+        let mut figures = Figures {
+            handlers: self.node.handler_stats(),
+            services: services.map(|(service, sizes)| (service.to_owned(), sizes)).collect(),
+            ..Figures::default()
+        };
+        figures.requests.merge(&self.measured.requests);
+        figures.queue.merge(&self.measured.queue);
+        figures.log_sync.merge(&self.shared.counters.log_sync);
+        figures.checkpoint.merge(&self.shared.counters.checkpoint);
+        figures
+    }
+
+    pub(super) fn metrics(&self, status: &NodeStatus, figures: &Figures, format: Format) -> Response {
         let held = HELD.map(|(what, name, help)| (name, help, self.shared.accounts.total(what)));
         let sources = Sources {
             status,
-            requests: &self.measured.requests,
-            handlers: &self.node.handler_stats(),
-            services: &self.node.service_sizes(),
+            requests: &figures.requests,
+            handlers: &figures.handlers,
+            services: &figures.services,
             gateway_ends_ms: self
                 .shared
                 .credentials
                 .current()
                 .gateway
                 .map(|validity| validity.ends_ms),
-            queue: &self.measured.queue,
-            log_sync: &counters.log_sync,
-            checkpoint: &counters.checkpoint,
+            queue: &figures.queue,
+            log_sync: &figures.log_sync,
+            checkpoint: &figures.checkpoint,
             authority_ends_ms: self.shared.credentials.current().authority.validity.ends_ms,
             clients: self.shared.places.clients(),
             held: &held,

@@ -154,6 +154,7 @@ impl Driver {
                     return self.answer_peer(from, id, waited_too_long(waited));
                 }
                 *timeout_ms -= waited as u32;
+                self.note_survey(super::Recipient::Peer(from, id), request);
                 let handed = HandedOn {
                     weight: weight(request),
                     until: clock.now + Span::millis((*timeout_ms).into()) + HANDED_ON_FOR,
@@ -240,6 +241,10 @@ impl Driver {
         for handed in late {
             self.left_peer(handed);
         }
+        // The core answers a survey at once, or drops it as a duplicate.
+        self.surveys.retain(
+            |to, _| !matches!(*to, super::Recipient::Peer(node, id) if !self.handed_on.contains_key(&(node, id))),
+        );
         self.handed_on.shrink_to(1_024);
         self.heavy.shrink_to(1_024);
     }

@@ -23,7 +23,7 @@ impl Driver {
         let staging = self.shared.staging.clone();
         tokio::task::spawn_blocking(move || staging.sweep(snapshots::STAGED_FOR));
         self.node.set_files_lost(self.data_files.are_lost());
-        match self.data_files.file_system(&self.shared.config.data_dir) {
+        match self.data_files.file_system(&self.shared.data_dir) {
             // ramfs and some FUSE file systems report no size.
             Ok(stat) if stat.f_blocks == 0 => {}
             Ok(stat) => {
@@ -46,12 +46,20 @@ impl Driver {
         if map.version != self.map_version {
             self.map_version = map.version;
             let me = map.nodes.get(&self.shared.node);
-            if me.is_some_and(|me| me.membership == Membership::Gone) {
-                tracing::error!("{} has left the cluster for good", self.shared.node);
-                self.ended = Some(StopReason::Removed);
-            }
             self.shared.peers.learn(&self.shared, map.nodes.values());
+            if me.is_some_and(|me| me.membership == Membership::Gone) {
+                self.removed("");
+            } else if self.shared.node.lane() == 0 {
+                self.shared.lanes.learn_members(map);
+            }
         }
+    }
+
+    pub(super) fn removed(&mut self, source: &str) {
+        if self.shared.node.lane() == 0 {
+            tracing::error!("{} has left the cluster for good{source}", self.shared.node);
+        }
+        self.ended = Some(StopReason::Removed);
     }
 
     pub(super) fn learn_wanted_peers(&mut self) {

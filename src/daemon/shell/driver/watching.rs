@@ -5,6 +5,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::Driver;
 use crate::metrics::resident_bytes;
+use crate::shell::lanes::fold;
 use crate::shell::telemetry;
 use crate::shell::telemetry::host;
 use isx_core::input::Input;
@@ -37,7 +38,7 @@ impl Driver {
             reasons.add(WaitCode::Throttled, Object::Caller(name)).detail(why);
         }
         let is_first = reasons.is_first();
-        (self.watched.ages.of(reasons), is_first)
+        (fold::waits(self.watched.ages.of(reasons)), is_first)
     }
 
     /// How busy the node is.
@@ -58,6 +59,7 @@ impl Driver {
         }
         let cpu = clock_gettime(ClockId::ThreadCPUTime);
         let cpu_us = cpu.tv_sec as u64 * 1_000_000 + cpu.tv_nsec as u64 / 1_000;
+        self.measure_utilization(clock.now, cpu_us);
         let sync_us = self.shared.counters.log_sync.sum_us();
         let (then, cpu_before, sync_before) = std::mem::replace(&mut self.watched.used, (clock.now, cpu_us, sync_us));
         let percent = |us: u64| (us * 100_000 / clock.now.since(then).0.max(1)).min(100) as u32;

@@ -72,7 +72,7 @@ impl Caller {
     /// Ends the session, which removes its stalled requests too.
     pub(super) fn close(&self) {
         let _ = self.session.drop_answers();
-        self.shared.inbox.push(Report::SessionClosed(self.session.id));
+        self.session.report_closed(&self.shared.inbox);
     }
 
     pub(super) async fn answer(self: Arc<Self>, request: HttpRequest<Incoming>) -> HttpResponse<Body> {
@@ -90,6 +90,7 @@ impl Caller {
         // After several questions, the leader may be that of another entity.
         if let Some(leader) = self.session.take_leader()
             && self.next.load(Ordering::Relaxed) == first + 1
+            && leader != self.shared.node
         {
             let name = HeaderValue::from_str(&leader.to_string()).expect("letters and digits");
             answer.headers_mut().insert(LEADER, name);
@@ -176,12 +177,14 @@ impl Node for Arc<Caller> {
         };
         // As over QUIC: a caller that was refused a moment ago is not heard at once.
         self.session.pause_for_refusals().await;
-        let ahead = &self.shared.read_ahead;
+        let lane = self.shared.lanes.route(&frame.request);
+        let lane = lane.as_ref().unwrap_or(&self.shared);
+        let ahead = &lane.read_ahead;
         let rows = ahead.rows_of([&frame.request].into_iter());
         if !rows.is_empty() {
             Box::pin(ahead.load(&self.session.account, rows)).await;
         }
-        hand_in(&self.shared, &self.session, vec![(frame, bytes as u32)], bytes);
+        hand_in(lane, &self.session, vec![(frame, bytes as u32)]);
         let limit = Duration::from_millis(timeout_ms.into()) + GRACE;
         match timeout(limit, answer).await {
             Ok(Ok(answer)) => answer,
@@ -215,7 +218,7 @@ struct Unsent {
 impl Drop for Unsent {
     fn drop(&mut self) {
         if self.session.sent(self.bytes) {
-            self.shared.inbox.push(Report::Reads(self.session.clone()));
+            self.session.report_reads(&self.shared.inbox);
         }
     }
 }

@@ -152,11 +152,14 @@ impl Listener {
         match self {
             Listener::Tls(listener) => {
                 let (stream, from) = listener.accept().await?;
-                tokio::spawn(greet(shared.clone(), stream, permit, from));
+                let (runtime, stream) = shared.lanes.adopt(stream)?;
+                runtime.spawn(greet(shared.clone(), stream, permit, from));
             }
             Listener::Loopback(listener) => {
                 let (stream, from) = listener.accept().await?;
                 let _ = stream.set_nodelay(true);
+                let (runtime, stream) = shared.lanes.adopt(stream)?;
+                let _entered = runtime.enter();
                 serve_plain(shared, stream, permit, from);
             }
             Listener::Unix(listener) => {
@@ -194,7 +197,7 @@ async fn greet(shared: Arc<Shared>, stream: TcpStream, permit: OwnedSemaphorePer
     let acceptor = TlsAcceptor::from(shared.credentials.current().http.clone());
     // The permit goes with the socket: the other thread closes an abandoned handshake later.
     let handshake = async move { acceptor.accept(stream).await.map(|stream| (stream, permit)) };
-    let handshake = shared.door.at_work(handshake);
+    let handshake = shared.port.door.at_work(handshake);
     let greeted = tokio::select! {
         greeted = timeout(HANDSHAKE_TIMEOUT, handshake) => greeted,
         () = place.lost() => {

@@ -70,7 +70,7 @@ pub(in crate::shell) fn judge(
             );
             Err(WireError::new(Code::Forbidden, text))
         }
-        (Some(claim), node) if node != Some(claim.node) => {
+        (Some(claim), node) if node != Some(claim.node.host()) => {
             let text = format!(
                 "you say you are {}; your certificate says {}",
                 claim.node,

@@ -1,10 +1,9 @@
 //! The endpoint: sockets, transport settings, who is let in, and the hello that opens each connection.
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{ConnectionError, Endpoint, EndpointConfig, Incoming};
+use quinn::{AsyncUdpSocket, ConnectionError, Endpoint, EndpointConfig, Incoming};
 use ring::{digest, hmac};
 use tokio::time::timeout;
 
@@ -13,15 +12,18 @@ use super::door::{Door, DoorRuntime, Pending, Welcome};
 use super::places::{Place, Transport};
 use super::transport::admit;
 use super::wire::{Close, GREETING_TIMEOUT, Wire, WireReadError};
+use crate::config::Config;
 use crate::shell::gateway::access::Fingerprint;
 use crate::shell::inbox::Report;
-use crate::shell::machine::Machine;
+use crate::shell::machine::{Machine as _, RealMachine};
+use crate::shell::pki::material::Loaded;
 use crate::shell::telemetry::{Counters, count, limited};
-use crate::shell::{Shared, clients, peers};
+use crate::shell::{CLOSE_TIMEOUT, Shared, clients, peers};
 use isx_core::input::Input;
-use isx_protocol::codec::FRAME_BYTES_MAX;
+use isx_protocol::codec::{self, FRAME_BYTES_MAX};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::hello::{FEATURE_LEVEL, Hello, HelloReply, NodeHello, PROTOCOL_NEWEST, PROTOCOL_OLDEST};
+use isx_protocol::id::NodeId;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::stranger::{HELLO_BYTES_MAX, STRANGER_FRAME_BYTES_MAX, STRANGER_FRAMES_MAX};
 
@@ -33,46 +35,74 @@ const CONNECTIONS_UNPROVEN: usize = 256;
 /// A caller without a certificate is sent away after this long; joining takes a second or two.
 const STRANGER_STAYS: Duration = Duration::from_secs(15);
 
-/// Binds the node's one socket. `key_pem` seeds what must survive a restart: with it, a peer that still believes in the
-/// connection to our last life is told at once that it is gone.
-pub(in crate::shell) fn bind(
-    machine: &impl Machine,
-    listen: SocketAddr,
-    key_pem: &str,
-    mtu_max: u16,
-    server: quinn::ServerConfig,
-    counters: Arc<Counters>,
-) -> io::Result<(Endpoint, Arc<Door>)> {
-    let secret = digest::digest(&digest::SHA256, key_pem.as_bytes());
-    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref());
-    let cid_key = hmac::sign(&reset_key, b"isx connection ids 1");
-    let cid_key = u64::from_le_bytes(*cid_key.as_ref().first_chunk().expect("32 bytes"));
-    let mut config = EndpointConfig::new(Arc::new(reset_key));
-    config.cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(cid_key)));
+/// A socket on the node's port, served by one thread.
+#[derive(Clone)]
+pub(in crate::shell) struct Port {
+    pub(in crate::shell) endpoint: Endpoint,
+    pub(in crate::shell) door: Arc<Door>,
+}
+
+impl Port {
+    /// Serves a socket on the current runtime. The node's key seeds what must survive a restart: with it, a peer that still believes
+    /// in the connection to our last life is told at once that it is gone.
+    pub(in crate::shell) fn new(
+        socket: Arc<dyn AsyncUdpSocket>,
+        loaded: &Loaded,
+        mtu_max: u16,
+        counters: Arc<Counters>,
+    ) -> io::Result<Self> {
+        let secret = digest::digest(&digest::SHA256, loaded.material.key.as_bytes());
+        let reset_key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref());
+        let cid_key = hmac::sign(&reset_key, b"isx connection ids 1");
+        let cid_key = u64::from_le_bytes(*cid_key.as_ref().first_chunk().expect("32 bytes"));
+        let mut config = with_mtu(EndpointConfig::new(Arc::new(reset_key)), mtu_max)?;
+        config.cid_generator(move || Box::new(quinn_proto::HashedConnectionIdGenerator::from_key(cid_key)));
+        let ids = quinn_proto::HashedConnectionIdGenerator::from_key(cid_key);
+        let door = Door::new(ids, counters)?;
+        let (runtime, server) = (Arc::new(DoorRuntime(door.clone())), loaded.server.clone());
+        let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), runtime.guard(socket), runtime)?;
+        Ok(Self { endpoint, door })
+    }
+
+    /// Closes all connections, and gives them a moment to hear of it.
+    pub(in crate::shell) async fn close(&self) {
+        self.endpoint.close(Close::Stopping.code(), b"the node stops");
+        let _ = timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
+        self.door.close();
+    }
+}
+
+/// An endpoint for a lane's outgoing connections. On the shared port, the kernel would pass their answers to any lane's socket.
+pub(in crate::shell) fn dialer(config: &Config) -> io::Result<Endpoint> {
+    let mut address = config.listen;
+    address.set_port(0);
+    let (settings, socket) = (
+        with_mtu(EndpointConfig::default(), config.mtu_max)?,
+        RealMachine.bind(address)?,
+    );
+    Endpoint::new_with_abstract_socket(settings, None, socket, Arc::new(quinn::TokioRuntime))
+}
+
+fn with_mtu(mut config: EndpointConfig, mtu_max: u16) -> io::Result<EndpointConfig> {
     config
         .max_udp_payload_size(mtu_max.max(1472))
         .map_err(io::Error::other)?;
-    let socket = machine.bind(listen)?;
-    let ids = quinn_proto::HashedConnectionIdGenerator::from_key(cid_key);
-    let door = Door::new(ids, counters)?;
-    let runtime = Arc::new(DoorRuntime(door.clone()));
-    let endpoint = Endpoint::new_with_abstract_socket(config, Some(server), runtime.guard(socket), runtime)?;
-    Ok((endpoint, door))
+    Ok(config)
 }
 
-/// Lets callers in for as long as the endpoint is open.
-pub(in crate::shell) async fn accept(shared: Arc<Shared>) {
-    while let Some(incoming) = shared.endpoint.accept().await {
-        let open = shared.endpoint.open_connections();
-        if open > PASSING_MAX + shared.peers.known() + shared.places.clients() {
+/// Lets callers in for as long as the endpoint is open. `shared` is lane 0.
+pub(in crate::shell) async fn accept(shared: Arc<Shared>, Port { endpoint, door }: Port) {
+    while let Some(incoming) = endpoint.accept().await {
+        let open = endpoint.open_connections();
+        if open > PASSING_MAX + shared.peers.known() * shared.lanes.threads() + shared.places.clients() {
             count(&shared.counters.connections_shed);
             incoming.refuse();
             continue;
         }
         let is_proven = incoming.remote_address_validated();
-        match shared.door.welcome(is_proven, open > CONNECTIONS_UNPROVEN) {
+        match door.welcome(is_proven, open > CONNECTIONS_UNPROVEN) {
             Welcome::Handshake => {
-                tokio::spawn(greet(shared.clone(), incoming, shared.door.pending()));
+                tokio::spawn(greet(shared.clone(), door.clone(), incoming, door.pending()));
             }
             Welcome::Retry => {
                 count(&shared.counters.retries);
@@ -87,16 +117,25 @@ pub(in crate::shell) async fn accept(shared: Arc<Shared>) {
     }
 }
 
+/// A node that dials a lane other than lane 0 names it after its hello. Only hosts with lanes can decode that.
+async fn receive_hello(wire: &mut Wire) -> Result<(Hello, Option<NodeId>), WireReadError> {
+    let frame = wire.frames.next().await?;
+    match (codec::decode(&frame), codec::decode::<(Hello, NodeId)>(&frame)) {
+        (Err(_), Ok((hello, lane))) if hello.node.is_some() => Ok((hello, Some(lane))),
+        (hello, _) => Ok((hello?, None)),
+    }
+}
+
 /// Handshake and hello of a caller; then it is a peer or a client.
-async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
+async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pending: Pending) {
     let from = incoming.remote_address();
     let place = shared.places.greet(from.ip(), Transport::Quic);
     let greeting = async {
-        let connection = shared.door.handshake(incoming).await.map_err(GreetError::Connection)?;
+        let connection = door.handshake(incoming).await.map_err(GreetError::Connection)?;
         let (send, recv) = connection.accept_bi().await.map_err(GreetError::Connection)?;
         let mut wire = Wire::new(connection, send, recv);
         wire.frames.allow(HELLO_BYTES_MAX, 1);
-        let hello: Hello = wire.receive().await.map_err(GreetError::Wire)?;
+        let hello = receive_hello(&mut wire).await.map_err(GreetError::Wire)?;
         Ok::<_, GreetError>((wire, hello))
     };
     let greeted = tokio::select! {
@@ -106,7 +145,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             return;
         }
     };
-    let (mut wire, hello) = match greeted {
+    let (mut wire, (hello, lane)) = match greeted {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) => {
             count(&shared.counters.handshakes_failed);
@@ -123,6 +162,12 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
         }
     };
     drop(pending);
+    match lane.map(|lane| shared.lanes.running(lane.lane()).filter(|running| running.node == lane)) {
+        None => {}
+        Some(Some(running)) => shared = running,
+        // Peers can hear of a new lane before it has started.
+        Some(None) => return refuse(wire, WireError::new(Code::NotServing, "that lane is not running")).await,
+    }
     let mut place_of_client = None;
     let judged = match shared.credentials.current().names.identify(&wire.connection) {
         Ok(mut who) => {
@@ -154,12 +199,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
         Err(error) => {
             count(&shared.counters.hellos_refused);
             limited!(warn, %from, "refused: {error}");
-            let reason = error.to_string();
-            if wire.send(&HelloReply::Refused(error)).await.is_ok() {
-                wire.finish().await;
-            }
-            wire.connection.close(Close::Refused.code(), reason.as_bytes());
-            return;
+            return refuse(wire, error).await;
         }
     };
     if let Err(error) = wire.send(&shared.welcome(protocol)).await {
@@ -169,7 +209,7 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
     count(&shared.counters.connections);
     drop(place);
     if !matches!(&admitted, Admitted::Client(principal) if principal.role == Role::Nobody) {
-        shared.door.learn(from.ip());
+        door.learn(from.ip());
     }
     match admitted {
         Admitted::Peer(it) => {
@@ -196,6 +236,14 @@ async fn greet(shared: Arc<Shared>, incoming: Incoming, pending: Pending) {
             clients::serve(&shared, wire, principal, protocol).await;
         }
     }
+}
+
+async fn refuse(mut wire: Wire, error: WireError) {
+    let reason = error.to_string();
+    if wire.send(&HelloReply::Refused(error)).await.is_ok() {
+        wire.finish().await;
+    }
+    wire.connection.close(Close::Refused.code(), reason.as_bytes());
 }
 
 /// Who has a certificate of this cluster and is turned away belongs in the trail; of others there may be any number.

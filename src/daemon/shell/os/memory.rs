@@ -14,14 +14,7 @@ const HUGE_PAGES_SETTING_MIN: u64 = 1 << 30;
 const HUGE_PAGES_RESIDENT_MIN: u64 = 256 << 20;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The setting in bytes, or else a share of this machine.
-pub(in crate::shell) fn of(setting: Option<u64>) -> Memory {
-    let bytes = bytes(setting);
-    tracing::info!("{} MiB of memory for data (runtime.memory)", bytes >> 20);
-    Memory::of(bytes)
-}
-
-/// The same as a number. Unit: bytes.
+/// The setting, or else a share of this machine. Unit: bytes.
 pub(in crate::shell) fn bytes(setting: Option<u64>) -> u64 {
     setting.unwrap_or_else(|| share(limit()))
 }
@@ -49,7 +42,7 @@ pub(in crate::shell) fn limit() -> u64 {
 
 /// A quarter of the machine, or of a container's limit. Only a large store uses it, and the kernel's page cache has the rest.
 fn share(limit: u64) -> u64 {
-    (limit / 4).clamp(Memory::BYTES_MIN, Memory::BYTES_MAX)
+    (limit / 4).max(Memory::BYTES_MIN)
 }
 
 /// What [`limit`] returns, from the files that `read` gives.
@@ -102,9 +95,9 @@ mod tests {
     }
 
     #[test]
-    fn the_default_is_a_quarter_within_its_bounds() {
+    fn the_default_is_a_quarter_and_at_least_the_minimum() {
         let shares = [256 << 20, 100 << 30, 1 << 40].map(share);
-        assert_eq!(shares, [Memory::BYTES_MIN, 25 << 30, Memory::BYTES_MAX]);
+        assert_eq!(shares, [Memory::BYTES_MIN, 25 << 30, 256 << 30]);
     }
 
     #[test]

@@ -27,7 +27,8 @@ pub(super) struct AddressCheck {
 impl AddressCheck {
     /// Until the peer has answered at its address, a member keeps its recorded address, and a joining node does not become active.
     pub(super) fn screen(&mut self, shared: &Arc<Shared>, link: &Link, messages: &mut Vec<Message>) {
-        if self.is_verified.load(Ordering::Relaxed) {
+        // A lane is dialled at its host's address, which lane 0 of each host verifies.
+        if self.is_verified.load(Ordering::Relaxed) || link.node.lane() > 0 || shared.node.lane() > 0 {
             return;
         }
         let remote = link.connection.remote_address();
@@ -105,7 +106,7 @@ impl Peers {
     /// Each starts with its code and the id of the peer that it is about.
     pub(in crate::shell) fn findings(&self) -> Vec<String> {
         let known = self.lock();
-        let members = known.iter().filter(|(_, peer)| peer.is_member());
+        let members = known.iter().filter(|(node, peer)| node.lane() == 0 && peer.is_member());
         let findings = members.filter_map(|(node, peer)| match peer.link {
             Some(_) => peer.finding.clone().or_else(|| {
                 let new = peer

@@ -52,6 +52,8 @@ pub(super) struct Peers {
     known: Mutex<BTreeMap<NodeId, Known>>,
     /// See [`isx_core::node::Node::wanted_peers`]. It is locked after `known`.
     wanted: Mutex<Option<BTreeSet<NodeId>>>,
+    /// The lane has stopped, and takes no more connections.
+    is_closed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -89,6 +91,7 @@ impl Peers {
             me,
             known: Mutex::default(),
             wanted: Mutex::default(),
+            is_closed: false.into(),
         }
     }
 
@@ -109,7 +112,7 @@ impl Peers {
     }
 
     fn is_wanted(&self, node: NodeId) -> bool {
-        self.wanted().as_ref().is_none_or(|wanted| wanted.contains(&node))
+        !self.is_closed.load(Ordering::Relaxed) && self.wanted().as_ref().is_none_or(|wanted| wanted.contains(&node))
     }
 
     fn wanted(&self) -> MutexGuard<'_, Option<BTreeSet<NodeId>>> {
@@ -129,12 +132,19 @@ impl Peers {
         for peer in known.values_mut() {
             peer.membership = None;
         }
+        let own = shared.lanes.local_address().to_string();
         for node in nodes.filter(|node| node.id != self.me) {
+            // Only a host's address is verified. Hosts come before all lanes.
+            let address = match known.get(&node.id.host()) {
+                _ if node.id.host() == self.me.host() => own.clone(),
+                Some(host) if node.id.lane() > 0 => host.address.clone(),
+                _ => node.address.clone(),
+            };
             let peer = known.entry(node.id).or_default();
             peer.name.clone_from(&node.name);
             peer.membership = Some(node.membership);
-            if peer.address != node.address {
-                peer.address.clone_from(&node.address);
+            if peer.address != address {
+                peer.address = address;
                 peer.changed.notify_one();
             }
             if node.store_id != 0 {
@@ -180,8 +190,25 @@ impl Peers {
                 key: peer.key,
             };
         }
-        let mut listed = known.iter().filter(|(_, peer)| peer.membership.is_some());
-        let newest = listed.next_back().map_or(self.me, |(&newest, _)| newest.max(self.me));
+        // A lane that this map does not list yet stands and falls with its host.
+        if node.lane() > 0 {
+            return match self.standing_in(known, node.host()) {
+                _ if node.host() == self.me.host() => Standing::Newer,
+                Standing::Listed { membership, key, .. } => Standing::Listed {
+                    membership,
+                    store_id: 0,
+                    key,
+                },
+                other => other,
+            };
+        }
+        let mut listed = known
+            .iter()
+            .filter(|(id, peer)| id.lane() == 0 && peer.membership.is_some());
+        let newest = listed
+            .next_back()
+            .map_or(NodeId(0), |(&newest, _)| newest)
+            .max(self.me.host());
         if node > newest {
             Standing::Newer
         } else {
@@ -192,6 +219,13 @@ impl Peers {
     /// Connections that stand, one for each peer.
     pub(super) fn links(&self) -> Vec<Arc<Link>> {
         self.lock().values().filter_map(|peer| peer.link.clone()).collect()
+    }
+
+    /// The connections to lane 0 of other hosts.
+    pub(super) fn host_links(&self) -> Vec<Arc<Link>> {
+        let mut links = self.links();
+        links.retain(|link| link.node.lane() == 0);
+        links
     }
 
     /// What the directory calls a member; `None` where it is none.
@@ -218,6 +252,9 @@ impl Peers {
     fn attach(&self, link: &Arc<Link>) -> Result<(), WireError> {
         let mut known = self.lock();
         self.judge(&known, &link.hello, link.key.as_ref())?;
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(WireError::new(Code::NotServing, format!("{} has stopped", self.me)));
+        }
         let peer = known.entry(link.node).or_default();
         (peer.finding, peer.is_data_missing) = (None, false);
         peer.observed.connected();
@@ -290,7 +327,10 @@ async fn dial(shared: Arc<Shared>, node: NodeId) {
             Err(error) => {
                 // Once per reason: a peer may be down for days.
                 let text = error.to_string();
-                if told != text {
+                // Lane 0 reports for both hosts.
+                if shared.node.lane() > 0 || node.lane() > 0 {
+                    tracing::debug!(%node, %address, "cannot connect to {node}: {text}");
+                } else if told != text {
                     tracing::warn!(%node, %address, "cannot connect to {node}: {text}");
                     told = text;
                 }
@@ -352,14 +392,17 @@ async fn connect(
         .config
         .founders
         .iter()
-        .find(|peer| peer.id == node && peer.address != address);
+        .find(|peer| peer.id == node.host() && peer.address != address);
     let fallback = async { handshake(shared, node, &configured?.address).await.ok() };
     let connection = isx_dial::with_fallback(handshake(shared, node, address), fallback).await?;
     let deadline = Instant::now() + GREETING_TIMEOUT;
     let greeting = async {
         let (send, recv) = connection.open_bi().await?;
         let mut wire = Wire::new(connection, send, recv);
-        wire.send(&shared.hello()).await?;
+        match node.lane() {
+            0 => wire.send(&shared.hello()).await?,
+            _ => wire.send(&(shared.hello(), node)).await?,
+        }
         let reply = match wire.receive().await {
             Ok(reply) => reply,
             Err(error) => {
@@ -395,7 +438,7 @@ fn dial_with(shared: &Shared, to: SocketAddr, node: NodeId) -> Result<quinn::Con
         return Err(DialError::OnlyIpv6(shared.config.listen.port()));
     }
     let client = shared.credentials.current().client.clone();
-    Ok(shared.endpoint.connect_with(client, to, &node_name(node))?)
+    Ok(shared.dialer.connect_with(client, to, &node_name(node.host()))?)
 }
 
 /// Whether the one that answered is the peer that was dialled, with the store that it registered with.

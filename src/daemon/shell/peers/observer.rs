@@ -117,7 +117,8 @@ impl Peers {
         for (&node, peer) in self.lock().iter_mut().filter(|(_, peer)| peer.is_member()) {
             let has_sent = peer.observed.look(peer.link.as_deref());
             if self.is_wanted(node) {
-                silent.extend((!has_sent).then(|| (node, peer.address.clone())));
+                let are_hosts = node.lane() == 0 && self.me.lane() == 0;
+                silent.extend((!has_sent && are_hosts).then(|| (node, peer.address.clone())));
             } else if peer.observed.idle_looks >= IDLE_LOOKS {
                 // Nothing would tell this node that the peer has recovered.
                 (peer.observed, peer.is_data_missing) = (Observed::default(), false);
@@ -132,6 +133,7 @@ impl Peers {
 
     /// Tells the connected peers why this node stops. Clients do not get the reason, because it can name files.
     pub(in crate::shell) fn say_goodbye(&self, why: &str) {
+        self.is_closed.store(true, Ordering::Relaxed);
         let reason = format!("{STOPPING}{}", observation::reason(why));
         for link in self.links() {
             link.connection.close(Close::Stopping.code(), reason.as_bytes());
@@ -153,7 +155,7 @@ impl Peers {
 
     pub(in crate::shell) fn observations(&self) -> Vec<Observation> {
         let known = self.lock();
-        let members = known.iter().filter(|(_, peer)| peer.is_member());
+        let members = known.iter().filter(|(node, peer)| node.lane() == 0 && peer.is_member());
         members
             .flat_map(|(&node, peer)| peer.observed.list(node, peer.link.is_some()))
             .collect()

@@ -1,6 +1,6 @@
 //! How fast this node's copies leave: one bucket of bytes for all of them, filled at the rate that the core names.
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// What may leave at once after a pause. Unit: fraction of a second's rate.
@@ -11,8 +11,8 @@ pub(in crate::shell) struct CopyPace {
     /// Unit: bytes per second.
     rate: AtomicU64,
     /// Since the start. Unit: bytes.
-    pub(in crate::shell) taken: AtomicU64,
-    bucket: Mutex<Bucket>,
+    pub(in crate::shell) taken: Arc<AtomicU64>,
+    bucket: Arc<Mutex<Bucket>>,
 }
 
 struct Bucket {
@@ -25,11 +25,20 @@ impl CopyPace {
     pub(in crate::shell) fn new(rate: u64) -> Self {
         Self {
             rate: AtomicU64::new(rate),
-            taken: AtomicU64::new(0),
-            bucket: Mutex::new(Bucket {
+            taken: Arc::default(),
+            bucket: Arc::new(Mutex::new(Bucket {
                 level: 0,
                 filled: Instant::now(),
-            }),
+            })),
+        }
+    }
+
+    /// The same bucket for another lane, which sets its own rate.
+    pub(in crate::shell) fn share(&self) -> Self {
+        Self {
+            rate: self.rate.load(Ordering::Relaxed).into(),
+            taken: self.taken.clone(),
+            bucket: self.bucket.clone(),
         }
     }
 

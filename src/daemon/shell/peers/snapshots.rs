@@ -342,7 +342,7 @@ async fn begin(shared: &Arc<Shared>, wire: &mut Wire, header: &SnapshotHeader) -
     }
     // Once in the staging area and once in the state file.
     let needed = manifest.bytes.saturating_mul(2).saturating_add(DISK_RESERVE_BYTES);
-    if let Ok(stat) = rustix::fs::statvfs(&shared.config.data_dir) {
+    if let Ok(stat) = rustix::fs::statvfs(&shared.data_dir) {
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
         if free < needed {
             return Err(SnapshotError::NoRoom { needed, free });

@@ -236,8 +236,11 @@ impl Credentials {
         lock(&self.seen).retain(|&key, (_, issuer)| !shared.access.is_retired(Fingerprint::new(key, issuer)));
         *lock(&self.current) = Arc::new(loaded);
         lock(&self.renewal).renewed(validity);
-        shared.endpoint.set_server_config(Some(server));
-        for link in shared.peers.links() {
+        for port in shared.lanes.ports() {
+            port.endpoint.set_server_config(Some(server.clone()));
+        }
+        let lanes = shared.lanes.others().flat_map(|lane| lane.peers.links());
+        for link in shared.peers.links().into_iter().chain(lanes) {
             self.show(shared, &link);
         }
     }

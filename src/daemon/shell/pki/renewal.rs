@@ -99,7 +99,7 @@ async fn sign(shared: &Arc<Shared>, keeper: &mut Keeper, csr_pem: String) -> Res
         return signed.map_err(|error| chain(&error));
     }
     let patience = Duration::from_millis(lock(&shared.credentials.renewal).patience_ms());
-    let mut links = shared.peers.links();
+    let mut links = shared.peers.host_links();
     if links.is_empty() {
         return Err("no other node is connected".to_owned());
     }
@@ -179,7 +179,7 @@ fn received(shared: &Arc<Shared>, link: &Arc<Link>, message: CertificateMessage)
         }
         CertificateMessage::Shown { certificate_pem } => {
             let names = &shared.credentials.current().names;
-            if let Err(why) = link.end.shown(names, link.node, &certificate_pem) {
+            if let Err(why) = link.end.shown(names, link.node.host(), &certificate_pem) {
                 tracing::warn!(node = %link.node, "{} shows a certificate that is not taken: {why}", link.node);
             }
         }
@@ -200,7 +200,11 @@ fn signed_for(shared: &Shared, link: &Link, csr_pem: &str) -> Result<String, Str
     if !link.end.may_ask(now_ms()) {
         return Err("it was asked a moment ago".to_owned());
     }
-    let name = shared.peers.name_of(link.node).ok_or("it does not know that node")?;
+    let name = shared
+        .peers
+        .name_of(link.node)
+        .filter(|_| link.node.lane() == 0)
+        .ok_or("it does not know that node")?;
     let signed =
         requested_hosts(csr_pem).and_then(|hosts| authority.sign_node_request_at(csr_pem, link.node, &name, &hosts));
     let certificate_pem = signed.map_err(|error| chain(&error))?;

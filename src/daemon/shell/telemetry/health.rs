@@ -25,10 +25,28 @@ impl Health {
         self.turn_ms.store(now_ms, Ordering::Relaxed);
     }
 
+    /// Whether the core has ended a turn since this time, or has yet to begin. Unit: ms since 1970.
+    pub(in crate::shell) fn has_turned_since(&self, ms: u64) -> bool {
+        !(1..ms).contains(&self.turn_ms.load(Ordering::Relaxed))
+    }
+
     /// The node hands over what it leads, and will be gone.
     pub(in crate::shell) fn stops(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
+}
+
+/// A lane other than lane 0 that hangs.
+pub(in crate::shell) fn stalled_lane(shared: &Shared) -> Option<u32> {
+    let since_ms = now_ms().saturating_sub(SILENT_MS_MAX);
+    Some(
+        shared
+            .lanes
+            .others()
+            .find(|lane| !lane.health.has_turned_since(since_ms))?
+            .node
+            .lane(),
+    )
 }
 
 /// One thing that has to be so, and how it is.
@@ -43,6 +61,12 @@ pub(in crate::shell) fn answer(shared: &Shared, path: &str) -> Option<Response<B
         _ => Check("start", Ok("the store is open and the log is read".to_owned())),
     };
     let turns = || {
+        if let Some(lane) = stalled_lane(shared) {
+            return Check(
+                "core",
+                Err(format!("lane {lane} has not ended a turn for {SILENT_MS_MAX} ms")),
+            );
+        }
         let silent_ms = now_ms().saturating_sub(turn_ms);
         let text = format!("the core's last turn ended {silent_ms} ms ago");
         Check("core", if silent_ms < SILENT_MS_MAX { Ok(text) } else { Err(text) })

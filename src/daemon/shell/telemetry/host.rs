@@ -19,7 +19,7 @@ pub(in crate::shell) fn report(shared: &Shared) -> Host {
         .into_iter()
         .flatten();
     let mode = |path: &std::path::Path| Some(path.metadata().ok()?.permissions().mode() & 0o777);
-    let paths = shared.peers.links().into_iter().map(|link| {
+    let paths = shared.peers.host_links().into_iter().map(|link| {
         let path = link.connection.stats().path;
         Path {
             to: link.node,
@@ -35,7 +35,7 @@ pub(in crate::shell) fn report(shared: &Shared) -> Host {
             .zip(kernel("wmem_max"))
             .or_else(|| granted_buffers().ok()),
         files: open_files::in_use().map(|open| (open, open_files::limit())),
-        memory_setting: memory::bytes(shared.config.memory),
+        memory_setting: shared.lanes.plan.memory_bytes,
         memory_limit: Some(memory::limit()),
         sync_us: sync.quantile_us(0.5).zip(sync.quantile_us(0.99)),
         key_files: keys.map(|path| (path.display().to_string(), mode(path))).collect(),

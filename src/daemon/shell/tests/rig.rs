@@ -191,8 +191,9 @@ impl TestNode {
         let mut config = cluster.config(n);
         (config.http, config.idle_timeout) = (None, PATIENCE);
         observer::with(|observer| observer.disks.insert(config.node, machine.disk.clone()));
-        let (shared, driver, _) = start(&config, Surroundings::default(), &machine).expect("started");
-        tokio::spawn(quic::accept(shared.clone()));
+        let (shared, driver, _, stop_lanes) = start(&config, Surroundings::default(), &machine).expect("started");
+        stop_lanes.await;
+        tokio::spawn(quic::accept(shared.clone(), shared.port.clone()));
         let panics = PANICS.with_borrow(Clone::clone).expect("inside `run`");
         let driver = spawn_local(driver.run());
         let ended = spawn_local(async move { driver.await.map_err(|error| panics.send(error)).ok() });
@@ -228,7 +229,7 @@ impl Drop for TestNode {
     fn drop(&mut self) {
         self.disk.release();
         self.shared.inbox.push(Report::Stop { at_once: true });
-        self.shared.door.close();
+        self.shared.port.door.close();
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn half_done<'a>(living: impl Iterator<Item = &'a Machine>, cover: &C
 /// A shard whose replicas are not all equally far. Nothing is expected of those on the node that is `lost`.
 pub(crate) fn laggard<'a>(
     living: impl Iterator<Item = &'a Machine>,
-    lost: Option<NodeId>,
+    is_lost: impl Fn(NodeId) -> bool,
     cover: &Cover,
 ) -> Option<String> {
     let mut applied: BTreeMap<(ShardId, NodeId), (u64, u64)> = BTreeMap::new();
@@ -50,7 +50,7 @@ pub(crate) fn laggard<'a>(
     }
     for shard in cover.shards() {
         let mut all = None;
-        let living = shard.replicas.iter().filter(|replica| Some(replica.node) != lost);
+        let living = shard.replicas.iter().filter(|replica| !is_lost(replica.node));
         for replica in living {
             let Some(&(is, last)) = applied.get(&(shard.id, replica.node)) else {
                 return Some(format!("{} has no replica on {}", shard.id, replica.node));

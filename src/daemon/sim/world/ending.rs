@@ -248,8 +248,7 @@ impl World {
 
     /// A shard whose replicas are not all equally far.
     pub(super) fn laggard(&self) -> Option<String> {
-        let lost = self.lost.map(|loss| self.machines[loss.machine].id);
-        laggard(self.living(), lost, &self.judges.cover)
+        laggard(self.living(), |node| self.is_lost_node(node), &self.judges.cover)
     }
 
     /// The client that reads everything in the end.

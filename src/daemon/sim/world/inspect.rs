@@ -65,7 +65,7 @@ impl World {
         // Leaders have had time to notice the loss, so no other fault excuses counting on that node.
         if self
             .lost
-            .is_some_and(|loss| loss.machine == place && now.since(loss.at) > Span::secs(10))
+            .is_some_and(|loss| self.is_lost(place) && now.since(loss.at) > Span::secs(10))
         {
             return false;
         }

@@ -17,7 +17,11 @@ impl World {
     }
 
     pub(super) fn start_host(&mut self, machine: usize) -> Result<(), Violation> {
-        self.siblings(machine).try_for_each(|lane| self.start(lane))
+        // No lane runs without the others.
+        match self.siblings(machine).any(|lane| self.machines[lane].held_down > 0) {
+            true => Ok(()),
+            false => self.siblings(machine).try_for_each(|lane| self.start(lane)),
+        }
     }
 
     /// Does what a host's driver does: it tells lane 0 of the lanes, and starts and stops them as that lane's map says.
@@ -60,7 +64,11 @@ impl World {
         let lanes = self.siblings(host).take(self.lanes as usize - usize::from(shrinks));
         HostLanes {
             utilization: lanes.map(share).collect(),
-            lost: Vec::new(),
+            lost: self
+                .siblings(host)
+                .filter(|&lane| self.is_lost(lane))
+                .map(|lane| self.machines[lane].id)
+                .collect(),
         }
     }
 

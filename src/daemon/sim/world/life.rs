@@ -17,10 +17,8 @@ use isx_store::Merged;
 impl World {
     pub(super) fn start(&mut self, machine: usize) -> Result<(), Violation> {
         let now = self.schedule.now();
+        let is_gone = self.is_lost(machine) && self.lost.is_some_and(|loss| !loss.comes_back);
         let owner = &mut self.machines[machine];
-        let is_gone = self
-            .lost
-            .is_some_and(|loss| loss.machine == machine && !loss.comes_back);
         if owner.process.is_some() || owner.held_down > 0 || is_gone || !owner.is_member {
             return Ok(());
         }

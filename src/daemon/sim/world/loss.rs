@@ -31,6 +31,11 @@ const DOWN_FIRST: Span = Span::millis(2_500);
 /// Copies of the directory, and of shards with no configured number.
 const COPIES: usize = 3;
 
+/// A host that loses lane 0 loses all its lanes.
+fn is_lost_with(lost: NodeId, node: NodeId) -> bool {
+    node == lost || node.host() == lost
+}
+
 impl World {
     /// `Fault::Wipe`: a machine goes down. Whether it is lost is seen when its peers know.
     pub(super) fn begin_loss(&mut self, machine: usize) {
@@ -69,6 +74,11 @@ impl World {
         let now = self.schedule.now();
         let pause = Span::millis(self.fault_rng.u64(10..4_000));
         let (comes_back, leaves) = (self.fault_rng.u32(..3) > 0, self.fault_rng.u32(..3) == 0);
+        // No host starts a lane without its files. An operator can remove only a whole host.
+        let (comes_back, leaves) = (
+            comes_back && self.lanes == 1,
+            leaves && self.machines[machine].id.lane() == 0,
+        );
         self.losing = false;
         let image = self.image.take();
         // Promise 6 covers an image only with peers that have seen a later start.
@@ -112,18 +122,28 @@ impl World {
     /// Whether every shard has a majority without it, all others are there to be that majority, and know its store.
     fn can_be_lost(&self, machine: usize) -> bool {
         let id = self.machines[machine].id;
-        let others = self.machines.iter().filter(|other| other.id != id);
+        let dead = Vec::from_iter(
+            self.machines
+                .iter()
+                .map(|other| other.id)
+                .filter(|&other| is_lost_with(id, other)),
+        );
+        let others = self
+            .machines
+            .iter()
+            .filter(|other| other.is_member && !dead.contains(&other.id));
         let know = others.into_iter().all(|other| {
             let nodes = other.process.as_ref().map(|process| &process.node.map().nodes);
             nodes
                 .and_then(|nodes| nodes.get(&id))
                 .is_some_and(|info| info.store_id != 0)
         });
-        know && self
-            .judges
-            .cover
-            .shards()
-            .all(|shard| has_majority_without(shard, &[id]))
+        know && self.machines[machine].is_member
+            && self
+                .judges
+                .cover
+                .shards()
+                .all(|shard| has_majority_without(shard, &dead))
     }
 
     /// Whether each shard keeps its committed entries on a disk that does not rot. Otherwise they may be only in damaged rows, from
@@ -153,14 +173,17 @@ impl World {
         })
     }
 
-    /// Whether a machine is the lost one.
+    /// Whether a machine is the lost one, or a lane of the lost host.
     pub(super) fn is_lost(&self, machine: usize) -> bool {
-        self.lost.is_some_and(|loss| loss.machine == machine)
+        self.machines
+            .get(machine)
+            .is_some_and(|machine| self.is_lost_node(machine.id))
     }
 
     /// Whether a node is the lost one.
     pub(super) fn is_lost_node(&self, node: NodeId) -> bool {
-        self.lost.is_some_and(|loss| self.machines[loss.machine].id == node)
+        self.lost
+            .is_some_and(|loss| is_lost_with(self.machines[loss.machine].id, node))
     }
 
     /// All machines but the lost one.
@@ -169,6 +192,10 @@ impl World {
         machines
             .filter(|(place, machine)| !self.is_lost(*place) && machine.is_member)
             .map(|(_, machine)| machine)
+    }
+
+    fn living_hosts(&self) -> impl Iterator<Item = &Machine> {
+        self.living().filter(|machine| machine.id.lane() == 0)
     }
 
     /// Whether a frame between two machines arrives. To and from the lost one only over a connection that was made since, and that
@@ -236,7 +263,7 @@ impl World {
             cooldown_ms: 600_000,
             ..Settings::default()
         };
-        let undrained = self.living().map(|machine| Request::ChangeNode {
+        let undrained = self.living_hosts().map(|machine| Request::ChangeNode {
             node: machine.id,
             change: NodeChange::Undrain,
             id,
@@ -283,7 +310,7 @@ impl World {
                 .count()
         };
         let mut shards = self.judges.cover.shards();
-        let short = shards.find(|shard| voters(shard) < self.copies_wanted(shard).min(self.living().count()))?;
+        let short = shards.find(|shard| voters(shard) < self.copies_wanted(shard).min(self.living_hosts().count()))?;
         Some(format!("{} has {} voters: {short:?}", short.id, voters(short)))
     }
 
@@ -291,18 +318,18 @@ impl World {
     pub(super) fn unhealed(&self) -> Option<String> {
         let loss = self.lost?;
         let lost = self.machines[loss.machine].id;
-        let living = self.living().count();
+        let living = self.living_hosts().count();
         let is_too_many = |shard: &ShardDescriptor| self.copies_wanted(shard) > living;
         for shard in self.judges.cover.shards() {
             let voters = shard
                 .replicas
                 .iter()
-                .filter(|replica| replica.node != lost && replica.role == ReplicaRole::Voter)
+                .filter(|replica| !self.is_lost_node(replica.node) && replica.role == ReplicaRole::Voter)
                 .count();
             if voters < self.copies_wanted(shard).min(living) {
                 return Some(format!("{} has {voters} voters on living nodes: {shard:?}", shard.id));
             }
-            if shard.replica_on(lost).is_some() && !is_too_many(shard) {
+            if shard.replicas.iter().any(|replica| self.is_lost_node(replica.node)) && !is_too_many(shard) {
                 return Some(format!("{} has a copy on {lost}, which is lost: {shard:?}", shard.id));
             }
         }

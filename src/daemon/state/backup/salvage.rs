@@ -1,4 +1,5 @@
 //! Chooses a source for each key range after a majority is lost: a surviving replica, the last backup, or nothing.
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -203,15 +204,17 @@ fn has_majority(chosen: &Shard, survivors: &[Salvage]) -> bool {
         // Releases up to 0.2.0 could give two shards one id.
         let is_same =
             |replica: &&SalvagedReplica| replica.shard.id == chosen.id && replica.shard.range.overlaps(&chosen.range);
-        let replica = survivor.replicas.iter().find(is_same)?;
-        Some((survivor.node, (replica.shard.position, replica.voters.clone())))
+        // During a move between its lanes, a host has two.
+        let same = survivor.replicas.iter().filter(is_same);
+        let replica = same.min_by_key(|replica| Reverse(replica.shard.position))?;
+        Some((survivor.node.host(), (replica.shard.position, replica.voters.clone())))
     };
     let replicas: BTreeMap<_, _> = survivors.iter().filter_map(replica_on).collect();
     replicas.values().max().is_some_and(|(position, voters)| {
         // A replica with other voters shows a change that may not be committed.
         let agreeing = replicas
             .iter()
-            .filter(|(node, (_, known))| known == voters && voters.contains(node));
+            .filter(|(node, (_, known))| known == voters && voters.iter().any(|voter| voter.host() == **node));
         *position == chosen.position && 2 * agreeing.count() > voters.len()
     })
 }

@@ -72,11 +72,11 @@ impl Directory {
         Ok(())
     }
 
-    /// A name means one member, and a token that is used up lets no host in.
+    /// A name means one host, and a token that is used up lets no host in.
     fn check_members(&self) -> Result<(), String> {
         let mut names = BTreeMap::new();
         let members = self.map.nodes.values();
-        for node in members.filter(|node| node.membership != Membership::Gone) {
+        for node in members.filter(|node| node.membership != Membership::Gone && node.id.lane() == 0) {
             let other = names.insert(&node.name, node.id);
             broken!(
                 other.is_some(),

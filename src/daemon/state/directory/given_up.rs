@@ -35,8 +35,10 @@ impl Directory {
             .filter(|info| nodes.contains(&info.id) && info.store_id != GIVEN_UP_STORE);
         for info in Vec::from_iter(named.cloned()) {
             let what = format!("{} was given up by `isxd accept-loss`, and is refused", info.name);
-            self.journal
-                .note_own(ClusterEvent::new(self.wall_ms, EventKind::Node, info.id, what), state);
+            self.journal.note_own(
+                ClusterEvent::new(self.wall_ms, EventKind::Node, info.id.host(), what),
+                state,
+            );
             self.update_node(
                 NodeInfo {
                     store_id: GIVEN_UP_STORE,

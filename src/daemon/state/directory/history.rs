@@ -53,7 +53,10 @@ impl History {
 
 /// What a new record of a node changes, if it is anything that a plan is about.
 pub(super) fn told_of_node(before: Option<&NodeInfo>, now: &NodeInfo) -> Option<String> {
-    let name = &now.name;
+    let name = match now.id.lane() {
+        0 => now.name.clone(),
+        lane => format!("lane {lane} of {}", now.name),
+    };
     let Some(before) = before else {
         let waits = match now.membership {
             Membership::Pending => "asks to be let in",

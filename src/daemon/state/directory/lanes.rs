@@ -2,7 +2,8 @@
 use super::Directory;
 use crate::rows::State;
 use isx_protocol::codec;
-use isx_protocol::id::NodeId;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
+use isx_protocol::key::Position;
 use isx_protocol::lanes::LANES_MAX;
 use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::op::TaskStep;
@@ -51,7 +52,6 @@ impl Directory {
         let id = ids.find(|id| !self.map.nodes.contains_key(id))?;
         Some(NodeInfo {
             id,
-            name: lane_name(host, id),
             membership: Membership::Joining,
             store_id: 0,
             signs: false,
@@ -64,6 +64,17 @@ impl Directory {
         let mut tasks = self.ledger.tasks.values();
         !tasks.any(|task| matches!(task.step, TaskStep::Swap { add: Some((to, _)), .. } if to == lane))
             && self.map.shards().all(|shard| shard.replica_on(lane).is_none())
+            && self.knows_all_shards()
+    }
+
+    /// False while the directory has heard of only one half of a split. The other half may be in any lane.
+    fn knows_all_shards(&self) -> bool {
+        let mut shards = self.map.shards().filter(|shard| shard.id != DIRECTORY_SHARD);
+        shards.all(|shard| {
+            let (service, end) = (shard.range.service(), &shard.range.end);
+            self.map.find(&Position::new(service, "")).is_some()
+                && (*end == Position::end_of(service) || self.map.find(end).is_some())
+        })
     }
 
     pub(super) fn set_lanes(&mut self, host: NodeId, count: u32, lost: &[NodeId], state: &mut dyn State) -> Response {
@@ -78,7 +89,7 @@ impl Directory {
         let update = |lane: &NodeInfo| {
             let is_gone = host.membership == Membership::Gone;
             let updated = NodeInfo {
-                name: lane_name(host, lane.id),
+                name: host.name.clone(),
                 zone: host.zone.clone(),
                 overlay: host.overlay.clone(),
                 membership: if is_gone { Membership::Gone } else { lane.membership },
@@ -90,11 +101,6 @@ impl Directory {
             self.store_node(lane, state);
         }
     }
-}
-
-/// No host's name has a slash.
-fn lane_name(host: &NodeInfo, lane: NodeId) -> String {
-    format!("{}/{}", host.name, lane.lane())
 }
 
 #[cfg(test)]
@@ -173,6 +179,15 @@ mod tests {
     }
 
     #[test]
+    fn a_lane_registers_its_store() {
+        let (mut cluster, lane) = (Cluster::new(), HOST.with_lane(1));
+        cluster.set(2, &[]);
+        let listed = cluster.0.map.nodes[&lane].clone();
+        cluster.apply(DirectoryCommand::Register(NodeInfo { store_id: 8, ..listed }));
+        assert_eq!(cluster.set(2, &[]), [(lane, Membership::Active)]);
+    }
+
+    #[test]
     fn lanes_follow_their_host_and_take_no_orders() {
         let (mut cluster, lane) = (Cluster::new(), HOST.with_lane(1));
         cluster.set(2, &[]);
@@ -185,7 +200,7 @@ mod tests {
         let info = &cluster.0.map.nodes[&lane];
         assert_eq!(
             (&*info.name, &*info.zone, info.store_id, info.signs),
-            ("a/1", "b", 0, false)
+            ("a", "b", 0, false)
         );
         cluster.change(HOST, NodeChange::Forget);
         assert_eq!(cluster.set(2, &[]), []);

@@ -209,8 +209,10 @@ impl Directory {
             );
         }
         if let Some(told) = told_of_node(self.map.nodes.get(&node.id), &node) {
-            self.journal
-                .note_own(ClusterEvent::new(self.wall_ms, EventKind::Node, node.id, &told), state);
+            self.journal.note_own(
+                ClusterEvent::new(self.wall_ms, EventKind::Node, node.id.host(), &told),
+                state,
+            );
             self.history.add(told, self.wall_ms, state);
         }
         if node.id.lane() == 0 {

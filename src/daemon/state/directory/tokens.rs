@@ -201,7 +201,7 @@ impl Directory {
             .values()
             .filter(|known| known.membership != Membership::Gone);
         let replaced = self.replaced_by(hash);
-        if let Some(other) = members.find(|known| known.name == node.name && Some(known.id) != replaced) {
+        if let Some(other) = members.find(|known| known.name == node.name && Some(known.id.host()) != replaced) {
             return Err(name_taken(other, node));
         }
         let bad = |code: Code, why: String| WireError::new(code, format!("{why}; nothing was changed. {OTHER_PLACE}"));

@@ -144,15 +144,7 @@ impl Conductor {
             let Some((view, goals)) = scattered(&view, &op.goal) else {
                 continue;
             };
-            let steps = lanes::next_steps(
-                &view,
-                &Default::default(),
-                &goals,
-                &running,
-                &limits,
-                self.requested_ms(see, op),
-                &Default::default(),
-            );
+            let steps = lanes::next_scatter_steps(&view, &goals, &running, &limits, self.requested_ms(see, op));
             self.note_planned(see, op, &view, steps.len() as u64 + under_way);
             for step in &steps {
                 self.begin_step(see, step, &view, Some(op), out);

@@ -95,7 +95,18 @@ impl Conductor {
                     ..Goals::none()
                 },
             )),
-            Goal::Scatter { service, .. } => Ok(plan_scatter(&view, goal, service)?),
+            Goal::Scatter { service, .. } => {
+                let mut plan = plan_scatter(&view, goal, service)?;
+                let lanes = scattered(&self.view_of_lanes(see, &Assumed::default()), goal);
+                for step in lanes
+                    .into_iter()
+                    .flat_map(|(view, goals)| isx_placement::lanes::plan_scatter(&view, &goals))
+                {
+                    plan.bytes += step.bytes;
+                    plan.steps.push(step);
+                }
+                Ok(plan)
+            }
             Goal::Move { shard, from, to } => see.plan_move(&view, *shard, *from, *to)?,
             Goal::AddReplica { shard, to } => {
                 if see.shard(*shard)?.replica_on_host(*to).is_some() {

@@ -1,0 +1,88 @@
+//! How many lanes a node starts with, and the memory of each.
+use std::io;
+
+use crate::config::Config;
+use crate::lane_files::{self, LaneError, LaneFiles};
+use crate::shell::StartError;
+use crate::shell::os::memory;
+use isx_core::memory::Memory;
+use isx_protocol::lanes::LANES_MAX;
+
+/// `auto` starts no lane with less memory than this.
+const AUTO_BYTES_MIN: u64 = 2 * Memory::BYTES_MIN;
+
+#[derive(Debug, Clone, Copy)]
+pub(in crate::shell) struct Plan {
+    /// The lanes that the configuration wants.
+    pub(in crate::shell) count: u32,
+    /// Includes the surplus lanes that still have a store.
+    pub(in crate::shell) threads: u32,
+    /// For all lanes together.
+    pub(in crate::shell) memory_bytes: u64,
+}
+
+impl Plan {
+    /// Checks the settings against the machine and the data directory, and changes nothing.
+    pub(in crate::shell) fn of(config: &Config) -> Result<(Self, LaneFiles), StartError> {
+        let files = LaneFiles::read(&config.data_dir, config.node).map_err(|source| StartError::File {
+            path: config.data_dir.join(lane_files::LIST),
+            source,
+        })?;
+        files.check().map_err(|error| refuse(config, error))?;
+        let bytes = memory::bytes(config.memory);
+        let cpus = || std::thread::available_parallelism().map_or(1, usize::from);
+        let count = config.lanes().unwrap_or_else(|| auto(cpus() as u64, bytes));
+        let needed = Memory::BYTES_MIN * u64::from(count);
+        if bytes < needed {
+            return Err(refuse(config, LaneError::TooMany { count, needed, bytes }));
+        }
+        let threads = lane_files::stored(&config.data_dir)
+            .last()
+            .map_or(count, |last| count.max(last + 1));
+        let memory_bytes = bytes.min(Memory::BYTES_MAX * u64::from(threads));
+        Ok((
+            Self {
+                count,
+                threads,
+                memory_bytes,
+            },
+            files,
+        ))
+    }
+
+    /// While surplus lanes drain, their minimum can take the node over its budget.
+    pub(in crate::shell) fn memory_per_lane(self) -> Memory {
+        Memory::of((self.memory_bytes / u64::from(self.threads)).max(Memory::BYTES_MIN))
+    }
+}
+
+/// A quarter of the CPUs is left for the threads that write to the disk.
+fn auto(cpus: u64, memory_bytes: u64) -> u32 {
+    let by_cpus = if cpus <= 3 { 1 } else { cpus * 3 / 4 };
+    by_cpus.min(memory_bytes / AUTO_BYTES_MIN).clamp(1, LANES_MAX.into()) as u32
+}
+
+/// [`StartError`] can get no new variant.
+pub(super) fn refuse(config: &Config, error: LaneError) -> StartError {
+    StartError::File {
+        path: config.data_dir.clone(),
+        source: io::Error::other(error),
+    }
+}
+
+#[test]
+fn auto_fits_the_cpus_and_the_memory() {
+    let cases = [(1, 8), (3, 8), (4, 8), (32, 32), (32, 1), (1_024, 1_024)];
+    assert_eq!(cases.map(|(cpus, gib)| auto(cpus, gib << 30)), [1, 1, 3, 24, 4, 256]);
+    assert_eq!(auto(64, Memory::BYTES_MIN), 1);
+}
+
+#[test]
+fn the_lanes_share_the_memory() {
+    let plan = Plan {
+        count: 2,
+        threads: 4,
+        memory_bytes: 4 << 30,
+    };
+    assert_eq!(plan.memory_per_lane(), Memory::of(1 << 30));
+}
