@@ -32,6 +32,7 @@ use isx_security::ca;
 mod faults;
 mod founding;
 mod gateway;
+pub(crate) mod lanes;
 mod ports;
 pub(crate) mod readiness;
 

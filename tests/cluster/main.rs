@@ -15,6 +15,7 @@ mod handlers;
 mod hosts;
 mod http;
 mod inspect;
+mod lanes;
 mod limits;
 mod places;
 mod process;

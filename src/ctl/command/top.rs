@@ -15,6 +15,7 @@ use crate::render::table::{Cell, Listing, Rows};
 use crate::render::text::{millis, named, size, span};
 use isx_protocol::id::NodeId;
 use isx_protocol::key::Position;
+use isx_protocol::lanes::{LaneState, LaneStatus};
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::waits::{Object, Wait, WaitCode, some_of};
@@ -48,6 +49,8 @@ enum What {
     Messages,
     /// Handlers, by their runs during one second; ignores --last
     Handlers,
+    /// Lanes of the nodes, by their busy share of the last ten seconds; ignores --last
+    Lanes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -108,6 +111,13 @@ pub(crate) async fn run(env: &Environment, args: TopArgs) -> Ended {
             return Err(CtlError::new(exit::USAGE, "handlers are ranked by qps or lag"));
         }
         (What::Handlers, by) => return handler::rates::run(env, by == Some(By::Lag), args.limit).await,
+        (What::Lanes, Some(_)) => return Err(CtlError::new(exit::USAGE, "lanes are ranked by their busy share only")),
+        (What::Lanes, None) => {
+            let cluster = Cluster::ask(env).await?;
+            let ended = print(env, &cluster, lanes(&cluster), args.limit);
+            cluster.say_who_is_missing(env);
+            return ended;
+        }
         _ => {}
     }
     let (mut cluster, client) = (Cluster::ask(env).await?, env.connect().await?);
@@ -118,7 +128,7 @@ pub(crate) async fn run(env: &Environment, args: TopArgs) -> Ended {
         What::Shards => print(env, &cluster, shards(&cluster, &load, &args), args.limit),
         What::Entities => print(env, &cluster, entities(&cluster, &load, &args), args.limit),
         What::Messages => print(env, &cluster, messages(&cluster), args.limit),
-        What::Handlers => unreachable!("it needs no samples, and has returned above"),
+        What::Handlers | What::Lanes => unreachable!("it needs no samples, and has returned above"),
     };
     load.say_what_is_missing(env, &cluster);
     ended
@@ -147,6 +157,37 @@ fn nodes<'a>(cluster: &'a Cluster, load: &Load, args: &TopArgs) -> Listing<'a, R
     })
     .column("LAG", "lag", |row| row.2)
     .with(ranked(rows.collect(), args))
+}
+
+fn lanes(cluster: &Cluster) -> Listing<'_, (NodeId, LaneStatus)> {
+    let mut rows = Vec::new();
+    for status in cluster.answered.values() {
+        let mut lanes = LaneStatus::all_of(status);
+        if lanes.is_empty() {
+            lanes.push(LaneStatus::of(
+                status,
+                LaneState::Active,
+                status.load.core_percent.into(),
+            ));
+        }
+        rows.extend(lanes.into_iter().map(|lane| (status.node, lane)));
+    }
+    rows.sort_by_key(|(_, lane)| std::cmp::Reverse(lane.busy_percent));
+    Listing::new("isx.top.lanes/1")
+        .column("NODE", "node", |(node, _): &(NodeId, LaneStatus)| {
+            cluster.node_name(*node)
+        })
+        .column("LANE", "lane", |(_, lane)| u64::from(lane.lane))
+        .column("STATE", "state", |(_, lane)| lane.state.to_string())
+        .column("BUSY", "busyPercent", |(_, lane)| {
+            (format!("{} %", lane.busy_percent), lane.busy_percent)
+        })
+        .column("REPLICAS", "replicas", |(_, lane)| lane.replicas)
+        .column("LEADERS", "leaders", |(_, lane)| lane.leaders)
+        .column("STORE", "storeBytes", |(_, lane)| {
+            (size(lane.store_bytes), lane.store_bytes)
+        })
+        .with(rows)
 }
 
 fn shards<'a>(cluster: &'a Cluster, load: &Load, args: &TopArgs) -> Listing<'a, Row<&'a ShardDescriptor>> {

@@ -24,6 +24,7 @@ use crate::{dev, exit};
 use faults::{ChaosArgs, TimeArgs};
 use isx_client::{Client, ConnectOptions};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::lanes::LANES_MAX;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::{Membership, NodeInfo, ShardDescriptor};
 use isx_protocol::token::Allowed;
@@ -37,6 +38,9 @@ pub enum DevCommand {
         /// Number of nodes in a new cluster
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=32))]
         nodes: u32,
+        /// Lanes of each node, one for each core that it is to use; restarts nodes that have another number
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(LANES_MAX)))]
+        lanes: Option<u32>,
         /// Delete the existing local cluster and its data first
         #[arg(long)]
         fresh: bool,
@@ -130,11 +134,12 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
     match command {
         DevCommand::Up {
             nodes,
+            lanes,
             fresh,
             cuts,
             validities,
             place,
-        } => up(env, nodes, fresh, &cuts, validities, &place).await,
+        } => up(env, (nodes, lanes), fresh, &cuts, validities, &place).await,
         DevCommand::Down { wipe, place } => down(env, wipe, &place),
         DevCommand::Status { place } => {
             let directory = directory(&place);
@@ -244,6 +249,9 @@ async fn forget_departed(env: &Environment, directory: &Path) -> Result<(), CtlE
     }
 }
 
+/// Longer than a node's default `runtime.stop_timeout_s`.
+const STOP_WITHIN: Duration = Duration::from_secs(40);
+
 /// How long a local cluster may take to say who its members are, where that is not what was asked.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
 
@@ -287,6 +295,9 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
     let (line, _) = join_line(&client, &ca, Duration::from_secs(600), allowed, None).await?;
     dev::join(&directory, &node, &line.to_string())?;
     let found = find(place, &node.name)?;
+    if let Some(lanes) = nodes.iter().filter(|node| !node.has_left).find_map(dev::lanes::of) {
+        dev::lanes::set(&found, lanes)?;
+    }
     dev::start(&[&found])?;
     // It has joined once the directory has heard from it.
     let began = Instant::now();
@@ -317,7 +328,7 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
 
 async fn up(
     env: &Environment,
-    count: u32,
+    (count, lanes): (u32, Option<u32>),
     fresh: bool,
     cuts: &FirstCuts,
     validities: Validities,
@@ -362,6 +373,12 @@ async fn up(
     // The new cluster becomes the current context, so that later commands do not reach another cluster.
     dev::use_context(DEV, dev::context(&directory)?)?;
     forget_departed(env, &directory).await?;
+    for node in dev::nodes(&directory)?.iter().filter(|node| !node.has_left) {
+        if lanes.map_or(Ok(false), |lanes| dev::lanes::set(node, lanes))? && dev::stop(node, false)? {
+            dev::wait_stopped(node, STOP_WITHIN)?;
+            start_and_wait(node)?;
+        }
+    }
     let nodes = dev::nodes(&directory)?;
     let is_stopped = |node: &&LocalNode| node.pid.is_none() && !node.has_left;
     let stopped: Vec<&LocalNode> = nodes.iter().filter(is_stopped).collect();

@@ -13,8 +13,9 @@ use crate::link::{Amount, Cluster, find_node, marked, membership};
 use crate::render::json::camel;
 use crate::render::shell::command;
 use crate::render::table::{Cell, Format, Listing};
-use crate::render::text::{millis, size, span, summary, timestamp};
+use crate::render::text::{counted, millis, size, span, summary, timestamp};
 use isx_protocol::id::NodeId;
+use isx_protocol::lanes::LaneStatus;
 use isx_protocol::request::{NodeStatus, ReplicaStatus};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 
@@ -166,9 +167,13 @@ fn listing(cluster: &Cluster) -> Listing<'_, Seen<'_>> {
             value.map(|value| (figure(name, value), value))
         });
     }
-    listing.wide("GATEWAY", "gateway", |seen| {
-        seen.status.and_then(NodeStatus::gateway).map(str::to_owned)
-    })
+    listing
+        .wide("GATEWAY", "gateway", |seen| {
+            seen.status.and_then(NodeStatus::gateway).map(str::to_owned)
+        })
+        .wide("LANES", "lanes", |seen| {
+            seen.status.map(|status| LaneStatus::all_of(status).len().max(1))
+        })
 }
 
 fn seen(cluster: &Cluster) -> Vec<Seen<'_>> {
@@ -260,6 +265,7 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
             "zone": node.zone, "version": status.version, "findings": status.findings, "counters": counters,
             "certificateEnds": certificate_ends_ms(status).map(timestamp), "replicas": replicas,
             "certificateEndsMs": status.certificate_ends_ms, "gateway": status.gateway(),
+            "lanes": LaneStatus::all_of(status),
             "exits": Vec::from_iter(exits(status).into_iter().map(|(at_ms, why)| json!({"at": timestamp(at_ms), "why": why}))),
         });
         for (name, of) in NodeStatus::FIGURES {
@@ -292,6 +298,17 @@ pub(crate) fn show_node(env: &Environment, cluster: &Cluster, wanted: &str) -> E
     }
     for (at_ms, why) in exits(status) {
         text += &format!("exit  {}   {why}\n", timestamp(at_ms));
+    }
+    for lane in LaneStatus::all_of(status) {
+        let (replicas, leaders) = (
+            counted(lane.replicas as usize, "replica"),
+            counted(lane.leaders as usize, "leader"),
+        );
+        let (busy, store) = (lane.busy_percent, size(lane.store_bytes));
+        text += &format!(
+            "lane  {}   {}   {replicas}   {leaders}   {busy} % busy   store {store}\n",
+            lane.lane, lane.state
+        );
     }
     for peer in &status.peers {
         let heard = peer

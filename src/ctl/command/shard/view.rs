@@ -124,6 +124,19 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
                 .deleted
                 .map(|(_, bytes)| (marked(size(bytes), health.is_estimate), bytes))
         })
+        .wide("LANES", "lanes", |health| {
+            let lane = |node| {
+                cluster
+                    .answered
+                    .contains_key(&node)
+                    .then(|| cluster.counters_of(node).lane(health.shard.id))
+            };
+            let lanes = Vec::from_iter(health.shard.replicas.iter().map(|replica| lane(replica.node)));
+            let texts = lanes
+                .iter()
+                .map(|lane| lane.map_or_else(|| "-".to_owned(), |lane| lane.to_string()));
+            (Vec::from_iter(texts).join(","), json!(lanes))
+        })
         .json("estimated", |health| health.is_estimate)
         .json_order(&[
             "shard",

@@ -139,10 +139,33 @@ fn a_cluster_of_6edffc8_is_upgraded_under_load() {
     hosts.expect("complete", &["new"; 3]);
     advance("finalized");
     check_access(&hosts);
+    fill_lanes(&hosts);
+    advance("lanes");
+    check_access(&hosts);
     runtime.block_on(load.finish());
     runtime.block_on(counters.finish());
     hosts.sh(&format!("await delivered; {VERIFY}"));
     the_old_release_is_refused(&hosts, "0.2.0");
+}
+
+/// Restarts each node with three lanes and spreads the shards. The old `isxctl` must still see three healthy nodes.
+fn fill_lanes(hosts: &Hosts) {
+    for node in ["n1", "n2", "n3"] {
+        hosts
+            .cluster
+            .home
+            .configure(&format!("c/{node}"), "[runtime]\nlanes = 3");
+        hosts.sh(&format!(
+            "isxctl node drain {node} --yes --timeout 60s; NODE_NAME={node} sh restart.sh new
+             await 'serving && [ $(isxctl node show {node} | grep -c \"^lane .* active\") = 3 ]'; isxctl node undrain {node} --yes"
+        ));
+    }
+    hosts.sh(r#". "$REPO/tests/cluster/lanes/scenarios.sh"
+        for service in campaign profile; do scatter $service; [ "$(lanes_of $service)" = "0 1 2" ]; done"#);
+    hosts.sh(&hosts.old.script(&format!(
+        r#"await serving; [ "$(isxctl node list -o name | xargs)" = "n1 n2 n3" ]
+           isxctl shard lead s-1 --on n2 --timeout 60s; isxctl backup create --to lanes --timeout 60s; {VERIFY}"#
+    )));
 }
 
 fn the_old_release_is_refused(hosts: &Hosts, version: &str) {

@@ -1,0 +1,129 @@
+# Steps of the tests of lanes. They use the functions of `backup/prelude.sh`.
+set -E
+data=$ISX_DEV_DIR/n1/data
+config=$ISX_DEV_DIR/n1/isxd.toml
+
+lane_states() { isxctl top lanes --limit 99 -o plain --columns STATE 2> /dev/null | sort | uniq -c | xargs; }
+# The lanes of a service's shards, such as `0 1 2`. A shard whose replicas are in different lanes shows as `0,1,0`.
+lanes_of() { isxctl shard list --service "$1" -o plain --columns LANES | sed -E 's/^([0-9]+)(,\1)*$/\1/' | sort -u | xargs; }
+scatter() { isxctl shard scatter --service "$1" --goal load --yes --timeout 120s > /dev/null; }
+set_lanes() {
+    isxctl dev up --lanes "$1" > /dev/null || [ $? = 7 ]
+    await "serving && [ \"\$(lane_states)\" = '$(($1 * $(isxctl node list -o name | wc -l))) active' ]"
+}
+verify_shards() { for shard in $(isxctl shard list -o name); do isxctl shard verify "$shard" --timeout 60s > /dev/null; done; }
+
+fill_lanes() {
+    settle; fill 260; contents > contents
+    set_lanes "$1"
+    [ "$(lanes_of campaign)" = 0 ]
+    scatter campaign
+    [ "$(lanes_of campaign)" = "0 1 2" ]
+    [ "$(contents)" = "$(cat contents)" ]
+}
+
+shows_only_hosts() {
+    [ "$(isxctl node list -o plain --columns NODE,REPLICAS,LANES | xargs)" = "n1 7 3" ]
+    for view in status 'node list' 'shard list' 'shard show s-1' 'shard show s-3' 'shard verify s-1' health 'top shards' 'top nodes'; do
+        isxctl $view -o json > view || [ "$view" = health ]
+        ! grep -E 'n1/[0-9]|n[0-9]{9}' view || false
+    done
+    says 'lane  2   active   1 replica   1 leader' isxctl node show n1
+    says 'isx_entities +260$' isxctl metrics
+    says 'isx_lane_replicas +lane=2 +1$' isxctl metrics
+    says 'isx_peers +state=connected +0$' isxctl metrics
+    gets() { isxctl metrics | awk '/isx_requests_total.*campaign.*get/ { sum += $NF } END { print sum + 0 }'; }
+    before=$(gets)
+    for key in a-0000000 m-0000012 z-0000025; do isxctl campaign get $key > /dev/null; done
+    [ $(($(gets) - before)) = 3 ]
+    isxctl backup create --to b --timeout 60s > /dev/null
+    says 260 isxctl backup verify --from b
+}
+
+refuses_wrong_starts() {
+    fails 78 'stop it first' isxd forget-lane 2 --yes --config "$config"
+    isxctl dev kill n1
+    [ "$(isxd inspect "$data" --export campaign --assume-committed | cksum)" = "$(cat contents)" ]
+    start() { env "$@" isxd run --config "$config"; }
+    fails 78 'lane 2 still holds replicas.*runtime.lanes to 3' start ISX_RUNTIME_LANES=2 ISX_RUNTIME_DRAIN_LANES=false
+    fails 78 '3 lanes need at least 384 MiB' start ISX_RUNTIME_MEMORY=256MiB
+    fails 78 'from 1 to 256' start ISX_RUNTIME_LANES=0
+    fails 78 'still has a store' isxd forget-lane 2 --yes --config "$config"
+    mv "$data/lanes" away
+    fails 78 'lane 1 has no store' start
+    fails 78 'lane 1 has no store' isxd check-config --config "$config"
+    says 'lane 2 is left out' isxd inspect "$data"
+    # Without the list, the cluster's directory still knows the lanes.
+    mv "$data/lanes.json" list
+    fails 74 'has no store' start
+    [ ! -e "$data/lanes" ]
+    rm "$data/lanes.json"; mv away "$data/lanes"
+    isxctl dev start n1 || [ $? = 7 ]
+    [ "$(contents)" = "$(cat contents)" ]
+}
+
+lowers_and_raises() {
+    set_lanes 2
+    await '[ ! -e "$data/lanes/2" ]'
+    [ "$(contents)" = "$(cat contents)" ]
+    set_lanes 3; scatter campaign
+    [ "$(lanes_of campaign)" = "0 1 2" ]
+    [ "$(contents)" = "$(cat contents)" ]
+}
+
+start_bench() {
+    isxctl service create load --presplit 8 --timeout 60s > /dev/null; scatter load
+    [ "$(lanes_of load)" = "0 1 2 3" ]
+    # A background job of a shell ignores SIGINT unless it is reset.
+    setsid bash -c 'env --default-signal=INT isxctl bench --service load --verify --rate 200 --keys 2000 --duration 1h --timeout 60s &
+        echo $! > bench.pid; wait $!; echo $? > bench.code' > bench.log 2>&1 < /dev/null &
+}
+finish_bench() { kill -INT "$(cat bench.pid)"; await '[ -s bench.code ]'; cat bench.log; [ "$(cat bench.code)" = 0 ]; }
+
+split_and_merge() {
+    for service in account load; do
+        shards() { isxctl shard list -o name --service $service; }
+        isxctl shard split "$(shards | tail -1)" --at "$([ $service = load ] && echo zz || echo a-50)" --yes --timeout 60s
+        scatter $service
+        # The first two shards are in different lanes.
+        isxctl shard merge $(shards | head -2) --yes --timeout 120s
+    done
+}
+
+kill_and_start() {
+    isxctl dev kill "$1"; await 'finding NODE_DOWN'
+    isxctl dev start "$1" || [ $? = 7 ]; await serving
+}
+
+drain_to_new_node() {
+    isxctl dev add --zone b; set_lanes 4
+    isxctl node drain n2 --yes --timeout 120s
+    [ "$(isxctl node list -o plain --columns LEADERS --filter NODE=n2)" = 0 ]
+    isxctl node leave n2 --confirm n2 --timeout 200s
+    await '[ "$(isxctl node list -o name | xargs)" = "n1 n3 n4" ]'
+}
+
+lose_a_lane() {
+    [ "$(isxctl top lanes -o plain --columns NODE,LANE,REPLICAS | awk '$1 == "n1" && $2 == 2 { print $3 }')" -gt 0 ]
+    isxctl dev kill n1; rm -r "$data/lanes/2"
+    fails 78 'isxd forget-lane 2' isxd run --config "$config"
+    isxd forget-lane 2 --yes --config "$config"
+    isxctl dev start n1 || [ $? = 7 ]
+    await 'serving && [ "$(lane_states)" = "12 active" ]'
+}
+
+recover_from_two_hosts() {
+    survivors=$(echo "$ISX_DEV_DIR"/n{1,3}/isxd.toml)
+    [ -z "$(isxctl recover plan $survivors -o json | grep mayBeLost | grep -v nothing)" ]
+    new_cluster recovered 1
+    isxctl recover run $survivors --yes --timeout 60s
+}
+
+spreads_under_load() {
+    isxctl service create load --timeout 60s > /dev/null
+    isxctl bench --service load --rate 50 --duration 20s > /dev/null
+    [ "$(lanes_of load)" = 0 ]
+    isxctl bench --service load --clients 256 --value-size 4KiB --keys 2000 --duration 1h > /dev/null 2>&1 &
+    trap "kill $!" EXIT
+    await '[ "$(lanes_of load)" = "0 1" ]'
+}
