@@ -3,7 +3,8 @@
 
     ISX_BIN=target/release benches/growth.py [CASE...]
 
-The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh and shardmap. Each starts its own clusters.
+The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap and lanes.
+Each starts its own clusters.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -46,7 +48,7 @@ class Cluster:
 
     def core_threads(self) -> list[float]:
         threads = [thread for pid in self.pids() for thread in Path(f"/proc/{pid}/task").iterdir()]
-        cores = [thread for thread in threads if re.match(r"isx-n\d", (thread / "comm").read_text())]
+        cores = [thread for thread in threads if re.match(r"isx-(n|lane-)\d", (thread / "comm").read_text())]
         return [int((thread / "schedstat").read_text().split()[0]) / 1e9 for thread in cores]
 
     def cost(self, work: Callable[[], object], times: int = 1) -> float:
@@ -63,6 +65,11 @@ class Cluster:
             if self.idle(0.5) < 0.1:
                 return
 
+    def fill_lanes(self, lanes: int) -> None:
+        self.run("rebalance auto off --yes")
+        while len(set(self.run("shard list --service campaign -o plain --columns LANES").split())) < lanes:
+            self.run("shard scatter --service campaign --goal load --yes")
+
     def create(self, service: str, indexed: bool = False) -> None:
         schema = f'service = "{service}"\nfields.text.type = "string"\nfields.state.type = "string"\n'
         self.run(f"service create {service} --schema -", schema + f"fields.state.index = {json.dumps(indexed)}\n")
@@ -74,8 +81,8 @@ class Cluster:
         self.run("batch -f - --parallel 64", "\n".join(map(json.dumps, rows)))
         self.settle()
 
-    def bench(self, workload: str, clients: int = 64) -> int:
-        flags = f"--service campaign --keys 30000 --warmup 0 --duration 3 --clients {clients} --workload {workload}"
+    def bench(self, workload: str, clients: int = 64, keys: int = 30_000) -> int:
+        flags = f"--service campaign --keys {keys} --warmup 0 --duration 3 --clients {clients} --workload {workload}"
         return sum(kind["count"] for kind in json.loads(self.run(f"bench -o json {flags}"))["kinds"].values())
 
     def per_request(self, workload: str) -> float:
@@ -113,12 +120,14 @@ def ask(connection: http.client.HTTPSConnection, method: str, path: str, body: b
 
 
 @contextlib.contextmanager
-def running(shards: int = 3, nodes: int = 3) -> Iterator[Cluster]:
+def running(shards: int = 3, nodes: int = 3, lanes: int = 1) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory() as home:
         cluster = Cluster(Path(home))
         try:
-            cluster.run(f"dev up --presplit {shards} --nodes {nodes}")
+            cluster.run(f"dev up --presplit {shards} --nodes {nodes}" + (f" --lanes {lanes}" if lanes > 1 else ""))
             cluster.run("cluster set --auto-split false --yes")
+            if lanes > 1:
+                cluster.fill_lanes(lanes)
             cluster.settle()
             yield cluster
         finally:
@@ -235,6 +244,34 @@ def shardmap() -> None:
             print(f"{count} shards: status takes {status_ms:.0f} ms of CPU, a new node gets {rate:.0f} replicas/s")
 
 
+def load_all(clusters: list[Cluster], workload: str, keys: int) -> tuple[float, int]:
+    """Runs 256 clients for each item at once. Returns the servers' CPU time and the count of requests."""
+    servers = set(clusters)
+    before = sum(cluster.cpu() for cluster in servers)
+    with ThreadPoolExecutor(len(clusters)) as pool:
+        count = sum(pool.map(lambda cluster: cluster.bench(workload, 256, keys), clusters))
+    return sum(cluster.cpu() for cluster in servers) - before, count
+
+
+def lanes() -> None:
+    """Compares one node with several lanes to a control: as many independent nodes, which share nothing."""
+    for count in (2, 8, 16):
+        with contextlib.ExitStack() as stack:
+            host = stack.enter_context(running(count, 1, count))
+            control = [stack.enter_context(running(1, 1)) for _ in range(count)]
+            # Each lane gets as many keys as a node of the control.
+            sides = [([host] * count, 2_000 * count), (control, 2_000)]
+            for clusters, keys in sides:
+                load_all(list(set(clusters)), "put --preload", keys)
+            for workload in ["put", "get"]:
+                threads, cpu = host.core_threads(), host.cpu()
+                runs = [[load_all(side, workload, keys) for side, keys in sides] for _ in range(3)]
+                busiest = max(end - start for start, end in zip(threads, host.core_threads(), strict=True))
+                own, base = (statistics.median(cpu / done for cpu, done in side) for side in zip(*runs, strict=True))
+                report(f"{workload} with {count} lanes, against the control", base, own)
+                print(f"  the busiest thread has {busiest / (host.cpu() - cpu):.0%} of the node's CPU time", flush=True)
+
+
 def drop() -> None:
     with running() as cluster:
         cluster.create("q")
@@ -248,7 +285,8 @@ def drop() -> None:
 
 
 if __name__ == "__main__":
-    cases = {case.__name__: case for case in (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap)}
+    functions = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes)
+    cases = {case.__name__: case for case in functions}
     if not set(sys.argv[1:]) <= set(cases):
         sys.exit(__doc__)
     for name in sys.argv[1:] or cases:
