@@ -237,14 +237,15 @@ impl Kind {
                     conducts: true,
                     ..run.faults()
                 };
-                // These runs lose the files of one lane, or of a whole host.
-                if seed % 5 == 0 {
+                // These runs lose the files of one lane, or of a whole host. As in `Loss`, a fourth host takes its place.
+                let has_loss = seed.is_multiple_of(5);
+                if has_loss {
                     plan = with_a_loss(seed);
                 }
                 plan.kinds
                     .extend([Fault::Split, Fault::Merge, Fault::Move, Fault::Drain]);
                 Options {
-                    nodes: 3 + seed as usize % 2,
+                    nodes: if has_loss { 4 } else { 3 + seed as usize % 2 },
                     lanes: 2 + (seed / 3 % 3) as u32,
                     plan: Some(plan),
                     ..run

@@ -29,10 +29,22 @@ impl World {
         self.look(&Request::ListOps { all: true })?;
         self.look(&Request::Question(Question::Users { name: None }))?;
         for machine in 0..self.machines.len() {
-            if !self.is_lost(machine) && self.machines[machine].is_member {
-                self.soon(|world| world.judge_map(machine))?;
-                self.soon(|world| world.judge_status(machine, listings))?;
-            }
+            // A drained lane can leave at any moment, and then has no views.
+            let is_gone = |world: &World| world.is_lost(machine) || !world.machines[machine].is_member;
+            self.soon(|world| {
+                if is_gone(world) {
+                    Ok(())
+                } else {
+                    world.judge_map(machine)
+                }
+            })?;
+            self.soon(|world| {
+                if is_gone(world) {
+                    Ok(())
+                } else {
+                    world.judge_status(machine, listings)
+                }
+            })?;
         }
         self.soon(World::judge_audit)?;
         self.soon(World::judge_shard_histories)?;

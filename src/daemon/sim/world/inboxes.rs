@@ -46,7 +46,11 @@ impl World {
 
     fn counts_of_leaders(&mut self) -> Result<Counts, Violation> {
         let mut all = Vec::new();
-        for node in self.stage.nodes.clone() {
+        // A real host adds up its lanes in the shell.
+        let lanes = self
+            .living()
+            .filter(|machine| machine.id.lane() > 0 && machine.is_member);
+        for node in Vec::from_iter(self.stage.nodes.iter().copied().chain(lanes.map(|lane| lane.id))) {
             let request = Request::HandlerStats(node);
             let InboxResponse::Stats(stats) = self.look_at_inboxes(&request)? else {
                 return Err(self.unfit(&request));
