@@ -348,7 +348,8 @@ fn run(command: Command) -> Result<(), RunError> {
                 isx::daemon::forget_lane(&config, lane)
             })?;
             answer(&format!(
-                "{} will start without the files of lane {lane}\nnext   isxd run --config {}\n",
+                "{} will start without the files of lane {lane}. A shard that has no majority without them stays unavailable, and \
+                 `isxctl health` reports it. If the files turn up, put them back and restart the node.\nnext   isxd run --config {}\n",
                 config.name,
                 file.config.display()
             ))

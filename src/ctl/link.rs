@@ -543,7 +543,13 @@ pub(crate) fn find_node<'a>(cluster: &'a Cluster, wanted: &str) -> Result<&'a No
     let found = cluster.nodes.iter().find(|node| node.name == wanted);
     found
         .or_else(|| cluster.nodes.iter().find(|node| Some(node.id) == id))
-        .ok_or_else(|| CtlError::new(exit::NOT_FOUND, format!("there is no node `{wanted}`")).next("isxctl node list"))
+        .ok_or_else(|| {
+            let text = match id.filter(|id| id.lane() > 0) {
+                Some(lane) => format!("`{wanted}` is a lane; name its node, {}", lane.host()),
+                None => format!("there is no node `{wanted}`"),
+            };
+            CtlError::new(exit::NOT_FOUND, text).next("isxctl node list")
+        })
 }
 
 pub(crate) fn find_shard(cluster: &Cluster, id: ShardId) -> Result<&ShardDescriptor, CtlError> {

@@ -3,6 +3,7 @@ use std::path::PathBuf;
 
 use super::config::ConfigError;
 use super::inspect::InspectError;
+use super::lane_files;
 use super::shell::{EnrollError, StartError, StopReason};
 use isx_core::state::StateError;
 use isx_protocol::error::Code;
@@ -93,6 +94,11 @@ impl RunError {
     pub fn fate_of_data(&self) -> Option<&'static str> {
         match self {
             RunError::Start { source, .. } => match &**source {
+                StartError::Store { path, .. } if lane_files::is_lane_dir(path) => Some(
+                    "this concerns one lane, so keep the node and the rest of its data. If the directories in `lanes` were \
+                     renamed, put them back. If this one is damaged, move it out of the data directory and run `isxd \
+                     forget-lane`; keep it until `isxctl health` reports no shard without a quorum",
+                ),
                 StartError::Store { source, .. } => Some(fate_of_store(source)),
                 StartError::Recover { .. } => Some(
                     "do not delete the data directory yet: put another node in this one's place first (`isxctl node \

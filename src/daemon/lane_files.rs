@@ -30,7 +30,7 @@ pub(crate) enum LaneState {
 pub(crate) enum LaneError {
     #[error(
         "lane {lane} has no store in `{dir}`. If a volume is not mounted, mount it. If the files are lost, run `isxd forget-lane {lane} \
-         --yes`: the cluster then rebuilds the lane's replicas from those on other nodes"
+         --yes`: the cluster then rebuilds each of the lane's replicas whose shard has a majority on other nodes"
     )]
     Missing { lane: u32, dir: PathBuf },
     #[error(
@@ -135,6 +135,13 @@ pub(crate) fn dir(data_dir: &Path, lane: u32) -> PathBuf {
         0 => data_dir.to_owned(),
         _ => data_dir.join("lanes").join(lane.to_string()),
     }
+}
+
+/// Whether this is the directory of a lane other than lane 0.
+pub(crate) fn is_lane_dir(path: &Path) -> bool {
+    let mut above = path.ancestors().skip(1);
+    above.next().is_some_and(|lanes| lanes.ends_with("lanes"))
+        && above.next().is_some_and(|data| data.join(LIST).exists())
 }
 
 /// Half a store counts, so that opening it says which file is missing.

@@ -1,4 +1,9 @@
 //! `runtime.lanes` in the configuration of a local node.
+use std::time::{Duration, Instant};
+
+use isx_client::Client;
+use isx_protocol::lanes::{LaneState, LaneStatus};
+
 use super::{DevError, LocalNode, file, write_file};
 
 const KEYS: [&str; 2] = ["lanes", "drain_lanes"];
@@ -24,6 +29,23 @@ pub(crate) fn set(node: &LocalNode, lanes: u32) -> Result<bool, DevError> {
         });
     }
     write_file(&path, &edited).map(|()| true)
+}
+
+/// Returns false if a node that answers still has a waiting lane after `limit`.
+pub(crate) async fn wait_until_admitted(client: &Client, limit: Duration) -> bool {
+    let deadline = Instant::now() + limit;
+    while Instant::now() < deadline {
+        let statuses = client.statuses().await;
+        let answers = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+        if answers
+            .flat_map(LaneStatus::all_of)
+            .all(|lane| lane.state != LaneState::Waiting)
+        {
+            return true;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    false
 }
 
 fn count_in(text: &str) -> Option<u32> {

@@ -202,6 +202,7 @@ impl Cluster {
                 Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
                 Said::Copy(_) if self.has_lost_files(replica.node) => without_files += 1,
                 Said::Copy(_) => sound.push(replica.node),
+                Said::Absent if self.counters_of(replica.node).has_lost_lane() => {}
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,
                 Said::Nothing => {}

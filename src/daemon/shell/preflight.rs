@@ -7,11 +7,13 @@ use std::path::Path;
 
 use rustix::fs::{Access, access};
 
+use super::lanes::plan::Plan;
 use super::os::clock::now_ms;
 use super::pki::material::Material;
 use super::telemetry::chain;
 use super::{StartError, check_files};
 use crate::config::{Config, PlainHttp};
+use crate::lane_files::{self, LaneState};
 use isx_security::ca::FileError;
 
 /// Checks with the rights of the calling thread, and returns warnings.
@@ -30,6 +32,21 @@ pub fn preflight(config: &Config, is_installed: bool) -> Result<Vec<String>, Sta
         path: dir.clone(),
         source: Box::new(source),
     });
+    let (plan, files) = Plan::of(config)?;
+    for lane in files.with_state(LaneState::Present) {
+        let path = lane_files::dir(dir, lane.lane());
+        isx_store::check_directory(&path, config.cluster, lane).map_err(|source| StartError::Store {
+            path,
+            source: Box::new(source),
+        })?;
+    }
+    let surplus = (plan.threads > plan.count && !config.drains_lanes()).then(|| {
+        format!(
+            "runtime.lanes is {}, but the node has {} lanes. It does not start while the others hold replicas (`isxctl top lanes`), \
+             unless runtime.drain_lanes is true",
+            plan.count, plan.threads
+        )
+    });
     let mut problems = [store, check_sockets(config)].into_iter().filter_map(Result::err);
     if is_installed || dir.join("state.redb").exists() || dir.join("log.wal").exists() {
         problems.next().map_or(Ok(()), Err)?;
@@ -39,7 +56,11 @@ pub fn preflight(config: &Config, is_installed: bool) -> Result<Vec<String>, Sta
     let expired = gateway.filter(|validity| validity.left_ms(now_ms()) == 0);
     let expired =
         expired.map(|_| "the certificate in `http.certificate` has expired, so HTTP clients will refuse it".to_owned());
-    Ok(warnings.chain(super::os::room::shortage(dir)).chain(expired).collect())
+    Ok(warnings
+        .chain(super::os::room::shortage(dir))
+        .chain(expired)
+        .chain(surplus)
+        .collect())
 }
 
 /// A start sets the mode of every file, which only its owner may do.

@@ -132,6 +132,8 @@ pub enum LaneState {
     Active,
     /// It is no longer configured, and gives up its replicas.
     Draining,
+    /// Its files are gone, and the cluster has yet to replace its replicas.
+    Lost,
 }
 
 impl fmt::Display for LaneState {
@@ -140,6 +142,7 @@ impl fmt::Display for LaneState {
             Self::Waiting => "waiting",
             Self::Active => "active",
             Self::Draining => "draining",
+            Self::Lost => "lost",
         })
     }
 }
@@ -218,6 +221,7 @@ impl LaneStatus {
             match (figure, value) {
                 ("state", 1) => lane.state = LaneState::Active,
                 ("state", 2) => lane.state = LaneState::Draining,
+                ("state", 3) => lane.state = LaneState::Lost,
                 ("replicas", _) => lane.replicas = value,
                 ("leaders", _) => lane.leaders = value,
                 ("busy_percent", _) => lane.busy_percent = value,

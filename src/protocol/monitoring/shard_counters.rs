@@ -2,6 +2,7 @@
 use std::collections::BTreeMap;
 
 use crate::id::ShardId;
+use crate::lanes::{LaneState, LaneStatus};
 use crate::level::{self, NodeLevels, RECOUNTING};
 use crate::reclaim;
 use crate::request::{NodeStatus, ReplicaStatus};
@@ -12,6 +13,7 @@ pub struct ShardCounters {
     levels: NodeLevels,
     by_shard: BTreeMap<ShardId, Figures>,
     lanes: BTreeMap<ShardId, u32>,
+    has_lost_lane: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -40,12 +42,19 @@ impl ShardCounters {
             }
         }
         let levels = NodeLevels::of(status);
-        let lanes = crate::lanes::LaneStatus::by_shard(status);
         Self {
             levels,
             by_shard,
-            lanes,
+            lanes: LaneStatus::by_shard(status),
+            has_lost_lane: LaneStatus::all_of(status)
+                .iter()
+                .any(|lane| lane.state == LaneState::Lost),
         }
+    }
+
+    /// Whether a replica that the status lacks may be gone with the files of a lane.
+    pub fn has_lost_lane(&self) -> bool {
+        self.has_lost_lane
     }
 
     /// The lane that holds the node's replica of a shard.

@@ -19,6 +19,7 @@ fn a_node_with_three_lanes_is_one_node_and_guards_their_files() {
         "new_cluster a 1; fill_lanes 3",
         "shows_only_hosts",
         "refuses_wrong_starts",
+        "loses_and_regains_a_lane",
         "lowers_and_raises",
     ] {
         run(home, step);

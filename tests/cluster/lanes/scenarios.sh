@@ -36,6 +36,7 @@ shows_only_hosts() {
     before=$(gets)
     for key in a-0000000 m-0000012 z-0000025; do isxctl campaign get $key > /dev/null; done
     [ $(($(gets) - before)) = 3 ]
+    fails 3 'is a lane; name its node, n1' isxctl node show n1/2
     isxctl backup create --to b --timeout 60s > /dev/null
     says 260 isxctl backup verify --from b
 }
@@ -46,6 +47,10 @@ refuses_wrong_starts() {
     [ "$(isxd inspect "$data" --export campaign --assume-committed | cksum)" = "$(cat contents)" ]
     start() { env "$@" isxd run --config "$config"; }
     fails 78 'lane 2 still holds replicas.*runtime.lanes to 3' start ISX_RUNTIME_LANES=2 ISX_RUNTIME_DRAIN_LANES=false
+    says 'the node has 3 lanes' env ISX_RUNTIME_LANES=2 ISX_RUNTIME_DRAIN_LANES=false isxd check-config --config "$config"
+    mv "$data/lanes/2/log.wal" log
+    fails 78 'concerns one lane' start
+    mv log "$data/lanes/2/log.wal"
     fails 78 '3 lanes need at least 384 MiB' start ISX_RUNTIME_MEMORY=256MiB
     fails 78 'from 1 to 256' start ISX_RUNTIME_LANES=0
     fails 78 'still has a store' isxd forget-lane 2 --yes --config "$config"
@@ -58,13 +63,26 @@ refuses_wrong_starts() {
     fails 74 'has no store' start
     [ ! -e "$data/lanes" ]
     rm "$data/lanes.json"; mv away "$data/lanes"
+    fails 78 'lane 2 still holds replicas' start ISX_RUNTIME_LANES=2 ISX_RUNTIME_DRAIN_LANES=false
     isxctl dev start n1 || [ $? = 7 ]
+    [ "$(contents)" = "$(cat contents)" ]
+}
+
+loses_and_regains_a_lane() {
+    isxctl dev kill n1; mv "$data/lanes/2" away
+    isxd forget-lane 2 --yes --config "$config"
+    isxctl dev start n1 || [ $? = 7 ]
+    await '{ isxctl health -o name || true; } | grep SHARD_NO_QUORUM'
+    says 'lane  2   lost' isxctl node show n1
+    isxctl dev kill n1; mv away "$data/lanes/2"
+    isxctl dev up --lanes 3 > /dev/null
     [ "$(contents)" = "$(cat contents)" ]
 }
 
 lowers_and_raises() {
     set_lanes 2
     await '[ ! -e "$data/lanes/2" ]'
+    ! isxctl events | grep refusal || false
     [ "$(contents)" = "$(cat contents)" ]
     set_lanes 3; scatter campaign
     [ "$(lanes_of campaign)" = "0 1 2" ]

@@ -389,7 +389,11 @@ async fn up(
     let limit = Duration::from_secs(20 + shards / 100);
     let serving = wait_until_serving(env, &directory, started, limit).await;
     bar.finish_and_clear();
-    note_departed(&serving?, &dev::nodes(&directory)?).await?;
+    let client = serving?;
+    note_departed(&client, &dev::nodes(&directory)?).await?;
+    if lanes.is_some() && !dev::lanes::wait_until_admitted(&client, limit).await {
+        env.say("warning: some lanes are still waiting, and need feature level 3; see `isxctl top lanes`");
+    }
     let (gone, nodes): (Vec<LocalNode>, _) = dev::nodes(&directory)?.into_iter().partition(|node| node.has_left);
     for node in &gone {
         env.say(&format!("{} has left the cluster and is not started", node.name));

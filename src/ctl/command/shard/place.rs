@@ -53,7 +53,7 @@ pub enum ShardVerb {
         #[command(flatten)]
         start: OpStart,
     },
-    /// Spread a service's shards evenly across nodes
+    /// Spread a service's shards evenly across nodes, and with the goal `load` across their lanes
     Scatter {
         /// Service name
         #[arg(long)]

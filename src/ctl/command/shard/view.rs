@@ -126,10 +126,9 @@ fn listing(cluster: &Cluster) -> Listing<'_, ShardHealth<'_>> {
         })
         .wide("LANES", "lanes", |health| {
             let lane = |node| {
-                cluster
-                    .answered
-                    .contains_key(&node)
-                    .then(|| cluster.counters_of(node).lane(health.shard.id))
+                let held = &cluster.answered.get(&node)?.replicas;
+                let found = held.binary_search_by_key(&health.shard.id, |replica| replica.shard.id);
+                found.is_ok().then(|| cluster.counters_of(node).lane(health.shard.id))
             };
             let lanes = Vec::from_iter(health.shard.replicas.iter().map(|replica| lane(replica.node)));
             let texts = lanes

@@ -47,7 +47,7 @@ impl Driver {
                 .replicas()
                 .filter(|replica| replica.is_initialized())
                 .peekable();
-            lanes.set_progress(self.shared.node.lane(), map.version, held.peek().is_some());
+            lanes.set_progress(self.shared.node, map, held.peek().is_some());
             if std::mem::replace(&mut self.lane.published, map.changes()) != map.changes() {
                 lanes.learn_shards(held.map(|replica| &replica.shard));
             }

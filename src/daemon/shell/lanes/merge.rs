@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Lanes;
 use crate::metrics::timeline;
 use isx_protocol::codec;
+use isx_protocol::id::NodeId;
 use isx_protocol::inbox::{HandlerStats, InboxResponse};
 use isx_protocol::inspection::{Inspected, SLOW_KEPT, TRAFFIC_ENTITIES_MAX, TRAFFIC_SHARDS_MAX, Traffic};
 use isx_protocol::lanes::{LaneState, LaneStatus};
@@ -16,7 +17,7 @@ use isx_protocol::request::{NodeStatus, ReplicaStatus, Response, STATUS_BYTES_MA
 pub(in crate::shell) fn responses(lanes: &Lanes, sum: &mut Response, others: Vec<Response>) {
     if let Response::Status(status) = sum
         && status.node.lane() == 0
-        && lanes.threads() > 1
+        && (lanes.threads() > 1 || !lanes.report().lost.is_empty())
     {
         let others = others.into_iter().filter_map(|other| match other {
             Response::Status(other) => Some(*other),
@@ -48,6 +49,8 @@ pub(in crate::shell) fn responses(lanes: &Lanes, sum: &mut Response, others: Vec
 fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
     let mut described =
         BTreeMap::from_iter((0..lanes.plan.count).map(|lane| (lane, LaneStatus::new(lane, LaneState::Waiting))));
+    let lost = lanes.report().lost.into_iter().map(NodeId::lane);
+    described.extend(lost.map(|lane| (lane, LaneStatus::new(lane, LaneState::Lost))));
     described.extend(
         others
             .iter()
@@ -74,11 +77,10 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
         sum.replicas.extend(other.replicas);
         sum.peers.extend(other.peers);
         sum.waits.extend(other.waits);
-        for finding in other.findings {
-            if !sum.findings.contains(&finding) {
-                sum.findings.push(finding);
-            }
-        }
+        other
+            .findings
+            .into_iter()
+            .for_each(|finding| add_finding(&mut sum.findings, finding));
         sum.store_bytes += other.store_bytes;
         sum.log_sync_us = sum.log_sync_us.max(other.log_sync_us);
         let (load, more) = (&mut sum.load, other.load);
@@ -112,11 +114,29 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
     }
 }
 
+/// Findings that start with a count, and are the same after it, add up.
+fn add_finding(findings: &mut Vec<String>, finding: String) {
+    fn split(text: &str) -> Option<(u64, &str)> {
+        let (count, rest) = text.split_once(' ')?;
+        Some((count.parse().ok()?, rest))
+    }
+    for known in findings.iter_mut() {
+        match (split(known), split(&finding)) {
+            (Some((count, rest)), Some((more, same))) if rest == same => {
+                return *known = format!("{} {rest}", count + more);
+            }
+            _ if *known == finding => return,
+            _ => {}
+        }
+    }
+    findings.push(finding);
+}
+
 fn describe(lanes: &Lanes, status: &NodeStatus) -> LaneStatus {
     let number = status.node.lane();
     let state = match number {
         _ if number >= lanes.plan.count => LaneState::Draining,
-        1.. if lanes.slots[number as usize].map_version.load(Relaxed) == 0 => LaneState::Waiting,
+        1.. if !lanes.slots[number as usize].is_admitted.load(Relaxed) => LaneState::Waiting,
         _ => LaneState::Active,
     };
     LaneStatus::of(
@@ -187,4 +207,19 @@ fn traffic(sum: &mut Traffic, other: Traffic) {
     sum.shards.truncate(TRAFFIC_SHARDS_MAX);
     sum.entities.sort_by_key(|(_, usage)| Reverse(usage.requests));
     sum.entities.truncate(TRAFFIC_ENTITIES_MAX);
+}
+
+#[test]
+fn the_findings_of_lanes_are_listed_once_with_their_sum() {
+    let mut findings = Vec::new();
+    for finding in [
+        "2 shards wait",
+        "disk full",
+        "2 shards wait",
+        "disk full",
+        "1 shard sleeps",
+    ] {
+        add_finding(&mut findings, finding.to_owned());
+    }
+    assert_eq!(findings, ["4 shards wait", "disk full", "1 shard sleeps"]);
 }

@@ -60,6 +60,8 @@ struct Slot {
     utilization: AtomicU32,
     map_version: AtomicU64,
     has_replicas: AtomicBool,
+    /// The directory has accepted its store.
+    is_admitted: AtomicBool,
 }
 
 impl Lanes {
@@ -189,9 +191,11 @@ impl Lanes {
         }
     }
 
-    pub(super) fn set_progress(&self, lane: u32, map_version: u64, has_replicas: bool) {
-        let slot = &self.slots[lane as usize];
-        slot.map_version.store(map_version, Relaxed);
+    pub(super) fn set_progress(&self, lane: NodeId, map: &ShardMap, has_replicas: bool) {
+        let slot = &self.slots[lane.lane() as usize];
+        slot.map_version.store(map.version, Relaxed);
+        let is_admitted = map.nodes.get(&lane).is_some_and(|info| info.store_id != 0);
+        slot.is_admitted.store(is_admitted, Relaxed);
         slot.has_replicas.store(has_replicas, Relaxed);
     }
 

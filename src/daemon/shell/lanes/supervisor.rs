@@ -43,6 +43,13 @@ pub(in crate::shell) fn open_stores(
     for lane in files.with_state(LaneState::Removing) {
         files.remove(lane).map_err(unwritable(config))?;
     }
+    // The cluster takes a lane back as long as it has not replaced all its replicas.
+    for lane in files.with_state(LaneState::Lost) {
+        if lane_files::has_store(&config.data_dir, lane.lane()) {
+            tracing::info!("the files of lane {} are back, and it starts with them", lane.lane());
+            files.set(lane, LaneState::Present).map_err(unwritable(config))?;
+        }
+    }
     let stores: Vec<Opened> = std::thread::scope(|scope| {
         let open = |lane| scope.spawn(move || open_store(config, lane, plan, notifier, &RealMachine));
         let threads = Vec::from_iter(files.with_state(LaneState::Present).into_iter().map(open));
@@ -54,7 +61,10 @@ pub(in crate::shell) fn open_stores(
     let in_use = stores
         .iter()
         .filter(|store| store.recovered.replicas.iter().any(|replica| !replica.destroyed));
-    match in_use.map(|store| store.identity.node.lane()).max() {
+    // A store that the list has lost is opened later, so it counts as in use.
+    let mut unlisted = lane_files::stored(&config.data_dir);
+    unlisted.retain(|&lane| stores.iter().all(|store| store.identity.node.lane() != lane));
+    match in_use.map(|store| store.identity.node.lane()).chain(unlisted).max() {
         Some(lane) if lane >= plan.count && !config.drains_lanes() => Err(refuse(
             config,
             LaneError::TooFew {

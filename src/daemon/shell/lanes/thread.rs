@@ -18,6 +18,7 @@ use crate::shell::net::wire::Close;
 use crate::shell::{CLOSE_TIMEOUT, Shared, StartError, StopReason, peers, runtime};
 use isx_protocol::id::NodeId;
 use isx_protocol::observation::ASKED_TO_STOP;
+use isx_protocol::shard_map::ShardMap;
 
 /// A lane to run, and where to report that it has started.
 type Order = (Lane, SyncSender<Result<Arc<Inbox>, StartError>>);
@@ -133,7 +134,7 @@ impl<'a> Running<'a> {
             .running
             .write()
             .unwrap_or_else(PoisonError::into_inner) = lane;
-        lanes.set_progress(number, 0, false);
+        lanes.set_progress(self.lane, &ShardMap::default(), false);
         lanes.set_utilization(number, 0);
     }
 }

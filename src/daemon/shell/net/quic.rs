@@ -168,6 +168,10 @@ async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pen
         // Peers can hear of a new lane before it has started.
         Some(None) => return refuse(wire, WireError::new(Code::NotServing, "that lane is not running")).await,
     }
+    // This refusal is how a drained lane learns that it may stop.
+    let is_removed_lane = |error: &WireError| {
+        error.code == Code::Removed && hello.node.as_ref().is_some_and(|caller| caller.node.lane() > 0)
+    };
     let mut place_of_client = None;
     let judged = match shared.credentials.current().names.identify(&wire.connection) {
         Ok(mut who) => {
@@ -190,12 +194,17 @@ async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pen
                     place_of_client = take_place(&shared, &admitted)?;
                     Ok((admitted, key, admission::negotiate(&hello, &who)?))
                 })
-                .inspect_err(|error| audit_hello(&shared, who.principal, error))
+                .inspect_err(|error| {
+                    if !is_removed_lane(error) {
+                        audit_hello(&shared, who.principal, error);
+                    }
+                })
         }
         Err(error) => Err(WireError::new(Code::NotProven, crate::shell::telemetry::chain(&error))),
     };
     let (admitted, key, protocol) = match judged {
         Ok(admitted) => admitted,
+        Err(error) if is_removed_lane(&error) => return refuse(wire, error).await,
         Err(error) => {
             count(&shared.counters.hellos_refused);
             limited!(warn, %from, "refused: {error}");

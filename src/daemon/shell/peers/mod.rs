@@ -550,7 +550,10 @@ pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello,
     end.close(&link.connection);
     link.connection.close(Close::Stopping.code(), b"");
     match reason {
-        Some(ConnectionError::ApplicationClosed(close)) if close.error_code == Close::NotProven.code() => {
+        // Lane 0 reports for its host. Another lane is also turned away when it has been drained.
+        Some(ConnectionError::ApplicationClosed(close))
+            if close.error_code == Close::NotProven.code() && shared.node.lane() == 0 =>
+        {
             tracing::error!(%node, "{node} does not accept this node: {}", String::from_utf8_lossy(&close.reason));
         }
         Some(ConnectionError::ApplicationClosed(close)) if close.error_code == Close::OtherLife.code() => {

@@ -7,7 +7,7 @@ use super::{Conductor, Seen, refused};
 use isx_placement::check;
 use isx_placement::plan::{self, BlockCode, Blocker, Goals, Plan, SplitBy, StepKind};
 use isx_placement::price::price;
-use isx_placement::view::ClusterView;
+use isx_placement::view::{ClusterView, NodeView};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
@@ -97,7 +97,19 @@ impl Conductor {
             )),
             Goal::Scatter { service, .. } => {
                 let mut plan = plan_scatter(&view, goal, service)?;
-                let lanes = scattered(&self.view_of_lanes(see, &Assumed::default()), goal);
+                let all = self.view_of_lanes(see, &Assumed::default());
+                let is_pending =
+                    |lane: &&NodeView| lane.id.lane() > 0 && lane.membership == shard_map::Membership::Joining;
+                plan.notes
+                    .extend(all.nodes.iter().find(is_pending).map(|lane| plan::Note {
+                        code: "LANE_WAITING".to_owned(),
+                        text: format!(
+                            "lane {} of {} is still waiting, and gets no shard",
+                            lane.id.lane(),
+                            lane.id.host()
+                        ),
+                    }));
+                let lanes = scattered(&all, goal);
                 for step in lanes
                     .into_iter()
                     .flat_map(|(view, goals)| isx_placement::lanes::plan_scatter(&view, &goals))
