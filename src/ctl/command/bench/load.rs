@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use super::document::{document, is_own};
-use super::measures::{cpu, histogram};
+use super::measures::{cpu, histogram, resident};
 use super::soak::{HEAD, Recent, Soak};
 use crate::args::{seconds, size_within};
 use crate::error::CtlError;
@@ -329,9 +329,10 @@ pub(crate) async fn run(
         &total,
         measured,
         gap_us,
-        server_after - server_before,
+        server_after.saturating_sub(server_before),
         own_after - own_before,
-        !servers.is_empty(),
+        // The time of a server that has ended is unknown.
+        !servers.is_empty() && servers.iter().all(|server| resident(server) > 0),
         &lost,
         Delivered::between(&messages_before, &messages_after),
     );
