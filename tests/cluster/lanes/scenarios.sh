@@ -96,7 +96,7 @@ start_bench() {
     setsid bash -c 'env --default-signal=INT isxctl bench --service load --verify --rate 200 --keys 2000 --duration 1h --timeout 60s &
         echo $! > bench.pid; wait $!; echo $? > bench.code' > bench.log 2>&1 < /dev/null &
 }
-finish_bench() { kill -INT "$(cat bench.pid)"; await '[ -s bench.code ]'; cat bench.log; [ "$(cat bench.code)" = 0 ]; }
+finish_bench() { kill -INT "$(cat bench.pid)"; await '[ -s bench.code ]'; cat bench.log; [ "$(cat bench.code)" = 0 ]; ! grep ^cpu bench.log; }
 
 split_and_merge() {
     for service in account load; do
@@ -132,13 +132,13 @@ lose_a_lane() {
 
 recover_from_two_hosts() {
     survivors=$(echo "$ISX_DEV_DIR"/n{1,3}/isxd.toml)
-    [ -z "$(isxctl recover plan $survivors -o json | grep mayBeLost | grep -v nothing)" ]
+    [ "$(isxctl recover plan $survivors -o json | grep mayBeLost | sort -u | xargs)" = "mayBeLost: nothing," ]
     new_cluster recovered 1
-    isxctl recover run $survivors --yes --timeout 60s
+    isxctl recover run $survivors --to salvaged --yes --timeout 60s
 }
 
 spreads_under_load() {
-    isxctl service create load --timeout 60s > /dev/null
+    isxctl service create load --replicas 1 --timeout 60s > /dev/null
     isxctl bench --service load --rate 50 --duration 20s > /dev/null
     [ "$(lanes_of load)" = 0 ]
     isxctl bench --service load --clients 256 --value-size 4KiB --keys 2000 --duration 1h > /dev/null 2>&1 &

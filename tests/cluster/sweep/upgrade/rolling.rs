@@ -181,7 +181,9 @@ fn the_old_release_is_refused(hosts: &Hosts, version: &str) {
     assert_eq!(hosts.sh("isxctl node list -o name"), "n1\nn2\nn3\n");
     for node in ["n1", "n2", "n3"] {
         hosts.sh(&format!("NODE_NAME={node} sh restart.sh stop"));
-        hosts.fails(&format!("./isxd-old run --config c/{node}/isxd.toml"), 80, "format 7");
+        // The old release would refuse this setting before it looks at the store.
+        hosts.sh(&format!("sed '/^lanes = /d' c/{node}/isxd.toml > c/{node}/old.toml"));
+        hosts.fails(&format!("./isxd-old run --config c/{node}/old.toml"), 80, "format 7");
         hosts.sh(&format!("NODE_NAME={node} sh restart.sh new; await serving"));
     }
     hosts.sh(VERIFY);
