@@ -349,7 +349,8 @@ fn run(command: Command) -> Result<(), RunError> {
             })?;
             answer(&format!(
                 "{} will start without the files of lane {lane}. A shard that has no majority without them stays unavailable, and \
-                 `isxctl health` reports it. If the files turn up, put them back and restart the node.\nnext   isxd run --config {}\n",
+                 `isxctl health` reports it. If the files turn up while `isxctl top lanes` shows the lane as lost, \
+                 put them back and restart the node.\nnext   isxd run --config {}\n",
                 config.name,
                 file.config.display()
             ))

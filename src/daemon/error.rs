@@ -89,16 +89,21 @@ pub enum RunError {
     },
 }
 
+const BROKEN_LANE: &str = "this concerns one lane, so do not replace the node. Put the lane's latest files back. If there are none, \
+    move its directory out of the data directory and run `isxd forget-lane`; keep it until every shard has a quorum";
+const FOREIGN_LANE: &str = "this directory has the store of another lane than lanes.json names. If directories in `lanes` were \
+    renamed, or one was put back after its lane had been replaced, undo that. If lanes.json is an older copy, move it away";
+
 impl RunError {
     /// What an operator may do with the node's data, where the data is what the error is about.
     pub fn fate_of_data(&self) -> Option<&'static str> {
         match self {
             RunError::Start { source, .. } => match &**source {
-                StartError::Store { path, .. } if lane_files::is_lane_dir(path) => Some(
-                    "this concerns one lane, so keep the node and the rest of its data. If the directories in `lanes` were \
-                     renamed, put them back. If this one is damaged, move it out of the data directory and run `isxd \
-                     forget-lane`; keep it until `isxctl health` reports no shard without a quorum",
-                ),
+                StartError::Store { path, source } if lane_files::is_lane_dir(path) => Some(match **source {
+                    OpenError::Foreign { .. } => FOREIGN_LANE,
+                    OpenError::Io { .. } | OpenError::InUse { .. } | OpenError::Format { .. } => source.fate_of_data(),
+                    _ => BROKEN_LANE,
+                }),
                 StartError::Store { source, .. } => Some(fate_of_store(source)),
                 StartError::Recover { .. } => Some(
                     "do not delete the data directory yet: put another node in this one's place first (`isxctl node \
@@ -119,6 +124,7 @@ impl RunError {
             RunError::Stopped { code: exit::DISK, .. } => {
                 Some("do not delete the data directory: start isxd again, which checks it and says what is damaged")
             }
+            RunError::Refused { why } if why.starts_with("lane ") => Some(BROKEN_LANE),
             RunError::Refused { .. } => Some(
                 "move this node's files away, and delete them only when another node has taken its \
                  place (`isxctl node add --replaces NODE`)",

@@ -51,6 +51,8 @@ refuses_wrong_starts() {
     mv "$data/lanes/2/log.wal" log
     fails 78 'concerns one lane' start
     mv log "$data/lanes/2/log.wal"
+    swap() { mv "$data/lanes/1" one; mv "$data/lanes/2" "$data/lanes/1"; mv one "$data/lanes/2"; }
+    swap; fails 78 'store of another lane' start; swap
     fails 78 '3 lanes need at least 384 MiB' start ISX_RUNTIME_MEMORY=256MiB
     fails 78 'from 1 to 256' start ISX_RUNTIME_LANES=0
     fails 78 'still has a store' isxd forget-lane 2 --yes --config "$config"
@@ -74,6 +76,7 @@ loses_and_regains_a_lane() {
     isxctl dev start n1 || [ $? = 7 ]
     await '{ isxctl health -o name || true; } | grep SHARD_NO_QUORUM'
     says 'lane  2   lost' isxctl node show n1
+    { isxctl health || true; } | grep 'n1: lane 2 is lost'
     isxctl dev kill n1; mv away "$data/lanes/2"
     isxctl dev up --lanes 3 > /dev/null
     [ "$(contents)" = "$(cat contents)" ]

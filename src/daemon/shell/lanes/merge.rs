@@ -105,6 +105,12 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
             .map(|status| (status.replica.node.lane(), status.shard.id)),
     );
     for lane in described.into_values() {
+        if lane.state == LaneState::Lost {
+            sum.findings.push(format!(
+                "lane {} is lost; a shard without a quorum needs its files back, or `isxctl recover`",
+                lane.lane
+            ));
+        }
         lane.add_to(
             sum,
             held.iter()
@@ -114,8 +120,11 @@ fn statuses(lanes: &Lanes, sum: &mut NodeStatus, others: Vec<NodeStatus>) {
     }
 }
 
-/// Findings that start with a count, and are the same after it, add up.
+/// Findings that start with a count, and are the same after it, add up. The lanes share a disk, so one speaks for all about that.
 fn add_finding(findings: &mut Vec<String>, finding: String) {
+    fn disk_trouble(text: &str) -> Option<&str> {
+        text.strip_prefix("disk ")?.split(' ').next()
+    }
     fn split(text: &str) -> Option<(u64, &str)> {
         let (count, rest) = text.split_once(' ')?;
         Some((count.parse().ok()?, rest))
@@ -126,6 +135,7 @@ fn add_finding(findings: &mut Vec<String>, finding: String) {
                 return *known = format!("{} {rest}", count + more);
             }
             _ if *known == finding => return,
+            _ if disk_trouble(known).is_some_and(|trouble| disk_trouble(&finding) == Some(trouble)) => return,
             _ => {}
         }
     }
@@ -214,12 +224,13 @@ fn the_findings_of_lanes_are_listed_once_with_their_sum() {
     let mut findings = Vec::new();
     for finding in [
         "2 shards wait",
-        "disk full",
+        "disk slow for 2 s",
         "2 shards wait",
-        "disk full",
-        "1 shard sleeps",
+        "disk slow for 3 s",
+        "s-1 rests",
+        "s-1 rests",
     ] {
         add_finding(&mut findings, finding.to_owned());
     }
-    assert_eq!(findings, ["4 shards wait", "disk full", "1 shard sleeps"]);
+    assert_eq!(findings, ["4 shards wait", "disk slow for 2 s", "s-1 rests"]);
 }
