@@ -29,17 +29,19 @@ impl World {
             }
         }
         let last = self.heal();
-        let (mut order, mut dead): (Vec<usize>, _) = ((0..self.machines.len()).collect(), Vec::new());
+        let hosts = self.machines.len() / self.lanes as usize;
+        let (mut order, mut dead): (Vec<usize>, _) = ((0..hosts).collect(), Vec::new());
         self.fault_rng.shuffle(&mut order);
         for machine in order {
-            dead.push(self.machines[machine].id);
+            let before = dead.len();
+            dead.extend(self.siblings(machine).map(|lane| self.machines[lane].id));
             if !self
                 .judges
                 .cover
                 .shards()
                 .all(|shard| has_majority_without(shard, &dead))
             {
-                dead.pop();
+                dead.truncate(before);
                 continue;
             }
             self.crash(machine, true);
