@@ -47,7 +47,9 @@ fn a_hot_key_a_hot_shard_and_a_slow_disk_are_named() {
         first(top)["entity"] == "campaign/c-hot"
     });
     let is_hot_key = |row: &Value| row["verdict"] == "hot key" && row["topEntity"] == "campaign/c-hot";
-    place.until("isxctl shard hot", "c-hot", |hot| items(hot).iter().any(is_hot_key));
+    // The verdict rests on recent requests, so the key must stay busy while the test waits.
+    let command = "puts 200 c-hot > /dev/null; isxctl shard hot";
+    place.until(command, "c-hot", |hot| items(hot).iter().any(is_hot_key));
 
     // Slow, but not so slow that the node gives its leaderships away.
     let began = std::time::Instant::now();
