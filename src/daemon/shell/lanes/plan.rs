@@ -39,15 +39,15 @@ impl Plan {
         let threads = lane_files::stored(&config.data_dir)
             .last()
             .map_or(count, |last| count.max(last + 1));
-        let memory_bytes = bytes.min(Memory::BYTES_MAX * u64::from(threads));
-        Ok((
-            Self {
-                count,
-                threads,
-                memory_bytes,
-            },
-            files,
-        ))
+        Ok((Self::new(count, threads, bytes), files))
+    }
+
+    fn new(count: u32, threads: u32, bytes: u64) -> Self {
+        Self {
+            count,
+            threads,
+            memory_bytes: bytes.min(Memory::BYTES_MAX * u64::from(threads)),
+        }
     }
 
     /// While surplus lanes drain, their minimum can take the node over its budget.
@@ -79,10 +79,7 @@ fn auto_fits_the_cpus_and_the_memory() {
 
 #[test]
 fn the_lanes_share_the_memory() {
-    let plan = Plan {
-        count: 2,
-        threads: 4,
-        memory_bytes: 4 << 30,
-    };
-    assert_eq!(plan.memory_per_lane(), Memory::of(1 << 30));
+    assert_eq!(Plan::new(2, 4, 4 << 30).memory_per_lane(), Memory::of(1 << 30));
+    assert_eq!(Plan::new(1, 1, 256 << 30).memory_bytes, Memory::BYTES_MAX);
+    assert_eq!(Plan::new(2, 2, 256 << 30).memory_bytes, 2 * Memory::BYTES_MAX);
 }
