@@ -27,7 +27,7 @@ pub use self::access::trust;
 pub use self::access::{about, audit, list as access_list, token, user};
 pub use self::cluster::{extension, faults, level, member, op, operator, quota, settings, shard_clock, shard_map};
 #[doc(hidden)]
-pub use self::cluster::{lanes, routes};
+pub use self::cluster::{lanes, partial_map, routes};
 use self::cluster::{policy, shard};
 #[cfg(feature = "peer")]
 #[doc(hidden)]

@@ -49,6 +49,9 @@ knobs! {
     broadcast_page: usize = BROADCAST_PAGE, 1, BROADCAST_PAGE;
     inbox_messages_max: u64 = INBOX_MESSAGES_MAX, 3, INBOX_MESSAGES_MAX;
     ready_inboxes_max: usize = READY_INBOXES_MAX, 2, READY_INBOXES_MAX;
+    whole_map_shards_max: usize = WHOLE_MAP_SHARDS_MAX, 2, WHOLE_MAP_SHARDS_MAX;
+    cached_shards_max: usize = CACHED_SHARDS_MAX, 4, CACHED_SHARDS_MAX;
+    node_changes_max: usize = NODE_CHANGES_MAX, 2, NODE_CHANGES_MAX;
 }
 
 const _: () = assert!(2 * NAMES.len() <= u64::BITS as usize);

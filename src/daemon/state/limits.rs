@@ -79,6 +79,18 @@ pub const PEER_SILENT_AFTER: Span = Span::millis(1500);
 /// Up to this many members, every node stays connected to every other.
 #[doc(hidden)]
 pub const MESH_NODES_MAX: usize = 8;
+/// Up to this many shards, every node knows all of them, and the directory's leader reads all of them in one step.
+#[doc(hidden)]
+pub const WHOLE_MAP_SHARDS_MAX: usize = 4_096;
+/// With more nodes and lanes than this, a node knows only some shards, however few there are.
+#[doc(hidden)]
+pub const WHOLE_MAP_NODES_MAX: usize = 64;
+/// The most shards of other nodes that such a node remembers.
+#[doc(hidden)]
+pub const CACHED_SHARDS_MAX: usize = 16_384;
+/// The changes of shards that the directory remembers for each node. A node that has missed more gets all of its shards.
+#[doc(hidden)]
+pub const NODE_CHANGES_MAX: usize = 1_024;
 /// How long a request id is remembered with its entity, by the shard's own clock, which never runs ahead of real time.
 pub const REQUEST_DEDUP: Span = Span::secs(isx_protocol::error::REQUEST_MEMORY.as_secs());
 /// Requests remembered in the entity's head row; older ones that still count move to rows of their own. Unit: requests.

@@ -134,6 +134,12 @@ marks! {
     ReadyListOverflows,
     /// A request waits for the connection to a peer that is no neighbour.
     HeldForDial,
+    /// A node with a partial map asks the directory for a route.
+    RouteLookedUp,
+    /// Its cache of routes is full.
+    RoutesEvicted,
+    /// A step of a plan is dropped, because the cluster changed while it was planned.
+    PlannedStepOutdated,
 }
 
 /// How often each mark was reached.

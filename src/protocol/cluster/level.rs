@@ -96,6 +96,10 @@ pub const SMALL_LOOKUPS: u32 = 3;
 pub const NEIGHBOURS: u32 = 3;
 /// A host can run several [lanes](crate::lanes).
 pub const LANES: u32 = 3;
+/// A node of a large cluster knows only some shards, and looks the others up at the directory.
+pub const PARTIAL_MAPS: u32 = 3;
+/// One request holds or cuts many shards of a node.
+pub const BATCHED_CUTS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

@@ -6,6 +6,8 @@ pub mod level;
 pub mod member;
 pub mod op;
 pub mod operator;
+#[doc(hidden)]
+pub mod partial_map;
 pub(super) mod policy;
 pub mod quota;
 pub mod routes;

@@ -1,6 +1,6 @@
 //! Which shard holds a key range, who holds the shard, where those nodes are: each at an epoch or version, so that
 //! of two opinions the newer one is known.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +9,8 @@ use crate::key::{KeyOrder, KeyRange, Position};
 use crate::op::{Intent, Overlay};
 use crate::policy::Policy;
 use crate::schema::bundle::SchemaText;
+
+mod large;
 
 pub use crate::shard::{ABSORBED_KEPT, Frozen, ReplicaDescriptor, ReplicaRole, Sealed, ShardDescriptor};
 
@@ -194,6 +196,8 @@ pub struct ShardMap {
     gathered: Option<(u64, Position)>,
     /// Descriptors taken in so far; see [`ShardMap::changes`].
     changes: u64,
+    /// The shards of each lane, by host and lane. See [`ShardMap::index_by_node`].
+    by_node: Option<BTreeMap<(NodeId, NodeId), BTreeSet<ShardId>>>,
     /// Members by id.
     pub nodes: BTreeMap<NodeId, NodeInfo>,
     /// Services by name.
@@ -423,6 +427,7 @@ impl ShardMap {
         self.forget_shard(shard.id);
         self.by_start.insert(shard.range.start.clone(), shard.id);
         self.shards.insert(shard.id, shard.clone());
+        self.add_to_index(shard);
         self.changes += 1;
         true
     }
@@ -489,9 +494,9 @@ impl ShardMap {
 
     /// Drops a shard that is no more.
     pub fn forget_shard(&mut self, id: ShardId) {
-        if let Some(old) = self.shards.remove(&id)
-            && self.by_start.get(&old.range.start) == Some(&id)
-        {
+        let Some(old) = self.shards.remove(&id) else { return };
+        self.remove_from_index(&old);
+        if self.by_start.get(&old.range.start) == Some(&id) {
             self.by_start.remove(&old.range.start);
         }
     }

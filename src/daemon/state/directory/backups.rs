@@ -63,13 +63,13 @@ impl Directory {
     }
 
     pub fn answer_catalog(&self, wall_ms: u64) -> Response {
-        // The caller finds the shards that do not fit through their neighbours.
-        let mut bytes = 0;
-        let starts = self
-            .map
-            .shards()
-            .filter(|shard| shard.id != DIRECTORY_SHARD)
-            .map(|shard| shard.range.start.clone());
+        // The caller finds the shards that do not fit through their neighbours, one in each round. So the gaps are short and even.
+        let starts = || {
+            let shards = self.map.shards().filter(|shard| shard.id != DIRECTORY_SHARD);
+            shards.map(|shard| shard.range.start.clone())
+        };
+        let step = 1 + starts().map(|start| start.0.len()).sum::<usize>() / MAP_PART_BYTES;
+        let (starts, mut bytes) = (starts().step_by(step), 0);
         let starts = starts.take_while(|start| {
             bytes += start.0.len();
             bytes <= MAP_PART_BYTES

@@ -13,6 +13,7 @@ use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{self, KeyOrder, KeyRange, Position};
+use isx_protocol::partial_map::SETLESS_NODES_MAX;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{
     Membership, ReplicaDescriptor, ReplicaRole, ServiceInfo, ShardDescriptor, ShardMap, ShardSizes,
@@ -20,6 +21,8 @@ use isx_protocol::shard_map::{
 
 /// Most shards that a service begins with.
 pub const FIRST_SHARDS_MAX: usize = 256;
+/// The shards of a node whose sets are considered for a new shard.
+const SETS_TRIED_MAX: usize = 16;
 
 /// A service that is wanted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +61,18 @@ impl NewService {
             let text = format!("{error}; nothing was changed");
             return Err(WireError::new(Code::BadRequest, text));
         }
-        Self::place(map, name, replicas, cuts, &mut copies_by_node(map))
+        let mut copies = copies_by_node(map);
+        if copies.len() <= SETLESS_NODES_MAX {
+            return Self::place(map, name, replicas, cuts, &mut copies);
+        }
+        Self::check(map, &name, replicas, &cuts, &copies)?;
+        let nodes = spread_over_sets(map, replicas, cuts.len() + 1, &mut copies);
+        Ok(Self {
+            name,
+            replicas,
+            cuts,
+            nodes,
+        })
     }
 
     /// The same, for a service of whatever name. `copies`: as counted before; those of the new service are added.
@@ -69,16 +83,27 @@ impl NewService {
         cuts: Vec<Position>,
         copies: &mut CopiesByNode<'_>,
     ) -> Result<Self, WireError> {
+        Self::check(map, &name, replicas, &cuts, copies)?;
+        Ok(Self::spread(name, replicas, cuts, copies))
+    }
+
+    fn check(
+        map: &ShardMap,
+        name: &str,
+        replicas: u32,
+        cuts: &[Position],
+        copies: &CopiesByNode<'_>,
+    ) -> Result<(), WireError> {
         let bad = |text: String| Err(WireError::new(Code::BadRequest, format!("{text}; nothing was changed")));
         if !(1..=7).contains(&replicas) || replicas.is_multiple_of(2) {
             return bad(format!("{replicas} copies: 1, 3, 5 or 7 can be kept"));
         }
-        if cuts.len() >= FIRST_SHARDS_MAX || !are_cuts_of(&name, &cuts) {
+        if cuts.len() >= FIRST_SHARDS_MAX || !are_cuts_of(name, cuts) {
             return bad(format!(
                 "a service begins with up to {FIRST_SHARDS_MAX} shards, cut at keys in order"
             ));
         }
-        if map.services.contains_key(&name) {
+        if map.services.contains_key(name) {
             let text = format!("the service `{name}` exists already; nothing was changed");
             return Err(WireError::new(Code::Exists, text));
         }
@@ -86,34 +111,69 @@ impl NewService {
             let text = format!("{replicas} copies are wanted and there are {} nodes", copies.len());
             return Err(WireError::new(Code::UnsafeOp, text));
         }
-        Ok(Self::spread(name, replicas, cuts, copies))
+        Ok(())
     }
 
     /// Chooses the nodes, without the checks of [`NewService::place`].
     pub(super) fn spread(name: String, replicas: u32, cuts: Vec<Position>, copies: &mut CopiesByNode<'_>) -> Self {
-        let mut all = Vec::new();
-        for _ in 0..=cuts.len() {
-            let mut chosen: Vec<NodeId> = Vec::new();
-            for _ in 0..replicas {
-                let zones: BTreeSet<&str> = chosen.iter().map(|node| copies[node].1).collect();
-                let best = copies
-                    .iter()
-                    .filter(|(node, _)| !chosen.contains(node))
-                    .min_by_key(|(node, (count, zone))| (zones.contains(zone), *count, **node));
-                let Some(node) = best.map(|(&node, _)| node) else { break };
-                chosen.push(node);
-                copies.entry(node).and_modify(|(count, _)| *count += 1);
-            }
-            chosen.sort();
-            all.push(chosen);
-        }
+        let nodes = (0..=cuts.len()).map(|_| take_emptiest(replicas, copies)).collect();
         Self {
             name,
             replicas,
             cuts,
-            nodes: all,
+            nodes,
         }
     }
+}
+
+/// The nodes for one shard, in as many zones as there are. Counts its replicas.
+fn take_emptiest(replicas: u32, copies: &mut CopiesByNode<'_>) -> Vec<NodeId> {
+    let mut chosen: Vec<NodeId> = Vec::new();
+    for _ in 0..replicas {
+        let zones: BTreeSet<&str> = chosen.iter().map(|node| copies[node].1).collect();
+        let best = copies
+            .iter()
+            .filter(|(node, _)| !chosen.contains(node))
+            .min_by_key(|(node, (count, zone))| (zones.contains(zone), *count, **node));
+        let Some(node) = best.map(|(&node, _)| node) else { break };
+        chosen.push(node);
+        copies.entry(node).and_modify(|(count, _)| *count += 1);
+    }
+    chosen.sort();
+    chosen
+}
+
+/// Puts each shard on the emptiest node, and on nodes that already share a shard with it, unless they are a twentieth above the mean.
+fn spread_over_sets(map: &ShardMap, replicas: u32, shards: usize, copies: &mut CopiesByNode<'_>) -> Vec<Vec<NodeId>> {
+    let total = copies.values().map(|(count, _)| count).sum::<usize>() + shards * replicas as usize;
+    let fullest = total * 21 / 20 / copies.len() + 1;
+    let zones = BTreeSet::from_iter(copies.values().map(|&(_, zone)| zone))
+        .len()
+        .min(replicas as usize);
+    let mut all: Vec<Vec<NodeId>> = Vec::new();
+    for _ in 0..shards {
+        let emptiest = copies
+            .iter()
+            .min_by_key(|(_, (count, _))| count)
+            .map_or(NodeId(0), |(&node, _)| node);
+        let hosts = |shard: &ShardDescriptor| {
+            Vec::from_iter(BTreeSet::from_iter(shard.replicas.iter().map(|at| at.node.host())))
+        };
+        let known = map.shards_on_host(emptiest).take(SETS_TRIED_MAX).map(hosts);
+        let mut sets = all.iter().filter(|set| set.contains(&emptiest)).cloned().chain(known);
+        let is_fit = |set: &Vec<NodeId>| {
+            let has_room = |node: &NodeId| copies.get(node).is_some_and(|&(count, _)| count < fullest);
+            set.len() == replicas as usize
+                && set.iter().all(has_room)
+                && BTreeSet::from_iter(set.iter().map(|node| copies[node].1)).len() == zones
+        };
+        let set = sets.find(is_fit);
+        for node in set.iter().flatten() {
+            copies.entry(*node).and_modify(|(count, _)| *count += 1);
+        }
+        all.push(set.unwrap_or_else(|| take_emptiest(replicas, copies)));
+    }
+    all
 }
 
 /// Whether these are ascending boundaries inside the service, all of one key order.
@@ -128,19 +188,15 @@ pub(super) fn are_cuts_of(name: &str, cuts: &[Position]) -> bool {
 /// Copies of shards by node, and the node's zone.
 pub(crate) type CopiesByNode<'a> = BTreeMap<NodeId, (usize, &'a str)>;
 
-/// How many copies each active host has, and its zone. A new service begins in lane 0. Goes over all shards.
+/// How many copies each active host has, and its zone. A new service begins in lane 0.
 pub(crate) fn copies_by_node(map: &ShardMap) -> CopiesByNode<'_> {
     let active = map
         .nodes
         .values()
         .filter(|node| node.membership == Membership::Active && node.id.lane() == 0);
-    let mut copies: CopiesByNode<'_> = active.map(|node| (node.id, (0, node.zone.as_str()))).collect();
-    for replica in map.shards().flat_map(|shard| &shard.replicas) {
-        if let Some((count, _)) = copies.get_mut(&replica.node.host()) {
-            *count += 1;
-        }
-    }
-    copies
+    active
+        .map(|node| (node.id, (map.replicas_on_host(node.id), node.zone.as_str())))
+        .collect()
 }
 
 impl Directory {

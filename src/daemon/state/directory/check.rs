@@ -30,11 +30,11 @@ impl Directory {
         self.check_ledger()?;
         self.check_members()?;
         let version = self.map.version;
-        let ahead = self.learnt.iter().find(|&(_, &learnt)| learnt > version);
+        let latest = self.changes.latest_version();
         // A node that has heard of all up to this version would never be told of it.
         broken!(
-            ahead.is_some(),
-            "{ahead:?} was learnt, and the directory is at version {version}"
+            latest > version,
+            "a shard has changed at version {latest}, and the directory is at version {version}"
         );
         Ok(())
     }

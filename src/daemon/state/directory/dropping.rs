@@ -105,7 +105,7 @@ impl Directory {
                 self.ledger.apply(&end, &mut self.next_id, state);
             }
             remove(state, b's', &id.0.to_be_bytes());
-            self.learnt.remove(&id);
+            self.changes.forget(id);
             self.put_marks(id, ShardMarks::default(), state);
         }
         let is_about = |op: &&isx_protocol::op::Op| {

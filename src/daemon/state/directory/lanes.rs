@@ -63,7 +63,7 @@ impl Directory {
     fn is_unused(&self, lane: NodeId) -> bool {
         let mut tasks = self.ledger.tasks.values();
         !tasks.any(|task| matches!(task.step, TaskStep::Swap { add: Some((to, _)), .. } if to == lane))
-            && self.map.shards().all(|shard| shard.replica_on(lane).is_none())
+            && self.map.shards_on(lane).next().is_none()
             && self.knows_all_shards()
     }
 

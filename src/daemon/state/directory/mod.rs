@@ -8,6 +8,7 @@ mod backup_health;
 mod backups;
 pub mod birth;
 pub mod catalog;
+pub mod changes;
 mod check;
 mod command;
 pub mod dropping;
@@ -53,7 +54,6 @@ use isx_protocol::audit::AUDIT_REPORT_MAX;
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::events::{ClusterEvent, EventKind, FINDING};
-use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::op::{NodeChange, OP_BYTES_MAX};
 use isx_protocol::operator::Order;
@@ -102,10 +102,7 @@ pub struct Directory {
     replacements: replacements::Replacements,
     /// The derived data that is being rebuilt, by name.
     pub rebuilds: BTreeMap<String, rebuilds::Rebuild>,
-    /// Shards that were learnt since the rows were read, and the version that brought each.
-    learnt: BTreeMap<ShardId, u64>,
-    /// The version as of which the rows were read.
-    loaded: u64,
+    changes: changes::Changes,
     /// The wall clock of the entry that is being applied. Unit: ms since 1970.
     wall_ms: u64,
 }
@@ -210,8 +207,9 @@ impl Directory {
             .unwrap_or(0);
         view.schemas = catalog.newest().cloned().collect();
         map.learn(&view);
+        map.index_by_node();
         Ok(Self {
-            loaded: map.version,
+            changes: changes::Changes::new(&map),
             users,
             map,
             ledger,
@@ -231,33 +229,7 @@ impl Directory {
             backups,
             backup_health,
             wall_ms: 0,
-            learnt: BTreeMap::new(),
         })
-    }
-
-    /// What a caller lacks if it has everything up to `version`: all of the map where that is too long ago. Nodes
-    /// and services are few and always in it. Schemas are in it that are newer than `revision`.
-    pub fn view_since(&self, version: u64, revision: u64) -> MapView {
-        let schemas = self.map.schemas_since(revision);
-        if version < self.loaded {
-            return MapView {
-                schemas,
-                ..self.map.view()
-            };
-        }
-        let news = self.learnt.iter().filter(|&(_, &learnt)| learnt > version);
-        MapView {
-            version: self.map.version,
-            shards: news.filter_map(|(&id, _)| self.map.shard(id)).cloned().collect(),
-            leaders: Vec::new(),
-            nodes: self.map.nodes.values().cloned().collect(),
-            services: self.map.services.values().cloned().collect(),
-            dropped: self.map.view_dropped(),
-            schemas,
-            policy: Box::new(self.map.policy.clone()),
-            from: None,
-            next: None,
-        }
     }
 
     /// Why new schemas would make the map too large for those who must learn it: by their texts, or by the services of their indexes.
@@ -421,12 +393,24 @@ impl Directory {
                 Response::Asked
             }
             DirectoryCommand::LearnLeaders(leaders) => {
+                self.past.forget_leaders(self.changes.take_departed(), &self.map, state);
                 self.past.learn_leaders(leaders, &self.map, wall_ms, state);
                 Response::Asked
             }
         };
         if !is_legacy {
             self.past.note_orders(command, &response, &self.ledger, wall_ms, state);
+        }
+        // These are the frequent commands, and none of them changes a node or a service.
+        if !matches!(
+            command,
+            DirectoryCommand::LearnShards(_)
+                | DirectoryCommand::LearnLeaders(_)
+                | DirectoryCommand::Ledger(LedgerCommand::Begin(_) | LedgerCommand::End { .. })
+                | DirectoryCommand::AllocateIds { .. }
+                | DirectoryCommand::Audit(_)
+        ) {
+            self.changes.compare_base(&self.map);
         }
         response
     }

@@ -153,7 +153,7 @@ impl Directory {
             }
             NodeChange::Maintenance(until_ms) => info.overlay.maintenance_until_ms = *until_ms,
             NodeChange::Forget => {
-                if self.map.shards().any(|shard| shard.replica_on_host(node).is_some()) {
+                if self.map.replicas_on_host(node) > 0 {
                     let text = format!("{node} still holds copies of shards; nothing was changed");
                     return Response::Error(WireError::new(Code::UnsafeOp, text));
                 }

@@ -1,5 +1,5 @@
 //! What happened to shards, one that is gone too: what their leaders report, who leads them, and what was asked of them.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::DirectoryCommand;
 use super::ledger::{Ledger, LedgerCommand};
@@ -29,6 +29,10 @@ const HEARD_WITHIN_MS: u64 = 30_000;
 pub struct Past {
     /// In the order in which they were heard.
     events: BTreeMap<u64, ShardEvent>,
+    /// The numbers of the events that are changes of leaders.
+    leads: BTreeSet<u64>,
+    /// The numbers of each shard's events.
+    by_shard: BTreeSet<(ShardId, u64)>,
     /// Who leads each shard, and in which term.
     leaders: BTreeMap<ShardId, (u64, NodeId)>,
 }
@@ -41,9 +45,21 @@ impl Past {
             self.leaders.insert(shard, leader);
         } else {
             let (number, event) = codec::decode(value)?;
-            self.events.insert(number, event);
+            self.insert(number, event);
         }
         Ok(())
+    }
+
+    fn insert(&mut self, number: u64, event: ShardEvent) {
+        self.leads
+            .extend((event.kind == ShardEventKind::Lead).then_some(number));
+        self.by_shard.insert((event.shard, number));
+        self.events.insert(number, event);
+    }
+
+    fn events_of(&self, shard: ShardId) -> impl DoubleEndedIterator<Item = &ShardEvent> {
+        let numbers = self.by_shard.range((shard, 0)..=(shard, u64::MAX));
+        numbers.map(|(_, number)| &self.events[number])
     }
 
     /// All events, in the order in which they were heard.
@@ -60,7 +76,7 @@ impl Past {
             return Err(WireError::new(Code::NoSuchShard, text));
         }
         // Changes of leaders are forgotten sooner than the shard's beginning.
-        let leads_since = self.leads().nth_back(LEADS_KEPT - 1).unwrap_or(0);
+        let leads_since = self.leads.iter().copied().nth_back(LEADS_KEPT - 1).unwrap_or(0);
         let mut begins = found.filter(|(_, event)| event.kind == ShardEventKind::Create);
         let is_whole = events.len() <= EVENTS_TOLD && begins.any(|(&number, _)| number >= leads_since);
         // What was asked of a shard itself is heard after what came of it.
@@ -72,10 +88,7 @@ impl Past {
     /// Notes what is new of a shard, for those that it has taken over too.
     pub(super) fn learn_shard(&mut self, news: &News<'_>, ledger: &Ledger, wall_ms: u64, state: &mut dyn State) {
         // An order about a new shard may come before the news of its birth.
-        let is_known = self
-            .events
-            .values()
-            .any(|event| event.shard == news.now.id && !event.is_order);
+        let is_known = self.events_of(news.now.id).any(|event| !event.is_order);
         for (mut kind, mut text) in facts(news, wall_ms) {
             // The map forgets a shard when it hears of a part of it first.
             if kind == ShardEventKind::Create && is_known {
@@ -112,14 +125,27 @@ impl Past {
     }
 
     fn latest(&self, shard: ShardId, kind: ShardEventKind) -> Option<&ShardEvent> {
-        let mut events = self.events.values().rev();
-        events.find(|event| event.shard == shard && event.kind == kind)
+        self.events_of(shard).rfind(|event| event.kind == kind)
     }
 
     /// Whether the directory has not heard that this node leads the shard.
     pub fn is_new_leader(&self, shard: ShardId, term: u64, node: NodeId) -> bool {
         let known = self.leaders.get(&shard);
         known.is_none_or(|&(known, leader)| known < term && leader != node)
+    }
+
+    /// Forgets the leaders of those `candidates` that the map lacks. `None` stands for all shards.
+    pub(super) fn forget_leaders(
+        &mut self,
+        candidates: Option<BTreeSet<ShardId>>,
+        map: &ShardMap,
+        state: &mut dyn State,
+    ) {
+        for shard in candidates.unwrap_or_else(|| self.leaders.keys().copied().collect()) {
+            if map.shard(shard).is_none() && self.leaders.remove(&shard).is_some() {
+                remove(state, b'l', &shard.0.to_be_bytes());
+            }
+        }
     }
 
     /// Notes who leads what.
@@ -130,13 +156,6 @@ impl Past {
         wall_ms: u64,
         state: &mut dyn State,
     ) {
-        self.leaders.retain(|&shard, _| {
-            let is_there = map.shard(shard).is_some();
-            if !is_there {
-                remove(state, b'l', &shard.0.to_be_bytes());
-            }
-            is_there
-        });
         for &(shard, term, node) in leaders {
             if map.shard(shard).is_none() || !self.is_new_leader(shard, term, node) {
                 continue;
@@ -204,7 +223,7 @@ impl Past {
                 Some(_) => self
                     .latest(order.shard, order.kind)
                     .is_some_and(|latest| latest.is_order && latest.op == order.op),
-                None => self.events.values().any(|event| *event == order),
+                None => self.events_of(order.shard).any(|event| *event == order),
             };
             if !is_known {
                 self.note(order, state);
@@ -212,26 +231,18 @@ impl Past {
         }
     }
 
-    /// The numbers of all changes of leaders.
-    fn leads(&self) -> impl DoubleEndedIterator<Item = u64> {
-        let leads = self
-            .events
-            .iter()
-            .filter(|(_, event)| event.kind == ShardEventKind::Lead);
-        leads.map(|(&number, _)| number)
-    }
-
     fn note(&mut self, event: ShardEvent, state: &mut dyn State) {
         let number = self.events.last_key_value().map_or(0, |(last, _)| last + 1);
         put(state, b'x', &number.to_be_bytes(), &(number, &event));
-        self.events.insert(number, event);
-        let oldest = match self.leads().count() > LEADS_KEPT {
-            true => self.leads().next(),
+        self.insert(number, event);
+        let oldest = match self.leads.len() > LEADS_KEPT {
+            true => self.leads.first().copied(),
             false if self.events.len() > EVENTS_KEPT => self.events.keys().next().copied(),
             false => None,
         };
-        if let Some(oldest) = oldest {
-            self.events.remove(&oldest);
+        if let Some((oldest, event)) = oldest.and_then(|oldest| self.events.remove_entry(&oldest)) {
+            self.by_shard.remove(&(event.shard, oldest));
+            self.leads.remove(&oldest);
             remove(state, b'x', &oldest.to_be_bytes());
         }
     }

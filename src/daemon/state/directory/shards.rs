@@ -47,6 +47,8 @@ impl Directory {
             let mut others = self.map.overlapping(shard);
             others.extend(&shard.absorbed);
             let before = self.map.shard(shard.id).cloned();
+            let replaced = others.iter().chain([&shard.id]).filter_map(|&id| self.map.shard(id));
+            let replaced = Vec::from_iter(replaced.cloned());
             let parent = before.is_none().then(|| self.parent_of(shard)).flatten();
             let absorbed = shard.absorbed.iter().copied();
             let taken = absorbed.filter(|&id| self.map.shard(id).is_some());
@@ -71,12 +73,11 @@ impl Directory {
                 }
                 self.inherit_marks(parent.as_ref(), shard, state);
                 put(state, b's', &shard.id.0.to_be_bytes(), shard);
-                self.learnt.insert(shard.id, self.map.version + 1);
+                self.changes.learn(self.map.version + 1, shard, &replaced);
                 news = true;
                 others.retain(|&id| self.map.absorber(id).is_some());
                 for id in others {
                     remove(state, b's', &id.0.to_be_bytes());
-                    self.learnt.remove(&id);
                     self.put_marks(id, ShardMarks::default(), state);
                 }
             }
@@ -92,6 +93,8 @@ impl Directory {
         }
         let is_left = |left: &&ShardDescriptor| left.range.end == part.range.start && left.epoch == part.epoch;
         let holder = self.map.find(&part.range.start);
-        holder.or_else(|| self.map.shards().find(is_left)).cloned()
+        holder
+            .or_else(|| self.map.shard_before(&part.range.start).filter(is_left))
+            .cloned()
     }
 }
