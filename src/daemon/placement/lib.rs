@@ -33,6 +33,8 @@ mod report;
 pub mod restart;
 pub mod rulebook;
 pub mod rules;
+#[cfg(test)]
+mod set_tests;
 pub mod settings;
 mod shape;
 mod spread;

@@ -1,5 +1,6 @@
 //! The services and rules of a view, made from what the directory holds.
 use std::collections::BTreeMap;
+use std::marker::PhantomData;
 
 use super::rules::Rule;
 use super::view::{ClusterView, Intent, NodeView, ServiceView};
@@ -8,9 +9,11 @@ use isx_protocol::operator::{Policy, ShardMarks};
 use isx_protocol::shard_map::{Membership, ServiceInfo, ShardDescriptor};
 
 /// The numbers of services and rules, while a view gets its shards.
+#[derive(Debug)]
 pub struct Rulebook<'a> {
-    services: Services<'a>,
-    laid_down: LaidDown<'a>,
+    services: Services,
+    laid_down: LaidDown,
+    source: PhantomData<&'a Policy>,
 }
 
 impl<'a> Rulebook<'a> {
@@ -26,6 +29,17 @@ impl<'a> Rulebook<'a> {
         Self {
             services: add_services(view, services, replicas),
             laid_down: LaidDown::new(),
+            source: PhantomData,
+        }
+    }
+
+    /// For a view that gets its shards in several steps. Each must use the same policy.
+    #[doc(hidden)]
+    pub fn detach(self) -> Rulebook<'static> {
+        Rulebook {
+            services: self.services,
+            laid_down: self.laid_down,
+            source: PhantomData,
         }
     }
 
@@ -49,10 +63,10 @@ impl<'a> Rulebook<'a> {
 }
 
 /// Each service's number in a view.
-type Services<'a> = BTreeMap<&'a str, u16>;
+type Services = BTreeMap<String, u16>;
 
 /// The numbers of rules that operators laid down, by their name, the service, and the replicas that the shard's marks ask for.
-type LaidDown<'a> = BTreeMap<(Option<&'a str>, u16, Option<u32>), u16>;
+type LaidDown = BTreeMap<(Option<String>, u16, Option<u32>), u16>;
 
 /// The directory is the first service, with a rule of its own.
 fn add_directory(view: &mut ClusterView, emptied: Option<NodeId>) {
@@ -87,10 +101,10 @@ fn add_services<'a>(
     view: &mut ClusterView,
     services: impl Iterator<Item = &'a ServiceInfo>,
     assumed: Option<(&str, u32)>,
-) -> Services<'a> {
+) -> Services {
     let mut numbers = Services::new();
     for service in services {
-        numbers.insert(service.name.as_str(), view.services.len() as u16);
+        numbers.insert(service.name.clone(), view.services.len() as u16);
         view.services.push(ServiceView {
             name: service.name.clone(),
             split_bytes: service.sizes.split_bytes,
@@ -113,10 +127,10 @@ fn add_services<'a>(
 
 /// The number of the rule that a shard follows. What operators laid down comes before what a service says; each of its own
 /// where it differs by service.
-fn rule_for<'a>(
+fn rule_for(
     rules: &mut Vec<Rule>,
-    laid_down: &mut LaidDown<'a>,
-    policy: &'a Policy,
+    laid_down: &mut LaidDown,
+    policy: &Policy,
     shard: &ShardDescriptor,
     (service, marks): (u16, &ShardMarks),
 ) -> u16 {
@@ -124,7 +138,7 @@ fn rule_for<'a>(
     if ruled.is_none() && marks.replicas.is_none() {
         return service;
     }
-    let key = (ruled.map(|rule| rule.name.as_str()), service, marks.replicas);
+    let key = (ruled.map(|rule| rule.name.clone()), service, marks.replicas);
     *laid_down.entry(key).or_insert_with(|| {
         let base = &rules[usize::from(service)];
         let rule = Rule {

@@ -42,6 +42,18 @@ struct Wanted {
     max: u64,
 }
 
+/// What one pass remembers between its moves.
+struct Search {
+    /// Where the next look at each node's shards begins.
+    cursor: Vec<usize>,
+    /// Nodes, and zones that can take nothing from them.
+    barren: BTreeSet<(u32, u32)>,
+    /// Pairs of nodes between which each move would make new peers.
+    apart: BTreeSet<(u32, u32)>,
+    /// Only moves that make no new peers are wanted.
+    keeps_peers: bool,
+}
+
 impl Draft<'_> {
     /// Evens out the number of copies.
     pub fn spread_replicas(&mut self) {
@@ -84,10 +96,12 @@ impl Draft<'_> {
             _ => (copies * 1_000_000 / weight, 1000, percent),
         };
         let (mean, unit) = (mean as u64, unit as u64);
+        // The less that a node may give, the more nodes it takes to fill another, and each of them brings new peers.
+        let inner_part = if self.has_sets() { 100 } else { 250 };
         Band {
             mean,
             outer: (mean / 100 * percent).max(unit * 2),
-            inner: (mean / 250 * percent).max(unit),
+            inner: (mean / inner_part * percent).max(unit),
         }
     }
 
@@ -99,29 +113,32 @@ impl Draft<'_> {
             return;
         }
         let copies = self.band(Metric::Replicas);
-        let mut barren: BTreeSet<(u32, u32)> = BTreeSet::new();
-        let mut cursor = vec![0usize; self.node.len()];
+        let mut search = Search {
+            cursor: vec![0; self.node.len()],
+            barren: BTreeSet::new(),
+            apart: BTreeSet::new(),
+            keeps_peers: false,
+        };
         let mut moves_left = self.copies.len() * 4 + 64;
         while let Some(&(score, from)) = hot.last() {
             moves_left -= 1;
             if moves_left == 0 || self.is_full() {
                 break;
             }
-            let Some(to) = self.relieve(metric, why, band, copies, from, &mut barren, &mut cursor) else {
+            let Some(changed) = self.relieve(metric, why, band, copies, from, &mut search) else {
                 hot.remove(&(score, from));
                 continue;
             };
-            let (old_to, new_from) = (to.1, self.score(metric, from));
-            hot.remove(&(score, from));
-            hot.insert((new_from, from));
-            if hot.remove(&(old_to, to.0)) {
-                hot.insert((self.score(metric, to.0), to.0));
+            for (before, node) in changed {
+                if hot.remove(&(before, node)) {
+                    hot.insert((self.score(metric, node), node));
+                }
             }
         }
     }
 
-    /// Moves something from `from` to a node that has less; returns that node and what its score was.
-    #[allow(clippy::too_many_arguments, reason = "the state of one pass, which nothing outlives")]
+    /// Moves something from `from`, or from a node that is about as full, to a node that has less. Returns both nodes, with the scores
+    /// that they had.
     fn relieve(
         &mut self,
         metric: Metric,
@@ -129,9 +146,8 @@ impl Draft<'_> {
         band: Band,
         copies: Band,
         from: u32,
-        barren: &mut BTreeSet<(u32, u32)>,
-        cursor: &mut [usize],
-    ) -> Option<(u32, u64)> {
+        search: &mut Search,
+    ) -> Option<[(u64, u32); 2]> {
         let mine = self.score(metric, from);
         let coldest = |(zone, rungs): (usize, &BTreeSet<(u64, u32)>)| Some((rungs.first()?.0, zone as u32));
         let mut zones: Vec<(u64, u32)> = self.ladder.iter().enumerate().filter_map(coldest).collect();
@@ -140,7 +156,7 @@ impl Draft<'_> {
             if mine.saturating_sub(least) <= band.inner {
                 return None;
             }
-            if barren.contains(&(from, zone)) {
+            if search.barren.contains(&(from, zone)) {
                 continue;
             }
             let rungs: Vec<(u64, u32)> = self.ladder[zone as usize].iter().take(TARGETS).copied().collect();
@@ -148,20 +164,44 @@ impl Draft<'_> {
                 if to == from || mine.saturating_sub(theirs) <= band.inner {
                     break;
                 }
-                let is_done = match metric {
-                    Metric::Bytes => self.even_bytes(why, copies, from, to, cursor),
-                    _ => self.even_copies(why, from, to, cursor),
-                };
-                if is_done {
-                    return Some((to, theirs));
+                let near = self.pairs_near(metric, band, (from, to), search).into_iter();
+                for ((giver, taker), keeps_peers) in near.map(|pair| (pair, true)).chain([((from, to), false)]) {
+                    let before = [giver, taker].map(|node| (self.score(metric, node), node));
+                    search.keeps_peers = keeps_peers;
+                    let is_done = match metric {
+                        Metric::Bytes => self.even_bytes(why, copies, giver, taker, search),
+                        _ => self.even_copies(why, giver, taker, search),
+                    };
+                    if is_done {
+                        return Some(before);
+                    }
+                    search.apart.extend(keeps_peers.then_some((giver, taker)));
                 }
             }
-            barren.insert((from, zone));
+            search.barren.insert((from, zone));
         }
         None
     }
 
-    fn even_copies(&mut self, why: Why, from: u32, to: u32, cursor: &mut [usize]) -> bool {
+    /// Pairs that are about as uneven as `from` and `to`, and where a move may make no new peers.
+    fn pairs_near(&self, metric: Metric, band: Band, (from, to): (u32, u32), search: &Search) -> Vec<(u32, u32)> {
+        let score = |node: u32| self.score(metric, node);
+        let givers = self
+            .near(to)
+            .into_iter()
+            .filter(|&giver| score(giver) + band.inner > score(from));
+        let takers = self
+            .near(from)
+            .into_iter()
+            .filter(|&taker| score(taker) < score(to) + band.inner);
+        let pairs = givers.map(|giver| (giver, to)).chain(takers.map(|taker| (from, taker)));
+        let is_open = |&(giver, taker): &(u32, u32)| {
+            score(giver) > score(taker) + band.inner && !search.apart.contains(&(giver, taker))
+        };
+        pairs.filter(is_open).take(TARGETS * 4).collect()
+    }
+
+    fn even_copies(&mut self, why: Why, from: u32, to: u32, search: &mut Search) -> bool {
         let (a, b) = (&self.node[from as usize], &self.node[to as usize]);
         // On a small disk one replica can outweigh the difference, and the next plan would move one back.
         if (b.replicas + 1) * a.weight >= a.replicas * b.weight {
@@ -174,13 +214,13 @@ impl Draft<'_> {
             min: 0,
             max: u64::MAX,
         };
-        match self.find(from, to, &wanted, cursor) {
+        match self.find(from, to, &wanted, search) {
             Some(shard) => self.spend(self.bytes_of(shard)) && self.do_move(shard, from, to, why),
             None => false,
         }
     }
 
-    fn even_bytes(&mut self, why: Why, copies: Band, from: u32, to: u32, cursor: &mut [usize]) -> bool {
+    fn even_bytes(&mut self, why: Why, copies: Band, from: u32, to: u32, search: &mut Search) -> bool {
         let (a, b) = (&self.node[from as usize], &self.node[to as usize]);
         let (heavy, light) = (u128::from(a.weight), u128::from(b.weight));
         // What makes both even, by their weights.
@@ -198,7 +238,7 @@ impl Draft<'_> {
                 min: least,
                 max: half * 2,
             };
-            if let Some(shard) = self.find(from, to, &wanted, cursor) {
+            if let Some(shard) = self.find(from, to, &wanted, search) {
                 return self.spend(self.bytes_of(shard)) && self.do_move(shard, from, to, why);
             }
         }
@@ -208,7 +248,7 @@ impl Draft<'_> {
             min: 0,
             max: u64::MAX,
         };
-        let Some(back) = self.find(to, from, &small, cursor) else {
+        let Some(back) = self.find(to, from, &small, search) else {
             return false;
         };
         let small = self.bytes_of(back);
@@ -217,7 +257,7 @@ impl Draft<'_> {
             min: small + least,
             max: small + half * 2,
         };
-        let Some(there) = self.find(from, to, &large, cursor) else {
+        let Some(there) = self.find(from, to, &large, search) else {
             return false;
         };
         if there == back || !self.spend(self.bytes_of(there) + small) {
@@ -232,23 +272,24 @@ impl Draft<'_> {
     }
 
     /// A shard on `from` that may go to `to`, of a size near the ideal.
-    fn find(&self, from: u32, to: u32, wanted: &Wanted, cursor: &mut [usize]) -> Option<usize> {
+    fn find(&self, from: u32, to: u32, wanted: &Wanted, search: &mut Search) -> Option<usize> {
         let held = &self.held[from as usize];
-        let start = cursor[from as usize] % held.len().max(1);
+        let start = search.cursor[from as usize] % held.len().max(1);
         let mut best: Option<(u64, usize)> = None;
         let mut seen = 0;
         for step in 0..held.len() {
             let at = (start + step) % held.len();
             let shard = held[at] as usize;
             let bytes = self.bytes_of(shard);
-            if bytes < wanted.min || bytes >= wanted.max || !self.may_go(shard, from, to) {
+            let adds_peers = search.keeps_peers && self.new_peers(shard, from, to) > 0;
+            if bytes < wanted.min || bytes >= wanted.max || adds_peers || !self.may_go(shard, from, to) {
                 continue;
             }
             let candidate = (bytes.abs_diff(wanted.ideal), shard);
             best = Some(best.map_or(candidate, |best| best.min(candidate)));
             seen += 1;
             if seen == CHOICE {
-                cursor[from as usize] = at + 1;
+                search.cursor[from as usize] = at + 1;
                 break;
             }
         }

@@ -38,6 +38,7 @@ impl Draft<'_> {
         let is_new = self.copies[shard].put(node, true, true);
         debug_assert!(is_new, "room for one more copy was checked");
         self.held[node as usize].push(shard as u32);
+        self.peers.connect(self.copies[shard].nodes());
         self.change(node, |node| {
             node.replicas += 1;
             node.bytes += bytes;

@@ -6,6 +6,7 @@ mod changes;
 mod copies;
 mod hindrance;
 mod nodes;
+mod peers;
 mod refuse;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ pub(super) struct Draft<'v> {
     /// Nodes that may take copies, by zone, emptiest first.
     pub ladder: Vec<BTreeSet<(u64, u32)>>,
     pub metric: Metric,
+    peers: peers::Peers,
     /// Shard numbers and where their copies were lately.
     left: BTreeMap<u32, Vec<u32>>,
     cooling: BTreeSet<u32>,
@@ -83,6 +85,7 @@ impl<'v> Draft<'v> {
                 view.rules.clone()
             },
             held: vec![Vec::new(); node.len()],
+            peers: peers::Peers::new(node.len()),
             ladder: vec![BTreeSet::new(); zones.len()],
             copies: Vec::with_capacity(view.shards.len()),
             lead: Vec::with_capacity(view.shards.len()),
@@ -144,6 +147,9 @@ impl<'v> Draft<'v> {
             if lead != NONE {
                 self.node[lead as usize].leaders += 1;
                 self.node[lead as usize].load += shard.load;
+            }
+            if self.copies.last().is_none_or(|last| last.nodes() != copies.nodes()) {
+                self.peers.connect(copies.nodes());
             }
             self.copies.push(copies);
             self.lead.push(lead);
@@ -344,7 +350,7 @@ impl<'v> Draft<'v> {
         !self.left.is_empty() && self.left.get(&(shard as u32)).is_some_and(|left| left.contains(&node))
     }
 
-    /// Where a new copy goes: the zone with the fewest copies, in it the emptiest node. `leaving` goes away for it.
+    /// Where a new copy goes: the zone with the fewest copies, in it the emptiest node or a [peer](peers). `leaving` goes away for it.
     pub fn choose(&self, shard: usize, leaving: u32, zones_wanted: u32) -> Result<u32, NoTarget> {
         if self.copies[shard].len() == COPIES_MAX {
             return Err(NoTarget::Node);
@@ -369,7 +375,7 @@ impl<'v> Draft<'v> {
         let have = self.zones_of(shard, leaving);
         let enough = |count: u32| have + u32::from(count == 0) >= zones_wanted;
         match (best, full) {
-            (Some((count, _, node)), _) if enough(count) => Ok(node),
+            (Some((count, _, node)), _) if enough(count) => Ok(self.prefer_peer(shard, leaving, node)),
             (_, Some((count, _, node))) if enough(count) => Err(NoTarget::Disk(node)),
             (None, None) => Err(NoTarget::Node),
             _ => Err(NoTarget::Zone),

@@ -1,0 +1,90 @@
+//! Keeps the shards of a large cluster on few sets of nodes, so that a node's Raft peers do not grow with the cluster.
+//!
+//! The sets are not stored. Among nodes that are about equally full, a replica goes to one that already shares shards with the
+//! replicas that stay. A set so takes shards until its nodes are fuller than the hysteresis allows, and only then another one begins.
+use std::collections::BTreeSet;
+
+use super::Draft;
+use isx_protocol::partial_map::SETLESS_NODES_MAX;
+
+/// Bounds the work for one step where the shards lie at random.
+const PEERS_TRIED_MAX: usize = 64;
+
+/// For each node, the nodes that share a shard with it. Empty in a small cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Peers(Vec<BTreeSet<u32>>);
+
+impl Peers {
+    pub(super) fn new(nodes: usize) -> Self {
+        Self(vec![BTreeSet::new(); if nodes > SETLESS_NODES_MAX { nodes } else { 0 }])
+    }
+
+    pub(super) fn connect(&mut self, nodes: &[u32]) {
+        for &node in nodes {
+            if let Some(peers) = self.0.get_mut(node as usize) {
+                peers.extend(nodes.iter().filter(|&&other| other != node));
+            }
+        }
+    }
+
+    fn of(&self, node: u32) -> impl Iterator<Item = u32> {
+        self.0
+            .get(node as usize)
+            .into_iter()
+            .flatten()
+            .copied()
+            .take(PEERS_TRIED_MAX)
+    }
+}
+
+impl Draft<'_> {
+    /// How many nodes would become peers of `to` if it took a replica of the shard in place of `from`.
+    pub fn new_peers(&self, shard: usize, from: u32, to: u32) -> usize {
+        let staying = self.copies[shard].nodes().iter().filter(|&&node| node != from);
+        let known = self.peers.0.get(to as usize);
+        known.map_or(0, |known| staying.filter(|node| !known.contains(node)).count())
+    }
+
+    /// A node that is as good for the zones as `emptiest`, is not much fuller, and makes fewer new peers. Otherwise `emptiest`.
+    pub(super) fn prefer_peer(&self, shard: usize, leaving: u32, emptiest: u32) -> u32 {
+        let crowd = |node: u32| self.in_zone(shard, self.node[node as usize].zone, leaving);
+        let least = self.score(self.metric, emptiest);
+        let fullest = self.score_with_margin(emptiest, least);
+        let copies = &self.copies[shard];
+        let is_fit = |&node: &u32| {
+            self.node[node as usize].is_target
+                && !copies.has(node)
+                && crowd(node) == crowd(emptiest)
+                && self.score(self.metric, node) <= fullest
+                && self.fits(node, self.bytes_of(shard))
+        };
+        let staying = copies.nodes().iter().filter(|&&node| node != leaving);
+        let peers = staying.flat_map(|&node| self.peers.of(node)).filter(is_fit);
+        let rank = |&node: &u32| {
+            (
+                self.new_peers(shard, leaving, node),
+                self.score(self.metric, node),
+                node,
+            )
+        };
+        peers.chain([emptiest]).min_by_key(rank).unwrap_or(emptiest)
+    }
+
+    /// A node's `score` with most of the hysteresis on top, and at least with one more replica.
+    fn score_with_margin(&self, node: u32, score: u64) -> u64 {
+        let replicas = self.node[node as usize].replicas.max(1);
+        score + (score * u64::from(self.view.settings.hysteresis_percent) / 125).max(score / replicas)
+    }
+
+    /// Whether the cluster is large enough for sets.
+    pub fn has_sets(&self) -> bool {
+        !self.peers.0.is_empty()
+    }
+
+    /// The nodes that have a peer in common with this one. Only between those can a replica move without making new peers.
+    pub fn near(&self, node: u32) -> BTreeSet<u32> {
+        let near = self.peers.of(node).flat_map(|peer| self.peers.of(peer));
+        near.filter(|&other| other != node && self.node[other as usize].is_target)
+            .collect()
+    }
+}

@@ -1,0 +1,91 @@
+//! A node's Raft peers do not grow with the cluster.
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::apply::Applier;
+use super::plan::{Goals, Limits, next_steps};
+use super::synthetic::{Synthetic, zone_name};
+use super::view::{ClusterView, Health};
+use isx_protocol::id::NodeId;
+
+const PER_NODE: u32 = 200;
+
+/// Each three nodes in a row are one set.
+fn in_sets(nodes: u32) -> (Synthetic, ClusterView) {
+    let made = Synthetic {
+        nodes,
+        shards: nodes / 3 * PER_NODE,
+        shard_bytes: 0,
+        shard_load: 0,
+        ..Synthetic::default()
+    };
+    let mut view = made.build();
+    for (at, shard) in (0..).zip(&mut view.shards) {
+        for (zone, replica) in (1..).zip(&mut shard.replicas) {
+            replica.node = NodeId(at % u64::from(nodes / 3) * 3 + zone);
+        }
+        shard.leader = Some(shard.replicas[0].node);
+    }
+    (made, view)
+}
+
+/// Plans a few steps at a time, as a running cluster does. Returns each node's replicas and peers.
+fn settle(view: &mut ClusterView) -> BTreeMap<NodeId, (u32, BTreeSet<NodeId>)> {
+    let goals = Goals {
+        replicas: true,
+        ..Goals::needful()
+    };
+    let limits = Limits {
+        copies_per_node: 32,
+        ..Limits::of(view)
+    };
+    for round in 0.. {
+        let (steps, mut applier) = (next_steps(view, &goals, &[], &limits), Applier::new(view));
+        assert!(round < 100 && steps.iter().all(|step| applier.apply(view, step)));
+        if steps.is_empty() {
+            break;
+        }
+    }
+    let mut nodes = BTreeMap::<_, (u32, BTreeSet<_>)>::new();
+    for shard in &view.shards {
+        for replica in &shard.replicas {
+            let (count, peers) = nodes.entry(replica.node).or_default();
+            *count += 1;
+            peers.extend(
+                shard
+                    .replicas
+                    .iter()
+                    .map(|other| other.node)
+                    .filter(|&other| other != replica.node),
+            );
+        }
+    }
+    nodes
+}
+
+fn assert_few_peers(nodes: &BTreeMap<NodeId, (u32, BTreeSet<NodeId>)>) {
+    for (node, (count, peers)) in nodes {
+        assert!(peers.len() <= 48, "{node} has {} peers", peers.len());
+        assert!(
+            count.abs_diff(PER_NODE) <= PER_NODE * 6 / 100,
+            "{node} has {count} replicas"
+        );
+    }
+}
+
+#[test]
+fn a_new_node_is_filled_from_few_sets() {
+    let (made, mut view) = in_sets(240);
+    let new = made.add(&mut view, 1, &zone_name(0))[0];
+    let nodes = settle(&mut view);
+    assert!(nodes.contains_key(&new));
+    assert_few_peers(&nodes);
+}
+
+#[test]
+fn a_lost_node_is_healed_into_few_sets() {
+    let (_, mut view) = in_sets(240);
+    (view.nodes[5].health, view.nodes[5].down_ms) = (Health::Down, u64::MAX);
+    let nodes = settle(&mut view);
+    assert!(!nodes.contains_key(&NodeId(6)));
+    assert_few_peers(&nodes);
+}
