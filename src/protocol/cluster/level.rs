@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::DirectoryStep;
+use crate::backup::{DirectoryStep, ShardStep};
 use crate::commit::Commit;
 use crate::error::{Code, WireError};
 use crate::hello::PROTOCOL_NEWEST;
@@ -148,6 +148,10 @@ impl Request {
             {
                 BACKUP_REPORTS
             }
+            Request::BackupShard {
+                step: ShardStep::HoldAll { .. } | ShardStep::CutAll { .. },
+                ..
+            } => BATCHED_CUTS,
             Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
             Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
                 Order::Finalize { .. } => BASE + 1,

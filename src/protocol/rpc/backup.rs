@@ -17,6 +17,8 @@ use crate::shard_map::ServiceInfo;
 
 /// The longest time for which one request pauses a shard's messages.
 pub const HOLD_MS_MAX: u64 = 30_000;
+/// The most shards in a [`ShardStep::HoldAll`] or a [`ShardStep::CutAll`].
+pub const BATCH_SHARDS_MAX: usize = 1_024;
 /// The most bytes of records in one request. Only a single record may need this many.
 pub const RECORDS_BYTES_MAX: usize = 7 << 20;
 /// The counter in a node's status that gives the time of the last backup, in ms since 1970.
@@ -55,6 +57,17 @@ pub enum ShardStep {
         revision: u64,
         clock: ShardClock,
         floors: Floors,
+    },
+    /// `Hold` for each of these shards. The request goes to the leader of the first, which forwards those that it does not lead.
+    HoldAll {
+        cut: u64,
+        for_ms: u64,
+        shards: Vec<(Position, Epoch)>,
+    },
+    /// `Cut` for each of these shards, in the same way.
+    CutAll {
+        cut: u64,
+        shards: Vec<(Position, Epoch, HoldToken)>,
     },
 }
 
@@ -189,6 +202,10 @@ pub enum BackupResponse {
         entities: u64,
         is_last: bool,
     },
+    /// One for each shard of a `HoldAll`. `None` where the step failed, and should be asked for by itself.
+    AllHeld(Vec<Option<HoldToken>>),
+    /// The same for a `CutAll`.
+    AllCut(Vec<Option<ShardState>>),
 }
 
 impl From<BackupResponse> for Response {
@@ -201,7 +218,9 @@ impl ShardStep {
     /// A viewer can read everything that a backup holds, so it may take one.
     pub(crate) fn role(&self) -> Role {
         match self {
-            Self::Probe | Self::Hold { .. } | Self::Cut { .. } => Role::Viewer,
+            Self::Probe | Self::Hold { .. } | Self::Cut { .. } | Self::HoldAll { .. } | Self::CutAll { .. } => {
+                Role::Viewer
+            }
             Self::Load { .. } | Self::Open { .. } => Role::Admin,
         }
     }

@@ -123,6 +123,9 @@ impl ShardGroup {
                 self.touch(shard);
                 return Ok(Some(BackupResponse::Held(token).into()));
             }
+            (ShardStep::HoldAll { .. } | ShardStep::CutAll { .. }, _) => {
+                return Err(WireError::new(Code::BadRequest, "not a step of one shard"));
+            }
             _ if generation::first_place(*epoch) != generation::origin(replica.history) => {
                 return Err(WireError::new(
                     Code::OpConflict,

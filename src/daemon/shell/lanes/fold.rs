@@ -25,11 +25,11 @@ pub(in crate::shell) fn response(response: &mut Response) {
         Response::Shard(changed) => shard(changed),
         Response::Joined(joined) => joined.seeds.retain(is_host),
         Response::Verified(verified) => verified.copies.iter_mut().for_each(|copy| node(&mut copy.node)),
-        Response::Backup(backup) => {
-            if let BackupResponse::Shard(state) = &mut **backup {
-                node(&mut state.node);
-            }
-        }
+        Response::Backup(backup) => match &mut **backup {
+            BackupResponse::Shard(state) => node(&mut state.node),
+            BackupResponse::AllCut(states) => states.iter_mut().flatten().for_each(|state| node(&mut state.node)),
+            _ => {}
+        },
         Response::Told(told) => {
             if let Told::Audit(entries) = &mut **told {
                 entries.iter_mut().for_each(|entry| node(&mut entry.node));

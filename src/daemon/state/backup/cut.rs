@@ -2,14 +2,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use isx_protocol::backup::{BackupResponse, HOLD_MS_MAX, RestorePhase, ShardState, ShardStep};
+use isx_protocol::backup::{
+    BATCH_SHARDS_MAX, BackupResponse, HOLD_MS_MAX, HoldToken, RestorePhase, ShardState, ShardStep,
+};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::Epoch;
 use isx_protocol::key::Position;
 use isx_protocol::level::BACKUP_FORMAT;
+use isx_protocol::request::Request;
 
 use super::manifest::{Manifest, Shard};
-use super::{Cluster, Survey, answer, in_rounds, interrupted, shard_state, shard_step, survey, unexpected};
+use super::{Cluster, Survey, answer, in_rounds, interrupted, shard_step, survey, unexpected};
 
 /// Returns a manifest without id, cluster and chunks, and the nodes that keep the views. The caller must release the cut, also after
 /// an error. Each further `attempt` allows the holds more time.
@@ -27,23 +30,11 @@ pub async fn take(cluster: &impl Cluster, cut: u64, attempt: u32) -> Result<(Man
     }
     let shards = find_shards(cluster, &before).await?;
     let for_ms = ((2_000 + 2 * shards.len() as u64) * u64::from(attempt.max(1))).min(HOLD_MS_MAX);
-    let limit = Some(Duration::from_millis(for_ms / 2));
-    let step = |shard: &ShardState, step| shard_step(&shard.range.start, shard.epoch, step);
+    let limit = Duration::from_millis(for_ms / 2);
+    let batches = batches(&shards);
 
-    let holds = shards.iter().map(|shard| step(shard, ShardStep::Hold { cut, for_ms }));
-    let mut cuts = Vec::new();
-    for (shard, held) in shards.iter().zip(cluster.ask_all(holds.collect(), limit).await) {
-        let BackupResponse::Held(token) = answer(held)? else {
-            return Err(unexpected());
-        };
-        cuts.push(step(shard, ShardStep::Cut { cut, token }));
-    }
-    let shards = cluster
-        .ask_all(cuts, limit)
-        .await
-        .into_iter()
-        .map(shard_state)
-        .collect::<Result<Vec<_>, _>>()?;
+    let tokens = hold(cluster, &shards, &batches, (cut, for_ms), limit).await?;
+    let shards = cut_held(cluster, &shards, &batches, (cut, &tokens), limit).await?;
 
     let (catalog, after) = (before.catalog, survey(cluster).await?.catalog);
     catalog
@@ -61,6 +52,100 @@ pub async fn take(cluster: &impl Cluster, cut: u64, attempt: u32) -> Result<(Man
         ..Manifest::default()
     };
     Ok((manifest, shards))
+}
+
+/// The numbers of the shards that share a request. A node that leads only one shard gets no batch.
+fn batches(shards: &[ShardState]) -> Vec<Vec<usize>> {
+    let mut by_node = BTreeMap::<_, Vec<_>>::new();
+    for (at, shard) in shards.iter().enumerate() {
+        by_node.entry(shard.node).or_default().push(at);
+    }
+    let chunks = by_node.values().flat_map(|led| led.chunks(BATCH_SHARDS_MAX));
+    chunks.filter(|chunk| chunk.len() > 1).map(<[_]>::to_vec).collect()
+}
+
+fn step_of(shard: &ShardState, step: ShardStep) -> Request {
+    shard_step(&shard.range.start, shard.epoch, step)
+}
+
+async fn hold(
+    cluster: &impl Cluster,
+    shards: &[ShardState],
+    batches: &[Vec<usize>],
+    (cut, for_ms): (u64, u64),
+    limit: Duration,
+) -> Result<Vec<HoldToken>, WireError> {
+    let batch = |batch: &[usize]| {
+        let named = batch
+            .iter()
+            .map(|&at| (shards[at].range.start.clone(), shards[at].epoch));
+        let shards = named.collect();
+        ShardStep::HoldAll { cut, for_ms, shards }
+    };
+    let read = |response| match response {
+        BackupResponse::Held(token) => vec![Some(token)],
+        BackupResponse::AllHeld(tokens) => tokens,
+        _ => Vec::new(),
+    };
+    let single = |_| ShardStep::Hold { cut, for_ms };
+    ask_each(cluster, shards, batches, (batch, single), read, limit).await
+}
+
+async fn cut_held(
+    cluster: &impl Cluster,
+    shards: &[ShardState],
+    batches: &[Vec<usize>],
+    (cut, tokens): (u64, &[HoldToken]),
+    limit: Duration,
+) -> Result<Vec<ShardState>, WireError> {
+    let batch = |batch: &[usize]| {
+        let named = batch
+            .iter()
+            .map(|&at| (shards[at].range.start.clone(), shards[at].epoch, tokens[at]));
+        let shards = named.collect();
+        ShardStep::CutAll { cut, shards }
+    };
+    let read = |response| match response {
+        BackupResponse::Shard(state) => vec![Some(state)],
+        BackupResponse::AllCut(states) => states,
+        _ => Vec::new(),
+    };
+    let single = |at: usize| ShardStep::Cut { cut, token: tokens[at] };
+    ask_each(cluster, shards, batches, (batch, single), read, limit).await
+}
+
+/// Takes one step at every shard: in batches first, and then singly for the shards that are left. That covers a cluster below
+/// feature level 3, which refuses the batches, and it gives a shard that fails its own error.
+async fn ask_each<T>(
+    cluster: &impl Cluster,
+    shards: &[ShardState],
+    batches: &[Vec<usize>],
+    (batch_step, single_step): (impl Fn(&[usize]) -> ShardStep, impl Fn(usize) -> ShardStep),
+    read: impl Fn(BackupResponse) -> Vec<Option<T>>,
+    limit: Duration,
+) -> Result<Vec<T>, WireError> {
+    let mut results = Vec::from_iter(shards.iter().map(|_| None));
+    if !batches.is_empty() {
+        let requests = batches
+            .iter()
+            .map(|batch| step_of(&shards[batch[0]], batch_step(batch)));
+        for (batch, response) in batches
+            .iter()
+            .zip(cluster.ask_all(requests.collect(), Some(limit)).await)
+        {
+            for (&at, result) in batch.iter().zip(answer(response).map_or(Vec::new(), &read)) {
+                results[at] = result;
+            }
+        }
+    }
+    let left = Vec::from_iter((0..shards.len()).filter(|&at| results[at].is_none()));
+    if !left.is_empty() {
+        let requests = left.iter().map(|&at| step_of(&shards[at], single_step(at)));
+        for (&at, response) in left.iter().zip(cluster.ask_all(requests.collect(), Some(limit)).await) {
+            results[at] = read(answer(response)?).pop().flatten();
+        }
+    }
+    results.into_iter().collect::<Option<_>>().ok_or_else(unexpected)
 }
 
 /// Asks the shards for their ranges, because the directory's map lags. Afterwards each is awake and has a leader.

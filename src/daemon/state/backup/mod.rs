@@ -25,6 +25,8 @@ use self::manifest::Catalog;
 
 /// How many shards one round wakes or opens.
 const SHARDS_PER_ROUND: usize = 256;
+/// More shards than that many rounds would take are on many nodes, which can wake more of them at once.
+const ROUNDS_MAX: usize = 64;
 
 /// A connection to a cluster.
 #[allow(async_fn_in_trait, reason = "both drivers have one thread")]
@@ -94,7 +96,7 @@ fn shard_state(result: Result<Response, WireError>) -> Result<ShardState, WireEr
 
 async fn in_rounds(cluster: &impl Cluster, requests: Vec<Request>) -> Result<Vec<ShardState>, WireError> {
     let mut states = Vec::new();
-    for round in requests.chunks(SHARDS_PER_ROUND) {
+    for round in requests.chunks(SHARDS_PER_ROUND.max(requests.len() / ROUNDS_MAX)) {
         for result in cluster.ask_all(round.to_vec(), None).await {
             states.push(shard_state(result)?);
         }
