@@ -53,6 +53,13 @@ pub enum Waiter {
         /// The last entry in it.
         number: u64,
     },
+    /// A request for many shards of a backup.
+    BackupBatch {
+        /// This node's name for the request.
+        number: u64,
+        /// Which of its shards.
+        slot: usize,
+    },
     /// No caller: the node's own request.
     Own,
 }

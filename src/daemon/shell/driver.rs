@@ -471,6 +471,12 @@ impl Driver {
             );
             return self.answer(session.id, tag, Response::Error(error), None, bytes);
         }
+        if session.translator.is_some() && request == Request::Map && self.node.has_partial_map() {
+            // A client of protocol 1 needs all shards in one answer.
+            request = Request::MapFrom {
+                from: Default::default(),
+            };
+        }
         if let Some(translator) = &session.translator
             && let Some(response) = translator.before_core(session.principal.role, tag, &mut request, self.node.map())
         {

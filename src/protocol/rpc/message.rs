@@ -142,6 +142,15 @@ pub enum Message {
     /// To the directory's leader, with each report of a host that has or wants several lanes.
     #[doc(hidden)]
     Lanes(Box<crate::lanes::HostLanes>),
+    /// Takes the place of `Map` in a large cluster, and has only what concerns the receiver.
+    #[doc(hidden)]
+    MapUpdate(Box<crate::partial_map::MapUpdate>),
+    /// To a node with a replica of the directory.
+    #[doc(hidden)]
+    Lookup(Box<crate::partial_map::Lookup>),
+    /// From a node of a large cluster's directory: a few of the nodes whose workers pull for each handler.
+    #[doc(hidden)]
+    WorkersAt(Vec<(crate::inbox::HandlerName, Vec<NodeId>)>),
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

@@ -123,6 +123,26 @@ impl QuotaControl {
         active.map(|(user, bucket)| (user.clone(), bucket.demand)).collect()
     }
 
+    /// The demand of this node and all its peers, in the order of the users.
+    pub(crate) fn total_demand(&self) -> Vec<u32> {
+        let total = |bucket: &Bucket| {
+            bucket
+                .peers
+                .values()
+                .fold(bucket.demand, |sum, &(_, demand)| sum.saturating_add(demand))
+        };
+        self.users.values().map(total).collect()
+    }
+
+    /// That `total` without the part of one peer.
+    pub(crate) fn demand_without(&self, total: &[u32], peer: NodeId) -> Vec<(String, u32)> {
+        let others = |((user, bucket), total): ((&String, &Bucket), &u32)| {
+            let others = total.saturating_sub(bucket.peers.get(&peer).map_or(0, |&(_, demand)| demand));
+            (others > 0).then(|| (user.clone(), others))
+        };
+        self.users.iter().zip(total).filter_map(others).collect()
+    }
+
     pub(crate) fn learn_demand(&mut self, peer: NodeId, demand: &[(String, u32)], now: Time) {
         for (user, per_second) in demand {
             if let Some(bucket) = self.users.get_mut(user) {

@@ -7,9 +7,12 @@ use crate::turn::Turn;
 use isx_protocol::access_list::AccessList;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::message::{Message, Report};
+use isx_protocol::partial_map::{Extent, MapUpdate};
 use isx_protocol::reclaim::Retention;
 use isx_protocol::shard_map::{MapView, ShardDescriptor, ShardMap};
 use isx_state::directory::Directory;
+use isx_state::directory::changes::is_large;
+use isx_state::knobs;
 use isx_state::limits::MESH_NODES_MAX;
 use isx_state::time::{Span, Time};
 
@@ -25,6 +28,8 @@ pub(crate) struct Registry {
     doubt: Option<(Time, usize)>,
     /// Up to which shard the last report told what is led here.
     told_up_to: ShardId,
+    /// Set while the node's map is partial: the version up to which it has all shards.
+    whole_until: Option<u64>,
 }
 
 impl Registry {
@@ -42,11 +47,73 @@ impl Registry {
 
     /// Learns from the directory's rows, where they are here. Returns the shards that are new.
     pub(crate) fn read(&mut self, directory: &Directory, map: &mut ShardMap) -> Vec<ShardDescriptor> {
-        let view = directory.view_since(self.told.version, map.schema_revision());
+        let since = self.whole_until.unwrap_or(self.told.version);
+        let view = match is_large(&directory.map) && since > 0 {
+            true => directory.changes_since(since, map.schema_revision()),
+            false => directory.view_since(since, map.schema_revision()),
+        };
+        // Updates may have run ahead of the rows.
+        self.whole_until = self
+            .whole_until
+            .and((view.version < self.told.version).then_some(view.version));
         self.learn_epochs(&view);
         self.told.learn(&view);
+        map.index_by_node();
         map.learn(&view);
         view.shards
+    }
+
+    pub(crate) fn is_partial(&self) -> bool {
+        self.whole_until.is_some()
+    }
+
+    /// Whether the directory's rows have shards that a partial map lacks, or show that it lacks none.
+    pub(crate) fn is_behind(&self, directory: &Directory) -> bool {
+        let version = directory.map.version;
+        self.whole_until
+            .is_some_and(|whole| whole < version || version >= self.told.version)
+    }
+
+    /// Whether an update fits what this node has. An older one could list a replica again whose removal no later update repeats.
+    pub(crate) fn accepts(&self, update: &MapUpdate) -> bool {
+        let has_gap = matches!(update.extent, Extent::Since(version) if version > self.told.version);
+        !has_gap && update.view.version >= self.told.version
+    }
+
+    /// Learns an update that it [accepts](Registry::accepts), from a holder of the directory.
+    pub(crate) fn learn_update(&mut self, update: &MapUpdate, has_rows: bool, map: &mut ShardMap) {
+        let view = &update.view;
+        if update.extent == Extent::Answer {
+            self.learn_epochs(view);
+            self.told.learn_shards(view);
+            return map.learn_shards(view);
+        }
+        if !has_rows {
+            self.whole_until.get_or_insert(self.told.version);
+            // What is forgotten here is looked up again, if this node has a replica of it.
+            if update.extent == Extent::All && view.from.is_none() {
+                self.whole_until = Some(0);
+                self.told.retain(|shard| shard.id == DIRECTORY_SHARD);
+            }
+            let changed = view
+                .shards
+                .iter()
+                .map(|shard| shard.id)
+                .chain(update.unlisted.iter().copied());
+            for shard in changed.filter(|&shard| shard != DIRECTORY_SHARD) {
+                self.told.forget_shard(shard);
+            }
+        }
+        self.learn(view, has_rows, map);
+    }
+
+    /// Forgets the shards of other nodes, once they outnumber the `own` ones. The caller may then do the same with its map.
+    pub(crate) fn trim(&mut self, own: usize, is_own: impl Fn(&ShardDescriptor) -> bool) {
+        self.whole_until = Some(0);
+        if self.epochs.len() > 2 * own + knobs::node_changes_max() {
+            self.told.retain(is_own);
+            self.epochs.retain(|&shard, _| self.told.shard(shard).is_some());
+        }
     }
 
     /// Learns from a holder of the directory. `has_rows`: this node reads the directory's rows, and they say who is a member.
@@ -151,34 +218,50 @@ impl Registry {
 
     /// A report comes to a node that does not lead the directory. Its sender may have just started, and know the members of
     /// long ago. The directory may be with none of them by now, so that it would tell its leader nothing and hear nothing from
-    /// there.
+    /// there. In a large cluster it learns only the members and where the directory is.
     pub(crate) fn greet(
         &self,
-        report: &Report,
+        (report, is_large): (&Report, bool),
         map: &ShardMap,
         access: &AccessList,
         retention: &Retention,
         turn: &mut Turn,
     ) {
         if report.map_version == 0 && self.told.version > 0 {
-            let mut view = self.told.view();
+            let mut view = if is_large { self.told.head() } else { self.told.view() };
             view.schemas = map.schemas_since(report.schema_revision);
-            tell(report.node, with_leaders(view, map), access, retention, turn);
+            tell(report.node, view, map, access, retention, turn);
         }
     }
 }
 
-/// A node of a large cluster gets reports only from its neighbours, so it would not learn the other leaders.
+/// Adds the leaders of the view's shards.
 pub(crate) fn with_leaders(mut view: MapView, map: &ShardMap) -> MapView {
-    if map.nodes.len() > MESH_NODES_MAX {
-        let leader = |shard: &ShardDescriptor| map.leader(shard.id).map(|(term, node)| (shard.id, term, node));
-        view.leaders = view.shards.iter().filter_map(leader).collect();
-    }
+    let leader = |shard: &ShardDescriptor| map.leader(shard.id).map(|(term, node)| (shard.id, term, node));
+    view.leaders = view.shards.iter().filter_map(leader).collect();
     view
 }
 
+/// Sends a node of a large cluster its update.
+pub(crate) fn tell_update(to: NodeId, mut update: MapUpdate, map: &ShardMap, turn: &mut Turn) {
+    for view in with_leaders(std::mem::take(&mut update.view), map).parts() {
+        turn.send(to, Message::MapUpdate(Box::new(MapUpdate { view, ..update.clone() })));
+    }
+}
+
 /// Sends a node this much of the map.
-pub(crate) fn tell(to: NodeId, view: MapView, access: &AccessList, retention: &Retention, turn: &mut Turn) {
+pub(crate) fn tell(
+    to: NodeId,
+    mut view: MapView,
+    map: &ShardMap,
+    access: &AccessList,
+    retention: &Retention,
+    turn: &mut Turn,
+) {
+    // A node that gets reports only from its neighbours would not learn the other leaders.
+    if map.nodes.len() > MESH_NODES_MAX {
+        view = with_leaders(view, map);
+    }
     for part in view.parts() {
         match access.version.max(retention.version) {
             0 => turn.send(to, Message::Map(part)),

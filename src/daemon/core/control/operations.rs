@@ -22,6 +22,7 @@ impl Control {
     /// Now and then, where this node leads the directory: a round of the conductor.
     pub(crate) fn conduct(&mut self, group: &mut ShardGroup, state: &mut dyn State, effects: &mut Effects) {
         self.collect_answers(group);
+        group.complete_map();
         let now = group.clock.now;
         if !group.config.conducts || !group.shards.lead_directory() {
             for waiting in self.conductor.resign() {
@@ -163,6 +164,7 @@ impl Control {
 
     /// Judges a few confirmed requests of operators.
     pub(crate) fn ask_confirmed(&mut self, group: &mut ShardGroup, state: &mut dyn State, effects: &mut Effects) {
+        group.complete_map();
         for _ in 0..CONFIRMED_PER_TURN {
             match group
                 .requests

@@ -22,7 +22,15 @@ impl Control {
         if status.is_none() && shards.is_empty() && demand.is_empty() {
             return;
         }
-        for node in group.cluster.peers.audience(group.config.node, &group.cluster.map) {
+        // In a large cluster the directory's leader adds up the demand, and tells each node that of all others.
+        let (has_relays, leads) = (group.has_relays(), group.shards.lead_directory());
+        let total = (has_relays && leads).then(|| group.cluster.quotas.total_demand());
+        for node in group.audience() {
+            let demand = match &total {
+                Some(total) => group.cluster.quotas.demand_without(total, node),
+                None if has_relays && directory != Some(node) => Vec::new(),
+                None => demand.clone(),
+            };
             let shards = if directory == Some(node) {
                 shards.clone()
             } else {
@@ -30,7 +38,6 @@ impl Control {
             };
             let mut turn = turn!(group, effects);
             if !shards.is_empty() || !demand.is_empty() {
-                let demand = demand.clone();
                 turn.send(node, Message::Usage(Box::new(Usage { shards, demand })));
             }
             if let Some(status) = &status {

@@ -11,7 +11,7 @@ use isx_state::command::Command;
 use isx_state::directory::{Directory, DirectoryCommand};
 use isx_state::time::{Span, Time};
 
-use crate::cluster::registry::{tell, with_leaders};
+use crate::cluster::registry::{tell, tell_update};
 
 #[derive(Debug, Default)]
 pub(crate) struct Registrar {
@@ -56,15 +56,14 @@ impl Registrar {
         shards: &mut Shards,
         turn: &mut Turn,
     ) {
-        if directory.map.version > report.map_version {
-            let view = directory.view_since(report.map_version, report.schema_revision);
-            tell(
-                report.node,
-                with_leaders(view, map),
-                &directory.access,
-                &directory.retention,
-                turn,
-            );
+        let (node, version, revision) = (report.node, report.map_version, report.schema_revision);
+        if directory.map.version > version {
+            if directory.has_partial_maps() {
+                tell_update(node, directory.update_for(node, version, revision), map, turn);
+            } else {
+                let view = directory.view_since(version, revision);
+                tell(node, view, map, &directory.access, &directory.retention, turn);
+            }
         }
         if let Some(known) = directory.map.nodes.get(&report.node) {
             let mut info = known.clone();

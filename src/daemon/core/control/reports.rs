@@ -2,29 +2,65 @@
 use std::collections::BTreeSet;
 
 use super::Control;
+use crate::cluster::registry::tell_update;
 use crate::effect::Effects;
 use crate::group::ShardGroup;
 use crate::group::integrity::blocked;
 use crate::replica::Replica;
 use crate::turn::turn;
 use isx_protocol::access_list::AccessList;
-use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
+use isx_protocol::level;
 use isx_protocol::message::{Message, Report};
+use isx_protocol::partial_map::MapUpdate;
 use isx_protocol::reclaim::Retention;
-use isx_protocol::shard_map::MapView;
+use isx_protocol::shard_map::{MapView, ShardMap};
 use isx_state::limits::MESH_NODES_MAX;
+use isx_state::time::{Span, Time};
 
 /// Shards that one report names in turn.
 const LED_PER_REPORT: usize = 256;
+/// The same with [very many nodes](has_short_reports).
+const LED_PER_SHORT_REPORT: usize = 32;
+/// With such reports, a shard whose load is still unknown after this long has no leader.
+pub(super) const LOADS_WITHIN: Span = Span::secs(120);
 /// Most changes of leaders that one report relays. Nodes learn the others from the answers to their requests.
 const NEW_LEADERS_MAX: usize = 1_024;
+
+/// Whether full reports would fill the core of each of the directory's nodes, which get those of all members. The directory then
+/// learns a load within half a minute, and not within a second.
+pub(super) fn has_short_reports(map: &ShardMap) -> bool {
+    map.nodes.len() > 128
+}
+
+/// The directory sees for itself which nodes are down.
+fn has_lagging_follower(leader: &Replica, alive: &BTreeSet<NodeId>, now: Time) -> bool {
+    let is_alive = |&id: &ReplicaId| {
+        leader
+            .shard
+            .replica(id)
+            .is_some_and(|follower| alive.contains(&follower.node))
+    };
+    leader
+        .load(alive, now)
+        .is_some_and(|load| load.behind.iter().any(is_alive))
+}
 
 impl Control {
     /// Tells the others how this node is. Of the shards that it leads a report names only some, in turn: there may be
     /// thousands, and hardly any has changed.
     pub(crate) fn report(&mut self, group: &mut ShardGroup, effects: &mut Effects) {
         group.renew_links();
-        let named = group.shards.next_led(LED_PER_REPORT, &mut group.cluster.registry);
+        let is_short = has_short_reports(&group.cluster.map);
+        let count = if is_short { LED_PER_SHORT_REPORT } else { LED_PER_REPORT };
+        // Whether a node may stop depends on the replicas that lag.
+        let alive = is_short.then(|| group.cluster.peers.alive(group.clock.now));
+        let is_urgent = |replica: &Replica| {
+            alive
+                .as_ref()
+                .is_none_or(|alive| has_lagging_follower(replica, alive, group.clock.now))
+        };
+        let named = group.shards.next_led(count, is_urgent, &mut group.cluster.registry);
         group.plan_cleanups(&named);
         let report = self.own_report(group, &named);
         let directory = group.shards.replicas.get(&DIRECTORY_SHARD).and_then(Replica::leader);
@@ -38,7 +74,7 @@ impl Control {
         }
         self.report_usage(group, directory, effects);
         self.report_lanes(group, directory, effects);
-        let tells_all = group.cluster.peers.tells_all_loads(directory);
+        let tells_all = group.cluster.peers.tells_all_loads(directory) && !is_short;
         let (now, peers) = (group.clock.now, &group.cluster.peers);
         let voucher = group
             .cluster
@@ -65,7 +101,7 @@ impl Control {
             }
             let mut turn = turn!(group, effects);
             let progress = group.cluster.levels.progress();
-            if progress.target.min(group.cluster.levels.of_peer(node)) > isx_protocol::level::BASE {
+            if progress.target.min(group.cluster.levels.of_peer(node)) > level::BASE {
                 turn.send(node, Message::Level(progress));
             }
             turn.send(node, Message::Report(report));
@@ -112,14 +148,18 @@ impl Control {
 
     /// `Message::Report`: each part takes what it is for.
     pub(crate) fn reported(&mut self, group: &mut ShardGroup, from: NodeId, report: &Report, effects: &mut Effects) {
-        let relays = group.shards.lead_directory() && group.cluster.map.nodes.len() > MESH_NODES_MAX;
+        let (is_large, is_partial) = (group.is_large_cluster(), group.has_partial_map());
+        let relays = group.shards.lead_directory() && group.cluster.map.nodes.len() > MESH_NODES_MAX && !is_large;
+        for shard in &report.news {
+            group.cluster.map.learn_shard(shard);
+        }
         for &(shard, term) in &report.leads {
+            if is_partial && shard != DIRECTORY_SHARD && group.cluster.map.shard(shard).is_none() {
+                continue;
+            }
             if group.cluster.map.learn_leader(shard, term, from) && relays && self.new_leaders.len() < NEW_LEADERS_MAX {
                 self.new_leaders.push((shard, term, from));
             }
-        }
-        for shard in &report.news {
-            group.cluster.map.learn_shard(shard);
         }
         if group.cluster.peers.reported(from, report, group.clock.now) {
             group.requests.wake_waiting();
@@ -132,8 +172,19 @@ impl Control {
         }
         let turn = &mut turn!(group, effects);
         if !group.shards.lead_directory() {
+            // A node that starts must be able to serve while the directory has no leader.
+            let directory = group
+                .cluster
+                .directory
+                .as_ref()
+                .filter(|_| group.shards.own_directory().is_some());
+            if let Some(directory) =
+                directory.filter(|directory| report.map_version == 0 && directory.has_partial_maps())
+            {
+                return tell_update(from, directory.update_for(from, 0, 0), &group.cluster.map, turn);
+            }
             return group.cluster.registry.greet(
-                report,
+                (report, is_large),
                 &group.cluster.map,
                 group.cluster.access.list(),
                 &group.cleanups.retention,
@@ -158,23 +209,56 @@ impl Control {
         retention: &Retention,
         effects: &mut Effects,
     ) {
-        let (shards, peers, turn) = (&group.shards, &group.cluster.peers, &turn!(group, effects));
-        if view.version == 0
-            || !group
+        if let Some(has_rows) = believe(group, from, view, effects) {
+            group.cluster.access.learn(access);
+            group.cleanups.learn(retention);
+            group.cluster.registry.learn(view, has_rows, &mut group.cluster.map);
+            group.note_births(&view.shards);
+        }
+    }
+
+    /// `Message::MapUpdate`, which is trusted like a `Message::Map`.
+    pub(crate) fn update_heard(
+        &mut self,
+        group: &mut ShardGroup,
+        from: NodeId,
+        update: &MapUpdate,
+        effects: &mut Effects,
+    ) {
+        if !group.cluster.registry.accepts(update) {
+            return;
+        }
+        if let Some(has_rows) = believe(group, from, &update.view, effects) {
+            // Otherwise a new node would dial all members until a report brings the level.
+            group.learn_level(level::PARTIAL_MAPS);
+            group.cluster.access.learn(&update.access);
+            group.cleanups.learn(&update.retention);
+            group
                 .cluster
                 .registry
-                .believes(from, shards.own_directory(), peers, &group.cluster.life, turn)
-        {
-            return group.cluster.map.learn_shards(view);
+                .learn_update(update, has_rows, &mut group.cluster.map);
+            group.note_births(&update.view.shards);
         }
-        if group.cluster.registry.directory_shard(shards.own_directory()).is_none() {
-            // Before this life ends it must be on disk who is believed in the next.
-            group.checkpoint.hurry();
-        }
-        let has_rows = group.cluster.directory.is_some() && shards.follow_directory();
-        group.cluster.access.learn(access);
-        group.cleanups.learn(retention);
-        group.cluster.registry.learn(view, has_rows, &mut group.cluster.map);
-        group.note_births(&view.shards);
     }
+}
+
+/// `None` if the view does not count as the directory's word, and then only its routes are learnt. Otherwise whether this node reads
+/// the directory's rows itself.
+fn believe(group: &mut ShardGroup, from: NodeId, view: &MapView, effects: &mut Effects) -> Option<bool> {
+    let (shards, cluster, turn) = (&group.shards, &group.cluster, &turn!(group, effects));
+    let own = shards.own_directory();
+    if view.version == 0
+        || !cluster
+            .registry
+            .believes(from, own, &cluster.peers, &cluster.life, turn)
+    {
+        group.cluster.map.learn_shards(view);
+        group.routes_arrived();
+        return None;
+    }
+    if cluster.registry.directory_shard(own).is_none() {
+        // Before this life ends it must be on disk who is believed in the next.
+        group.checkpoint.hurry();
+    }
+    Some(cluster.directory.is_some() && shards.follow_directory())
 }

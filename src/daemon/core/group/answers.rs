@@ -41,12 +41,12 @@ impl ShardGroup {
         self.requests
             .answer(waiting, response, hint, valid_until, &mut turn!(self, effects));
         while let Some((waiter, response)) = self.requests.next_inside() {
-            self.answered_inside(waiter, response);
+            self.answered_inside(waiter, response, effects);
         }
     }
 
     /// What a part of this node asked for is answered.
-    fn answered_inside(&mut self, waiter: Waiter, response: Response) {
+    fn answered_inside(&mut self, waiter: Waiter, response: Response, effects: &mut Effects) {
         match waiter {
             Waiter::Conductor { token } => self.conductor_answers.push((token, response)),
             Waiter::Unseal { shard, token } => self.shards.seals.answered(shard, token, response),
@@ -62,6 +62,11 @@ impl ShardGroup {
                     .batch_back(id, receipts, failed, &mut self.cluster.map, self.clock.now);
             }
             Waiter::Audit { number } => self.requests.trail.reported(number, &response),
+            Waiter::BackupBatch { number, slot } => {
+                if let Some((waiting, response)) = self.backups.batches.answered(number, slot, response) {
+                    self.reply(waiting, response, None, None, effects);
+                }
+            }
             Waiter::Client { .. } | Waiter::Peer { .. } | Waiter::Own => {}
         }
     }
@@ -112,6 +117,9 @@ impl ShardGroup {
         }
         for waiting in unknown {
             self.reply(waiting, outcome_unknown(waiting.id), None, None, effects);
+        }
+        for (waiting, response) in self.backups.batches.take_overdue(now) {
+            self.reply(waiting, response, None, None, effects);
         }
         self.shards.stash.retain(|(since, _, _)| now.since(*since) < STASH_FOR);
     }

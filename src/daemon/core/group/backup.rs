@@ -21,6 +21,7 @@ use isx_state::time::{Span, Time};
 #[derive(Default)]
 pub(crate) struct Backups {
     held: BTreeSet<ShardId>,
+    pub(super) batches: super::backup_batches::BackupBatches,
     /// Probes and cuts for which a majority has confirmed the leader.
     pub(crate) confirmed: Vec<(ShardId, Read)>,
     /// Each pause of messages moves this into the future, by [`PAUSE_COST`] times its length.

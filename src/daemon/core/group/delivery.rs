@@ -57,7 +57,10 @@ impl ShardGroup {
             let place = router.whereabouts(&pair.1);
             (pair, place)
         });
-        let placed = placed.collect();
+        let placed = Vec::from_iter(placed);
+        for ((_, to), _) in placed.iter().filter(|(_, place)| place.is_none()) {
+            self.look_up(to);
+        }
         self.messages.send(shard, placed, state, &mut turn!(self, effects))
     }
 
@@ -88,6 +91,7 @@ impl ShardGroup {
             // It is told where to go instead, if this node knows.
             let receipts = parcels.iter().map(|parcel| (parcel.slot, elsewhere(&parcel.to)));
             let receipts = Response::Receipts(receipts.collect());
+            parcels.iter().for_each(|parcel| self.look_up(&parcel.to));
             self.reply(waiting, receipts, None, None, effects);
             return Ok(());
         };

@@ -22,6 +22,17 @@ impl ShardGroup {
         self.note_births(&news);
     }
 
+    /// A replica of the directory that has had no leader for a while may have left its node with a partial map, on which nothing may be
+    /// planned. This completes it from the rows.
+    pub(crate) fn complete_map(&mut self) {
+        let is_due =
+            |directory: &mut Directory| self.cluster.registry.is_behind(directory) && self.shards.follow_directory();
+        if let Some(directory) = self.cluster.directory.take_if(is_due) {
+            self.learn_directory(&directory);
+            self.cluster.directory = Some(directory);
+        }
+    }
+
     /// Reads the directory's rows, where a replica of it is here. One with a damaged row is written off.
     pub(crate) fn load_directory(&mut self, state: &dyn State, effects: &mut Effects) -> Result<(), StateError> {
         let is_whole = |replica: &Replica| !replica.is_written_off();
@@ -83,7 +94,7 @@ impl ShardGroup {
     }
 
     /// The directory has recorded this level.
-    pub(super) fn learn_level(&mut self, level: u32) {
+    pub(crate) fn learn_level(&mut self, level: u32) {
         if self.cluster.levels.activate(level) {
             self.shards.review_levels();
             self.cluster.clockwork.report_at_once();

@@ -48,6 +48,7 @@ impl ShardGroup {
             shards: Shards::default(),
             commit_indexes: Default::default(),
             raft_peers: Default::default(),
+            lookups: Default::default(),
             requests: Requests::new(next_forward),
             integrity: Integrity::new(now),
             recovery: Recovery::load(names.u64(..), state)?,

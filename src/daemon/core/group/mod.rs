@@ -20,6 +20,7 @@ mod accepted_loss;
 mod answers;
 mod apply;
 mod backup;
+mod backup_batches;
 mod cleanup;
 mod consequences;
 mod damage;
@@ -27,6 +28,7 @@ mod delivery;
 mod directory;
 mod leases;
 mod lifecycle;
+mod lookups;
 mod neighbours;
 mod peers;
 mod periodic;
@@ -64,6 +66,7 @@ pub(crate) struct ShardGroup {
     pub(crate) shards: Shards,
     commit_indexes: commit_indexes::CommitIndexes,
     raft_peers: neighbours::RaftPeers,
+    lookups: lookups::Lookups,
     pub(crate) requests: Requests,
     pub(crate) integrity: Integrity,
     pub(crate) recovery: Recovery,

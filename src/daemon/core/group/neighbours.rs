@@ -7,7 +7,7 @@ use super::shards::watch::Cursor;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::level;
 use isx_protocol::shard_map::{NodeInfo, ShardMap};
-use isx_state::limits::MESH_NODES_MAX;
+use isx_state::limits::{MESH_NODES_MAX, WHOLE_MAP_NODES_MAX};
 use isx_state::time::Span;
 
 /// A node that misses the directory or a signer tries other members for this long each.
@@ -52,13 +52,35 @@ impl ShardGroup {
         peers.renew_links(neighbours, &in_use.unwrap_or_default(), self.clock.now);
     }
 
+    /// Whether news for all nodes goes through the directory's nodes, which are connected to all of them anyway.
+    pub(crate) fn has_relays(&self) -> bool {
+        self.cluster.map.nodes.len() > MESH_NODES_MAX && self.is_large_cluster()
+    }
+
+    /// The peers that this node itself tells such news.
+    pub(crate) fn audience(&self) -> Vec<NodeId> {
+        match self.cluster.peers.links.neighbours().filter(|_| self.has_relays()) {
+            Some(neighbours) => neighbours.iter().copied().collect(),
+            None => self.cluster.peers.audience(self.config.node, &self.cluster.map),
+        }
+    }
+
     /// `None` stands for all members.
     fn neighbours(&mut self) -> Option<BTreeSet<NodeId>> {
         let (map, peers) = (&self.cluster.map, &self.cluster.peers);
         let members = || map.nodes.values().filter(|info| info.membership.is_member());
+        // So many founders would be a full mesh for the seconds until they hear of the cluster's level.
+        let levels = &self.cluster.levels;
+        let is_founding =
+            self.cluster.life.is_first() && map.version == 0 && self.config.founders.len() > WHOLE_MAP_NODES_MAX;
+        let level = if is_founding {
+            levels.for_new_cluster()
+        } else {
+            levels.progress().target
+        };
         // The directory's nodes judge all others. A recovering replica may not know its voters.
-        if members().count() <= MESH_NODES_MAX
-            || self.cluster.levels.progress().target < level::NEIGHBOURS
+        if members().nth(MESH_NODES_MAX).is_none()
+            || level < level::NEIGHBOURS
             || self.shards.replicas.contains_key(&DIRECTORY_SHARD)
             || self.recovery.is_running()
         {
@@ -79,15 +101,19 @@ impl ShardGroup {
         all.extend(self.raft_peers.scan(&self.shards, map));
         all.extend(peers.unknown(map));
         // Certificates are renewed over a connection to a node with the CA's key.
-        let signers = Vec::from_iter(members().filter(|info| info.signs));
-        let connected = signers
-            .iter()
-            .map(|info| info.id)
-            .filter(|&node| peers.is_connected(node));
-        match connected.min_by_key(|node| !all.contains(node)) {
+        let is_signer = |node: &NodeId| {
+            map.nodes
+                .get(node)
+                .is_some_and(|info| info.signs && info.membership.is_member())
+        };
+        match peers
+            .connected()
+            .filter(is_signer)
+            .min_by_key(|node| !all.contains(node))
+        {
             _ if self.config.signs || self.config.node.lane() > 0 => {}
             Some(signer) => _ = all.insert(signer),
-            None => all.extend(self.in_turn(signers, 1)),
+            None => all.extend(self.in_turn(members().filter(|info| info.signs).collect(), 1)),
         }
         all.remove(&self.config.node);
         Some(all)

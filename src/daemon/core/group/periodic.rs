@@ -60,6 +60,7 @@ impl ShardGroup {
     pub(crate) fn tend_work(&mut self, effects: &mut Effects) {
         let now = self.clock.now;
         self.end_holds(None);
+        self.tend_cache();
         self.shards.tend_births(&self.cluster.map, &mut turn!(self, effects));
         self.messages.tick(&mut self.shards, &mut self.cluster.map, now);
         let (shards, requests) = (&mut self.shards, &mut self.requests);
@@ -90,6 +91,7 @@ impl ShardGroup {
         self.shards.find_condemned(told, &self.cluster.map);
         self.shards.unload_abandoned(told);
         self.bury_condemned(effects);
+        self.look_up_replicas(effects);
         self.save_commit_indexes(effects);
         self.tend_accepted_loss(effects);
         self.integrity

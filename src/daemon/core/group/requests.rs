@@ -1,7 +1,7 @@
 //! Routes a request, and proposes it if this node leads its shard.
 
-use super::ShardGroup;
 use super::trying::{may_lead, try_shard};
+use super::{ShardGroup, backup_batches};
 use crate::effect::Effects;
 use crate::group::integrity::quarantine;
 use crate::group::request::route::{Route, Router};
@@ -90,9 +90,13 @@ impl ShardGroup {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         let own = match &request {
-            Request::Map => Response::Map(self.cluster.map.part(None)),
-            Request::MapFrom { from } => Response::Map(self.cluster.map.part(Some(from))),
-            Request::Routes(positions) => Response::Routes(Box::new(self.router().routes(positions))),
+            Request::Map => Response::Map(self.first_part()),
+            Request::MapFrom { from } if let Some(part) = self.part_from(from, hops) => Response::Map(part),
+            Request::Routes(positions) => {
+                // The client asks because its requests are slow, and it will ask again.
+                positions.iter().for_each(|position| self.look_up(position));
+                Response::Routes(Box::new(self.router().routes(positions)))
+            }
             Request::Status => Response::Status(Box::new(self.status())),
             Request::Trust(_) => Response::Error(WireError::new(Code::BadRequest, "this node has no certificates")),
             // The driver keeps the views, and has answered the steps about them.
@@ -162,9 +166,13 @@ impl ShardGroup {
             Request::StatusOf(node) | Request::HandlerStats(node) => {
                 Route::Nowhere(WireError::new(Code::NotServing, format!("{node} is not connected")))
             }
-            _ => self.router().route(&asked.request),
+            Request::MapFrom { .. } => self.route_to_directory_node(),
+            _ => self.route(&asked.request, asked.hops),
         };
         let taken = match route {
+            Route::Here(_) if backup_batches::is_batch(&asked.request) => self
+                .require_cluster_level("a batch of a backup", level::BATCHED_CUTS)
+                .and_then(|()| self.begin_backup_batch(asked, state, effects)),
             Route::Here(_) if asked.request.call().kind == Kind::Operator => self.confirm_directory(asked),
             Route::Here(shard) => match self.must_wait(shard, &asked.request) {
                 Some(why) => self.requests.postpone(asked, why, &mut turn!(self, effects)),
@@ -192,7 +200,8 @@ impl ShardGroup {
             }
             Route::Nowhere(error) => {
                 self.rouse_for(&asked.request);
-                match self.router().awaited_election(&asked.request) {
+                let election = self.router().awaited_election(&asked.request);
+                match election.or_else(|| self.awaited_lookup(&asked.request)) {
                     Some(why) => self.requests.postpone(asked, why, &mut turn!(self, effects)),
                     None => Err(error),
                 }
@@ -232,7 +241,8 @@ impl ShardGroup {
             let shard = self.router().led_here(request);
             let why = shard.and_then(|shard| self.must_wait(shard, request));
             let is_merge = why.is_some();
-            match why.or_else(|| self.router().awaited_election(request)) {
+            let why = why.or_else(|| self.router().awaited_election(request));
+            match why.or_else(|| self.awaited_lookup(request)) {
                 None => {
                     self.requests.let_go(postponed.asked.waiting.waiter);
                     let before = effects.len();

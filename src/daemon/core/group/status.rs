@@ -27,6 +27,7 @@ impl ShardGroup {
         }
         self.shards.list_seals(&mut reasons);
         self.requests.list_waits(&self.router(), &mut reasons);
+        self.backups.batches.list_waits(&mut reasons);
         self.watchers.list_waits(&mut reasons);
         let mut held = self
             .handlers

@@ -193,10 +193,58 @@ impl ShardGroup {
     pub(crate) fn announce_workers(&mut self, effects: &mut Effects) {
         let names = self.handlers.workers.announce(self.clock.now);
         if !names.is_empty() {
-            for peer in self.cluster.peers.audience(self.config.node, &self.cluster.map) {
+            for peer in self.audience() {
                 turn!(self, effects).send(peer, Message::WorkWanted(names.clone()));
             }
         }
+    }
+
+    /// On a node of a large cluster's directory: tells each node of a few that have workers. Each of the directory's nodes chooses
+    /// others, and the choice moves on, so that all workers get work.
+    pub(crate) fn relay_workers(&mut self, effects: &mut Effects) {
+        let is_relay = self.has_relays() && self.shards.own_directory().is_some();
+        if !is_relay || self.handlers.workers.pulled().next().is_none() {
+            return;
+        }
+        let (known, turn) = (
+            self.handlers.workers.peers_by_handler(),
+            self.clock.now.0 / RELAYED_FOR.0,
+        );
+        for peer in self.audience() {
+            let mut chance =
+                fastrand::Rng::with_seed(peer.0 ^ self.config.node.0.rotate_left(20) ^ turn.rotate_left(40));
+            let choose = |(name, nodes): &(HandlerName, Vec<NodeId>)| {
+                let chosen = nodes
+                    .iter()
+                    .cycle()
+                    .skip(chance.usize(..nodes.len()))
+                    .take(RELAYED_NODES.min(nodes.len()));
+                (name.clone(), chosen.copied().collect())
+            };
+            let chosen = Vec::from_iter(known.iter().map(choose));
+            if !chosen.is_empty() {
+                turn!(self, effects).send(peer, Message::WorkersAt(chosen));
+            }
+        }
+    }
+
+    pub(crate) fn workers_relayed(&mut self, workers: &[(HandlerName, Vec<NodeId>)]) {
+        // The directory's nodes hear every announcement, and would keep each other's old ones alive.
+        if self.shards.own_directory().is_some() {
+            return;
+        }
+        for (name, nodes) in workers {
+            for &node in nodes
+                .iter()
+                .take(RELAYED_NODES)
+                .filter(|&&node| node != self.config.node)
+            {
+                self.handlers
+                    .workers
+                    .wanted(node, std::slice::from_ref(name), self.clock.now);
+            }
+        }
+        self.handlers.has_changed = true;
     }
 
     /// Ends waits and holds that have expired, advances inboxes that need no worker, and refills the lists.
@@ -379,3 +427,7 @@ impl ShardGroup {
         }
     }
 }
+
+/// The nodes with workers that one relay names for one handler, and how long it keeps to them.
+const RELAYED_NODES: usize = 2;
+const RELAYED_FOR: Span = Span::secs(10);

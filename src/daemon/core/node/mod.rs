@@ -241,6 +241,7 @@ impl Node {
             turn,
         );
         group.maybe_checkpoint(state, effects);
+        group.send_lookups(effects);
         group.cluster.peers.hold_unconnected(clock.now, effects);
         let is_done = || group.shards.are_handed_over(&group.cluster.peers.alive(clock.now));
         group.cluster.life.end(is_done, &mut turn!(group, effects));
@@ -276,6 +277,7 @@ impl Node {
         if group.cluster.clockwork.begins_report(now) {
             group.cluster.peers.copies.tend(group.wanted_copies(), now);
             group.announce_workers(effects);
+            group.relay_workers(effects);
             self.control.report(group, effects);
             self.control.tend_directory(group, effects);
             group.tend_replicas(effects);

@@ -70,6 +70,7 @@ impl Node {
                 group.handlers.workers.wanted(from, &names, group.clock.now);
                 group.handlers.has_changed = true;
             }
+            Message::WorkersAt(workers) => group.workers_relayed(&workers),
             Message::WorkOffered(work) => {
                 group.handlers.workers.offered(from, &work, group.clock.now);
                 group.handlers.has_changed = true;
@@ -96,6 +97,8 @@ impl Node {
                 self.control
                     .map_heard(group, from, &view, &Default::default(), &Default::default(), effects)
             }
+            Message::MapUpdate(update) => self.control.update_heard(group, from, &update, effects),
+            Message::Lookup(lookup) => group.answer_lookup(from, &lookup, effects),
             Message::MapWithAccess(all) => self.control.map_heard(group, from, &all.0, &all.1, &all.2, effects),
         }
     }

@@ -48,6 +48,12 @@ impl Node {
         &self.group.cluster.map
     }
 
+    /// Whether [`Node::map`] has only this node's own shards and a cache of others.
+    #[doc(hidden)]
+    pub fn has_partial_map(&self) -> bool {
+        self.group.has_partial_map()
+    }
+
     /// The peers that the driver must keep connections to. `None` stands for all members. It may close any other connection once
     /// the peer has stopped using it.
     #[doc(hidden)]
@@ -201,7 +207,16 @@ impl Node {
                 2 * voters.clone().filter(|voter| is_up(voter.node)).count() <= voters.count()
             })
         };
-        self.group.cluster.map.shards().filter(lacks_quorum).count()
+        // Cached descriptors may be old.
+        let is_current =
+            |shard: &&ShardDescriptor| !self.has_partial_map() || self.group.shards.replicas.contains_key(&shard.id);
+        self.group
+            .cluster
+            .map
+            .shards()
+            .filter(is_current)
+            .filter(lacks_quorum)
+            .count()
     }
 
     /// Operations that are not over, and what shards are going through for them, with what is in the way. Empty where this

@@ -187,6 +187,9 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             | Message::WorkOffered(_)
             | Message::GiveUp(_)
             | Message::Lanes(_)
+            | Message::MapUpdate(_)
+            | Message::Lookup(_)
+            | Message::WorkersAt(_)
             | Message::Leases(_)
             | Message::Quotas(_)
             | Message::Usage(_) => codec::length(message),

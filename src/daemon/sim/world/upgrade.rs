@@ -81,7 +81,14 @@ fn level_of_message(message: &Message) -> u32 {
         | Message::Pledge(..)
         | Message::WorkWanted(_)
         | Message::WorkOffered(_) => 2,
-        Message::GiveUp(_) | Message::Leases(_) | Message::Quotas(_) | Message::Usage(_) | Message::Lanes(_) => 3,
+        Message::GiveUp(_)
+        | Message::Leases(_)
+        | Message::Quotas(_)
+        | Message::Usage(_)
+        | Message::Lanes(_)
+        | Message::MapUpdate(_)
+        | Message::Lookup(_)
+        | Message::WorkersAt(_) => 3,
         _ => BASE,
     }
 }

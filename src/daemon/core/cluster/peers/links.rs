@@ -148,6 +148,7 @@ fn needs_link(message: &Message) -> bool {
             | Message::Forward { .. }
             | Message::Deliver { .. }
             | Message::WorkWanted(_)
+            | Message::WorkOffered(_)
             | Message::Usage(_)
     )
 }

@@ -156,6 +156,10 @@ impl Peers {
         &self.silent
     }
 
+    pub(crate) fn connected(&self) -> impl Iterator<Item = NodeId> {
+        self.connected.iter().copied()
+    }
+
     /// Whether there is a connection to a peer.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         self.connected.contains(&peer)

@@ -167,6 +167,14 @@ impl Workers {
         own.map(|(name, _)| name.clone()).collect()
     }
 
+    /// The peers that have workers, for each handler that has any.
+    pub(crate) fn peers_by_handler(&self) -> Vec<(HandlerName, Vec<NodeId>)> {
+        let pulled = self.demand.iter().filter(|(_, demand)| !demand.peers.is_empty());
+        pulled
+            .map(|(name, demand)| (name.clone(), demand.peers.keys().copied().collect()))
+            .collect()
+    }
+
     pub(crate) fn has_worker(&self, name: &HandlerName) -> bool {
         self.demand.contains_key(name)
     }

@@ -162,6 +162,7 @@ impl Requests {
             | Waiter::Unseal { .. }
             | Waiter::Dispatch { .. }
             | Waiter::Batch { .. }
+            | Waiter::BackupBatch { .. }
             | Waiter::Audit { .. } => self.inside.push_back((waiting.waiter, response)),
         }
     }
@@ -199,8 +200,19 @@ impl Requests {
         }
         let mut postponed: BTreeMap<(ShardId, bool), Vec<&Waiting>> = BTreeMap::new();
         for asked in self.waits.asked() {
-            // One whose shard has gone is routed anew in the next turn.
-            let shard = router.replica_for(&asked.request).unwrap_or(DIRECTORY_SHARD);
+            let Some(shard) = router.replica_for(&asked.request) else {
+                // It waits for a lookup, or its shard has gone and it is routed anew in the next turn.
+                let holders = router
+                    .map
+                    .shard(DIRECTORY_SHARD)
+                    .into_iter()
+                    .flat_map(|shard| &shard.replicas);
+                let reason = reasons
+                    .add_own(WaitCode::Forward)
+                    .on_nodes(holders.map(|replica| replica.node));
+                reason.progress(asked.waiting.deadline.0).holding([&asked.waiting]);
+                continue;
+            };
             let is_election = router.awaited_election(&asked.request).is_some();
             postponed.entry((shard, is_election)).or_default().push(&asked.waiting);
         }

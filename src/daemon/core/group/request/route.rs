@@ -37,15 +37,19 @@ impl Router<'_> {
         match request.target() {
             Target::Position(position) => match self.shard_of(&position) {
                 Some(shard) => self.route_to(shard),
-                None => {
-                    let text = format!("no shard is known for {position}; nothing was done");
-                    Route::Nowhere(self.try_again(Code::NoShard, text))
-                }
+                None => Route::Nowhere(self.no_shard(&position)),
             },
             Target::Shard(shard) => self.route_to(shard),
             // Answered before it comes here.
             Target::Any => self.route_to(DIRECTORY_SHARD),
         }
+    }
+
+    pub(crate) fn no_shard(&self, position: &Position) -> WireError {
+        self.try_again(
+            Code::NoShard,
+            format!("no shard is known for {position}; nothing was done"),
+        )
     }
 
     /// The shard that a request would go to, if this node leads it.

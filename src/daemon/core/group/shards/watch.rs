@@ -54,6 +54,8 @@ pub(crate) struct Watch {
     pub(crate) blocked: BTreeSet<ShardId>,
     /// Led here, and perhaps at an epoch that the directory has not heard of.
     untold: BTreeSet<ShardId>,
+    /// Newly led here: those that no report has named yet, and those that only the last one has.
+    elected: [BTreeSet<ShardId>; 2],
     /// Grows when a copy comes, goes, or its shard changes.
     pub(super) changes: u64,
 }
@@ -72,6 +74,7 @@ impl Watch {
             return;
         }
         self.changes += u64::from(before.epoch != now.epoch);
+        self.elected[0].extend((now.is_leader && !before.is_leader).then_some(shard));
         let mut set = |set: fn(&mut Self) -> &mut BTreeSet<ShardId>, was: bool, is: bool| match (was, is) {
             (false, true) => drop(set(self).insert(shard)),
             (true, false) => drop(set(self).remove(&shard)),
@@ -219,15 +222,25 @@ impl Shards {
         self.replicas.insert(shard, replica);
     }
 
-    /// The next so many of the shards that are led here, going round; all of them where there are no more than that. What
-    /// is awake comes first, as it is where news is.
-    pub(crate) fn next_led(&self, count: usize, registry: &mut Registry) -> BTreeSet<ShardId> {
+    /// The shards that the next report names: `count` of those that are led here, going round, the urgent awake ones, and those with a new leader. That is
+    /// named twice, because it knows its load only when its followers have answered.
+    pub(crate) fn next_led(
+        &mut self,
+        count: usize,
+        is_urgent: impl Fn(&Replica) -> bool,
+        registry: &mut Registry,
+    ) -> BTreeSet<ShardId> {
+        let elected = std::iter::from_fn(|| self.watch.elected[0].pop_first());
+        let elected = BTreeSet::from_iter(elected.take(NEWS_MAX));
+        let elected = &std::mem::replace(&mut self.watch.elected[1], elected) | &self.watch.elected[1];
         let led = &self.watch.led;
         if led.len() <= count {
             return led.clone();
         }
         let awake = self.watch.active().filter(|shard| led.contains(shard));
-        let mut next: BTreeSet<ShardId> = awake.take(AWAKE_TOLD_MAX).copied().collect();
+        let mut next = &elected & led;
+        let urgent = awake.filter(|shard| self.replicas.get(shard).is_some_and(&is_urgent));
+        next.extend(urgent.take(AWAKE_TOLD_MAX));
         next.extend(registry.next_round(led, count));
         next
     }
