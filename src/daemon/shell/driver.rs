@@ -50,6 +50,7 @@ mod backups;
 mod lanes;
 mod logins;
 mod measuring;
+mod planning;
 mod serving;
 mod starting;
 mod surroundings;
@@ -248,6 +249,7 @@ impl Driver {
             self.shared.copy_pace.set(self.node.copy_rate());
             self.refuse_old_peers();
             self.learn_wanted_peers();
+            self.start_planner();
             let is_first = self.shared.node.lane() == 0;
             if is_first {
                 self.shared.access.learn_list(self.node.access_list());

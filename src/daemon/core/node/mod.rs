@@ -8,6 +8,8 @@ mod queries;
 use crate::cluster::disk::Room;
 pub use crate::config::{Hibernation, NodeConfig};
 use crate::control::Control;
+#[doc(hidden)]
+pub use crate::control::conductor::{PlanJob, Planned};
 use crate::effect::Effects;
 use crate::group::ShardGroup;
 use crate::input::Input;

@@ -54,6 +54,18 @@ impl Node {
         self.group.has_partial_map()
     }
 
+    /// A plan that the driver should run on another thread, and pass to [`Node::take_plan`]. If the driver does not ask, the node runs
+    /// it in a later step.
+    #[doc(hidden)]
+    pub fn next_plan_job(&mut self) -> Option<super::PlanJob> {
+        self.control.conductor.take_job()
+    }
+
+    #[doc(hidden)]
+    pub fn take_plan(&mut self, plan: super::Planned) {
+        self.control.conductor.take_plan(plan);
+    }
+
     /// The peers that the driver must keep connections to. `None` stands for all members. It may close any other connection once
     /// the peer has stopped using it.
     #[doc(hidden)]

@@ -80,6 +80,15 @@ impl World {
             self.schedule
                 .after(Span::millis(self.machine_rng.u64(1..40)), Event::Dialled);
         }
+        // Every fourth run has a driver that leaves the plans to the node.
+        if let Some(job) = (!self.seed.is_multiple_of(4))
+            .then(|| process.node.next_plan_job())
+            .flatten()
+        {
+            let (boot, planned) = (owner.boot, Box::new(job.run()));
+            let pause = Span::millis(self.machine_rng.u64(..300));
+            self.schedule.after(pause, Event::Planned { machine, boot, planned });
+        }
         // In a scenario the world's time stands still.
         if !self.is_manual {
             self.judges.promises.judge(owner.id, &process.node, &effects, now)?;

@@ -209,6 +209,12 @@ enum Event {
         index: u64,
         sum: SliceSum,
     },
+    /// The planner's thread is done.
+    Planned {
+        machine: usize,
+        boot: u64,
+        planned: Box<isx_core::node::Planned>,
+    },
     /// Connections are looked at, disks measured, replicas compared.
     Housekeeping,
     /// Something goes wrong.
@@ -473,6 +479,11 @@ impl World {
             } => {
                 if self.process_of(machine, boot).is_some() {
                     self.input(machine, Input::Hashed { shard, index, sum });
+                }
+            }
+            Event::Planned { machine, boot, planned } => {
+                if let Some(process) = self.process_of(machine, boot) {
+                    process.node.take_plan(*planned);
                 }
             }
             Event::Housekeeping => {

@@ -1,9 +1,7 @@
 //! Replaces quarantined replicas. The planner chooses a successor, and a task carries out the change like any other.
-use std::collections::BTreeMap;
-
 use super::{Conductor, Seen};
 use crate::group::shards::membership::NOT_COMPARED;
-use isx_protocol::id::{NodeId, ShardId};
+use isx_protocol::id::ShardId;
 use isx_protocol::op::{Task, TaskStep};
 use isx_protocol::request::ReplicaChange;
 use isx_protocol::shard_map::{ReplicaDescriptor, ShardDescriptor};
@@ -12,15 +10,6 @@ use isx_state::time::{Span, Time};
 const STUCK_AFTER: Span = Span::secs(30);
 
 impl Seen<'_> {
-    /// The quarantined replica that each shard replaces next. Learners come first.
-    pub(super) fn quarantined(&self) -> BTreeMap<ShardId, NodeId> {
-        let next = |shard: &ShardDescriptor| {
-            let quarantined = shard.quarantined.iter().filter_map(|&id| shard.replica(id));
-            Some((shard.id, quarantined.min_by_key(|replica| replica.role.votes())?.node))
-        };
-        self.map.shards().filter_map(next).collect()
-    }
-
     /// Whether a task would occupy a shard that needs a repair, to wait for a node that is down.
     pub(super) fn would_delay_repair(&self, task: &Task) -> bool {
         let is_damaged = self

@@ -27,7 +27,8 @@ impl Conductor {
             .map(|info| info.id)
             .collect();
         let within = see.hands_over_within();
-        let is_due = now.since(self.last_hand_over) >= see.pause(HAND_OVER_EVERY_PER_THOUSAND);
+        let held: usize = drained.iter().map(|&node| see.map.replicas_on_host(node)).sum();
+        let is_due = now.since(self.last_hand_over).0 >= HAND_OVER_EVERY_PER_THOUSAND.0 * held as u64 / 1_000;
         if !drained.is_empty() && is_due && !see.disks_are_unsettled {
             self.last_hand_over = now;
             self.leave_drained(see, &drained, within, &mut transfers);
@@ -49,15 +50,16 @@ impl Conductor {
     ) {
         let now = see.now();
         let mut leads: SmallMap<NodeId, usize> = SmallMap::default();
-        for shard in see.map.shards() {
-            if let Some((_, leader)) = see.map.leader(shard.id) {
-                *leads.entry(leader).or_default() += 1;
-            }
-        }
-        for shard in see.map.shards() {
-            let Some((_, leader)) = see.map.leader(shard.id).filter(|(_, node)| drained.contains(node)) else {
-                continue;
-            };
+        let leader_of = |shard: &ShardDescriptor| see.map.leader(shard.id).map(|(_, node)| node);
+        let led_by = |lane: NodeId| {
+            see.map
+                .shards_on(lane)
+                .filter(move |shard| leader_of(shard) == Some(lane))
+        };
+        for (leader, shard) in drained
+            .iter()
+            .flat_map(|&lane| led_by(lane).map(move |shard| (lane, shard)))
+        {
             let asked = self.handed_over.get(&shard.id);
             if transfers.len() >= HAND_OVERS_AT_ONCE || asked.is_some_and(|&(at, _)| now.since(at) < within) {
                 continue;
@@ -70,7 +72,8 @@ impl Conductor {
                     && see.is_up(replica.node)
                     && !behind(replica.id)
             });
-            if let Some(to) = fit.min_by_key(|replica| (leads.get(&replica.node).copied().unwrap_or(0), replica.node)) {
+            let mut count = |node: NodeId| *leads.entry(node).or_insert_with(|| led_by(node).count());
+            if let Some(to) = fit.min_by_key(|replica| (count(replica.node), replica.node)) {
                 *leads.entry(to.node).or_default() += 1;
                 transfers.push((shard.id, to.node));
             }

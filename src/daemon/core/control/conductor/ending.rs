@@ -1,4 +1,6 @@
 //! When an operation has reached its goal.
+use std::collections::BTreeSet;
+
 use super::manual::reversal;
 use super::{Asks, Conductor, SETTLED_AFTER, Seen, is_own};
 use isx_protocol::id::{NodeId, OpId, ShardId};
@@ -18,16 +20,9 @@ impl Conductor {
             Goal::Drain {
                 node,
                 everything: false,
-            } => {
-                let led = see.map.shards().filter(|shard| {
-                    see.map
-                        .leader(shard.id)
-                        .is_some_and(|(_, leader)| leader.host() == node)
-                });
-                (led.count() as u64, 0)
-            }
+            } => (see.led_by(node).count() as u64, 0),
             Goal::Drain { node, .. } | Goal::Leave { node } | Goal::Heal { node } | Goal::Replace { old: node, .. } => {
-                let held = see.map.shards().filter(|shard| shard.replica_on_host(node).is_some());
+                let held = see.map.shards_on_host(node);
                 held.fold((0, 0), |(count, sum), shard| (count + 1, sum + bytes(shard.id)))
             }
             Goal::Rebalance | Goal::Scatter { .. } => (self.spread_left(see, goal), 0),
@@ -77,9 +72,13 @@ impl Conductor {
     /// The result of an operation that has reached its goal.
     fn result_of(&self, see: &Seen<'_>, op: &Op) -> String {
         let remark = match op.goal {
-            Goal::Rebalance | Goal::Scatter { .. } => Some(self.spread_result(see, op)),
+            Goal::Rebalance | Goal::Scatter { .. } => self.rebalancings.get(&op.id).map(|record| record.spread.clone()),
             _ if is_own(op) => None,
-            _ => reversal(self.cluster_view(see, None), &op.goal, &[]),
+            _ if op.goal.shards().is_empty() => None,
+            _ => {
+                let focused = see.focus_on_goal(&op.goal);
+                reversal(self.cluster_view(focused.as_ref().unwrap_or(see), None), &op.goal, &[])
+            }
         };
         remark.unwrap_or_else(|| "as asked".to_owned())
     }
@@ -122,6 +121,7 @@ impl Conductor {
             Goal::AddReplica { shard, to } => shard_is(shard, &|shard| votes_on(shard, to)),
             Goal::RemoveReplica { shard, from } => shard_is(shard, &|shard| shard.replica_on_host(from).is_none()),
             Goal::Merge { right, .. } => see.map.absorber(right).is_some(),
+            Goal::Drain { node, everything: true } => see.map.replicas_on_host(node) == 0,
             _ => self.left_of(see, goal).0 == 0,
         }
     }
@@ -133,9 +133,7 @@ impl Conductor {
             // Who leads is no part of a plan.
             Goal::Drain { everything: false, .. } => true,
             // Leaders may have changed since an earlier round's plan.
-            Goal::Rebalance | Goal::Scatter { .. } => {
-                self.last_plan == see.now() && see.map.shards().all(|shard| see.directory.knows(shard))
-            }
+            Goal::Rebalance | Goal::Scatter { .. } => self.cycle.is_fresh(see.now()),
             _ => self.is_reached(&see.on_record(), goal),
         };
         self.is_reached(see, goal) && is_heard()
@@ -175,14 +173,14 @@ impl Conductor {
         let settled = self.since.is_some_and(|since| now.since(since) >= SETTLED_AFTER);
         let mut ends = Vec::new();
         let mut dismissals = Vec::new();
+        let with_tasks = BTreeSet::from_iter(ledger.tasks.values().map(|task| task.op));
         for op in ledger.open().filter(|op| op.state == OpState::Running) {
-            let has_tasks = ledger.tasks.values().any(|task| task.op == op.id);
-            if !settled || has_tasks {
+            if !settled || with_tasks.contains(&op.id) {
                 continue;
             }
             let gone = |shard: ShardId| see.map.absorber(shard);
             match op.goal {
-                Goal::Leave { node } | Goal::Replace { old: node, .. } if self.left_of(see, &op.goal).0 == 0 => {
+                Goal::Leave { node } | Goal::Replace { old: node, .. } if see.map.replicas_on_host(node) == 0 => {
                     dismissals.push((op.id, node));
                 }
                 Goal::Drain { node, everything }
@@ -193,7 +191,7 @@ impl Conductor {
                     ends.push((op.id, OpState::Done, format!("{node} {holds} any more")));
                 }
                 Goal::Heal { node } => {
-                    if self.left_of(see, &op.goal).0 == 0 {
+                    if see.map.replicas_on_host(node) == 0 {
                         ends.push((op.id, OpState::Done, format!("what {node} held is elsewhere")));
                     } else if see.is_up(node) {
                         ends.push((op.id, OpState::Done, format!("{node} is back")));

@@ -34,10 +34,13 @@ mod drop_blockers;
 mod dropping;
 mod ending;
 mod expiry;
+mod focus;
 mod lanes;
 mod manual;
 mod orders;
 mod pacing;
+mod plan_cycle;
+mod plan_job;
 mod planning;
 mod plans;
 mod progress;
@@ -52,6 +55,7 @@ mod telling;
 mod view;
 
 pub(crate) use asks::{Ask, Asks};
+pub use plan_job::{PlanJob, Planned};
 use progress::Meter;
 pub(crate) use questions::Verdict;
 use refusals::LaidBy;
@@ -69,10 +73,12 @@ pub(crate) struct Conductor {
     busy: BTreeSet<ShardId>,
     /// Grows when a load changes that matters to the planner.
     load_changes: u64,
-    /// What the last plan was made from.
-    planned_from: PlannedFrom,
+    cycle: plan_cycle::PlanCycle,
     queue: pacing::MoveQueue,
     last_strays: Time,
+    /// Where the search for stray learners, and that for new leaders, goes on.
+    strays_from: Position,
+    leaders_from: Position,
     last_reopening: Time,
     last_hand_over: Time,
     /// How often own loads were looked at.
@@ -91,8 +97,9 @@ pub(crate) struct Conductor {
     /// Since when this node leads the directory.
     since: Option<Time>,
     last_round: Time,
-    last_plan: Time,
     last_measured: Time,
+    /// The operations that are still to be measured for that time.
+    unmeasured: Vec<OpId>,
     recent: VecDeque<RecentMove>,
     meters: SmallMap<OpId, Meter>,
     /// How far each task's copy has come: what was copied once counts until the task is done. Unit: bytes.
@@ -146,6 +153,8 @@ struct Rebalancing {
     last_step: Time,
     /// Steps left; `None` until a plan was made for it.
     left: Option<u64>,
+    /// The spread that the last plan saw, in words.
+    spread: String,
 }
 
 #[derive(Debug)]
@@ -173,15 +182,6 @@ struct Trouble {
     first: Time,
     code: String,
     text: String,
-}
-
-/// What a plan depends on: while none of it changes, neither does the plan.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct PlannedFrom {
-    map: u64,
-    version: u64,
-    loads: u64,
-    up: Vec<NodeId>,
 }
 
 /// A shard whose middle is looked for.
@@ -320,10 +320,14 @@ impl Conductor {
             return;
         }
         self.leaders_told = see.now();
-        let shards = see.directory.map.shards();
+        let from = self.leaders_from.clone();
+        let shards = see.on_record().next_slice(&mut self.leaders_from).into_iter();
         let leaders = shards.filter_map(|shard| see.map.leader(shard.id).map(|(term, node)| (shard.id, term, node)));
         let news = leaders.filter(|&(shard, term, node)| see.directory.past.is_new_leader(shard, term, node));
         let news: Vec<_> = news.take(LEADERS_AT_ONCE).collect();
+        if news.len() == LEADERS_AT_ONCE {
+            self.leaders_from = from;
+        }
         if !news.is_empty() {
             out.propose(DirectoryCommand::LearnLeaders(news));
         }
@@ -420,6 +424,8 @@ const PLAN_EVERY_PER_THOUSAND: Span = Span::millis(100);
 /// ... or this long, while nothing has changed that a plan depends on.
 const PLAN_AGAIN_PER_THOUSAND: Span = Span::secs(1);
 const STRAYS_EVERY_PER_THOUSAND: Span = Span::millis(500);
+/// The pause for one slice of a large cluster's shards.
+const STRAYS_PAUSE_MAX: Span = Span::secs(2);
 const HAND_OVER_EVERY_PER_THOUSAND: Span = Span::millis(50);
 /// Own loads are looked at as a whole every so many times.
 const OWN_LOOKED_AT_WHOLE: u64 = 10;

@@ -34,12 +34,25 @@ struct Move {
 
 /// What a plan has assumed about everything but its shards. The queue is void once this changes.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Premises {
+pub(super) struct Premises {
     /// With whether each is up, and whether its disk is nearly full.
     nodes: Vec<(NodeInfo, bool, bool)>,
-    services: BTreeMap<String, ServiceInfo>,
-    policy: Policy,
+    pub services: BTreeMap<String, ServiceInfo>,
+    pub policy: Policy,
     settings: Settings,
+}
+
+impl Premises {
+    /// The hosts that differ in `later`. `None` if so does a rule, a setting or one of these services.
+    pub(super) fn changed_nodes(&self, later: &Self) -> Option<BTreeSet<NodeId>> {
+        let is_same = |(name, service)| later.services.get::<String>(name) == Some(service);
+        if (&self.policy, &self.settings) != (&later.policy, &later.settings) || !self.services.iter().all(is_same) {
+            return None;
+        }
+        let earlier = BTreeMap::from_iter(self.nodes.iter().map(|node| (node.0.id, node)));
+        let changed = later.nodes.iter().filter(|node| earlier.get(&node.0.id) != Some(node));
+        Some(changed.map(|node| node.0.id.host()).collect())
+    }
 }
 
 impl MoveQueue {
@@ -47,6 +60,14 @@ impl MoveQueue {
     pub(super) fn reset(&mut self, see: &Seen<'_>) {
         self.waiting.clear();
         self.premises = see.premises();
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn premises(&self) -> &Premises {
+        &self.premises
     }
 
     pub(super) fn push(&mut self, see: &Seen<'_>, task: Task, ignores_pause: bool) {
@@ -135,7 +156,7 @@ impl Seen<'_> {
         receiver.into_iter().chain(sender.filter(|_| sender != receiver))
     }
 
-    fn premises(&self) -> Premises {
+    pub(super) fn premises(&self) -> Premises {
         let map = &self.directory.map;
         let node = |info: &NodeInfo| (info.clone(), self.is_up(info.id), self.disk_of(info.id).is_short);
         Premises {

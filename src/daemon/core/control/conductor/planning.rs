@@ -1,155 +1,104 @@
 //! From what is known to what begins next.
-use std::collections::BTreeSet;
-
-use super::manual::keep_added_replicas;
-use super::view::{Assumed, scattered};
-use super::{
-    Asks, BECAUSE_MAX, Conductor, OWN, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, PlannedFrom,
-    SETTLE_FIRST, Seen, align,
-};
-use isx_placement::lanes;
-use isx_placement::plan::{Goals, Limits, Step, StepKind, Why};
+use super::plan_job::Planned;
+use super::{Asks, BECAUSE_MAX, Conductor, OWN, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, Seen, align};
+use isx_placement::plan::{Limits, Step, StepKind, Why};
 use isx_placement::price::UNITS_PER_COPY;
 use isx_placement::view::{ClusterView, Moved, RecentMove};
 use isx_protocol::id::{Epoch, NodeId, OpId, ReplicaId, RequestId, ShardId};
 use isx_protocol::op::{Goal, Op, OpState, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaRole, ShardDescriptor};
-use isx_state::directory::ledger::LedgerCommand;
+use isx_state::directory::ledger::{LedgerCommand, OPS_RUNNING_MAX};
 use isx_state::time::{Span, Time};
 
 /// Bounds the time of one plan, and of each pass over its queue.
 const STEPS_PER_PLAN_MAX: u32 = 8_192;
+/// Further lost nodes are healed by the planner's rebalancing. The ledger has room for few operations, and operators need some of it.
+const HEALS_MAX: usize = OPS_RUNNING_MAX / 4;
 /// From this round trip on, nodes count as far apart.
 const FAR_ROUND_TRIP: Span = Span::millis(100);
 /// The round trips for which a far leader must have lasted before its leadership moves for balance.
 const SETTLED_ROUND_TRIPS: u64 = 10;
 
 impl Conductor {
-    pub(super) fn plan_round(&mut self, see: &Seen<'_>, out: &mut Asks) {
-        let now = see.now();
-        let settled = self.since.is_some_and(|since| now.since(since) >= SETTLE_FIRST);
-        let since = now.since(self.last_plan);
-        if !settled || since < PLAN_EVERY || since < see.pause(PLAN_EVERY_PER_THOUSAND) || see.disks_are_unsettled {
-            return;
-        }
-        let directory = see.directory;
-        let up = directory.map.nodes.keys().copied().filter(|&node| see.is_up(node));
-        let from = PlannedFrom {
-            map: see.map.changes(),
-            version: directory.map.version,
-            loads: self.load_changes,
-            up: up.collect(),
+    /// Gives a transfer time before another one is planned. Until it is over it counts where it goes: among far nodes that is
+    /// many plans later, and each of them would send as many after it.
+    pub(super) fn transfers_under_way(&self, see: &Seen<'_>) -> Vec<Step> {
+        let within = see.hands_over_within();
+        let recent = self
+            .handed_over
+            .iter()
+            .filter(|(_, (at, _))| see.now().since(*at) < within);
+        let step = |(&shard, &(_, to)): (&ShardId, &(Time, NodeId))| {
+            let (_, from) = see.map.leader(shard)?;
+            Some(Step {
+                shard,
+                epoch: Epoch(0),
+                kind: StepKind::TransferLeader { from, to },
+                why: Why::Leaders,
+                bytes: 0,
+            })
         };
-        let is_busy = directory.ledger.open().next().is_some() || !directory.ledger.tasks.is_empty();
-        if !is_busy && from == self.planned_from && since < see.pause(PLAN_AGAIN_PER_THOUSAND) {
-            return;
+        recent.filter_map(step).collect()
+    }
+
+    pub(super) fn begin_planned(&mut self, see: &Seen<'_>, planned: Planned, out: &mut Asks) {
+        let (directory, view, mut steps) = (see.directory, &planned.view, planned.steps);
+        // As long as they count, there may be steps for which the planner has no room.
+        let under_way = self.transfers_under_way(see).len() as u64;
+        // The directory lays down what a shard is to have, and a part has nothing of its whole before the directory has heard of it.
+        steps.retain(|step| see.map.shard(step.shard).is_none_or(|shard| directory.knows(shard)));
+        let mut spread_left = under_way + self.defer_transfers(see, &mut steps);
+        let open = Vec::from_iter(directory.ledger.open());
+        let mut own = Vec::new();
+        for step in &steps {
+            let is_for_evenness = self.begin_step(see, step, view, (&open, None), &mut own, out);
+            spread_left += u64::from(is_for_evenness || step.why > Why::Drain);
         }
-        self.planned_from = from;
-        self.last_plan = now;
-        self.queue.reset(see);
-        let ledger = &directory.ledger;
-        for (old, new) in directory.due_replacements() {
+        if let Some(outlook) = planned.rebalancing {
+            self.note_planned(see, outlook, spread_left);
+        }
+        for (outlook, steps) in planned.scatters {
+            let Some(op) = open
+                .iter()
+                .find(|op| op.id == outlook.of.op && op.state == OpState::Running)
+            else {
+                continue;
+            };
+            self.note_planned(see, outlook, steps.len() as u64 + under_way);
+            for step in &steps {
+                self.begin_step(see, step, view, (&open, Some(op)), &mut own, out);
+            }
+        }
+        for (goal, because) in own {
+            self.start_own(see, goal, &because, out);
+        }
+    }
+
+    /// Queues the moves to the successors of replaced nodes.
+    pub(super) fn begin_replacements(&mut self, see: &Seen<'_>, out: &mut Asks) {
+        let ledger = &see.directory.ledger;
+        for (old, new) in see.directory.due_replacements() {
             let goal = Goal::Replace { old, new };
             if ledger.conflict(&goal).is_none() {
                 self.start_own(see, goal, "its successor has joined", out);
             }
         }
-        self.begin_named(see, out);
-        let assumed = Assumed {
-            plans_repairs: true,
-            ..Assumed::default()
-        };
-        let mut view = self.view_of_lanes(see, &assumed);
-        keep_added_replicas(see, &mut view);
-        let rebalancing = ledger
-            .open()
-            .find(|op| op.goal == Goal::Rebalance && op.state == OpState::Running);
-        let mut goals = Goals::needful();
-        // The planner's own rebalancing also carries repairs, so it is no request to even things out.
-        let requested_ms = rebalancing.and_then(|op| self.requested_ms(see, op));
-        if requested_ms.is_some() || ledger.settings.auto_rebalance {
-            (goals.replicas, goals.bytes, goals.leaders, goals.load) = (true, true, true, true);
-        }
-        // A merge stands still until all copies have applied the seal: for as long as the slowest disk takes.
-        let are_well = view.nodes.iter().all(|node| !node.disk.is_slow);
-        (goals.split, goals.merge) = (ledger.settings.auto_split, ledger.settings.auto_split && are_well);
-        let mut running = see.running_steps();
-        running.retain(|step| !self.is_repair_stuck(now, step.shard));
-        running.extend(see.steps_of(self.queue.proposed()));
-        let within = see.hands_over_within();
-        // As long as they count, there may be steps for which the planner has no room.
-        let mut under_way = 0;
-        for (&shard, &(at, to)) in &self.handed_over {
-            // Give a transfer time before another one is planned. Until it is over it counts where it goes: among far nodes that is
-            // many plans later, and each of them would send as many after it.
-            if now.since(at) < within
-                && let Some((_, from)) = see.map.leader(shard)
-            {
-                under_way += 1;
-                running.push(Step {
-                    shard,
-                    epoch: Epoch(0),
-                    kind: StepKind::TransferLeader { from, to },
-                    why: Why::Leaders,
-                    bytes: 0,
-                });
-            }
-        }
-        let (limits, quarantined) = (see.limits(&view), see.quarantined());
-        goals.steps_max = Some(Limits::of(&view).total as usize * 8 + limits.total as usize * 2);
-        let mut steps = lanes::next_steps(
-            &view,
-            &self.utilization,
-            &goals,
-            &running,
-            &limits,
-            requested_ms,
-            &quarantined,
-        );
-        // Splits and merges are not queued, and each merge is an operation. So they keep the limit of a single round.
-        let mut reshapes = 0..Limits::of(&view).light;
-        steps.retain(|step| {
-            !matches!(step.kind, StepKind::Split { .. } | StepKind::Merge { .. }) || reshapes.next().is_some()
-        });
-        // What an operation names is its own: a shard that it has moved would come back before it is seen to be done, and
-        // then it never would be.
-        let named: BTreeSet<ShardId> = ledger
-            .open()
-            // How many copies there are to be is carried out by the planner.
-            .filter(|op| op.state == OpState::Running && !matches!(op.goal, Goal::SetReplicas { .. }))
-            .flat_map(|op| match &op.goal {
-                // A scatter evens out one service, and the planner all together. Each would undo the other's moves.
-                Goal::Scatter { service, .. } => {
-                    let shards = see.map.shards().filter(|shard| shard.range.service() == service);
-                    shards.map(|shard| shard.id).collect()
+        for op in ledger.open().filter(|op| op.state == OpState::Running) {
+            let Goal::Replace { old, new } = op.goal else { continue };
+            let new = see.directory.last_successor(new);
+            let left = see.map.shards_on_host(old);
+            let left =
+                left.filter(|shard| shard.replica_on_host(new).is_none() && !ledger.tasks.contains_key(&shard.id));
+            for shard in left.take(see.moves_per_plan() as usize) {
+                let task = Task {
+                    shard: shard.id,
+                    op: op.id,
+                    step: see.swap_hosts(shard.id, Some(new), Some(old)),
+                };
+                if !self.rests(see.now(), task.shard, &task.step) && !see.would_delay_repair(&task) {
+                    self.queue.push(see, task, false);
                 }
-                goal => Vec::from_iter(goal.shards()),
-            })
-            .collect();
-        steps.retain(|step| step.why <= Why::Drain || !named.contains(&step.shard));
-        // The directory lays down what a shard is to have, and a part has nothing of its whole before the directory has heard of it.
-        let is_heard = |shard: ShardId| see.map.shard(shard).is_none_or(|shard| directory.knows(shard));
-        steps.retain(|step| is_heard(step.shard));
-        let mut spread_left = under_way + self.defer_transfers(see, &mut steps);
-        for step in &steps {
-            let is_for_evenness = self.begin_step(see, step, &view, None, out);
-            spread_left += u64::from(is_for_evenness || step.why > Why::Drain);
-        }
-        if let Some(op) = rebalancing {
-            self.note_planned(see, op, &view, spread_left);
-        }
-        running.extend(steps);
-        let scatters = ledger.open().filter(|op| op.state == OpState::Running);
-        for op in scatters.filter(|op| matches!(op.goal, Goal::Scatter { .. })) {
-            let Some((view, goals)) = scattered(&view, &op.goal) else {
-                continue;
-            };
-            let steps = lanes::next_scatter_steps(&view, &goals, &running, &limits, self.requested_ms(see, op));
-            self.note_planned(see, op, &view, steps.len() as u64 + under_way);
-            for step in &steps {
-                self.begin_step(see, step, &view, Some(op), out);
             }
-            running.extend(steps);
         }
     }
 
@@ -197,16 +146,6 @@ impl Conductor {
                 },
                 Goal::AddReplica { shard, to } => begins.push(swap(shard, Some(to), None)),
                 Goal::RemoveReplica { shard, from } => begins.push(swap(shard, None, Some(from))),
-                Goal::Replace { old, new } => {
-                    let new = see.directory.last_successor(new);
-                    let left = see
-                        .map
-                        .shards()
-                        .filter(|shard| shard.replica_on_host(old).is_some() && shard.replica_on_host(new).is_none())
-                        .filter(|shard| !ledger.tasks.contains_key(&shard.id));
-                    let left = left.take(see.moves_per_plan() as usize);
-                    begins.extend(left.map(|shard| swap(shard.id, Some(new), Some(old))));
-                }
                 Goal::Merge { left, right } => match (see.map.shard(left), see.map.shard(right)) {
                     (Some(l), Some(r)) if l.range.end < r.range.start => fails.push((
                         op.id,
@@ -254,7 +193,6 @@ impl Conductor {
             let rests = self.rests(see.now(), task.shard, &task.step) || see.would_delay_repair(&task);
             match &ledger.ops[&task.op].goal {
                 _ if rests || ledger.tasks.contains_key(&task.shard) => {}
-                Goal::Replace { .. } => self.queue.push(see, task, false),
                 goal if self.is_reached(see, goal) => {}
                 _ => out.ledger(LedgerCommand::Begin(task)),
             }
@@ -266,16 +204,28 @@ impl Conductor {
 
     /// `asked` is the operation that wants it, where it is not for the planner to know. Says whether it is a rebalancing's:
     /// what no other operation wants is, and such an operation is not over before that is done, whatever it is for.
-    pub(super) fn begin_step(
+    /// `own` collects the operations that have to start first, with their reasons.
+    fn begin_step(
         &mut self,
         see: &Seen<'_>,
         step: &Step,
         view: &ClusterView,
-        asked: Option<&Op>,
+        (open, asked): (&[&Op], Option<&Op>),
+        own: &mut Vec<(Goal, String)>,
         out: &mut Asks,
     ) -> bool {
         let ledger = &see.directory.ledger;
-        let running = |goal: &dyn Fn(&Goal) -> bool| ledger.open().find(|op| goal(&op.goal));
+        let running = |goal: &dyn Fn(&Goal) -> bool| open.iter().copied().find(|op| goal(&op.goal));
+        let is_heal = |goal: &Goal| matches!(goal, Goal::Heal { .. });
+        let goals = open.iter().map(|op| &op.goal).chain(own.iter().map(|(goal, _)| goal));
+        let may_start_heal = goals.filter(|goal| is_heal(goal)).count() < HEALS_MAX;
+        let is_starting = |node: NodeId| own.iter().any(|(goal, _)| *goal == Goal::Heal { node });
+        let has_own_heal = may_start_heal || step.nodes().any(|node| is_starting(node.host()));
+        let mut start_own = |goal: Goal, because: &str| {
+            if own.iter().all(|(known, _)| *known != goal) {
+                own.push((goal, because.to_owned()));
+            }
+        };
         let (add, remove) = match step.kind {
             StepKind::TransferLeader { to, .. } => {
                 self.begin_transfer(see.now(), step, to);
@@ -291,7 +241,7 @@ impl Conductor {
                     right,
                 };
                 if ledger.same(&goal, RequestId(0)).is_none() {
-                    self.start_own(see, goal, "small neighbours", out);
+                    start_own(goal, "small neighbours");
                 }
                 return false;
             }
@@ -314,18 +264,18 @@ impl Conductor {
         };
         let op = match (asked.or(for_node).or(for_copies), lost) {
             (Some(op), _) => Some(op),
-            (None, Some(node)) => {
-                self.start_own(see, Goal::Heal { node: node.id }, "it does not answer", out);
+            (None, Some(node)) if has_own_heal => {
+                start_own(Goal::Heal { node: node.id }, "it does not answer");
                 return false;
             }
-            (None, None) => running(&|goal: &Goal| *goal == Goal::Rebalance),
+            (None, _) => running(&|goal: &Goal| *goal == Goal::Rebalance),
         };
         let Some(op) = op else {
             let because = match remove.filter(|&node| see.disk_of(node).is_short) {
                 Some(node) => format!("the disk of {node} is nearly full"),
                 None => step.why.to_string(),
             };
-            self.start_own(see, Goal::Rebalance, &because, out);
+            start_own(Goal::Rebalance, &because);
             return true;
         };
         let is_rebalance = op.goal == Goal::Rebalance;
@@ -409,7 +359,7 @@ impl Seen<'_> {
     }
 
     /// Enough steps to keep every node busy until the next plan.
-    fn limits(&self, view: &ClusterView) -> Limits {
+    pub(super) fn limits(&self, view: &ClusterView) -> Limits {
         let (round, copies_per_node) = (Limits::of(view), self.moves_per_plan());
         let light = round.light.saturating_mul(self.plan_intervals());
         let total = copies_per_node

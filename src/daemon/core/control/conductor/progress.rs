@@ -1,11 +1,12 @@
 //! How operations go: phases, speed, what is left, what limits them.
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{Conductor, Seen};
 use crate::small_map::SmallMap;
 use isx_protocol::id::{NodeId, OpId, ShardId};
 use isx_protocol::op::{Goal, Op, OpPhase, OpSpeed, OpState, TaskStep};
 use isx_protocol::shard_map::Membership;
+use isx_state::limits::WHOLE_MAP_SHARDS_MAX;
 use isx_state::time::{Span, Time};
 
 /// How much was done at which time, over the last ten minutes.
@@ -59,32 +60,31 @@ impl Conductor {
     /// Records the progress of operations even if no client asks: a query must change nothing.
     pub(super) fn measure(&mut self, see: &Seen<'_>) {
         let now = see.now();
-        if now.since(self.last_measured) < MEASURE_EVERY {
-            return;
+        let ledger = &see.directory.ledger;
+        if self.unmeasured.is_empty() && now.since(self.last_measured) >= MEASURE_EVERY {
+            self.last_measured = now;
+            let is_copied = |(shard, to): &(ShardId, NodeId)| {
+                let task = ledger.tasks.get(shard);
+                task.is_some_and(|task| matches!(task.step, TaskStep::Swap { add: Some((node, _)), .. } if node == *to))
+            };
+            self.copied.retain(|copy, _| is_copied(copy));
+            self.unmeasured = ledger.open().map(|op| op.id).collect();
+            self.meters.retain(|id, _| self.unmeasured.contains(id));
+            self.measured.retain(|id, _| ledger.ops.contains_key(id));
         }
-        self.last_measured = now;
-        let tasks = &see.directory.ledger.tasks;
-        let is_copied = |(shard, to): &(ShardId, NodeId)| {
-            let task = tasks.get(shard);
-            task.is_some_and(|task| matches!(task.step, TaskStep::Swap { add: Some((node, _)), .. } if node == *to))
-        };
-        self.copied.retain(|copy, _| is_copied(copy));
-        let mut seen = Vec::new();
-        for op in see.directory.ledger.open() {
+        // A lost zone has an operation for each node, and each of them reads the shards of its node.
+        let mut read = 0;
+        while read < WHOLE_MAP_SHARDS_MAX
+            && let Some(id) = self.unmeasured.pop()
+        {
+            let Some(op) = ledger.ops.get(&id).filter(|op| !op.state.is_over()) else {
+                continue;
+            };
             let (left, left_bytes) = self.left_of(see, &op.goal);
-            let left_bytes = left_bytes.saturating_sub(self.copied_for(see, op.id));
-            let (total, total_bytes) = (self.total_steps(op, left), op.total_bytes.max(left_bytes));
-            seen.push((
-                op.id,
-                total_bytes - left_bytes,
-                total - left,
-                self.phases_left(see, &op.goal),
-            ));
-        }
-        let open: BTreeSet<OpId> = seen.iter().map(|(id, ..)| *id).collect();
-        self.meters.retain(|id, _| open.contains(id));
-        self.measured.retain(|id, _| see.directory.ledger.ops.contains_key(id));
-        for (id, bytes, steps, phases) in seen {
+            let left_bytes = left_bytes.saturating_sub(self.copied_for(see, id));
+            let bytes = op.total_bytes.saturating_sub(left_bytes);
+            let (steps, phases) = (self.total_steps(op, left) - left, self.phases_left(see, &op.goal));
+            read += op.goal.node().map_or(0, |node| see.map.replicas_on_host(node));
             self.measured.insert(id, (steps, bytes));
             let meter = self.meters.entry(id).or_default();
             meter.add(now, bytes, steps);
@@ -105,19 +105,8 @@ impl Conductor {
 
     /// What is left of each part of an operation.
     fn phases_left(&self, see: &Seen<'_>, goal: &Goal) -> Vec<(&'static str, u64)> {
-        let led = |node: NodeId| {
-            let led = see
-                .map
-                .shards()
-                .filter(|shard| see.map.leader(shard.id).is_some_and(|(_, at)| at.host() == node));
-            led.count() as u64
-        };
-        let held = |node: NodeId| {
-            see.map
-                .shards()
-                .filter(|shard| shard.replica_on_host(node).is_some())
-                .count() as u64
-        };
+        let led = |node: NodeId| see.led_by(node).count() as u64;
+        let held = |node: NodeId| see.map.shards_on_host(node).count() as u64;
         let is_member = |node: NodeId| {
             let known = see.map.nodes.get(&node);
             u64::from(known.is_some_and(|info| info.membership != Membership::Gone))

@@ -2,6 +2,7 @@
 use super::dropping::WantedDrop;
 use super::plans::check_copies;
 use super::{Conductor, SPLIT_BYTES_MIN, Seen, refused};
+use crate::control::reports::{LOADS_WITHIN, has_short_reports};
 use crate::waiting::Waiting;
 use isx_placement::check;
 use isx_placement::settings::check_settings;
@@ -11,6 +12,7 @@ use isx_protocol::id::{OpId, RequestId};
 use isx_protocol::op::{Goal, NodeChange, Op, OpAction, OpState, Scope};
 use isx_protocol::operator::Question;
 use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::shard_map::ShardSizes;
 use isx_protocol::units::MAINTENANCE;
 use isx_state::directory::DirectoryCommand;
@@ -106,9 +108,19 @@ impl Conductor {
 
     /// Whether it is known which copies could take part in a majority. A new leader of the directory has to hear that first.
     fn has_heard_of_copies(&self, see: &Seen<'_>) -> Result<(), WireError> {
-        let is_new = self.since.is_none_or(|since| see.now().since(since) < HEARS_WITHIN);
-        let unheard = see.map.shards().find(|shard| !self.loads.contains_key(&shard.id));
-        match unheard.filter(|_| is_new) {
+        let within = if has_short_reports(see.map) {
+            LOADS_WITHIN
+        } else {
+            HEARS_WITHIN
+        };
+        let is_new = self.since.is_none_or(|since| see.now().since(since) < within);
+        let is_unheard = |shard: &&ShardDescriptor| !self.loads.contains_key(&shard.id);
+        let unheard = match &see.focus {
+            _ if !is_new => None,
+            Some(shards) => shards.iter().copied().find(is_unheard),
+            None => see.map.shards().find(is_unheard),
+        };
+        match unheard {
             Some(shard) => {
                 let text = format!(
                     "the directory has a new leader, which has not heard yet how the copies of {} are",
@@ -122,6 +134,8 @@ impl Conductor {
 
     /// A request about operations, nodes or settings. To look changes nothing.
     fn judge(&self, see: &Seen<'_>, by: &str, request: Request) -> Result<Verdict, WireError> {
+        let focused = see.focus_on(&request);
+        let see = focused.as_ref().unwrap_or(see);
         let is_about_copies = matches!(
             request,
             Request::MayStop { .. }

@@ -1,11 +1,9 @@
 //! Open rebalancings and scatters: whether an operator requested them, how far they are, and their result.
-use super::view::scattered;
+use super::plan_job::Outlook;
 use super::{ASK_TIMEOUT, Conductor, RECENT_MAX, Rebalancing, Seen, is_own};
-use isx_placement::plan::{self, Goals};
-use isx_placement::view::{ClusterView, Health, Moved, NodeView, RecentMove, ReplicaView, ShardView};
+use isx_placement::view::{Moved, RecentMove};
 use isx_protocol::id::RequestId;
 use isx_protocol::op::{Goal, Op};
-use isx_protocol::shard_map::Membership;
 use isx_state::time::{Span, Time};
 
 /// How long after its last step a requested operation waits for elections, lagging replicas and joining nodes.
@@ -37,6 +35,7 @@ impl Conductor {
                 moves_before: self.moves,
                 last_step: now,
                 left: None,
+                spread: String::new(),
             });
             let is_joined = op.goal == Goal::Rebalance && self.rebalance_requested.take().is_some();
             if record.requested_ms.is_none() && (is_joined || !is_own(op)) {
@@ -63,11 +62,15 @@ impl Conductor {
     }
 
     /// Records that a plan for the operation has `steps` to begin or to wait for.
-    pub(super) fn note_planned(&mut self, see: &Seen<'_>, op: &Op, view: &ClusterView, steps: u64) {
-        let is_requested = self.requested_ms(see, op).is_some();
-        let Some(record) = self.rebalancings.get_mut(&op.id) else {
+    pub(super) fn note_planned(&mut self, see: &Seen<'_>, outlook: Outlook, steps: u64) {
+        // An operator may have attached to it while the plan was made.
+        let is_as_planned = |op: &&Op| self.requested_ms(see, op) == outlook.of.requested_ms;
+        let op = see.directory.ledger.ops.get(&outlook.of.op).filter(is_as_planned);
+        let Some((op, record)) = op.zip(self.rebalancings.get_mut(&outlook.of.op)) else {
             return;
         };
+        let is_requested = outlook.of.requested_ms.is_some();
+        record.spread = outlook.spread;
         // The planner skips shards that have a task, so only a plan made after the last task is final.
         let tasks = see.directory.ledger.tasks.values().chain(self.queue.proposed());
         let steps = steps + tasks.filter(|task| task.op == op.id).count() as u64;
@@ -77,7 +80,7 @@ impl Conductor {
             steps.max(op.total.saturating_sub(self.moves - record.moves_before))
         } else {
             let may_wait = is_requested && see.now().since(record.last_step) < SETTLE_WITHIN;
-            u64::from(may_wait && is_in_flux(view))
+            u64::from(may_wait && outlook.is_in_flux)
         });
     }
 
@@ -88,18 +91,6 @@ impl Conductor {
             let planned = self.rebalancings.get(&op.id).and_then(|record| record.left);
             planned.unwrap_or(op.total.max(1))
         })
-    }
-
-    /// The spread as it is now, for the result of an operation.
-    pub(super) fn spread_result(&self, see: &Seen<'_>, op: &Op) -> String {
-        let view = self.cluster_view(see, None);
-        let (view, goals) = scattered(&view, &op.goal).unwrap_or((view, Goals::all()));
-        let notes = plan::describe(&view, &goals, self.requested_ms(see, op));
-        let texts: Vec<String> = notes.into_iter().map(|note| note.text).collect();
-        match texts.is_empty() {
-            true => "no node is overloaded".to_owned(),
-            false => texts.join("; "),
-        }
     }
 
     /// Remembers a move for the cooldown, and counts it.
@@ -123,15 +114,4 @@ impl Conductor {
             self.recent.pop_front();
         }
     }
-}
-
-/// Whether the planner may find more to do in a moment.
-fn is_in_flux(view: &ClusterView) -> bool {
-    let is_coming = |node: &NodeView| node.membership == Membership::Joining || node.health == Health::Suspect;
-    let lags = |replica: &ReplicaView| !replica.is_caught_up && view.node(replica.node).is_some_and(NodeView::may_lead);
-    let is_changing = |shard: &ShardView| {
-        let is_led = shard.replicas.iter().any(|replica| Some(replica.node) == shard.leader);
-        shard.is_busy || !is_led || shard.replicas.iter().any(lags)
-    };
-    view.nodes.iter().any(is_coming) || view.shards.iter().any(is_changing)
 }

@@ -9,10 +9,12 @@ use crate::group::shards::Shards;
 use crate::small_map::SmallMap;
 use isx_placement::plan::{Step, StepKind, Why};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ReplicaId, ShardId};
+use isx_protocol::key::Position;
 use isx_protocol::message::DiskHealth;
 use isx_protocol::op::{Scope, Task, TaskStep};
 use isx_protocol::shard_map::{ReplicaDescriptor, ReplicaRole, ShardDescriptor, ShardMap};
 use isx_state::directory::Directory;
+use isx_state::knobs;
 use isx_state::limits::PEER_SILENT_AFTER;
 use isx_state::time::{Clock, Span, Time};
 
@@ -34,6 +36,8 @@ pub(crate) struct Seen<'a> {
     /// Whether it is too early to say which disks are slow.
     pub(crate) disks_are_unsettled: bool,
     pub(crate) copying: Copying,
+    /// If set, views have only these shards, in key order. See [`Seen::focus_on`].
+    pub(super) focus: Option<Vec<&'a ShardDescriptor>>,
 }
 
 /// What one node is like.
@@ -97,16 +101,31 @@ impl<'a> Seen<'a> {
                 slowest_p99_us: peers.copies.slowest_writes(),
                 lowest_rate: peers.copies.lowest_rate(),
             },
+            focus: None,
         }
     }
 }
 
-impl Seen<'_> {
+impl<'a> Seen<'a> {
+    /// Whether there are too many shards to read them all in one step.
+    pub(super) fn is_large(&self) -> bool {
+        self.map.shard_count() > knobs::whole_map_shards_max()
+    }
+
+    /// As many shards as one step may read, from `cursor` on. After the last shard the cursor is at its default again.
+    pub(super) fn next_slice(&self, cursor: &mut Position) -> Vec<&'a ShardDescriptor> {
+        let mut shards = self.map.shards_from(cursor);
+        let slice = shards.by_ref().take(knobs::whole_map_shards_max()).collect();
+        *cursor = shards.next().map(|next| next.range.start.clone()).unwrap_or_default();
+        slice
+    }
+
     /// The cluster as the directory has it on record, which plans are made from and judged by.
-    pub(super) fn on_record(&self) -> Seen<'_> {
+    pub(super) fn on_record(&self) -> Seen<'a> {
         Seen {
             map: &self.directory.map,
             nodes: self.nodes.clone(),
+            focus: None,
             ..*self
         }
     }
@@ -159,6 +178,13 @@ impl Seen<'_> {
                 .shard(shard)
                 .is_some_and(|shard| shard.id != DIRECTORY_SHARD && shard.range.service() == name),
         }
+    }
+
+    /// The shards that a host leads.
+    pub(super) fn led_by(&self, host: NodeId) -> impl Iterator<Item = &'a ShardDescriptor> + use<'a> {
+        let map = self.map;
+        map.shards_on_host(host)
+            .filter(move |shard| map.leader(shard.id).is_some_and(|(_, leader)| leader.host() == host))
     }
 
     /// Whether a shard has a replica at `to` now, and none at `from`.

@@ -1,5 +1,8 @@
 //! What one shard is going through for an operation: the next step, from how it is now.
-use super::{AskedKind, Asks, Conductor, Next, RETRY_AFTER, SEALED_FOR, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, Seen};
+use super::{
+    AskedKind, Asks, Conductor, Next, RETRY_AFTER, SEALED_FOR, STRAY_FOR, STRAYS_EVERY_PER_THOUSAND, STRAYS_PAUSE_MAX,
+    Seen,
+};
 use crate::event::Event;
 use crate::waiting::step_id;
 use isx_placement::view::{Moved, RecentMove};
@@ -104,27 +107,24 @@ impl Conductor {
     /// Learners that belong to no task: of a shard that was split while a copy was made, or of a tool that gave up.
     pub(super) fn remove_strays(&mut self, see: &Seen<'_>, out: &mut Asks) {
         let now = see.now();
-        if now.since(self.last_strays) < see.pause(STRAYS_EVERY_PER_THOUSAND) {
+        if now.since(self.last_strays) < see.pause(STRAYS_EVERY_PER_THOUSAND).min(STRAYS_PAUSE_MAX) {
             return;
         }
         self.last_strays = now;
-        let tasks = &see.directory.ledger.tasks;
-        let mut strays = Vec::new();
-        for shard in see.map.shards() {
-            if tasks.contains_key(&shard.id) || shard.is_joint() || shard.sealed.is_some() {
-                continue;
-            }
-            let voters = shard.replicas.iter().filter(|replica| replica.role.votes()).count();
-            let wanted = see.replicas_wanted(shard);
+        let stray_of = |shard: &ShardDescriptor| {
             let learner = shard
                 .replicas
                 .iter()
-                .find(|replica| replica.role == ReplicaRole::Learner);
-            if let Some(learner) = learner.filter(|_| voters >= wanted) {
-                strays.push((shard.id, shard.epoch, learner.id));
-            }
-        }
+                .find(|replica| replica.role == ReplicaRole::Learner)?;
+            let is_changing =
+                see.directory.ledger.tasks.contains_key(&shard.id) || shard.is_joint() || shard.sealed.is_some();
+            let voters = shard.replicas.iter().filter(|replica| replica.role.votes()).count();
+            (!is_changing && voters >= see.replicas_wanted(shard)).then_some((shard.id, shard.epoch, learner.id))
+        };
         let known = &mut self.strays;
+        let suspects = known.keys().filter_map(|&(shard, _)| see.map.shard(shard));
+        let shards = see.next_slice(&mut self.strays_from).into_iter().chain(suspects);
+        let strays = std::collections::BTreeSet::from_iter(shards.filter_map(stray_of));
         known.retain(|key, _| strays.iter().any(|(shard, _, id)| *key == (*shard, *id)));
         let mut due = Vec::new();
         for (shard, epoch, id) in strays {

@@ -73,6 +73,19 @@ impl Conductor {
     }
 
     pub(super) fn view_of_lanes(&self, see: &Seen<'_>, assumed: &Assumed<'_>) -> ClusterView {
+        let (mut view, rulebook) = self.view_without_shards(see, assumed);
+        match &see.focus {
+            Some(shards) => self.add_shards(&mut view, see, assumed, rulebook, shards.iter().copied()),
+            None => self.add_shards(&mut view, see, assumed, rulebook, see.map.shards()),
+        };
+        view
+    }
+
+    pub(super) fn view_without_shards(
+        &self,
+        see: &Seen<'_>,
+        assumed: &Assumed<'_>,
+    ) -> (ClusterView, Rulebook<'static>) {
         let directory = see.directory;
         let settings = &directory.ledger.settings;
         let nodes = directory.map.nodes.values();
@@ -90,8 +103,7 @@ impl Conductor {
         };
         let services = directory.map.services.values();
         let rulebook = Rulebook::begin(&mut view, services, assumed.emptied, assumed.replicas);
-        self.add_shards(&mut view, see, assumed, rulebook);
-        view
+        (view, rulebook.detach())
     }
 
     fn view_node(&self, see: &Seen<'_>, info: &NodeInfo) -> NodeView {
@@ -133,18 +145,19 @@ impl Conductor {
         }
     }
 
-    fn add_shards<'a>(
+    pub(super) fn add_shards<'a>(
         &self,
         view: &mut ClusterView,
         see: &Seen<'a>,
         assumed: &Assumed<'a>,
         mut rulebook: Rulebook<'a>,
-    ) {
+        shards: impl Iterator<Item = &'a ShardDescriptor>,
+    ) -> Rulebook<'static> {
         let up = view.nodes.iter().filter(|node| node.health == Health::Up);
         let up: BTreeSet<NodeId> = up.map(|node| node.id).collect();
         let policy = assumed.policy.unwrap_or(&see.directory.map.policy);
         let right_of_merges = see.right_of_merges();
-        for shard in see.map.shards() {
+        for shard in shards {
             let marks = policy.marks.get(&shard.id).map(|marks| marks.at(see.clock.wall_ms));
             let marks = marks.unwrap_or_default();
             let (service, rule) = rulebook.find(view, policy, shard, &marks);
@@ -185,6 +198,7 @@ impl Conductor {
                 is_sticky: marks.sticky_until_ms > 0 || shard.is_frozen(see.clock.wall_ms),
             });
         }
+        rulebook.detach()
     }
 
     /// Whether a shard is being changed, or stands still.
