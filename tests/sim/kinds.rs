@@ -106,6 +106,8 @@ kinds! {
     Pairs: 6, 8;
     /// Another kind on 9 to 12 nodes, which connect to each other on demand.
     Large: 6, 10;
+    /// Another kind on 7 to 10 nodes, which know only their own shards and plan in slices.
+    PartialMaps: 6, 10;
     /// Another kind on three or four hosts with two to four lanes each.
     Lanes: 6, 25;
 }
@@ -230,6 +232,23 @@ impl Kind {
                     ..kinds[seed as usize % kinds.len()].run(usual)
                 }
             }
+            Kind::PartialMaps => {
+                use Kind::*;
+                let kinds = [
+                    Faults, Handlers, Loss, Indexes, Bank, Visits, Hashed, Forsaken, Upgrade, Backups, Laggards,
+                ];
+                let run = kinds[seed as usize % kinds.len()].run(usual);
+                let mut plan = run.faults();
+                let bounds = ["WHOLE_MAP_SHARDS_MAX", "CACHED_SHARDS_MAX", "NODE_CHANGES_MAX"];
+                plan.knobs |= isx_core::knobs::tiny(&bounds[..2 + seed as usize % 2]);
+                plan.kinds.extend([Fault::Split, Fault::Merge, Fault::Move]);
+                Options {
+                    nodes: 7 + seed as usize % 4,
+                    shards: 6,
+                    plan: Some(plan),
+                    ..run
+                }
+            }
             Kind::Lanes => {
                 let kinds = [Kind::Faults, Kind::Handlers, Kind::Indexes, Kind::Bank, Kind::Hedging];
                 let run = kinds[seed as usize % kinds.len()].run(usual);
@@ -244,6 +263,9 @@ impl Kind {
                 }
                 plan.kinds
                     .extend([Fault::Split, Fault::Merge, Fault::Move, Fault::Drain]);
+                if seed % 7 < 2 {
+                    plan.knobs |= isx_core::knobs::tiny(&["WHOLE_MAP_SHARDS_MAX", "CACHED_SHARDS_MAX"]);
+                }
                 Options {
                     nodes: if has_loss { 4 } else { 3 + seed as usize % 2 },
                     lanes: 2 + (seed / 3 % 3) as u32,

@@ -149,6 +149,7 @@ mod liveness;
 mod missed_merge;
 mod neighbours;
 mod operator;
+mod partial_maps;
 mod queries;
 mod quotas;
 mod reads;

@@ -57,6 +57,14 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             let held = sum(|run| run.marks.contains_key(&Mark::HeldForDial).into());
             vec![("runs with a request that waits for its connection", held, runs / 4)]
         }
+        Kind::PartialMaps => {
+            let looked_up = sum(|run| run.marks.contains_key(&Mark::RouteLookedUp).into());
+            let evicted = sum(|run| run.marks.contains_key(&Mark::RoutesEvicted).into());
+            vec![
+                ("runs that look up a route", looked_up, runs / 2),
+                ("runs that evict routes", evicted, runs / 4),
+            ]
+        }
         Kind::Lanes => vec![
             ("replicas outside lane 0", sum(|run| run.lanes[0] as u64), runs),
             ("runs that lose a lane or a host", sum(|run| run.lost.into()), 0),

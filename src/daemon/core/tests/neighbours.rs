@@ -25,7 +25,7 @@ impl Cluster {
         cluster
     }
 
-    fn wants(&self, node: u64, peer: u64) -> bool {
+    pub(super) fn wants(&self, node: u64, peer: u64) -> bool {
         let wanted = self.nodes[&NodeId(node)].0.wanted_peers();
         wanted.is_none_or(|mut peers| peers.any(|wanted| wanted.0 == peer))
     }

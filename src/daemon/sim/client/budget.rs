@@ -21,7 +21,7 @@ pub(super) struct Budget {
 impl Client {
     pub(super) fn start_budget(&mut self, turn: &mut Turn<'_>) {
         if self.uses_map && (self.map.shards().next().is_none() || self.rng.u32(..200) == 0) {
-            return self.begin(turn, Kind::Map, Request::Map, Role::Writer);
+            return self.begin(turn, Kind::Map, super::WHOLE_MAP, Role::Writer);
         }
         let holder = HOLDERS[self.rng.usize(..HOLDERS.len())];
         let holder = Position::new(holder.0, holder.1);

@@ -12,7 +12,7 @@ use isx_protocol::request::{Change, Condition, ListItem, Request, Response, Writ
 impl Client {
     pub(super) fn start_entities(&mut self, turn: &mut Turn<'_>) {
         if self.uses_map && (self.map.shards().next().is_none() || self.rng.u32(..200) == 0) {
-            return self.begin(turn, Kind::Map, Request::Map, Role::Writer);
+            return self.begin(turn, Kind::Map, super::WHOLE_MAP, Role::Writer);
         }
         let (service, keys) = &turn.stage.keys[self.rng.usize(..turn.stage.keys.len())];
         // One key in two is among the first three: hot among the hot.

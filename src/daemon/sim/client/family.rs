@@ -73,7 +73,7 @@ impl Client {
             return self.begin(turn, kind, request, Role::Admin);
         }
         if self.uses_map && (self.map.shards().next().is_none() || self.rng.u32(..200) == 0) {
-            return self.begin(turn, Kind::Map, Request::Map, Role::Writer);
+            return self.begin(turn, Kind::Map, super::WHOLE_MAP, Role::Writer);
         }
         let number = self.number as u64 * 1_000_000 + self.next_number;
         // What is hardly ever written does not get well again by the next write.

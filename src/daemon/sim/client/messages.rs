@@ -12,7 +12,7 @@ use isx_protocol::request::{Change, Condition, Request, Response, Write};
 impl Client {
     pub(super) fn start_messages(&mut self, turn: &mut Turn<'_>) {
         if self.uses_map && (self.map.shards().next().is_none() || self.rng.u32(..200) == 0) {
-            return self.begin(turn, Kind::Map, Request::Map, Role::Writer);
+            return self.begin(turn, Kind::Map, super::WHOLE_MAP, Role::Writer);
         }
         let value = self.number as u64 * 1_000_000 + self.next_number;
         let (service, key) = self.mail_entity();

@@ -378,8 +378,7 @@ impl Client {
                 if task.waits_for.take().is_some() {
                     // Nothing heard: the request or its answer may be lost, or only late.
                     task.is_open = true;
-                    let (request, position) = (&task.request, position_of(&task.request));
-                    if let (Some(position), true) = (position, !matches!(request, Request::Map))
+                    if let Some(position) = position_of(&task.request).filter(|_| task.request != WHOLE_MAP)
                         && let Some(id) = self.map.find(&position).map(|shard| shard.id)
                         && let Some((_, leader)) = self.map.leader(id)
                     {
@@ -600,3 +599,8 @@ impl Client {
 fn unexpected(request: &Request, response: &Response) -> Violation {
     Violation::new(Property::Calm, format!("{request:?} was answered with {response:?}"))
 }
+
+/// A large cluster answers `Request::Map` without shards. The map of a run always fits into this one part.
+pub(crate) const WHOLE_MAP: Request = Request::MapFrom {
+    from: isx_protocol::key::Position(bytes::Bytes::new()),
+};

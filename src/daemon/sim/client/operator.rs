@@ -387,7 +387,7 @@ impl Client {
         let count = self.map.shards().count();
         if self.rng.u32(..10) < 6 {
             let kind = Kind::Op(Box::new(Step::Look));
-            return self.begin(turn, kind, Request::Map, Role::Admin);
+            return self.begin(turn, kind, super::WHOLE_MAP, Role::Admin);
         }
         if self.splits_left > 0 && count < 14 && self.rng.u32(..10) < 5 {
             self.splits_left -= 1;
@@ -401,7 +401,7 @@ impl Client {
         }
         let shards: Vec<ShardDescriptor> = self.map.shards().cloned().collect();
         if shards.is_empty() || self.rng.u32(..10) == 0 {
-            return self.begin(turn, Kind::Map, Request::Map, Role::Admin);
+            return self.begin(turn, Kind::Map, super::WHOLE_MAP, Role::Admin);
         }
         let shard = &shards[self.rng.usize(..shards.len())];
         let to = turn.stage.nodes[self.rng.usize(..turn.stage.nodes.len())];
@@ -477,7 +477,10 @@ impl Client {
         match (&task.kind, response) {
             (Kind::Ids { id }, Response::Ids { first }) => {
                 turn.once.allocated(*id, first, 1)?;
-                return Ok(Next::Then(Kind::MapForSplit { child: ShardId(first) }, Request::Map));
+                return Ok(Next::Then(
+                    Kind::MapForSplit { child: ShardId(first) },
+                    super::WHOLE_MAP,
+                ));
             }
             (&Kind::MapForSplit { child }, Response::Map(view)) => {
                 self.map.learn(&view);

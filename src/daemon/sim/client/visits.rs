@@ -145,7 +145,7 @@ impl Client {
                 ),
                 Step::Look => look(AGAIN.to_owned()),
             },
-            _ if self.rng.bool() => (VisitKind::Map, Request::Map),
+            _ if self.rng.bool() => (VisitKind::Map, super::WHOLE_MAP),
             (Mode::DropOut, Some(_)) if let Some(rule) = self.rule_of_visits() => {
                 let (order, id) = (Order::RemoveRule(rule), self.request_id());
                 (VisitKind::Order, Request::Order { order, id })
@@ -159,7 +159,7 @@ impl Client {
                 };
                 (VisitKind::Order, drop)
             }
-            (Mode::DropOut, None) => (VisitKind::Map, Request::Map),
+            (Mode::DropOut, None) => (VisitKind::Map, super::WHOLE_MAP),
             (_, None) => {
                 let cuts = [&[][..], &["m"], &["g", "t"]][self.rng.usize(..3)];
                 (VisitKind::Order, self.create(cuts))

@@ -6,6 +6,7 @@ use super::World;
 use super::ending::BACK;
 use super::views::{Listing, shows};
 use crate::check::{Property, Violation};
+use crate::client::WHOLE_MAP;
 use isx_core::time::Span;
 use isx_protocol::audit::AUDIT_KEPT;
 use isx_protocol::id::NodeId;
@@ -13,6 +14,7 @@ use isx_protocol::level::{self, NodeLevels};
 use isx_protocol::op::Goal;
 use isx_protocol::operator::{Question, ShardEventKind, Told};
 use isx_protocol::request::{Request, Response};
+use isx_protocol::shard_map::ShardDescriptor;
 
 /// An attempt that belongs in the audit trail.
 pub(super) struct Audited {
@@ -78,11 +80,21 @@ impl World {
     }
 
     fn judge_map(&mut self, machine: usize) -> Result<(), Violation> {
-        let Some(Response::Map(mut view)) = self.look_at(machine, &Request::Map)? else {
-            return Err(self.unfit(&Request::Map));
+        let Some(Response::Map(mut view)) = self.look_at(machine, &WHOLE_MAP)? else {
+            return Err(self.unfit(&WHOLE_MAP));
         };
         view.shards.sort_by_key(|shard| shard.id);
-        let cover = &self.judges.cover;
+        let (owner, cover) = (&self.machines[machine], &self.judges.cover);
+        // A node with a partial map has forwarded the request. Its own map has at least the shards that concern it.
+        if let Some(map) = owner.process.as_ref().map(|process| process.node.map()) {
+            let concerns =
+                |shard: &&ShardDescriptor| shard.is_known_everywhere() || shard.replica_on(owner.id).is_some();
+            let lacking = cover
+                .shards()
+                .filter(concerns)
+                .filter(|&shard| map.shard(shard.id) != Some(shard));
+            shows(&(owner.id, "own shards"), lacking.collect(), Vec::new())?;
+        }
         let wrong: Vec<_> = view
             .shards
             .iter()

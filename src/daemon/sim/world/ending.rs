@@ -121,13 +121,19 @@ impl World {
     }
 
     /// Waits anew if shards have changed during a wait that broke `property`: evening out sixty shards takes longer than one wait, and
-    /// each move leaves a replica behind for a few seconds. Changes that never end break it all the same.
+    /// each move leaves a replica behind for a few seconds. One copy of a large shard can also outlast a wait, so its chunks count
+    /// as changes. Changes that never end break it all the same.
     pub(super) fn while_replicas_move(
         &mut self,
         property: Property,
         wait: impl Fn(&mut World) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        let epochs = |world: &World| world.judges.cover.shards().map(|shard| shard.epoch.0).sum::<u64>();
+        let epochs = |world: &World| {
+            (
+                world.judges.cover.shards().map(|shard| shard.epoch.0).sum::<u64>(),
+                world.counts.chunks,
+            )
+        };
         let until = self.schedule.now() + HEALED;
         loop {
             let before = epochs(self);
