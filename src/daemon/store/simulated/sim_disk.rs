@@ -44,6 +44,7 @@ pub struct SimDisk {
     engine: Engine,
     /// Length of the log's places. Unit: bytes.
     place_bytes: u64,
+    sizes: Sizes,
     /// Both or neither: making them is one step here. The crash in between is tested on real files.
     files: Arc<Mutex<Option<Pair>>>,
 }
@@ -75,6 +76,7 @@ impl SimDisk {
         Self {
             engine: Engine::Modelled,
             place_bytes: PLACE_BYTES,
+            sizes: Sizes::SMALL,
             files: Arc::default(),
         }
     }
@@ -84,6 +86,7 @@ impl SimDisk {
         Self {
             engine: Engine::Redb,
             place_bytes: PLACE_BYTES,
+            sizes: Sizes::SMALL,
             files: Arc::default(),
         }
     }
@@ -91,6 +94,16 @@ impl SimDisk {
     /// The same, with a log of segments of this length.
     pub fn with_segments_of(self, place_bytes: u64) -> Self {
         Self { place_bytes, ..self }
+    }
+
+    /// The same, with blocks and runs as large as a real store's. The usual ones are tiny, so that a few rows fill many of them.
+    #[doc(hidden)]
+    pub fn with_real_sizes(self) -> Self {
+        let sizes = Sizes {
+            seed: 0,
+            ..Sizes::real(isx_state::memory::Memory::USUAL)
+        };
+        Self { sizes, ..self }
     }
 
     /// Opens the store on this disk, as [`crate::open`] does in a directory.
@@ -124,7 +137,7 @@ impl SimDisk {
         let state = pair.state.open(FileKind::State)?;
         let staging = Area::Model(pair.staging.clone());
         let files = Files::simulated(move || pair.log.bytes() + pair.state.bytes());
-        open::assemble(log, state, staging, files, Sizes::SMALL, Some(expected))
+        open::assemble(log, state, staging, files, self.sizes, Some(expected))
     }
 
     /// The machine goes down and up again. Whatever was opened before is dead. Of what was written and not synced, each
