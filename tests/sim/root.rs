@@ -4,6 +4,7 @@
     clippy::disallowed_types,
     reason = "the tests run outside the simulation"
 )]
+mod fleet;
 mod focused;
 mod kinds;
 mod pairs;

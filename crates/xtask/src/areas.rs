@@ -52,9 +52,10 @@ const REAL: Area = Area {
 };
 
 #[rustfmt::skip]
-pub const AREAS: [Area; 10] = [
+pub const AREAS: [Area; 11] = [
     Area { name: "sim", parts: Some(sim), ..SIMULATED },
     Area { name: "windows", parts: Some(|_| tests(SIM, "sweep::windows", &[])), ..SIMULATED },
+    Area { name: "fleet", parts: Some(|_| tests(FLEET, "fleet::sweep::", &[])), fixed_profile: Some("fast"), ..SIMULATED },
     Area { name: "mutants", parts: None, ..SIMULATED },
     Area { name: "cluster", parts: Some(cluster), ..REAL },
     Area { name: "backup", parts: Some(|settings| tests(&settings.select("cluster"), BACKUP_TESTS, &[])), ..REAL },
@@ -66,8 +67,9 @@ pub const AREAS: [Area; 10] = [
 ];
 
 /// Every simulator sweep that no other part or command runs, so that a new module cannot be left out.
-const SIM_TESTS: &str =
-    "sweep:: --skip sweep::search --skip sweep::windows --skip sweep::outcomes --skip sweep::only_diverged";
+const SIM_TESTS: &str = "sweep:: --skip sweep::search --skip sweep::windows --skip sweep::outcomes --skip sweep::only_diverged --skip fleet::";
+/// The checks of a debug build read all shards in each round.
+const FLEET: &str = "--profile fast --package isx-sim --test sim";
 const UPGRADE_TESTS: &str = "sweep::upgrade::";
 const BACKUP_TESTS: &str = "sweep::backup::";
 

@@ -146,7 +146,7 @@ fn a_diff_picks_areas() {
     assert_eq!(picked(), "cluster backup upgrade deploy fuzz http package");
     project.commit();
     project.write("tests/sim/new.rs", "");
-    assert_eq!(picked(), "sim windows mutants package");
+    assert_eq!(picked(), "sim windows fleet mutants package");
     project.write("unknown", "");
     assert_eq!(picked().split(' ').count(), 10);
 }

@@ -1,0 +1,78 @@
+//! Clusters of up to a thousand nodes. docs/internals/testing.md says how to run them, and docs/sizing.md has their figures.
+mod driver;
+mod host;
+mod script;
+mod steps;
+
+use self::driver::Fleet;
+use self::steps::Run;
+use crate::runner::variable;
+
+/// What a node outside the directory, and a client, need in a cluster at rest.
+#[derive(Debug)]
+struct Costs {
+    messages_per_s: u64,
+    bytes_per_s: u64,
+    /// The encoded map, without the shards that the node holds.
+    map_bytes: u64,
+    bytes_before_first_get: u64,
+}
+
+/// Starts, serves, splits, loses a zone, heals and takes a cut.
+fn live_through(nodes: u64, shards: u64) -> Costs {
+    let mut run = Run::new(Fleet::start(nodes, nodes), Box::new(Fleet::step));
+    run.create_services(shards);
+    run.await_leaders();
+    let costs = run.measure_rest();
+    run.write();
+    run.split();
+    run.lose(|node| node % driver::ZONES == 0);
+    run.await_leaders();
+    run.write();
+    run.await_healing();
+    run.await_replicas();
+    run.read();
+    run.take_cut();
+    costs
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_fleet_too_large_for_whole_maps_outlives_a_zone() {
+    live_through(66, 400);
+}
+
+/// These need a build without debug assertions, whose checks read all shards in each round.
+mod sweep {
+    use super::script::Script;
+    use super::{Fleet, Run, live_through, variable};
+
+    #[test]
+    #[ignore = "sweep"]
+    fn a_thousand_nodes() {
+        let large = live_through(
+            variable("ISX_FLEET_NODES", 1_000),
+            variable("ISX_FLEET_SHARDS", 100_000),
+        );
+        let small = live_through(27, 3_000);
+        println!("27 nodes: {small:?}\nall nodes: {large:?}");
+        assert!(large.messages_per_s <= 2 * small.messages_per_s && large.bytes_per_s <= 2 * small.bytes_per_s);
+        assert!(large.map_bytes <= 2 * small.map_bytes);
+        assert!(large.bytes_before_first_get <= 2 * small.bytes_before_first_get);
+    }
+
+    /// Three of the directory's five nodes are real. The nodes form sets of three, so these share no other shard with a scripted one.
+    #[test]
+    #[ignore = "sweep"]
+    fn the_directory_with_a_million_shards() {
+        let (mut script, fleet) = (Script::default(), Fleet::start(variable("ISX_FLEET_NODES", 1_002), 3));
+        let mut run = Run::new(fleet, Box::new(move |fleet| script.step(fleet)));
+        run.create_services(variable("ISX_FLEET_SHARDS", 1_000_000));
+        run.await_leaders();
+        run.split();
+        run.lose(|node| (9..=36).contains(&node) && node % 3 == 0);
+        run.await_leaders();
+        run.await_healing();
+        run.inspect();
+    }
+}
