@@ -194,6 +194,14 @@ impl Environment {
         }
         let client = connected.map_err(|error| not_connected(error, &certificate))?;
         self.clients.borrow_mut().push(client.clone());
+        // A large cluster sends no shards at the start, and some commands look at the cached ones. Others must work without them.
+        let map = client.cached_map();
+        if let ([directory], [_, ..]) = (&map.shards[..], &map.services[..]) {
+            let request = isx_protocol::request::Request::MapFrom {
+                from: directory.range.end.clone(),
+            };
+            _ = client.request_within(request, self.global.timeout / 4).await;
+        }
         Ok(client)
     }
 

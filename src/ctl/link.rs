@@ -164,6 +164,9 @@ impl Cluster {
         }
         client.close().await;
         let mut cluster = cluster?;
+        if cluster.lacks_shards() {
+            env.say("lists and totals are incomplete: no node that answers knows all shards");
+        }
         let is_unreached =
             |node: &&NodeInfo| cluster.silent.contains_key(&node.id) || cluster.relayed.contains_key(&node.id);
         let probe = async |node: &NodeInfo| Some((node.id, isx_dial::probe::reach(&node.address).await?));
@@ -299,6 +302,18 @@ impl Cluster {
             refused: total("messages_refused"),
             per_s: sum("messages_per_s"),
         }
+    }
+
+    /// Whether some shards are known only to nodes that do not answer. In a large cluster only the directory's nodes know them all.
+    pub(crate) fn lacks_shards(&self) -> bool {
+        if self.silent.is_empty() || self.is_scoped {
+            return false;
+        }
+        let starts = std::collections::BTreeSet::from_iter(self.shards.values().map(|shard| &shard.range.start));
+        let firsts = self.services.iter().map(|service| Position::new(&service.name, ""));
+        let ends = self.shards.values().map(|shard| shard.range.end.clone());
+        let mut wanted = firsts.chain(ends.filter(|end| end.parts().1.is_some()));
+        wanted.any(|start| !starts.contains(&start))
     }
 
     /// The directory, with how it is.
@@ -553,10 +568,10 @@ pub(crate) fn find_node<'a>(cluster: &'a Cluster, wanted: &str) -> Result<&'a No
 }
 
 pub(crate) fn find_shard(cluster: &Cluster, id: ShardId) -> Result<&ShardDescriptor, CtlError> {
-    cluster
-        .shards
-        .get(&id)
-        .ok_or_else(|| CtlError::new(exit::NOT_FOUND, format!("there is no shard {id}")).next("isxctl shard list"))
+    cluster.shards.get(&id).ok_or_else(|| match cluster.lacks_shards() {
+        true => CtlError::new(exit::UNREACHABLE, format!("no node that answers knows {id}")).next("isxctl status"),
+        false => CtlError::new(exit::NOT_FOUND, format!("there is no shard {id}")).next("isxctl shard list"),
+    })
 }
 
 pub(crate) async fn ask(client: &Client, request: Request) -> Result<Response, CtlError> {
@@ -588,6 +603,17 @@ pub(crate) fn unexpected() -> CtlError {
 mod tests {
     use super::*;
     use isx_protocol::id::Epoch;
+
+    #[test]
+    fn a_shard_that_only_silent_nodes_know_is_not_said_to_be_gone() {
+        let mut cluster = sample::cluster();
+        cluster.silent.insert(NodeId(3), "no answer".to_owned());
+        let code = |cluster: &Cluster, id| find_shard(cluster, id).unwrap_err().exit;
+        assert_eq!(code(&cluster, ShardId(999)), exit::NOT_FOUND);
+        let last = *cluster.shards.keys().next_back().unwrap();
+        cluster.shards.remove(&last);
+        assert_eq!(code(&cluster, last), exit::UNREACHABLE);
+    }
 
     #[test]
     fn a_shard_that_was_merged_away_is_not_listed_while_a_node_still_reports_it() {

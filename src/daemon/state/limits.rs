@@ -79,13 +79,13 @@ pub const PEER_SILENT_AFTER: Span = Span::millis(1500);
 /// Up to this many members, every node stays connected to every other.
 #[doc(hidden)]
 pub const MESH_NODES_MAX: usize = 8;
-/// Up to this many shards, every node knows all of them, and the directory's leader reads all of them in one step.
+/// Up to this many shards, the directory's leader reads all of them in one step.
 #[doc(hidden)]
 pub const WHOLE_MAP_SHARDS_MAX: usize = 4_096;
 /// With more nodes and lanes than this, a node knows only some shards, however few there are.
 #[doc(hidden)]
 pub const WHOLE_MAP_NODES_MAX: usize = 64;
-/// The most shards of other nodes that such a node remembers.
+/// The most shards of other nodes that a node remembers. Up to this many, it knows all shards.
 #[doc(hidden)]
 pub const CACHED_SHARDS_MAX: usize = 16_384;
 /// The changes of shards that the directory remembers for each node. A node that has missed more gets all of its shards.

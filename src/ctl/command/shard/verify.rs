@@ -15,9 +15,7 @@ use isx_protocol::verify::{CopyState, Verified, VerifiedCopy};
 
 pub(crate) async fn verify(env: &Environment, shard: ShardId) -> Ended {
     let cluster = Cluster::ask(env).await?;
-    if !cluster.shards.contains_key(&shard) {
-        return Err(CtlError::new(exit::NOT_FOUND, format!("there is no shard {shard}")).next("isxctl shard list"));
-    }
+    crate::link::find_shard(&cluster, shard)?;
     let client = env.connect().await?;
     let mut verified = match client.request(Request::VerifyShard { shard }).await? {
         Response::Verified(verified) => *verified,

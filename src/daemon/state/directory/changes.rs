@@ -9,9 +9,9 @@ use isx_protocol::key::Position;
 use isx_protocol::partial_map::{Extent, MapUpdate};
 use isx_protocol::shard_map::{MapView, NodeInfo, ServiceInfo, ShardDescriptor, ShardMap};
 
-/// Whether a cluster is too large for every node to know every shard.
+/// Whether a cluster is too large for every node to know every shard. Released clients get all shards of a smaller one at their start.
 pub fn is_large(map: &ShardMap) -> bool {
-    map.shard_count() > knobs::whole_map_shards_max() || map.nodes.len() > WHOLE_MAP_NODES_MAX
+    map.shard_count() > knobs::cached_shards_max() || map.nodes.len() > WHOLE_MAP_NODES_MAX
 }
 
 /// The version at which each part of the map last changed.
