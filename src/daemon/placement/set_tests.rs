@@ -89,3 +89,13 @@ fn a_lost_node_is_healed_into_few_sets() {
     assert!(!nodes.contains_key(&NodeId(6)));
     assert_few_peers(&nodes);
 }
+
+#[test]
+fn a_lost_zone_is_healed_into_few_sets() {
+    let (_, mut view) = in_sets(240);
+    for node in view.nodes.iter_mut().step_by(3) {
+        (node.health, node.down_ms) = (Health::Down, u64::MAX);
+    }
+    let most = settle(&mut view).values().map(|(_, peers)| peers.len()).max();
+    assert!(most <= Some(48), "{most:?} peers");
+}

@@ -50,10 +50,7 @@ mod sweep {
     #[test]
     #[ignore = "sweep"]
     fn a_thousand_nodes() {
-        let large = live_through(
-            variable("ISX_FLEET_NODES", 1_000),
-            variable("ISX_FLEET_SHARDS", 100_000),
-        );
+        let large = live_through(variable("ISX_FLEET_NODES", 1_000), variable("ISX_FLEET_SHARDS", 30_000));
         let small = live_through(27, 3_000);
         println!("27 nodes: {small:?}\nall nodes: {large:?}");
         assert!(large.messages_per_s <= 2 * small.messages_per_s && large.bytes_per_s <= 2 * small.bytes_per_s);

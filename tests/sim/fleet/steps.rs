@@ -170,14 +170,19 @@ impl Run {
     }
 
     pub fn measure_rest(&mut self) -> Costs {
-        self.wait("all operations end", Span::secs(60), |run| {
-            run.fleet
+        // The first plan for balance waits for all loads, so operations can begin after a quiet moment.
+        let busy_at = std::cell::Cell::new(self.fleet.now);
+        self.wait("all operations end", Span::secs(120), |run| {
+            if run
+                .fleet
                 .hosts
                 .values()
-                .map(|host| host.node.undertakings().len())
-                .sum()
+                .any(|host| !host.node.undertakings().is_empty())
+            {
+                busy_at.set(run.fleet.now);
+            }
+            usize::from(run.fleet.now.since(busy_at.get()) < Span::secs(6))
         });
-        self.pass(Span::secs(3));
         self.fleet.traffic = Some(BTreeMap::new());
         self.pass(Span::secs(2));
         let traffic = self.fleet.traffic.take().unwrap();

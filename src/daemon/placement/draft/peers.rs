@@ -45,7 +45,7 @@ impl Draft<'_> {
         known.map_or(0, |known| staying.filter(|node| !known.contains(node)).count())
     }
 
-    /// A node that is as good for the zones as `emptiest`, is not much fuller, and makes fewer new peers. Otherwise `emptiest`.
+    /// A node that is as good for the zones as `emptiest`, is not much fuller or is below its share, and makes fewer new peers. Otherwise `emptiest`.
     pub(super) fn prefer_peer(&self, shard: usize, leaving: u32, emptiest: u32) -> u32 {
         let crowd = |node: u32| self.in_zone(shard, self.node[node as usize].zone, leaving);
         let least = self.score(self.metric, emptiest);
@@ -55,7 +55,7 @@ impl Draft<'_> {
             self.node[node as usize].is_target
                 && !copies.has(node)
                 && crowd(node) == crowd(emptiest)
-                && self.score(self.metric, node) <= fullest
+                && (self.score(self.metric, node) <= fullest || self.is_below_share(node))
                 && self.fits(node, self.bytes_of(shard))
         };
         let staying = copies.nodes().iter().filter(|&&node| node != leaving);
@@ -68,6 +68,13 @@ impl Draft<'_> {
             )
         };
         peers.chain([emptiest]).min_by_key(rank).unwrap_or(emptiest)
+    }
+
+    /// The shares include the replicas of lost nodes. So a node takes all that it will end with from few sets, however empty others are.
+    fn is_below_share(&self, node: u32) -> bool {
+        let node = &self.node[node as usize];
+        let share = |mean: u64| (u128::from(mean) * u128::from(node.weight) / 1000) as u64;
+        node.replicas < share(self.mean.0) && node.bytes <= share(self.mean.1)
     }
 
     /// A node's `score` with most of the hysteresis on top, and at least with one more replica.
