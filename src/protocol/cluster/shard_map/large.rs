@@ -54,19 +54,19 @@ impl ShardMap {
         }))
     }
 
-    /// How many replicas a host has.
+    /// How many replicas a host has. As in [`ShardDescriptor::replica_on_host`], a lane stands for its host.
     pub fn replicas_on_host(&self, host: NodeId) -> usize {
         match self.by_node {
             Some(_) => self.lanes_in_index(host).map(|(_, held)| held.len()).sum(),
             None => {
                 let replicas = self.shards().flat_map(|shard| &shard.replicas);
-                replicas.filter(|replica| replica.node.host() == host).count()
+                replicas.filter(|replica| replica.node.host() == host.host()).count()
             }
         }
     }
 
     fn lanes_in_index(&self, host: NodeId) -> impl Iterator<Item = (NodeId, &BTreeSet<ShardId>)> {
-        let lanes = (host, NodeId(0))..=(host, NodeId(u64::MAX));
+        let lanes = (host.host(), NodeId(0))..=(host.host(), NodeId(u64::MAX));
         let found = self.by_node.iter().flat_map(move |index| index.range(lanes.clone()));
         found.map(|(&(_, lane), held)| (lane, held))
     }
@@ -113,4 +113,42 @@ impl ShardDescriptor {
 
 fn key(lane: NodeId) -> (NodeId, NodeId) {
     (lane.host(), lane)
+}
+
+#[test]
+fn a_lane_stands_for_its_host_with_and_without_the_index() {
+    use crate::id::{Epoch, ReplicaId};
+    use crate::shard::{ReplicaDescriptor, ReplicaRole};
+
+    let (host, mut map) = (NodeId(1), ShardMap::default());
+    map.learn_shard(&ShardDescriptor {
+        id: ShardId(1),
+        range: crate::key::KeyRange::all_of("campaign"),
+        epoch: Epoch(1),
+        replicas: vec![ReplicaDescriptor {
+            node: host.with_lane(1),
+            id: ReplicaId(1),
+            role: ReplicaRole::Voter,
+        }],
+        sealed: None,
+        frozen: None,
+        newest_replica: ReplicaId(1),
+        absorbed: Vec::new(),
+        quarantined: Vec::new(),
+    });
+    let mut indexed = map.clone();
+    indexed.index_by_node();
+    for map in [map, indexed] {
+        for (node, count) in [
+            (host, 1),
+            (host.with_lane(1), 1),
+            (host.with_lane(2), 1),
+            (NodeId(2), 0),
+        ] {
+            assert_eq!(
+                (map.replicas_on_host(node), map.shards_on_host(node).count()),
+                (count, count)
+            );
+        }
+    }
 }
