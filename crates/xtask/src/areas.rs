@@ -68,8 +68,8 @@ pub const AREAS: [Area; 11] = [
 
 /// Every simulator sweep that no other part or command runs, so that a new module cannot be left out.
 const SIM_TESTS: &str = "sweep:: --skip sweep::search --skip sweep::windows --skip sweep::outcomes --skip sweep::only_diverged --skip fleet::";
-/// The checks of a debug build read all shards in each round.
-const FLEET: &str = "--profile fast --package isx-sim --test sim";
+/// The checks of a debug build read all shards in each round. `--workspace` shares the build with `--profile fast` of other areas.
+const FLEET: &str = "--profile fast --workspace --test sim";
 const UPGRADE_TESTS: &str = "sweep::upgrade::";
 const BACKUP_TESTS: &str = "sweep::backup::";
 

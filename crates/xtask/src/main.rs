@@ -31,6 +31,7 @@ usage: cargo xtask COMMAND
     --status            Show which parts have passed, and run nothing
     --again             Also run the parts that have passed
     --changed REV       Run only the areas whose inputs differ from that commit
+    --part TEXT         Run only the parts of the area whose names contain the text
     --hours N           Let sim, fuzz and http each search for that long
     --profile NAME      Build cluster, backup, upgrade, fuzz and http with this profile (default: sweep)
   mutants [NAME]      Check that the tests find every bug in tests/mutants, or one
@@ -69,6 +70,7 @@ fn run(words: &[&str]) -> Option<Result> {
         let (slot, value) = match (*command, word) {
             ("dist", "--from") => (&mut from, next()?),
             ("sweep" | "mutants", "--changed") => (&mut options.changed, next()?),
+            ("sweep", "--part") => (&mut options.part, next()?),
             ("sweep", "--hours") => (&mut options.hours, next()?),
             ("sweep", "--profile") => (&mut options.profile, next()?),
             ("sweep", "--again" | "--status") => {
@@ -91,6 +93,9 @@ fn run(words: &[&str]) -> Option<Result> {
         ("dist", None) => dist::run(from),
         ("quick", filter) => quick::run(&packages, filter),
         ("sweep", _) if options.status && (options.again || options.hours.is_some()) => return None,
+        ("sweep", area) if options.part.is_some() && (options.status || area.is_none_or(|area| area == "all")) => {
+            return None;
+        }
         ("sweep", area) => sweep::run(&sweep::Options { area, ..options }),
         ("mutants", name) => mutants::run(name, options.changed),
         ("same-traces", Some(revision)) => traces::compare(revision),

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use crate::areas::DEFAULT_PROFILE;
 use crate::cargo::{OUTCOMES, SIM, UNIFIED, build_tests, command, repository};
 use crate::inputs::{Inputs, Reader, hash};
-use crate::progress::{Hashes, Progress, changes, unusual_variable};
+use crate::progress::{Hashes, Progress, changes, select, unusual_variable};
 use crate::records::{self, Check, Mutant, SEEDS_MAX};
 use crate::workspace::Workspace;
 use crate::{Result, git};
@@ -31,7 +31,11 @@ pub fn run(only: Option<&str>, changed: Option<&str>) -> Result {
     if let Some(name) = unusual_variable() {
         println!("{name} is set, so no result is recorded");
     }
-    mutants.check(|mutant| chosen.iter().any(|other| other.name == mutant.name), true)?;
+    mutants.check(
+        |mutant| chosen.iter().any(|other| other.name == mutant.name),
+        None,
+        true,
+    )?;
     mutants.check_unchanged()
 }
 
@@ -112,13 +116,14 @@ impl<'a> Mutants<'a> {
         self.parts().map(hashed).collect()
     }
 
-    pub fn check(&self, is_chosen: impl Fn(&Mutant) -> bool, again: bool) -> Result {
+    pub fn check(&self, is_chosen: impl Fn(&Mutant) -> bool, part: Option<&str>, again: bool) -> Result {
         let hashes = self.hashes();
         if hashes.is_empty() || hashes.len() != self.parts().count() {
             return Err("tests/mutants is empty, or a record has the same check twice".into());
         }
         let progress = Progress::start(("mutants", DEFAULT_PROFILE), hashes)?;
         let mut parts = Vec::from_iter(self.parts().filter(|(_, mutant, _)| is_chosen(mutant)));
+        select(&mut parts, |(name, ..)| name, part)?;
         let count = parts.len();
         parts.retain(|(name, ..)| again || !progress.has_passed(name));
         if parts.is_empty() {

@@ -127,6 +127,16 @@ impl<'a> Progress<'a> {
     }
 }
 
+/// Keeps the parts whose names contain the text of `--part`. A text that matches nothing must not pass for a success.
+pub fn select<T>(parts: &mut Vec<T>, name: fn(&T) -> &String, text: Option<&str>) -> Result {
+    let Some(text) = text else { return Ok(()) };
+    parts.retain(|part| name(part).contains(text));
+    match parts.is_empty() {
+        true => Err(format!("no part's name contains `{text}`; `--status` lists them").into()),
+        false => Ok(()),
+    }
+}
+
 /// The paths that differ from a revision in more than the seeds of mutants.
 pub fn changes(revision: &str) -> Result<Vec<String>> {
     let mut changes = Vec::new();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use crate::areas::{AREAS, Area, DEFAULT_PROFILE, Settings};
 use crate::inputs::{Inputs, hash};
 use crate::mutants::Mutants;
-use crate::progress::{Hashes, Progress, State, changes, unusual_variable};
+use crate::progress::{Hashes, Progress, State, changes, select, unusual_variable};
 use crate::results::{Results, Suite};
 use crate::workspace::Workspace;
 use crate::{Result, file, records};
@@ -13,6 +13,7 @@ use crate::{Result, file, records};
 pub struct Options<'a> {
     pub area: Option<&'a str>,
     pub changed: Option<&'a str>,
+    pub part: Option<&'a str>,
     pub hours: Option<&'a str>,
     pub profile: Option<&'a str>,
     pub again: bool,
@@ -43,8 +44,8 @@ pub fn run(options: &Options) -> Result {
         println!("== {}", area.name);
         let outcome = Content::read(&workspace, area).and_then(|content| {
             match &content {
-                Content::Files(inputs) => run_parts(area, suite, inputs, settings, options.again),
-                Content::Mutants(mutants) => mutants.check(|_| true, options.again),
+                Content::Files(inputs) => run_parts(area, suite, inputs, settings, options),
+                Content::Mutants(mutants) => mutants.check(|_| true, options.part, options.again),
             }?;
             Ok(content)
         });
@@ -147,17 +148,18 @@ fn states(results: &Results, suite: Suite, hashes: Hashes) -> Vec<(String, State
     hashes.into_iter().map(state).collect()
 }
 
-fn run_parts(area: &Area, suite: Suite, inputs: &Inputs, settings: Settings, again: bool) -> Result {
-    let results = Results::read()?;
+fn run_parts(area: &Area, suite: Suite, inputs: &Inputs, settings: Settings, options: &Options) -> Result {
+    let (results, again) = (Results::read()?, options.again);
     let known = states(&results, suite, hashes(inputs, results.parts(suite)));
     let is_complete = !known.is_empty() && known.iter().all(|(_, state)| *state == State::Passed);
-    if is_complete && !again && settings.minutes.is_none() && unusual_variable().is_none() {
+    if is_complete && !again && options.part.is_none() && settings.minutes.is_none() && unusual_variable().is_none() {
         println!("{}: 0 passed now, {} passed earlier", area.name, known.len());
         return Ok(());
     }
     let mut parts = area.parts.expect("the area lists its parts")(settings)?;
-    let count = parts.len();
     let progress = Progress::start(suite, hashes(inputs, parts.iter().map(|part| part.name.clone())))?;
+    select(&mut parts, |part| &part.name, options.part)?;
+    let count = parts.len();
     parts.retain(|part| again || (part.is_timed && settings.minutes.is_some()) || !progress.has_passed(&part.name));
     // One part runs at a time: each uses all cores, or measures latency.
     for part in &mut parts {

@@ -28,6 +28,17 @@ fn a_killed_sweep_resumes_and_a_complete_one_builds_nothing() {
 }
 
 #[test]
+fn chosen_parts_count_towards_their_area() {
+    let project = Project::new();
+    assert_eq!(project.passes("sweep windows --part tw").ran, ["list", "two"]);
+    assert_eq!(project.passes("sweep windows").ran, ["list", "one", "three"]);
+    project
+        .xtask("sweep windows --part four", &[])
+        .shows(1, "no part's name contains `four`");
+    project.xtask("sweep --part two", &[]).shows(2, "not a valid command");
+}
+
+#[test]
 fn only_a_changed_input_invalidates_a_pass() {
     let project = Project::new();
     project.passes("sweep windows");
