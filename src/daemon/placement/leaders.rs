@@ -2,6 +2,7 @@
 //!
 //! Counts are exact and load is sampled, so the later passes exchange leaderships and keep the counts as even as they were. Only a
 //! hot shard makes its node lead fewer shards than the others.
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -65,6 +66,8 @@ struct Leaders<'d, 'v> {
     nodes: Vec<u32>,
     /// Data shards by leader, including those that it has handed over in this plan.
     led: Vec<Vec<u32>>,
+    /// Caches [`Leaders::receivers`] for each node, until a transfer concerns it.
+    receivers: Vec<OnceCell<Vec<u32>>>,
     /// Leaderships by node and service.
     by_service: Vec<BTreeMap<u16, u64>>,
     /// The directory's leader.
@@ -95,6 +98,7 @@ impl<'d, 'v> Leaders<'d, 'v> {
         let limit = LoadLimit::for_transfers(draft);
         Self {
             hot: hot_shards(draft, limit),
+            receivers: vec![OnceCell::new(); led.len()],
             draft,
             nodes,
             led,
@@ -156,6 +160,17 @@ impl<'d, 'v> Leaders<'d, 'v> {
         led.flat_map(|shard| self.successors(shard).map(move |to| (shard, to)))
     }
 
+    /// The nodes that may take a leadership from this one. There are far fewer of them than of its shards.
+    fn receivers(&self, from: u32) -> &[u32] {
+        self.receivers[from as usize].get_or_init(|| {
+            let mut seen = BTreeSet::new();
+            self.transfers(from)
+                .map(|(_, to)| to)
+                .filter(|&to| seen.insert(to))
+                .collect()
+        })
+    }
+
     /// Plans a transfer, unless the plan is full.
     fn transfer(&mut self, shard: usize, to: u32, why: Why) {
         if self.draft.is_full() {
@@ -165,6 +180,9 @@ impl<'d, 'v> Leaders<'d, 'v> {
         *self.by_service[from as usize].entry(service).or_default() -= 1;
         *self.by_service[to as usize].entry(service).or_default() += 1;
         self.led[to as usize].push(shard as u32);
+        for node in [from, to] {
+            self.receivers[node as usize].take();
+        }
         self.draft.transfer(shard, to, why);
     }
 
@@ -247,7 +265,10 @@ impl<'d, 'v> Leaders<'d, 'v> {
         let mut previous = BTreeMap::from([(from, NONE)]);
         let mut queue = VecDeque::from([from]);
         while let Some(mut node) = queue.pop_front() {
-            if let Some(last) = self.best_transfer(node, |to| self.score(to) < below) {
+            let is_wanted = |to: u32| self.score(to) < below;
+            if self.receivers(node).iter().copied().any(is_wanted)
+                && let Some(last) = self.best_transfer(node, is_wanted)
+            {
                 let mut route = vec![last];
                 while node != from {
                     route.extend(self.best_transfer(previous[&node], |to| to == node));
@@ -256,7 +277,7 @@ impl<'d, 'v> Leaders<'d, 'v> {
                 route.reverse();
                 return Ok(route);
             }
-            for (_, to) in self.transfers(node) {
+            for &to in self.receivers(node) {
                 previous.entry(to).or_insert_with(|| {
                     queue.push_back(to);
                     node
