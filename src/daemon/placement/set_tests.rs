@@ -92,10 +92,13 @@ fn a_lost_node_is_healed_into_few_sets() {
 
 #[test]
 fn a_lost_zone_is_healed_into_few_sets() {
-    let (_, mut view) = in_sets(240);
-    for node in view.nodes.iter_mut().step_by(3) {
-        (node.health, node.down_ms) = (Health::Down, u64::MAX);
+    for empty_nodes in [0, 1, 3] {
+        let (made, mut view) = in_sets(240);
+        for node in view.nodes.iter_mut().step_by(3) {
+            (node.health, node.down_ms) = (Health::Down, u64::MAX);
+        }
+        made.add(&mut view, empty_nodes, &zone_name(1));
+        let most = settle(&mut view).values().map(|(_, peers)| peers.len()).max();
+        assert!(most <= Some(48), "{most:?} peers with {empty_nodes} empty nodes");
     }
-    let most = settle(&mut view).values().map(|(_, peers)| peers.len()).max();
-    assert!(most <= Some(48), "{most:?} peers");
 }

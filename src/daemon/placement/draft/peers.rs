@@ -10,6 +10,9 @@ use isx_protocol::partial_map::SETLESS_NODES_MAX;
 /// Bounds the work for one step where the shards lie at random.
 const PEERS_TRIED_MAX: usize = 64;
 
+/// A node with more peers than this begins a new set only if no other node can.
+const PEERS_PLENTY: usize = 24;
+
 /// For each node, the nodes that share a shard with it. Empty in a small cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Peers(Vec<BTreeSet<u32>>);
@@ -25,6 +28,12 @@ impl Peers {
                 peers.extend(nodes.iter().filter(|&&other| other != node));
             }
         }
+    }
+
+    fn has_plenty(&self, node: u32) -> bool {
+        self.0
+            .get(node as usize)
+            .is_some_and(|peers| peers.len() > PEERS_PLENTY)
     }
 
     fn of(&self, node: u32) -> impl Iterator<Item = u32> {
@@ -60,14 +69,25 @@ impl Draft<'_> {
         };
         let staying = copies.nodes().iter().filter(|&&node| node != leaving);
         let peers = staying.flat_map(|&node| self.peers.of(node)).filter(is_fit);
-        let rank = |&node: &u32| {
-            (
-                self.new_peers(shard, leaving, node),
-                self.score(self.metric, node),
-                node,
-            )
+        // A node that is far emptier than all others would otherwise join every set that has lost a node.
+        let zone = &self.ladder[self.node[emptiest as usize].zone as usize];
+        let tried = if self.peers.has_plenty(emptiest) {
+            PEERS_TRIED_MAX
+        } else {
+            0
         };
-        peers.chain([emptiest]).min_by_key(rank).unwrap_or(emptiest)
+        let mut strangers = zone.iter().take(tried).map(|&(_, node)| node);
+        let stranger = strangers.find(|node| !self.peers.has_plenty(*node) && is_fit(node));
+        let rank = |&node: &u32| {
+            let new_peers = self.new_peers(shard, leaving, node);
+            let is_crowded = new_peers > 0 && self.peers.has_plenty(node);
+            (is_crowded, new_peers, self.score(self.metric, node), node)
+        };
+        peers
+            .chain(stranger)
+            .chain([emptiest])
+            .min_by_key(rank)
+            .unwrap_or(emptiest)
     }
 
     /// The shares include the replicas of lost nodes. So a node takes all that it will end with from few sets, however empty others are.
