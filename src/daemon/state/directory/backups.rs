@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState};
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
+use isx_protocol::id::Epoch;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{Dropped, MAP_PART_BYTES, ServiceInfo, restored_copies};
 use isx_protocol::{generation, level};
@@ -64,12 +64,8 @@ impl Directory {
 
     pub fn answer_catalog(&self, wall_ms: u64) -> Response {
         // The caller finds the shards that do not fit through their neighbours, one in each round. So the gaps are short and even.
-        let starts = || {
-            let shards = self.map.shards().filter(|shard| shard.id != DIRECTORY_SHARD);
-            shards.map(|shard| shard.range.start.clone())
-        };
-        let step = 1 + starts().map(|start| start.0.len()).sum::<usize>() / MAP_PART_BYTES;
-        let (starts, mut bytes) = (starts().step_by(step), 0);
+        let step = 1 + self.map.starts().map(|start| start.0.len()).sum::<usize>() / MAP_PART_BYTES;
+        let (starts, mut bytes) = (self.map.starts().step_by(step), 0);
         let starts = starts.take_while(|start| {
             bytes += start.0.len();
             bytes <= MAP_PART_BYTES
@@ -77,7 +73,7 @@ impl Directory {
         let catalog = json::line(&self.backup_catalog()).into();
         BackupResponse::Catalog {
             catalog,
-            starts: starts.collect(),
+            starts: starts.cloned().collect(),
             restore: self.backups.restore.clone(),
             wall_ms,
         }

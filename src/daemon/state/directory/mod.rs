@@ -1,6 +1,6 @@
 //! The directory: what the scale-aware layer knows, kept by shard `s-0` like any other shard's rows.
 //!
-//! Nothing on the data path needs it: nodes and clients have copies of the map, and a shard's own log is the truth about
+//! The data path needs it only for the routes that a partial map lacks. A shard's own log is the truth about
 //! its range and members. The directory gives out ids, remembers nodes, and is where one asks first.
 mod access;
 pub mod audit;

@@ -76,6 +76,14 @@ impl ShardMap {
         self.by_start.range(from..).filter_map(|(_, id)| self.shards.get(id))
     }
 
+    /// Where each shard but the directory begins, in order. This is far cheaper than reading the descriptors.
+    pub fn starts(&self) -> impl Iterator<Item = &Position> {
+        self.by_start
+            .iter()
+            .filter(|(_, id)| **id != DIRECTORY_SHARD)
+            .map(|(start, _)| start)
+    }
+
     /// The last shard that begins before a position.
     pub fn shard_before(&self, position: &Position) -> Option<&ShardDescriptor> {
         self.shards.get(self.by_start.range(..position).next_back()?.1)
