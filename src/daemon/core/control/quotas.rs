@@ -7,8 +7,10 @@ use crate::group::ShardGroup;
 use crate::group::quotas::owner;
 use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::key::Position;
 use isx_protocol::message::Message;
 use isx_protocol::quota::{QuotaStatus, Usage};
+use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
 /// The last size that each shard's leader has reported to this node, while it leads the directory.
 #[derive(Debug, Default)]
@@ -58,10 +60,14 @@ impl Control {
         let mut status = QuotaStatus::default();
         status.quotas = directory.quotas.clone();
         let mut incomplete = Vec::new();
-        for shard in group.cluster.map.shards() {
+        for shard in directory
+            .quotas
+            .bytes
+            .keys()
+            .flat_map(|name| owned_by(&group.cluster.map, name))
+        {
             let service = owner(shard);
             match reported.get(&shard.id) {
-                _ if !status.quotas.bytes.contains_key(service) => {}
                 None => incomplete.push(service),
                 Some(&bytes) => {
                     self.shard_sizes.0.insert(shard.id, bytes);
@@ -86,6 +92,13 @@ impl Control {
             self.shard_sizes.0.extend(usage.shards.iter().copied());
         }
     }
+}
+
+/// The shards of a service and of its indexes, whose names begin with the service's.
+fn owned_by<'m>(map: &'m ShardMap, service: &'m str) -> impl Iterator<Item = &'m ShardDescriptor> {
+    map.shards_from(&Position::new(service, ""))
+        .take_while(move |shard| shard.range.service().starts_with(service))
+        .filter(move |shard| owner(shard) == service)
 }
 
 /// Only a node with a replica of the directory speaks for it.
