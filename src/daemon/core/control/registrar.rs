@@ -115,11 +115,25 @@ impl Registrar {
         now: Time,
     ) {
         news.retain(|shard| !directory.knows(shard));
+        // A move waits until its learner is on record, so such news does not wait for the sender's turn.
+        let has_learner = |shard: &&ShardDescriptor| {
+            let known = directory.map.shard(shard.id);
+            known.is_some_and(|known| known.newest_replica < shard.newest_replica)
+        };
+        let topics = news
+            .iter()
+            .filter(has_learner)
+            .map(|shard| LEARNER_TOPIC | shard.newest_replica.0);
+        let learners = Vec::from_iter(topics.filter(|&topic| !self.is_recent(topic, now)));
         if !news.is_empty() {
-            self.propose(1 << 40 | from.0, DirectoryCommand::LearnShards(news), shards, now);
+            let topic = learners.first().copied().unwrap_or(1 << 40 | from.0);
+            self.propose(topic, DirectoryCommand::LearnShards(news), shards, now);
+            self.proposed_lately
+                .extend(learners.into_iter().map(|topic| (topic, now)));
         }
     }
 }
 
+const LEARNER_TOPIC: u64 = 5 << 40;
 /// A command to the directory that has had no effect by then is proposed again.
 const PROPOSE_AGAIN_AFTER: Span = Span::secs(3);

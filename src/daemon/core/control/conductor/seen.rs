@@ -130,6 +130,14 @@ impl<'a> Seen<'a> {
         }
     }
 
+    /// Whether the directory has a replica on record.
+    pub(super) fn is_listed(&self, shard: ShardId, replica: ReplicaId) -> bool {
+        self.directory
+            .map
+            .shard(shard)
+            .is_some_and(|shard| shard.replica(replica).is_some())
+    }
+
     /// The monotonic clock.
     pub(super) fn now(&self) -> Time {
         self.clock.now
@@ -160,6 +168,11 @@ impl<'a> Seen<'a> {
     /// A pause that is longer the more shards there are, so that looking at all of them costs about the same at any size.
     pub(super) fn pause(&self, per_thousand: Span) -> Span {
         Span(per_thousand.0 * self.map.shard_count() as u64 / 1_000)
+    }
+
+    /// The part of that pause that goes with one [slice](Self::next_slice).
+    pub(super) fn pause_per_slice(&self, per_thousand: Span) -> Span {
+        Span(per_thousand.0 * self.map.shard_count().min(knobs::whole_map_shards_max()) as u64 / 1_000)
     }
 
     /// How many replicas a shard is to have, by mark, rule or service.

@@ -205,6 +205,10 @@ impl Conductor {
                 }
                 change(vec![ReplicaChange::AddLearner { node, replica }])
             }
+            // The directory removes a leaving node or lane once it lists no replica there, so it must list every voter.
+            (Some(_), Some(added)) if added.role == ReplicaRole::Learner && !see.is_listed(shard.id, added.id) => {
+                Next::Wait
+            }
             (Some(_), Some(added)) if added.role == ReplicaRole::Learner => {
                 let mut changes = vec![ReplicaChange::Promote { replica: added.id }];
                 // A voter must be there to lead while the votes change hands: where there is no other, the new copy votes
