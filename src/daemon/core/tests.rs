@@ -143,6 +143,8 @@ mod handlers;
 mod histories;
 mod indexes;
 mod joining;
+mod lanes;
+mod large_plans;
 mod leases;
 mod levels;
 mod liveness;

@@ -6,7 +6,7 @@ use isx_protocol::operator::{Order, PlacementRule};
 
 impl Cluster {
     /// Nine shards of campaigns and one of each other service. Node 1 leads all, and automatic rebalancing is off.
-    fn lopsided(others: &[&str]) -> Self {
+    pub(super) fn lopsided(others: &[&str]) -> Self {
         let mut cluster = Cluster::configured(3, |config| {
             config.conducts = true;
             for &name in others {
@@ -39,7 +39,7 @@ impl Cluster {
     }
 
     /// The service of each shard that a node leads.
-    fn led_by(&self, node: u64) -> Vec<&str> {
+    pub(super) fn led_by(&self, node: u64) -> Vec<&str> {
         let map = self.map_of(1);
         let leads = |shard: ShardId| map.leader(shard).is_some_and(|(_, leader)| leader == NodeId(node));
         let led = map.shards().filter(|shard| leads(shard.id));

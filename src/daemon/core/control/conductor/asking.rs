@@ -14,13 +14,14 @@ impl Conductor {
         self.next_token += 1;
         let until = now + ASK_TIMEOUT;
         self.asked.insert(token, Asked { shard, until, kind });
+        self.changing
+            .extend((kind != AskedKind::Look).then_some((shard, token)));
         out.request(Waiter::Conductor { token }, request);
     }
 
     /// Whether something is asked of a shard that changes it: a look blocks nothing.
     pub(super) fn is_asked(&self, shard: ShardId) -> bool {
-        let changes = |asked: &Asked| asked.shard == shard && asked.kind != AskedKind::Look;
-        self.asked.values().any(changes)
+        self.changing.range((shard, 0)..=(shard, u64::MAX)).next().is_some()
     }
 
     /// Takes in what was answered since the last round. The map learns what shards said of themselves.
@@ -47,6 +48,7 @@ impl Conductor {
             }
         }
         self.asked.retain(|_, asked| asked.until > now);
+        self.changing.retain(|(_, token)| self.asked.contains_key(token));
     }
 
     pub(super) fn note_trouble(&mut self, now: Time, shard: ShardId, error: WireError) {

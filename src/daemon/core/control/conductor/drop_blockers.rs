@@ -1,5 +1,6 @@
 //! What stands in the way of dropping a service.
-use super::dropping::{DropCheck, is_of};
+use super::dropping::DropCheck;
+use super::focus::of_service;
 use super::{Conductor, Seen};
 use isx_protocol::op::{Goal, OpBlocker, Scope, Task, TaskStep};
 use isx_protocol::schema::index;
@@ -9,7 +10,7 @@ use isx_state::directory::Directory;
 impl Conductor {
     pub(super) fn blockers_of_drop(&self, see: &Seen<'_>, check: &DropCheck) -> Vec<OpBlocker> {
         let name = check.name.as_str();
-        let shards: Vec<&ShardDescriptor> = see.map.shards().filter(|shard| is_of(shard, name)).collect();
+        let shards: Vec<&ShardDescriptor> = of_service(see.map, name).collect();
         let mut blockers = self.contents(check, &shards);
         blockers.extend(schemas(see.directory, name));
         blockers.extend(indexes(see.directory, name));

@@ -2,6 +2,7 @@
 //! `core::dropping`.
 use std::collections::BTreeMap;
 
+use super::focus::of_service;
 use super::{AskedKind, Asks, Conductor, RETRY_AFTER, Seen};
 use crate::cluster::clockwork::is_due;
 use crate::waiting::Waiting;
@@ -68,7 +69,7 @@ impl Conductor {
             error.retry_after_ms = 500;
             return Some(Response::Error(error));
         }
-        let of_name = map.shards().filter(|shard| is_of(shard, &name));
+        let of_name = of_service(map, &name);
         let wanted = of_name.map(|shard| (shard.id, shard.range.start.clone())).collect();
         self.drop_checks.push(DropCheck {
             waiting,
@@ -108,7 +109,7 @@ impl Conductor {
         let now = see.now();
         let since = self.drops.entry(drop).or_insert((now, None));
         let (is_late, refusal) = (now.since(since.0) > DROP_FOR, since.1.clone());
-        let of_name = see.map.shards().filter(|shard| is_of(shard, &name));
+        let of_name = of_service(see.map, &name);
         let open: Vec<&ShardDescriptor> = of_name.filter(|shard| !is_closed_for(shard, drop)).collect();
         // That is refused where the directory does not know of all of them.
         if open.is_empty() && !is_late {
@@ -171,7 +172,7 @@ impl Conductor {
     fn open_again(&mut self, see: &Seen<'_>, out: &mut Asks) {
         if !is_due(
             &mut self.last_reopening,
-            see.pause(REOPEN_EVERY_PER_THOUSAND),
+            see.pause_per_slice(REOPEN_EVERY_PER_THOUSAND),
             see.now(),
         ) {
             return;
@@ -187,7 +188,11 @@ impl Conductor {
             let has_given_up = is_alive && directory.has_given_up(shard.range.service(), drop);
             has_given_up.then_some((shard.id, shard.epoch, drop))
         };
-        let left: Vec<(ShardId, Epoch, u64)> = see.map.shards().filter_map(is_left).collect();
+        let left: Vec<(ShardId, Epoch, u64)> = see
+            .next_slice(&mut self.reopening_from)
+            .into_iter()
+            .filter_map(is_left)
+            .collect();
         let now = see.now();
         for (shard, epoch, drop) in left {
             if self.had_trouble(shard, RETRY_AFTER, now) || self.is_asked(shard) {
@@ -276,10 +281,6 @@ impl Conductor {
             return;
         }
     }
-}
-
-pub(super) fn is_of(shard: &ShardDescriptor, service: &str) -> bool {
-    shard.id != DIRECTORY_SHARD && shard.range.service() == service
 }
 
 /// A shard that can say nothing for so long is in the way itself.

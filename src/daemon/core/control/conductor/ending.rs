@@ -1,6 +1,7 @@
 //! When an operation has reached its goal.
 use std::collections::BTreeSet;
 
+use super::focus::of_service;
 use super::manual::reversal;
 use super::{Asks, Conductor, SETTLED_AFTER, Seen, is_own};
 use isx_protocol::id::{NodeId, OpId, ShardId};
@@ -47,8 +48,11 @@ impl Conductor {
                 (at.iter().filter(|key| !is_cut(key)).count() as u64, 0)
             }
             Goal::SetReplicas { ref of, replicas } => {
-                let shards = see.map.shards().filter(|shard| see.is_within(shard.id, of));
-                shards.fold((0, 0), |(count, sum), shard| {
+                let shards = match of {
+                    Scope::Shard(shard) => Vec::from_iter(see.map.shard(*shard)),
+                    Scope::Service(name) => of_service(see.map, name).collect(),
+                };
+                shards.into_iter().fold((0, 0), |(count, sum), shard| {
                     // What is asked for is laid down only when the operation begins.
                     let wanted = match (of, replicas, see.map.policy.replicas_of(shard)) {
                         (Scope::Shard(_), Some(replicas), _) | (Scope::Service(_), Some(replicas), None) => {

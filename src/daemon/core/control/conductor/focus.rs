@@ -4,14 +4,16 @@
 //! leadership, and with it the order.
 use super::Seen;
 use isx_protocol::id::DIRECTORY_SHARD;
-use isx_protocol::op::Goal;
+use isx_protocol::key::KeyRange;
+use isx_protocol::op::{Goal, Scope};
 use isx_protocol::operator::Question;
 use isx_protocol::request::Request;
-use isx_protocol::shard_map::ShardDescriptor;
+use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_state::knobs;
 use isx_state::limits::WHOLE_MAP_SHARDS_MAX;
 
-/// Up to this many shards, every view has all of them.
-const WHOLE_VIEW_SHARDS_MAX: usize = 65_536;
+/// While the shards fit into this many of the planner's slices, every view has all of them.
+const WHOLE_VIEW_SLICES_MAX: usize = 4;
 
 type Shards<'a> = Vec<&'a ShardDescriptor>;
 
@@ -38,7 +40,7 @@ impl<'a> Seen<'a> {
                     sample
                         .chain(changing)
                         .chain(named)
-                        .take(WHOLE_VIEW_SHARDS_MAX / 2)
+                        .take(2 * WHOLE_MAP_SHARDS_MAX)
                         .collect(),
                 )
             }
@@ -51,7 +53,8 @@ impl<'a> Seen<'a> {
     }
 
     fn focused(&self, shards: impl FnOnce() -> Option<Shards<'a>>) -> Option<Seen<'a>> {
-        let mut shards = (self.map.shard_count() > WHOLE_VIEW_SHARDS_MAX).then(shards)??;
+        let is_too_large = self.map.shard_count() > WHOLE_VIEW_SLICES_MAX * knobs::whole_map_shards_max();
+        let mut shards = is_too_large.then(shards)??;
         shards.extend(self.map.shard(DIRECTORY_SHARD));
         shards.sort_unstable_by_key(|shard| &shard.range.start);
         shards.dedup_by_key(|shard| shard.id);
@@ -62,8 +65,16 @@ impl<'a> Seen<'a> {
         })
     }
 
-    /// The shards of a goal's node, or those that it names with their neighbours. `None` for a goal about many more.
+    /// The shards of a goal's node or service, or those that it names with their neighbours. `None` for a goal about many more.
     fn shards_of(&self, goal: &Goal) -> Option<Shards<'a>> {
+        if let Goal::Scatter { service, .. }
+        | Goal::SetReplicas {
+            of: Scope::Service(service),
+            ..
+        } = goal
+        {
+            return Some(of_service(self.map, service).collect());
+        }
         let (map, named) = (self.map, goal.shards());
         let around = |shard: &'a ShardDescriptor| {
             let first = map.shard_before(&shard.range.start).unwrap_or(shard);
@@ -81,4 +92,13 @@ impl<'a> Seen<'a> {
             ),
         }
     }
+}
+
+/// The shards of a service, without a pass over all others.
+pub(super) fn of_service<'m>(map: &'m ShardMap, name: &str) -> impl Iterator<Item = &'m ShardDescriptor> + use<'m> {
+    let all = KeyRange::all_of(name);
+    let shards = map
+        .shards_from(&all.start)
+        .take_while(move |shard| shard.range.start < all.end);
+    shards.filter(|shard| shard.id != DIRECTORY_SHARD)
 }

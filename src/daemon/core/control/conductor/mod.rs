@@ -43,6 +43,7 @@ mod plan_cycle;
 mod plan_job;
 mod planning;
 mod plans;
+mod premises;
 mod progress;
 mod questions;
 mod rebalancing;
@@ -76,15 +77,18 @@ pub(crate) struct Conductor {
     cycle: plan_cycle::PlanCycle,
     queue: pacing::MoveQueue,
     last_strays: Time,
-    /// Where the search for stray learners, and that for new leaders, goes on.
+    /// Where the searches for stray learners, new leaders and closed shards go on.
     strays_from: Position,
     leaders_from: Position,
+    reopening_from: Position,
     last_reopening: Time,
     last_hand_over: Time,
     /// How often own loads were looked at.
     own_looked: u64,
     /// Questions that wait for an answer, by token.
     asked: BTreeMap<u64, Asked>,
+    /// The shards and tokens of those that change a shard.
+    changing: BTreeSet<(ShardId, u64)>,
     next_token: u64,
     answers: Vec<(u64, Response)>,
     /// One of them says that a shard stands still for its merge.

@@ -3,12 +3,11 @@
 //! A large cluster is planned rarely, so the rate of moves must not depend on the rate of plans. Each plan replaces the queue.
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::premises::{Changes, Premises};
 use super::{Asks, Conductor, Seen};
 use isx_placement::price::{self, UNITS_PER_COPY};
 use isx_protocol::id::{Epoch, NodeId, ShardId};
-use isx_protocol::op::{OpState, Pace, Settings, Task, TaskStep};
-use isx_protocol::operator::Policy;
-use isx_protocol::shard_map::{NodeInfo, ServiceInfo};
+use isx_protocol::op::{OpState, Pace, Task, TaskStep};
 use isx_state::directory::ledger::LedgerCommand;
 use isx_state::time::{Span, Time};
 
@@ -32,34 +31,11 @@ struct Move {
     ignores_pause: bool,
 }
 
-/// What a plan has assumed about everything but its shards. The queue is void once this changes.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Premises {
-    /// With whether each is up, and whether its disk is nearly full.
-    nodes: Vec<(NodeInfo, bool, bool)>,
-    pub services: BTreeMap<String, ServiceInfo>,
-    pub policy: Policy,
-    settings: Settings,
-}
-
-impl Premises {
-    /// The hosts that differ in `later`. `None` if so does a rule, a setting or one of these services.
-    pub(super) fn changed_nodes(&self, later: &Self) -> Option<BTreeSet<NodeId>> {
-        let is_same = |(name, service)| later.services.get::<String>(name) == Some(service);
-        if (&self.policy, &self.settings) != (&later.policy, &later.settings) || !self.services.iter().all(is_same) {
-            return None;
-        }
-        let earlier = BTreeMap::from_iter(self.nodes.iter().map(|node| (node.0.id, node)));
-        let changed = later.nodes.iter().filter(|node| earlier.get(&node.0.id) != Some(node));
-        Some(changed.map(|node| node.0.id.host()).collect())
-    }
-}
-
 impl MoveQueue {
     /// Empties the queue for a new plan.
     pub(super) fn reset(&mut self, see: &Seen<'_>) {
         self.waiting.clear();
-        self.premises = see.premises();
+        self.premises = Premises::of(see);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -93,9 +69,14 @@ impl MoveQueue {
 
 impl Conductor {
     pub(super) fn start_moves(&mut self, see: &Seen<'_>, out: &mut Asks) {
-        if self.queue.waiting.is_empty() || self.queue.premises != see.premises() {
-            return self.queue.waiting.clear();
+        if self.queue.waiting.is_empty() {
+            return;
         }
+        // An empty queue brings the next plan forward, which a lost or new node needs.
+        let changes = self.queue.premises.changes_to(&Premises::of(see));
+        let Some(changes) = changes.filter(|changes| changes.hosts.is_empty()) else {
+            return self.queue.waiting.clear();
+        };
         let (ledger, capacity) = (&see.directory.ledger, see.pace().copies_per_node() * UNITS_PER_COPY);
         let mut used = BTreeMap::<NodeId, u32>::new();
         // A repair that is stuck must not hold up the others.
@@ -114,7 +95,7 @@ impl Conductor {
             if let Some(node) = blocked {
                 reserved.insert(node);
                 self.queue.waiting.push_back(next);
-            } else if self.is_still_wanted(see, &next) && !merging.contains(&task.shard) {
+            } else if self.is_still_wanted(see, &next, &changes) && !merging.contains(&task.shard) {
                 see.ends_of(task)
                     .for_each(|node| *used.entry(node).or_default() += units);
                 self.queue.proposed.insert(task.shard, (see.now(), task.clone()));
@@ -123,11 +104,14 @@ impl Conductor {
         }
     }
 
-    fn is_still_wanted(&self, see: &Seen<'_>, next: &Move) -> bool {
+    fn is_still_wanted(&self, see: &Seen<'_>, next: &Move, changes: &Changes) -> bool {
         let (ledger, shard) = (&see.directory.ledger, next.task.shard);
         let is_open = |state: OpState| state == OpState::Running || next.ignores_pause && !state.is_over();
         ledger.ops.get(&next.task.op).is_some_and(|op| is_open(op.state))
-            && see.map.shard(shard).is_some_and(|shard| shard.epoch == next.epoch)
+            && see
+                .map
+                .shard(shard)
+                .is_some_and(|shard| shard.epoch == next.epoch && !changes.concern(shard))
             && !ledger.tasks.contains_key(&shard)
             && !self.queue.proposed.contains_key(&shard)
     }
@@ -154,16 +138,5 @@ impl Seen<'_> {
         };
         let sender = receiver.and(self.map.leader(task.shard)).map(|(_, node)| node.host());
         receiver.into_iter().chain(sender.filter(|_| sender != receiver))
-    }
-
-    pub(super) fn premises(&self) -> Premises {
-        let map = &self.directory.map;
-        let node = |info: &NodeInfo| (info.clone(), self.is_up(info.id), self.disk_of(info.id).is_short);
-        Premises {
-            nodes: map.nodes.values().map(node).collect(),
-            services: map.services.clone(),
-            policy: map.policy.clone(),
-            settings: self.directory.ledger.settings.clone(),
-        }
     }
 }

@@ -2,11 +2,11 @@
 //!
 //! A small cluster does all of that in one round. A large one reads a slice of its shards in each round, and the driver runs the plan on
 //! another thread. Such a view is not of one moment, so each step is checked against the present before it begins.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::manual::keep_added_replicas;
-use super::pacing::Premises;
 use super::plan_job::{PlanJob, Planned, Spreading};
+use super::premises::{Changes, Premises};
 use super::view::Assumed;
 use super::{Asks, Conductor, PLAN_AGAIN_PER_THOUSAND, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, SETTLE_FIRST, Seen};
 use crate::control::reports::{LOADS_WITHIN, has_short_reports};
@@ -149,7 +149,7 @@ impl Conductor {
         view.shards.reserve(see.map.shard_count());
         let basis = Basis {
             began: now,
-            premises: see.premises(),
+            premises: Premises::of(see),
             is_on_record: true,
         };
         let reading = Reading {
@@ -187,13 +187,12 @@ impl Conductor {
     fn job(&self, see: &Seen<'_>, began: Time, reading: Reading) -> PlanJob {
         let (ledger, mut view) = (&see.directory.ledger, reading.view);
         keep_added_replicas(see, &mut view);
-        let ops = || ledger.open().filter(|op| op.state == OpState::Running);
         let spreading = |op: &Op| Spreading {
             op: op.id,
             goal: op.goal.clone(),
             requested_ms: self.requested_ms(see, op),
         };
-        let rebalancing = ops().find(|op| op.goal == Goal::Rebalance).map(spreading);
+        let rebalancing = running_ops(see).find(|op| op.goal == Goal::Rebalance).map(spreading);
         let mut goals = Goals::needful();
         // The planner's own rebalancing also carries repairs, so it is no request to even things out.
         if rebalancing.as_ref().is_some_and(|of| of.requested_ms.is_some()) || ledger.settings.auto_rebalance {
@@ -214,8 +213,6 @@ impl Conductor {
         running.extend(self.transfers_under_way(see));
         let limits = see.limits(&view);
         goals.steps_max = Some(Limits::of(&view).total as usize * 8 + limits.total as usize * 2);
-        // How many copies there are to be is carried out by the planner.
-        let naming = ops().filter(|op| !matches!(op.goal, Goal::SetReplicas { .. }));
         PlanJob {
             began,
             view,
@@ -224,9 +221,9 @@ impl Conductor {
             running,
             limits,
             quarantined: reading.quarantined,
-            named: naming.flat_map(|op| op.goal.shards()).collect(),
+            named: named_shards(see),
             rebalancing: rebalancing.filter(|_| !awaits_loads),
-            scatters: ops()
+            scatters: running_ops(see)
                 .filter(|op| matches!(op.goal, Goal::Scatter { .. }) && !awaits_loads)
                 .map(spreading)
                 .collect(),
@@ -236,12 +233,9 @@ impl Conductor {
     fn end_plan(&mut self, see: &Seen<'_>, basis: &Basis, mut planned: Planned, out: &mut Asks) {
         self.queue.reset(see);
         self.begin_replacements(see, out);
-        let changed = basis.premises.changed_nodes(self.queue.premises());
+        let changes = basis.premises.changes_to(self.queue.premises());
         let holds = |step: &Step| {
-            let holds = changed.as_ref().is_some_and(|changed| {
-                let shard = see.map.shard(step.shard).filter(|shard| shard.epoch == step.epoch);
-                shard.is_some_and(|shard| is_possible(see, step, shard, |node| changed.contains(&node.host())))
-            });
+            let holds = changes.as_ref().is_some_and(|changes| is_possible(see, step, changes));
             if !holds {
                 reached(Mark::PlannedStepOutdated);
             }
@@ -252,9 +246,10 @@ impl Conductor {
         };
         let before = count(&planned);
         planned.steps.retain(holds);
+        yield_to_operators(see, &mut planned);
         planned.scatters.iter_mut().for_each(|(_, steps)| steps.retain(holds));
         // A plan that has lost steps, or has missed a change of the nodes, must not end an operation, and is made again.
-        let is_whole = count(&planned) == before && changed.is_some_and(|changed| changed.is_empty());
+        let is_whole = count(&planned) == before && changes.is_some_and(|changes| changes.hosts.is_empty());
         if !is_whole {
             self.cycle.planned_from = PlannedFrom::default();
         }
@@ -263,19 +258,46 @@ impl Conductor {
     }
 }
 
-/// Whether a step for a shard that is still as planned can begin. `has_changed` tells of a node.
-fn is_possible(see: &Seen<'_>, step: &Step, shard: &ShardDescriptor, has_changed: impl Fn(NodeId) -> bool) -> bool {
+fn running_ops<'a>(see: &Seen<'a>) -> impl Iterator<Item = &'a Op> + use<'a> {
+    see.directory.ledger.open().filter(|op| op.state == OpState::Running)
+}
+
+/// The shards that running operations change without the planner.
+fn named_shards(see: &Seen<'_>) -> BTreeSet<ShardId> {
+    let naming = running_ops(see).filter(|op| !matches!(op.goal, Goal::SetReplicas { .. }));
+    naming.flat_map(|op| op.goal.shards()).collect()
+}
+
+/// Drops the steps that conflict with operations that began, paused or ended while the plan was made. Repairs and drains stay.
+fn yield_to_operators(see: &Seen<'_>, planned: &mut Planned) {
+    let rebalancing = planned.rebalancing.as_ref();
+    let is_stopped = rebalancing.is_some_and(|outlook| running_ops(see).all(|op| op.id != outlook.of.op));
+    let named = named_shards(see);
+    let scattered = BTreeSet::from_iter(running_ops(see).filter_map(|op| match &op.goal {
+        Goal::Scatter { service, .. } => Some(service.as_str()),
+        _ => None,
+    }));
+    let is_taken = |shard: &ShardDescriptor| named.contains(&shard.id) || scattered.contains(shard.range.service());
+    planned
+        .steps
+        .retain(|step| step.why <= Why::Drain || !(is_stopped || see.map.shard(step.shard).is_some_and(is_taken)));
+}
+
+/// Whether a step can still begin.
+fn is_possible(see: &Seen<'_>, step: &Step, changes: &Changes) -> bool {
+    let unchanged = |id: ShardId| see.map.shard(id).filter(|shard| !changes.concern(shard));
+    let Some(shard) = unchanged(step.shard).filter(|shard| shard.epoch == step.epoch) else {
+        return false;
+    };
+    let has_changed = |node: NodeId| changes.hosts.contains(&node.host());
     let mut holders = shard.replicas.iter().map(|replica| replica.node);
     // A repair is wanted whatever has become of the other replicas.
     let counts_on_holders = step.why != Why::Heal || step.receiver().is_none();
     let is_adjacent = match step.kind {
-        StepKind::Merge { right } => see
-            .map
-            .shard(right)
-            .is_some_and(|right| right.range.start == shard.range.end),
+        StepKind::Merge { right } => unchanged(right).is_some_and(|right| right.range.start == shard.range.end),
         _ => true,
     };
-    is_adjacent && !step.nodes().any(&has_changed) && !(counts_on_holders && holders.any(has_changed))
+    is_adjacent && !step.nodes().any(has_changed) && !(counts_on_holders && holders.any(has_changed))
 }
 
 /// The quarantined replica that a shard replaces next. Learners come first.

@@ -244,7 +244,7 @@ impl Seen<'_> {
                     .map(|node| node.id)
             }
         };
-        let held = self.map.shards().filter(|shard| shard.replica_on_host(old).is_some());
+        let held = self.map.shards_on_host(old);
         let (mut steps, mut homeless) = (Vec::new(), Vec::new());
         for shard in held {
             match place(shard) {
