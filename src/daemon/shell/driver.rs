@@ -7,7 +7,6 @@
 //!                                                       '-- Event     -> log line
 //! ```
 //! Nothing here waits but the first line: what the effects start reports back through the inbox.
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,12 +16,11 @@ use tokio::time::{Instant, sleep_until};
 use super::clients::accounts::Account;
 use super::clients::forbids;
 use super::clients::queue::{FairQueue, Party};
-use super::clients::session::{Appended, Session};
+use super::clients::session::Session;
 use super::clients::strain::Strain;
 use super::disk::Disk;
 use super::faults::FaultFile;
 use super::inbox::{DiskReport, Report};
-use super::lanes::fold;
 use super::os::clock;
 use super::os::data_files::DataFiles;
 use super::os::notify::Notifier;
@@ -43,9 +41,10 @@ use isx_core::time::{Clock, Span, Time};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::Message;
-use isx_protocol::request::{Request, RequestFrame, Response, ResponseFrame, RouteHint};
+use isx_protocol::request::{Request, RequestFrame, Response};
 use isx_store::Store;
 
+mod answering;
 mod backups;
 mod lanes;
 mod logins;
@@ -84,6 +83,7 @@ struct Open {
     bytes: usize,
     /// Its requests whose turn has come, by their tags.
     timed: BTreeMap<u64, Timed>,
+    gathered: Option<answering::Gathered>,
 }
 
 impl Open {
@@ -94,6 +94,7 @@ impl Open {
             in_core: 0,
             bytes: 0,
             timed: BTreeMap::new(),
+            gathered: None,
         }
     }
 }
@@ -127,7 +128,7 @@ pub(super) struct Driver {
     /// Messages of the drain under way, by peer; emptied and kept.
     sends: BTreeMap<NodeId, Vec<Message>>,
     /// Sessions with answers in the drain under way.
-    answered: Vec<Arc<Session>>,
+    answered: Vec<SessionId>,
     strain: Strain,
     measured: Measured,
     watched: watching::Watched,
@@ -433,9 +434,10 @@ impl Driver {
 
     /// A session is gone, and everything that it held.
     fn closed(&mut self, id: SessionId) {
-        let Some(open) = self.sessions.remove(&id) else {
+        let Some(mut open) = self.sessions.remove(&id) else {
             return;
         };
+        open.hand_out(&self.shared.counters);
         let (session, in_core) = (open.session, open.in_core);
         if open.bytes > 0 {
             self.gone.insert(id, (session.account.clone(), open.bytes));
@@ -672,9 +674,7 @@ impl Driver {
                 }
             }
         }
-        for session in self.answered.drain(..) {
-            session.flush();
-        }
+        self.hand_out_answers();
     }
 
     fn append(&mut self, appends: &mut Vec<(LogSeq, LogBatch)>) {
@@ -683,84 +683,6 @@ impl Driver {
             #[cfg(test)]
             super::tests::observer::appends(self.shared.node, appends);
             self.disk.append(std::mem::take(appends));
-        }
-    }
-
-    /// An answer has come, and what its request held is given back.
-    fn give_back(&mut self, session: SessionId, bytes: u32) {
-        let bytes = bytes as usize;
-        if let Some(open) = self.sessions.get_mut(&session) {
-            open.bytes -= bytes;
-            open.session.account.give(Held::RequestBytes, bytes);
-        } else if let Entry::Occupied(mut gone) = self.gone.entry(session) {
-            let (account, held) = gone.get_mut();
-            account.give(Held::RequestBytes, bytes);
-            *held -= bytes;
-            if *held == 0 {
-                gone.remove();
-            }
-        }
-    }
-
-    fn answer(&mut self, session: SessionId, tag: u64, response: Response, hint: Option<Box<RouteHint>>, bytes: u32) {
-        self.give_back(session, bytes);
-        let (session, tag, response) = if session == INTERNAL {
-            let completed = match Issuing::is_ours(tag) {
-                true => self.issuing.complete(&self.shared, tag, response),
-                false => self.joins.complete(tag, response, self.node.map()),
-            };
-            match completed {
-                Some(completed) => completed,
-                None => return,
-            }
-        } else {
-            (session, tag, response)
-        };
-        let weight = match self.heavy.is_empty() {
-            true => 1,
-            false => self.heavy.remove(&(session, tag)).unwrap_or(1),
-        };
-        if let Some(open) = self.sessions.get_mut(&session) {
-            let weight = weight.min(open.in_core);
-            open.in_core -= weight;
-            // While some of its requests are in the core the party stays.
-            if let Some(party) = open.party.filter(|_| weight > 0) {
-                self.queue.left(party, weight);
-            }
-        }
-        self.send(session, tag, response, hint);
-    }
-
-    /// Answers a request that the core has answered, or never had.
-    fn send(&mut self, session: SessionId, tag: u64, response: Response, hint: Option<Box<RouteHint>>) {
-        let (timed, recipient) = (self.take_timed(session, tag), Recipient::Caller(session, tag));
-        let survey = self.take_survey(recipient);
-        let Some(session) = self.sessions.get(&session).map(|open| open.session.clone()) else {
-            return;
-        };
-        if let Some(timed) = timed {
-            self.ends(timed, &session, &response);
-        }
-        match survey {
-            Some(survey) => self.survey(survey, response, recipient),
-            None => self.deliver(session, tag, response, hint),
-        }
-    }
-
-    /// Adds an answer to a session that is open in this lane.
-    fn deliver(&mut self, session: Arc<Session>, tag: u64, mut response: Response, mut hint: Option<Box<RouteHint>>) {
-        if let Some(scope) = self.node.access_list().scopes.get(&session.principal.name) {
-            isx_core::access::redact(scope, &mut response);
-        }
-        if let Some(translator) = &session.translator {
-            response = translator.after_core(tag, response, self.node.map());
-        }
-        fold::response(&mut response);
-        hint.iter_mut().for_each(|hint| fold::hint(hint));
-        let hint = session.pass_hint(hint);
-        let frame = ResponseFrame { tag, response, hint };
-        if session.answer(&self.shared.counters, &frame) == Appended::First {
-            self.answered.push(session);
         }
     }
 }

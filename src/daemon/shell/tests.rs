@@ -3,6 +3,7 @@ mod certificates;
 mod conformance;
 mod fake;
 mod interleavings;
+mod lanes;
 pub(super) mod observer;
 pub(super) mod primitives;
 mod protocol_1;
@@ -78,13 +79,18 @@ impl Cluster {
     }
 
     fn config(&self, n: u64) -> Config {
+        self.config_with(n, "")
+    }
+
+    /// `runtime` has further lines of that section.
+    fn config_with(&self, n: u64, runtime: &str) -> Config {
         let count = self.addresses.len();
         let address = &self.addresses[n as usize - 1];
         let id = self.id;
         let mut text = format!(
             "[cluster]\nid = \"{id}\"\n[node]\nid = {n}\nlisten = \"{address}\"\ndata_dir = \"data{n}\"\n\
              [tls]\nca = \"ca.pem\"\ncertificate = \"n{n}.pem\"\nkey = \"n{n}.key\"\nca_key = \"ca.key\"\n\
-             [runtime]\nstop_timeout_s = 5\n\
+             [runtime]\nstop_timeout_s = 5\n{runtime}\n\
              [[bootstrap.services]]\nname = \"campaign\"\nreplicas = {}\n",
             count.min(3)
         );

@@ -235,7 +235,7 @@ pub(super) fn hand_in(shared: &Shared, session: &Arc<Session>, mut requests: Vec
                 response,
                 hint: None,
             };
-            session.answer(&shared.counters, &frame);
+            session.answer(&shared.counters, &[frame]);
         }
         session.flush();
     }

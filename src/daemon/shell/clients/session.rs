@@ -197,69 +197,26 @@ impl Session {
         Some(NodeId(self.leader.swap(0, Ordering::Relaxed))).filter(|node| node.0 != 0)
     }
 
-    /// Adds an answer to what is sent next.
-    pub(in crate::shell) fn answer(&self, counters: &Counters, frame: &ResponseFrame) -> Appended {
-        self.in_hand.sub(1);
-        self.account.give(Held::Requests, 1);
-        if matches!(&frame.response, Response::Error(error) if error.code == Code::Busy) {
-            self.refused.fetch_add(1, Ordering::Relaxed);
-        }
-        let translated = self.translator.as_ref().map(|translator| translator.write(frame));
+    /// Adds answers to what is sent next.
+    pub(in crate::shell) fn answer(&self, counters: &Counters, frames: &[ResponseFrame]) -> Appended {
+        self.in_hand.sub(frames.len());
+        self.account.give(Held::Requests, frames.len());
         let mut answers = self.lock();
         if answers.closed {
             return Appended::Dropped;
         }
-        let before = answers.buffer.len();
-        let was_empty = before == 0;
-        let about = response_bytes(&frame.response);
-        if was_empty && about > BUFFER_KEPT {
-            // As large as it has to be: one that grows by doubling takes up to twice as much as is counted.
-            answers.buffer = BytesMut::with_capacity(about + about / 16);
+        let (was_empty, mut frames) = (answers.buffer.is_empty(), frames.iter());
+        while frames.len() > 0 && answers.buffer.len() <= UNSENT_BYTES_MAX {
+            // Small answers are counted together. A large one is counted before the next is judged by the account.
+            let before = answers.buffer.len();
+            while answers.buffer.len() - before <= SMALL_ANSWER_BYTES
+                && let Some(frame) = frames.next()
+            {
+                self.encode(counters, frame, &mut answers.buffer);
+            }
+            self.account.add(Held::AnswerBytes, answers.buffer.len() - before);
+            answers.kept += answers.buffer.len() - before;
         }
-        // The errors that may replace the answer below have the same bytes in both protocols.
-        let encoded = match &translated {
-            Some(translated) => codec::encode_frame(translated, &mut answers.buffer),
-            None => codec::encode_frame(frame, &mut answers.buffer),
-        };
-        if let Err(error) = encoded {
-            // The core bounds its answers; one that is over is its mistake, and the client must not wait for it.
-            limited!(
-                error,
-                session = self.id.0,
-                tag = frame.tag,
-                "an answer can't be sent: {error}"
-            );
-            let instead = ResponseFrame {
-                tag: frame.tag,
-                response: Response::Error(WireError::new(
-                    Code::Internal,
-                    format!("the answer can't be sent: {error}"),
-                )),
-                hint: None,
-            };
-            codec::encode_frame(&instead, &mut answers.buffer).expect("a short error fits");
-        }
-        let is_large = answers.buffer.len() - before > SMALL_ANSWER_BYTES;
-        let is_committed = matches!(frame.response, Response::Committed(_));
-        if is_large && (is_committed || can_be_asked_again(&frame.response)) && self.account.is_over(Held::AnswerBytes)
-        {
-            // It can be asked again, and no caller reads at the moment.
-            count(&counters.answers_dropped);
-            answers.buffer.truncate(before);
-            self.refused.fetch_add(1, Ordering::Relaxed);
-            let instead = ResponseFrame {
-                tag: frame.tag,
-                response: Response::Error(match is_committed {
-                    // The write is done, and a retry returns its document.
-                    true => WireError::new(Code::OutcomeUnknown, answers_unread().text),
-                    false => answers_unread(),
-                }),
-                hint: None,
-            };
-            codec::encode_frame(&instead, &mut answers.buffer).expect("a short error fits");
-        }
-        self.account.add(Held::AnswerBytes, answers.buffer.len() - before);
-        answers.kept += answers.buffer.len() - before;
         debug_assert_eq!(answers.check(), Ok(()), "for {}", self.principal.name);
         if answers.buffer.len() > UNSENT_BYTES_MAX {
             answers.closed = true;
@@ -284,6 +241,62 @@ impl Session {
             return Appended::Dropped;
         }
         if was_empty { Appended::First } else { Appended::Behind }
+    }
+
+    /// Appends an answer, or the error that takes its place.
+    fn encode(&self, counters: &Counters, frame: &ResponseFrame, buffer: &mut BytesMut) {
+        if matches!(&frame.response, Response::Error(error) if error.code == Code::Busy) {
+            self.refused.fetch_add(1, Ordering::Relaxed);
+        }
+        let translated = self.translator.as_ref().map(|translator| translator.write(frame));
+        let before = buffer.len();
+        let about = response_bytes(&frame.response);
+        if before == 0 && about > BUFFER_KEPT {
+            // As large as it has to be: one that grows by doubling takes up to twice as much as is counted.
+            *buffer = BytesMut::with_capacity(about + about / 16);
+        }
+        // The errors that may replace the answer below have the same bytes in both protocols.
+        let encoded = match &translated {
+            Some(translated) => codec::encode_frame(translated, buffer),
+            None => codec::encode_frame(frame, buffer),
+        };
+        if let Err(error) = encoded {
+            // The core bounds its answers; one that is over is its mistake, and the client must not wait for it.
+            limited!(
+                error,
+                session = self.id.0,
+                tag = frame.tag,
+                "an answer can't be sent: {error}"
+            );
+            let instead = ResponseFrame {
+                tag: frame.tag,
+                response: Response::Error(WireError::new(
+                    Code::Internal,
+                    format!("the answer can't be sent: {error}"),
+                )),
+                hint: None,
+            };
+            codec::encode_frame(&instead, buffer).expect("a short error fits");
+        }
+        let is_large = buffer.len() - before > SMALL_ANSWER_BYTES;
+        let is_committed = matches!(frame.response, Response::Committed(_));
+        if is_large && (is_committed || can_be_asked_again(&frame.response)) && self.account.is_over(Held::AnswerBytes)
+        {
+            // It can be asked again, and no caller reads at the moment.
+            count(&counters.answers_dropped);
+            buffer.truncate(before);
+            self.refused.fetch_add(1, Ordering::Relaxed);
+            let instead = ResponseFrame {
+                tag: frame.tag,
+                response: Response::Error(match is_committed {
+                    // The write is done, and a retry returns its document.
+                    true => WireError::new(Code::OutcomeUnknown, answers_unread().text),
+                    false => answers_unread(),
+                }),
+                hint: None,
+            };
+            codec::encode_frame(&instead, buffer).expect("a short error fits");
+        }
     }
 
     /// A caller that asks again at once after a refusal is not heard at once, whichever part of the node refused.

@@ -23,6 +23,11 @@ impl Driver {
         self.node.map()
     }
 
+    #[cfg(test)]
+    pub(in crate::shell) fn lanes(&self) -> &crate::shell::lanes::Lanes {
+        &self.shared.lanes
+    }
+
     /// Time spent waiting for a CPU counts, because requests queue up meanwhile.
     pub(super) fn measure_utilization(&mut self, now: Time, cpu_us: u64) {
         let (samples, busy_ns) = (&mut self.lane.busy, self.strain.busy_ns().unwrap_or(cpu_us * 1_000));

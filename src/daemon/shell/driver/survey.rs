@@ -142,11 +142,7 @@ impl Driver {
 
     fn reply_to(&mut self, recipient: Recipient, response: Response) {
         match recipient {
-            Recipient::Caller(session, tag) => {
-                if let Some(open) = self.sessions.get(&session) {
-                    self.deliver(open.session.clone(), tag, response, None);
-                }
-            }
+            Recipient::Caller(session, tag) => self.deliver(session, tag, response, None),
             Recipient::Peer(to, id) => {
                 self.sends.entry(to).or_default().push(Message::ForwardReply {
                     id,

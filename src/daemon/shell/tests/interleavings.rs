@@ -207,7 +207,7 @@ fn answer(session: &Session, tag: u64) {
         response: Response::Asked,
         hint: None,
     };
-    if session.answer(&Counters::default(), &frame) == Appended::First {
+    if session.answer(&Counters::default(), &[frame]) == Appended::First {
         session.flush();
     }
 }
