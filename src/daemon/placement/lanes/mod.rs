@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::hosts::hosts;
 use self::moves::Lanes;
-use super::plan::{self, Goals, Limits, Step};
-use super::view::ClusterView;
+use super::plan::{self, Goals, Limits, Step, Why};
+use super::view::{ClusterView, Health, NodeView};
 use isx_protocol::id::{NodeId, ShardId};
 
 /// The share of time that each lane's thread works, in thousandths, by host and lane number.
@@ -96,18 +96,42 @@ fn steps_for(
         shard.is_sticky |= shard.load > 0 && shard.leader.is_some_and(|host| !lanes.is_quiet(host));
     }
     let host_running = Vec::from_iter(running.iter().map(hosts::step));
-    let damaged = BTreeMap::from_iter(quarantined.iter().map(|(&shard, node)| (shard, node.host())));
+    let mut damaged = BTreeMap::from_iter(stranded(view).filter(|_| goals.heal));
+    damaged.extend(quarantined.iter().map(|(&shard, node)| (shard, node.host())));
     let mut steps = plan::next_repairs_and_steps(&host_view, goals, &host_running, limits, requested_ms, &damaged);
     lanes.assign(&mut steps);
 
-    let mut taken = BTreeSet::from_iter(running.iter().chain(&steps).flat_map(Step::shards));
-    taken.extend(quarantined.keys());
-    let mut room = BTreeMap::from_iter(host_view.nodes.iter().map(|host| (host.id, limits.copies_per_node)));
-    for receiver in running.iter().chain(&steps).filter_map(Step::receiver) {
-        room.entry(receiver.host())
-            .and_modify(|room| *room = room.saturating_sub(1));
-    }
+    // A step for balance may never begin, for example while an operation names its shard. So it must not keep a repair from being planned.
+    let optional = Vec::from_iter(steps.extract_if(.., |step| step.why > Why::Drain));
+    lanes.limit(limits.copies_per_node, quarantined.keys().copied());
+    lanes.reserve(running);
+    lanes.reserve(&steps);
+    let repairs = lanes.repairs(goals);
+    let repaired = BTreeSet::from_iter(repairs.iter().map(|step| step.shard));
+    let optional = Vec::from_iter(
+        optional
+            .into_iter()
+            .filter(|step| step.shards().all(|shard| !repaired.contains(&shard))),
+    );
+    lanes.reserve(&optional);
     let left = (limits.total as usize).saturating_sub(running.len() + steps.len());
-    steps.extend(lanes.plan(goals, taken, room).into_iter().take(left));
+    steps.extend(
+        [repairs, optional, lanes.spread(goals)]
+            .into_iter()
+            .flatten()
+            .take(left),
+    );
     steps
+}
+
+/// The shards with a replica in a lost lane whose host runs but takes no replicas, each with that host.
+fn stranded(view: &ClusterView) -> impl Iterator<Item = (ShardId, NodeId)> {
+    let is_closed = |host: &NodeView| host.health == Health::Up && !host.is_target();
+    let is_stranded =
+        |lane: &&NodeView| lane.is_lost(&view.settings) && view.node(lane.id.host()).is_some_and(is_closed);
+    let lanes = BTreeSet::from_iter(view.nodes.iter().filter(is_stranded).map(|lane| lane.id));
+    view.shards.iter().filter_map(move |shard| {
+        let replica = shard.replicas.iter().find(|replica| lanes.contains(&replica.node))?;
+        Some((shard.id, replica.node.host()))
+    })
 }

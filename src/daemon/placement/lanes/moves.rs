@@ -50,6 +50,8 @@ pub(super) struct Lanes<'v> {
     /// Hosts whose measurements do not yet show the latest moves between their lanes.
     changing: BTreeSet<NodeId>,
     taken: BTreeSet<ShardId>,
+    /// Shards whose right neighbours move into their lanes.
+    merge_targets: BTreeSet<ShardId>,
     /// How many more copies each host may receive.
     room: BTreeMap<NodeId, u32>,
     steps: Vec<Step>,
@@ -105,6 +107,7 @@ impl<'v> Lanes<'v> {
             hosts,
             changing,
             taken: BTreeSet::new(),
+            merge_targets: BTreeSet::new(),
             room: BTreeMap::new(),
             steps: Vec::new(),
         }
@@ -185,7 +188,7 @@ impl<'v> Lanes<'v> {
                         .iter()
                         .map(|replica| (replica.node, lane(replica.node.host())));
                     if let Some((from, to)) = pairs.find(|(from, to)| from != to) {
-                        self.taken.insert(shard.id);
+                        self.merge_targets.insert(shard.id);
                         *step = swap(right, from, to, Why::Small);
                     }
                 }
@@ -193,12 +196,32 @@ impl<'v> Lanes<'v> {
         }
     }
 
-    /// The moves within hosts, the most urgent first. It leaves the `taken` shards alone.
-    pub(super) fn plan(mut self, goals: &Goals, taken: BTreeSet<ShardId>, room: BTreeMap<NodeId, u32>) -> Vec<Step> {
+    /// Allows each host this many copies, and leaves these shards alone.
+    pub(super) fn limit(&mut self, copies: u32, taken: impl Iterator<Item = ShardId>) {
+        self.room = self.hosts.keys().map(|&host| (host, copies)).collect();
         self.taken.extend(taken);
-        self.room = room;
+    }
+
+    /// Leaves the shards of these steps alone, and counts their copies.
+    pub(super) fn reserve(&mut self, steps: &[Step]) {
+        self.taken.extend(steps.iter().flat_map(Step::shards));
+        for receiver in steps.iter().filter_map(Step::receiver) {
+            self.room
+                .entry(receiver.host())
+                .and_modify(|room| *room = room.saturating_sub(1));
+        }
+    }
+
+    /// The moves within hosts that heal or drain a lane.
+    pub(super) fn repairs(&mut self, goals: &Goals) -> Vec<Step> {
+        self.view.shards.iter().for_each(|shard| self.repair(shard, goals));
+        std::mem::take(&mut self.steps)
+    }
+
+    /// The moves within hosts that are for balance.
+    pub(super) fn spread(mut self, goals: &Goals) -> Vec<Step> {
         let view = self.view;
-        view.shards.iter().for_each(|shard| self.repair(shard, goals));
+        self.taken.append(&mut self.merge_targets);
         if goals.load || goals.bytes {
             view.shards.iter().for_each(|shard| self.follow_model(shard));
         }

@@ -257,3 +257,60 @@ fn a_scatter_makes_the_moves_of_its_plan_and_fills_the_lanes_evenly() {
     assert_eq!((made, [0, 1, 2, 3].map(count)), (21, [3, 3, 2, 2]));
     assert!(is_paired(&view));
 }
+
+/// Four hosts. The first three have all shards in lane 1, the first leads them, and the third has lost that lane.
+fn with_a_lost_lane() -> (ClusterView, NodeId) {
+    let mut view = cluster(
+        Synthetic {
+            nodes: 4,
+            shards: 6,
+            ..Synthetic::default()
+        },
+        |_| 2,
+    );
+    for shard in &mut view.shards {
+        for (replica, host) in shard.replicas.iter_mut().zip(1..) {
+            replica.node = NodeId(host).with_lane(1);
+        }
+        shard.leader = Some(shard.replicas[0].node);
+    }
+    let lost = NodeId(3).with_lane(1);
+    let lane = view.nodes.iter_mut().find(|lane| lane.id == lost).unwrap();
+    (lane.health, lane.membership) = (Health::Down, Membership::Leaving);
+    (view, lost)
+}
+
+#[test]
+fn a_lost_lane_is_repaired_before_leaders_are_spread() {
+    let (view, _) = with_a_lost_lane();
+    let limits = Limits {
+        copies_per_node: 6,
+        total: 6,
+        light: 6,
+    };
+    let steps = next_steps(
+        &view,
+        &Utilization::new(),
+        &Goals::all(),
+        &[],
+        &limits,
+        None,
+        &BTreeMap::new(),
+    );
+    assert_eq!(Vec::from_iter(steps.iter().map(|step| step.why)), [Why::Heal; 6]);
+}
+
+#[test]
+fn a_lost_lane_of_a_drained_host_is_repaired_elsewhere() {
+    let (mut view, lost) = with_a_lost_lane();
+    for lane in view.nodes.iter_mut().filter(|lane| lane.id.host() == lost.host()) {
+        lane.intent = Intent::DrainLeaders;
+    }
+    settle(&mut view, &Goals::needful());
+    for shard in &view.shards {
+        assert_eq!(
+            BTreeSet::from_iter(shard.replicas.iter().map(|replica| replica.node.host().0)),
+            [1, 2, 4].into()
+        );
+    }
+}
