@@ -110,6 +110,8 @@ kinds! {
     PartialMaps: 6, 10;
     /// Another kind on three or four hosts with two to four lanes each.
     Lanes: 6, 25;
+    /// The same with a light load that is scattered over the lanes at once, and with frequent faults of whole hosts.
+    FilledLanes: 6, 11;
 }
 
 impl Kind {
@@ -273,6 +275,7 @@ impl Kind {
                     ..run
                 }
             }
+            Kind::FilledLanes => filled(Kind::Lanes.run(usual)),
             Kind::Pairs => crate::pairs::run(usual),
             Kind::Reclaiming => reclaiming(usual),
             Kind::Handlers => handling(usual),
@@ -374,6 +377,29 @@ impl Kind {
                 ..usual
             },
         }
+    }
+}
+
+fn filled(run: Options) -> Options {
+    let mut plan = Plan {
+        scatters: true,
+        client_pause: Span::millis(400),
+        ..run.faults()
+    };
+    plan.kinds
+        .extend([Fault::Crash, Fault::Isolate, Fault::SlowNode, Fault::SlowDisk]);
+    if run.seed % 4 == 1 {
+        add_loss(&mut plan);
+    }
+    plan.gap_max = plan.gap_max.min(Span::millis(1_500));
+    plan.length_max = plan.length_max.min(Span::millis(2_500));
+    Options {
+        shards: 2 + run.seed as usize / 2 % 2,
+        follows: run.seed.is_multiple_of(11),
+        // Only scrubbing finds a damaged row that no request reads.
+        compares: plan.kinds.contains(&Fault::Rot),
+        plan: Some(plan),
+        ..run
     }
 }
 
@@ -492,11 +518,15 @@ fn straggling(usual: Options) -> Options {
 /// The faults of a seed, and one machine that is lost for good.
 fn with_a_loss(seed: u64) -> Plan {
     let mut plan = Plan::drawn(seed);
+    add_loss(&mut plan);
+    plan
+}
+
+fn add_loss(plan: &mut Plan) {
     // `LossAndRot` and `Pairs` combine a loss with damaged rows.
     plan.kinds.retain(|&kind| kind != Fault::Rot);
     // Now and then it would have to be a machine that others can't do without: so it is tried more often than once.
     let more = plan.kinds.len() / 3 + 1;
     plan.kinds.extend(std::iter::repeat_n(Fault::Wipe, more));
     plan.conducts = true;
-    plan
 }

@@ -192,6 +192,10 @@ pub struct Plan {
     pub has_operators: bool,
     /// In the end one more machine is lost, whatever majorities that costs.
     pub ends_with_second_loss: bool,
+    /// An operator scatters the services over the lanes again and again.
+    pub scatters: bool,
+    /// Clients pause for up to this long between requests, or longer if that is their habit.
+    pub client_pause: Span,
 }
 
 impl Plan {
@@ -226,6 +230,8 @@ impl Plan {
             ends_with_quorum: false,
             has_operators: true,
             ends_with_second_loss: false,
+            scatters: false,
+            client_pause: Span(0),
         }
     }
 

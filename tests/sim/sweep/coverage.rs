@@ -70,6 +70,30 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("runs that lose a lane or a host", sum(|run| run.lost.into()), 0),
             ("lanes that have left", sum(|run| run.lanes[1] as u64), 0),
         ],
+        Kind::FilledLanes => {
+            let struck = |faults: &[Fault]| -> u64 {
+                let all = reports.iter().flat_map(|run| &run.lane_faults);
+                all.filter(|(fault, _)| faults.contains(fault))
+                    .map(|(_, count)| count)
+                    .sum()
+            };
+            let cuts = [Fault::Isolate, Fault::Pair, Fault::OneWay, Fault::Flap];
+            vec![
+                (
+                    "crashed hosts with filled lanes",
+                    struck(&[Fault::Crash, Fault::PowerCut]),
+                    runs / 5,
+                ),
+                ("cut hosts with filled lanes", struck(&cuts), runs / 5),
+                (
+                    "slowed hosts with filled lanes",
+                    struck(&[Fault::SlowNode, Fault::SlowDisk, Fault::Pause]),
+                    runs / 5,
+                ),
+                ("lost lanes with replicas", sum(|run| run.lanes[2] as u64), runs / 50),
+                ("lanes that have left", sum(|run| run.lanes[1] as u64), runs / 5),
+            ]
+        }
         Kind::Hashed => vec![("merges", merges, 0)],
         Kind::Stragglers => {
             let complete = sum(|run| {
@@ -163,6 +187,14 @@ in_parts!(handlers_under_faults_commit_once: part_1 part_2 part_3 part_4 part_5 
 fn handlers_under_faults_commit_once(part: Part) {
     let reports = run_part(part, Kind::Handlers, 2_000);
     let counts = counts(Kind::Handlers, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+in_parts!(hosts_with_lanes_outlive_faults: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn hosts_with_lanes_outlive_faults(part: Part) {
+    let reports = run_part(part, Kind::FilledLanes, 2_000);
+    let counts = counts(Kind::FilledLanes, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

@@ -327,6 +327,13 @@ impl Client {
         self.think_max = self.think_max.max(Span::millis(250));
     }
 
+    /// Raises the longest pause between two requests. Workers keep theirs.
+    pub fn pause_for_up_to(&mut self, pause: Span) {
+        if self.mode != Mode::Work {
+            self.think_max = self.think_max.max(pause);
+        }
+    }
+
     /// An operator hardly pauses from now on, and any other client does.
     pub fn hurry_operators(&mut self) {
         self.think_max = match self.mode {

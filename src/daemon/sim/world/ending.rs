@@ -303,6 +303,7 @@ impl World {
             struck: self.counts.struck.clone(),
             marks: isx_core::marks::take(),
             lanes: self.count_lanes(),
+            lane_faults: self.counts.lane_faults.clone(),
             frames: self.frames,
             backups: self.backups.counts,
             handled: self.judges.work.counts(),

@@ -152,6 +152,9 @@ impl World {
             .iter_mut()
             .filter(|client| *client.mode() == Mode::Entities && world.plan.sick.is_none());
         writers.step_by(2).for_each(Client::use_library);
+        for client in &mut world.clients[..client_count] {
+            client.pause_for_up_to(world.plan.client_pause);
+        }
         if options.hurries {
             world.clients.iter_mut().for_each(Client::hurry_operators);
         }
@@ -168,7 +171,9 @@ impl World {
         }
         world.schedule.after(HOUSEKEEPING, Event::Housekeeping);
         if !world.plan.kinds.is_empty() {
-            world.schedule.after(Span::millis(1500), Event::Strike);
+            // The first scatter needs a directory that has kept its leader for some seconds.
+            let calm = if world.plan.scatters { 3_500 } else { 1_500 };
+            world.schedule.after(Span::millis(calm), Event::Strike);
         }
         world.await_sickness(options.span);
         world
@@ -198,6 +203,7 @@ impl World {
             ),
             machines: Vec::new(),
             lanes: options.lanes,
+            shrinks_at: options.seed.is_multiple_of(3).then_some(Time(options.span.0 / 5 * 3)),
             clients: Vec::new(),
             janitor: 0,
             visitors: 0..0,

@@ -52,7 +52,13 @@ impl World {
             .filter(|machine| machine.id.lane() > 0 && machine.is_member);
         for node in Vec::from_iter(self.stage.nodes.iter().copied().chain(lanes.map(|lane| lane.id))) {
             let request = Request::HandlerStats(node);
-            let InboxResponse::Stats(stats) = self.look_at_inboxes(&request)? else {
+            let answer = self.look_at_inboxes(&request);
+            // A drained lane can leave at any moment. It leads nothing by then.
+            let is_silent = answer.as_ref().is_err_and(|broken| broken.property == Property::Back);
+            if is_silent && node.lane() > 0 && self.living().all(|lane| lane.id != node) {
+                continue;
+            }
+            let InboxResponse::Stats(stats) = answer? else {
                 return Err(self.unfit(&request));
             };
             all.extend(stats);

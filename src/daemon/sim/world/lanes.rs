@@ -1,13 +1,14 @@
 //! Hosts with several lanes. Each lane is a machine here, and those of one host start, crash and are cut off together.
-use super::World;
-use crate::check::Violation;
+use super::{HOUSEKEEPING, World};
+use crate::check::{Property, Violation};
 use crate::fault::Fault;
 use crate::network::Place;
-use isx_core::time::{Span, Time};
+use isx_core::time::Span;
 use isx_protocol::lanes::HostLanes;
+use isx_protocol::op::Goal;
 
-/// When the hosts of every third seed give up their last lane.
-const SHRINK_AFTER: Span = Span::secs(15);
+/// Unit: turns of housekeeping.
+const SCATTER_EVERY: u64 = 3;
 
 impl World {
     /// The machines of all lanes of a machine's host, in order.
@@ -44,6 +45,7 @@ impl World {
                         self.start(lane)?;
                     }
                     Some(false) => {
+                        self.judge_removed_lane(lane)?;
                         self.machines[lane].is_member = false;
                         self.crash_lane(lane, false);
                     }
@@ -51,12 +53,59 @@ impl World {
                 }
             }
         }
+        self.scatter();
         Ok(())
+    }
+
+    /// S12 REPL: a host deletes the files of a lane that has left, so no shard may count on it.
+    fn judge_removed_lane(&self, lane: usize) -> Result<(), Violation> {
+        let id = self.machines[lane].id;
+        let mut shards = self.judges.cover.shards();
+        match shards.find(|shard| shard.replica_on(id).is_some_and(|replica| replica.role.votes())) {
+            Some(shard) => Err(Violation::new(
+                Property::Repl,
+                format!("{id} is removed, and is a voter of {shard:?}"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Load alone moves a shard only every ten seconds, so most faults would meet empty lanes.
+    fn scatter(&mut self) {
+        let turn = self.schedule.now().0 / HOUSEKEEPING.0;
+        let is_due = self.plan.scatters && !self.is_healed && turn.is_multiple_of(SCATTER_EVERY);
+        if let Some(leader) = self.directory_leader().filter(|_| is_due) {
+            for service in self.services.clone() {
+                let (bytes, leaders, load) = (false, false, true);
+                self.start_op(
+                    leader,
+                    Goal::Scatter {
+                        service,
+                        bytes,
+                        leaders,
+                        load,
+                    },
+                );
+            }
+        }
+    }
+
+    /// Counts a fault if its host has a replica outside lane 0.
+    pub(super) fn count_lane_fault(&mut self, kind: Fault, machine: usize) {
+        let mut lanes = self.siblings(machine).skip(1);
+        if lanes.any(|lane| self.holds_replicas(lane)) {
+            *self.counts.lane_faults.entry(kind).or_default() += 1;
+        }
+    }
+
+    pub(super) fn holds_replicas(&self, machine: usize) -> bool {
+        let id = self.machines[machine].id;
+        self.judges.cover.shards().any(|shard| shard.replica_on(id).is_some())
     }
 
     /// Until the faults end, a lane with two replicas counts as busy.
     fn lanes_of(&self, host: usize) -> HostLanes {
-        let shrinks = self.seed.is_multiple_of(3) && self.schedule.now() > Time(0) + SHRINK_AFTER;
+        let shrinks = self.shrinks_at.is_some_and(|at| self.schedule.now() > at);
         let share = |lane: usize| match &self.machines[lane].process {
             Some(process) if !self.is_healed => (process.node.replicas().count() as u32 * 400).min(1000),
             _ => 300,
@@ -104,12 +153,16 @@ impl World {
         all
     }
 
-    pub(super) fn count_lanes(&self) -> [usize; 2] {
+    pub(super) fn count_lanes(&self) -> [usize; 3] {
         let replicas = self.judges.cover.shards().flat_map(|shard| &shard.replicas);
         let left = self
             .machines
             .iter()
             .filter(|machine| !machine.is_member && machine.boot > 0);
-        [replicas.filter(|replica| replica.node.lane() > 0).count(), left.count()]
+        [
+            replicas.filter(|replica| replica.node.lane() > 0).count(),
+            left.count(),
+            self.counts.lost_lanes,
+        ]
     }
 }

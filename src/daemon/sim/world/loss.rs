@@ -42,6 +42,11 @@ impl World {
         if self.losing || self.lost.is_some() {
             return;
         }
+        // A run has one loss, which these runs save for a lane with data.
+        let filled = self.siblings(machine).skip(1).find(|&lane| self.holds_replicas(lane));
+        let Some(machine) = (if self.plan.scatters { filled } else { Some(machine) }) else {
+            return;
+        };
         self.losing = true;
         self.take_down(machine);
     }
@@ -107,6 +112,7 @@ impl World {
             .took_effect(if has_image { Fault::OldImage } else { Fault::Wipe });
         let comes_back = comes_back || has_image;
         let id = owner.id;
+        self.counts.lost_lanes += usize::from(id.lane() > 0 && self.holds_replicas(machine));
         self.lost = Some(Loss {
             machine,
             comes_back,
@@ -128,10 +134,11 @@ impl World {
                 .map(|other| other.id)
                 .filter(|&other| is_lost_with(id, other)),
         );
+        // The other lanes of its host are down with it.
         let others = self
             .machines
             .iter()
-            .filter(|other| other.is_member && !dead.contains(&other.id));
+            .filter(|other| other.is_member && other.id.host() != id.host());
         let know = others.into_iter().all(|other| {
             let nodes = other.process.as_ref().map(|process| &process.node.map().nodes);
             nodes

@@ -81,6 +81,8 @@ pub struct World {
     /// Lane 0 of each host, and then the other lanes.
     machines: Vec<Machine>,
     lanes: u32,
+    /// When the hosts give up their last lane.
+    shrinks_at: Option<Time>,
     clients: Vec<Client>,
     /// Number of the first of three clients that are quiet until the end.
     janitor: usize,

@@ -166,8 +166,10 @@ pub struct Report {
     pub hedged: [u64; 3],
     /// Rare branches that nodes reached.
     pub marks: Reached,
-    /// Replicas outside lane 0 at the end, and lanes that have left.
-    pub lanes: [usize; 2],
+    /// Replicas outside lane 0 at the end, lanes that have left, and lanes that were lost with replicas.
+    pub lanes: [usize; 3],
+    /// The faults that struck a host with replicas outside lane 0.
+    pub lane_faults: BTreeMap<Fault, u64>,
     /// Frames that nodes sent each other.
     pub frames: u64,
     /// Complete backups, the pending messages in them, and cuts that failed.
@@ -215,6 +217,8 @@ impl fmt::Display for Failure {
 /// What is counted while a run lasts.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
+    pub lane_faults: BTreeMap<Fault, u64>,
+    pub lost_lanes: usize,
     pub faults: u64,
     pub accepted_losses: u64,
     pub stopped_shards: u64,

@@ -30,7 +30,11 @@ impl World {
         }
         let last = self.heal();
         let hosts = self.machines.len() / self.lanes as usize;
-        let (mut order, mut dead): (Vec<usize>, _) = ((0..hosts).collect(), Vec::new());
+        let ids = self.machines.iter().map(|machine| machine.id);
+        let (mut order, mut dead) = (
+            Vec::from_iter(0..hosts),
+            Vec::from_iter(ids.filter(|&id| self.is_lost_node(id))),
+        );
         self.fault_rng.shuffle(&mut order);
         for machine in order {
             let before = dead.len();

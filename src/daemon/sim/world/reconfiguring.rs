@@ -16,6 +16,10 @@ impl World {
         if kind == Fault::Drain {
             self.schedule.after(length, Event::Relief(Relief::Undrain(machine)));
         }
+        self.start_op(leader, goal);
+    }
+
+    pub(super) fn start_op(&mut self, leader: usize, goal: Goal) {
         let request = Request::StartOp {
             goal,
             pace: None,

@@ -76,6 +76,7 @@ impl World {
         );
         if !may_miss && self.machines[machine].process.is_some() {
             self.counts.took_effect(kind);
+            self.count_lane_fault(kind, machine);
         }
         self.inflict(kind, machine, length);
         self.inflict_on_siblings(kind, machine, length);
