@@ -20,6 +20,7 @@ struct Costs {
 
 /// Starts, serves, splits, loses a zone, heals and takes a cut.
 fn live_through(nodes: u64, shards: u64) -> Costs {
+    println!("{nodes} nodes with {shards} shards");
     let mut run = Run::new(Fleet::start(nodes, nodes), Box::new(Fleet::step));
     run.create_services(shards);
     run.await_leaders();
@@ -47,10 +48,23 @@ mod sweep {
     use super::script::Script;
     use super::{Fleet, Run, live_through, variable};
 
+    /// A million shards need about 130 GiB.
+    fn shards_that_fit() -> u64 {
+        const RESERVED_KIB: u64 = 6 << 20;
+        const SHARD_KIB: u64 = 128;
+        let memory = std::fs::read_to_string("/proc/meminfo").unwrap();
+        let total_kib: u64 = memory.split_whitespace().nth(1).unwrap().parse().unwrap();
+        let shards = total_kib.saturating_sub(RESERVED_KIB) / SHARD_KIB;
+        (shards - shards % 10_000).clamp(30_000, 1_000_000)
+    }
+
     #[test]
     #[ignore = "sweep"]
     fn a_thousand_nodes() {
-        let large = live_through(variable("ISX_FLEET_NODES", 1_000), variable("ISX_FLEET_SHARDS", 30_000));
+        let large = live_through(
+            variable("ISX_FLEET_NODES", 1_000),
+            variable("ISX_FLEET_SHARDS", shards_that_fit()),
+        );
         let small = live_through(27, 3_000);
         println!("27 nodes: {small:?}\nall nodes: {large:?}");
         assert!(large.messages_per_s <= 2 * small.messages_per_s && large.bytes_per_s <= 2 * small.bytes_per_s);
