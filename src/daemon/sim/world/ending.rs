@@ -154,6 +154,7 @@ impl World {
             self.tell(janitor, Mode::Quiet);
         }
         self.end_visits()?;
+        self.await_scatters()?;
         self.while_replicas_move(Property::CatchUp, |world| {
             world.run_until(Property::CatchUp, Span::secs(20), |world| {
                 half_done(world.living(), &world.judges.cover)
@@ -173,6 +174,11 @@ impl World {
         self.drain_mail()?;
         // In other runs, `judge_damage` fails at the first damage.
         if self.plan.kinds.contains(&Fault::Rot) {
+            // The model shows a flipped bit only to views that begin later, and a quiet node keeps its view for seconds.
+            let victim = self.rot_victim();
+            if let Some(process) = &mut self.machines[victim].process {
+                process.store.merged();
+            }
             self.run_until(Property::True, Span::secs(60), |world| ailing(world.living()))?;
         }
         if !self.plan.has_operators {

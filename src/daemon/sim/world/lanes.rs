@@ -90,6 +90,15 @@ impl World {
         }
     }
 
+    /// L3 DONE: a scatter ends, although other operations move the same shards.
+    pub(super) fn await_scatters(&mut self) -> Result<(), Violation> {
+        self.run_until(Property::CatchUp, Span::secs(60), |world| {
+            let leader = world.directory_leader().filter(|_| world.plan.scatters)?;
+            let lines = world.machines[leader].process.as_ref()?.node.undertakings();
+            lines.into_iter().find(|line| line.contains("is running: scatter"))
+        })
+    }
+
     /// Counts a fault if its host has a replica outside lane 0.
     pub(super) fn count_lane_fault(&mut self, kind: Fault, machine: usize) {
         let mut lanes = self.siblings(machine).skip(1);

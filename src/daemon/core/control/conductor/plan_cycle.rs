@@ -263,7 +263,7 @@ fn running_ops<'a>(see: &Seen<'a>) -> impl Iterator<Item = &'a Op> + use<'a> {
 }
 
 /// The shards that running operations change without the planner.
-fn named_shards(see: &Seen<'_>) -> BTreeSet<ShardId> {
+pub(super) fn named_shards(see: &Seen<'_>) -> BTreeSet<ShardId> {
     let naming = running_ops(see).filter(|op| !matches!(op.goal, Goal::SetReplicas { .. }));
     naming.flat_map(|op| op.goal.shards()).collect()
 }

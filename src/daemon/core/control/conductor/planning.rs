@@ -1,4 +1,5 @@
 //! From what is known to what begins next.
+use super::plan_cycle::named_shards;
 use super::plan_job::Planned;
 use super::{Asks, BECAUSE_MAX, Conductor, OWN, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, Seen, align};
 use isx_placement::plan::{Limits, Step, StepKind, Why};
@@ -65,7 +66,9 @@ impl Conductor {
                 continue;
             };
             self.note_planned(see, outlook, steps.len() as u64 + under_way);
-            for step in &steps {
+            // A merge brings together what a scatter separates, so the scatter waits for it.
+            let named = named_shards(see);
+            for step in steps.iter().filter(|step| !named.contains(&step.shard)) {
                 self.begin_step(see, step, view, (&open, Some(op)), &mut own, out);
             }
         }

@@ -24,8 +24,10 @@ impl Conductor {
         if self.rests(now, task.shard, &task.step) {
             return true;
         }
+        // A move becomes a bad change if its target's host gets another voter meanwhile.
+        let lasting = [Code::TooFewReplicas, Code::BadChange];
         let refusal = self.trouble.get(&task.shard).filter(|trouble| {
-            trouble.code == Code::TooFewReplicas.to_string() && now.since(trouble.first) >= REFUSED_FOR
+            lasting.iter().any(|code| trouble.code == code.to_string()) && now.since(trouble.first) >= REFUSED_FOR
         });
         let Some(trouble) = refusal.cloned() else { return false };
         let laid_by = LaidBy {
