@@ -3,8 +3,8 @@
 
     ISX_BIN=target/release benches/growth.py [CASE...]
 
-The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap and lanes.
-Each starts its own clusters.
+The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes and costly.
+Each starts its own clusters. With ISX_OLD_BIN set to the programs of another build, the case builds compares the two.
 """
 
 import contextlib
@@ -28,12 +28,12 @@ ENTITIES = 40_000
 
 
 class Cluster:
-    def __init__(self, home: Path) -> None:
-        self.home = home
+    def __init__(self, home: Path, isxctl: Path) -> None:
+        self.home, self.isxctl = home, isxctl
 
     def run(self, line: str, text: str = "") -> str:
         env = {"HOME": str(self.home), "ISX_DEV_DIR": f"{self.home}/dev"}
-        command = [str(ISXCTL), "--timeout", "60s", *line.split()]
+        command = [str(self.isxctl), "--timeout", "60s", *line.split()]
         done = subprocess.run(command, env=env, input=text, capture_output=True, text=True, check=False)
         if done.returncode:
             sys.exit(f"isxctl {line}: {done.stderr}")
@@ -46,10 +46,17 @@ class Cluster:
         # Linux derives the id of a process's CPU clock from its pid.
         return sum(time.clock_gettime(~pid << 3 | 2) for pid in self.pids())
 
-    def core_threads(self) -> list[float]:
+    def threads(self, name: str) -> list[float]:
         threads = [thread for pid in self.pids() for thread in Path(f"/proc/{pid}/task").iterdir()]
-        cores = [thread for thread in threads if re.match(r"isx-(n|lane-)\d", (thread / "comm").read_text())]
-        return [int((thread / "schedstat").read_text().split()[0]) / 1e9 for thread in cores]
+        named = [thread for thread in threads if re.match(name, (thread / "comm").read_text())]
+        return [int((thread / "schedstat").read_text().split()[0]) / 1e9 for thread in named]
+
+    def core_threads(self) -> list[float]:
+        return self.threads(r"isx-(n|lane-)\d")
+
+    def outside_lanes(self) -> float:
+        """The CPU time of all threads but those that each lane has for itself."""
+        return self.cpu() - sum(self.threads(r"isx-(n\d|lane-|log|checkpoint)"))
 
     def cost(self, work: Callable[[], object], times: int = 1) -> float:
         before = self.cpu()
@@ -85,12 +92,12 @@ class Cluster:
         flags = f"--service campaign --keys {keys} --warmup 0 --duration 3 --clients {clients} --workload {workload}"
         return sum(kind["count"] for kind in json.loads(self.run(f"bench -o json {flags}"))["kinds"].values())
 
-    def per_request(self, workload: str) -> float:
+    def per_request(self, workload: str, rounds: int = 3) -> float:
         def once() -> float:
             before, count = self.cpu(), self.bench(workload)
             return (self.cpu() - before) / count
 
-        return statistics.median(once() for _ in range(3))
+        return statistics.median(once() for _ in range(rounds))
 
     def connect(self) -> http.client.HTTPSConnection:
         tls = ssl.create_default_context(cafile=self.home / "dev/ca.pem")
@@ -120,9 +127,9 @@ def ask(connection: http.client.HTTPSConnection, method: str, path: str, body: b
 
 
 @contextlib.contextmanager
-def running(shards: int = 3, nodes: int = 3, lanes: int = 1) -> Iterator[Cluster]:
+def running(shards: int = 3, nodes: int = 3, lanes: int = 1, isxctl: Path = ISXCTL) -> Iterator[Cluster]:
     with tempfile.TemporaryDirectory() as home:
-        cluster = Cluster(Path(home))
+        cluster = Cluster(Path(home), isxctl)
         try:
             cluster.run(f"dev up --presplit {shards} --nodes {nodes}" + (f" --lanes {lanes}" if lanes > 1 else ""))
             cluster.run("cluster set --auto-split false --yes")
@@ -264,12 +271,35 @@ def lanes() -> None:
             for clusters, keys in sides:
                 load_all(list(set(clusters)), "put --preload", keys)
             for workload in ["put", "get"]:
-                threads, cpu = host.core_threads(), host.cpu()
+                threads, cpu, outside = host.core_threads(), host.cpu(), host.outside_lanes()
                 runs = [[load_all(side, workload, keys) for side, keys in sides] for _ in range(3)]
                 busiest = max(end - start for start, end in zip(threads, host.core_threads(), strict=True))
                 own, base = (statistics.median(cpu / done for cpu, done in side) for side in zip(*runs, strict=True))
                 report(f"{workload} with {count} lanes, against the control", base, own)
-                print(f"  the busiest thread has {busiest / (host.cpu() - cpu):.0%} of the node's CPU time", flush=True)
+                cpu, outside = host.cpu() - cpu, host.outside_lanes() - outside
+                print(f"  busiest thread {busiest / cpu:.0%}, threads of no lane {outside / cpu:.1%}", flush=True)
+
+
+def costly() -> None:
+    """Increments in documents of 4 KiB cost a node far more than its clients, so a second core can show."""
+    with running(2, 1) as one, running(2, 1, 2) as two, running(1, 1) as left, running(1, 1) as right:
+        sides = [([one] * 2, 1_000), ([two] * 2, 1_000), ([left, right], 500)]
+        for clusters, keys in sides:
+            load_all(list(set(clusters)), "increment --preload --value-size 4KiB", keys)
+        runs = [[load_all(side, "increment", keys)[1] for side, keys in sides] for _ in range(5)]
+        base, own, control = (statistics.median(side) for side in zip(*runs, strict=True))
+        print(f"rate of increments against one lane: two lanes {own / base:.2f}, the control {control / base:.2f}")
+
+
+def builds() -> None:
+    """Both clusters get their load from the same isxctl, in turns."""
+    with running(isxctl=Path(os.environ["ISX_OLD_BIN"]).resolve() / "isxctl") as old, running() as new:
+        old.isxctl = new.isxctl
+        for cluster in (old, new):
+            cluster.bench("put --preload")
+        for workload in ["put", "get"]:
+            runs = [[cluster.per_request(workload, 1) for cluster in (old, new)] for _ in range(7)]
+            report(f"{workload}, against the other build", *map(statistics.median, zip(*runs, strict=True)))
 
 
 def drop() -> None:
@@ -285,8 +315,10 @@ def drop() -> None:
 
 
 if __name__ == "__main__":
-    functions = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes)
+    functions = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly)
     cases = {case.__name__: case for case in functions}
+    if "ISX_OLD_BIN" in os.environ:
+        cases["builds"] = builds
     if not set(sys.argv[1:]) <= set(cases):
         sys.exit(__doc__)
     for name in sys.argv[1:] or cases:
