@@ -85,6 +85,13 @@ mod sweep {
         assert_eq!(check("recovered"), transfers);
     }
 
+    /// More than 64 lanes make a large cluster, and the sixth host has no replica of the directory.
+    #[test]
+    #[ignore = "sweep"]
+    fn a_host_with_a_partial_map_serves_all_keys() {
+        run(&Sandbox::empty(), "new_cluster a 6; serves_with_a_partial_map");
+    }
+
     #[test]
     #[ignore = "sweep"]
     fn a_light_load_stays_together_and_a_heavy_one_spreads() {

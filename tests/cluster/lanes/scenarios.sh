@@ -148,3 +148,19 @@ spreads_under_load() {
     trap "kill $!" EXIT
     await '[ "$(lanes_of load)" = "0 1" ]'
 }
+
+serves_with_a_partial_map() {
+    settle; fill 260; contents > contents
+    set_lanes 11; scatter campaign
+    directory=$(isxctl shard list -o plain --columns REPLICAS --filter SHARD=s-0)
+    outside=$(isxctl node list -o name | while read -r node; do grep -qw "$node" <<< "$directory" || echo "$node"; done)
+    endpoint=$(isxctl node list -o plain --columns ADDRESS --filter NODE="$outside")
+    via() { isxctl --endpoint "$endpoint" --timeout 60s "$@"; }
+    # After a restart it has no cached routes.
+    kill_and_start "$outside"
+    via shard split s-1 --at a-0000100 --yes
+    [ "$(via campaign export -q | cksum)" = "$(cat contents)" ]
+    await '[ "$(via shard list -o name | wc -l)" = 8 ]'
+    via backup create --to b > /dev/null
+    says 260 isxctl backup verify --from b
+}
