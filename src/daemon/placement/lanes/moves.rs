@@ -299,7 +299,8 @@ impl<'v> Lanes<'v> {
                 return;
             }
             if why == Why::Excess {
-                self.push(shard, step(shard, StepKind::RemoveReplica { node }, why));
+                // Healing and merges wait for this learner to go, so its removal must not wait for them.
+                self.push(shard, step(shard, StepKind::RemoveReplica { node }, Why::Heal));
             } else if let Some(to) = self.choose(shard.id, node.host(), self.model(shard)) {
                 self.push(shard, swap(shard, node, to, why));
             }

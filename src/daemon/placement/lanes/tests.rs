@@ -194,8 +194,8 @@ fn the_learner_of_an_interrupted_move_is_removed_and_not_promoted() {
     view.rules[0].replicas = 5;
     let steps = settle(&mut view, &Goals::all());
     assert_eq!(
-        Vec::from_iter(steps.iter().map(|step| step.kind)),
-        [StepKind::RemoveReplica { node }]
+        Vec::from_iter(steps.iter().map(|step| (step.kind, step.why))),
+        [(StepKind::RemoveReplica { node }, Why::Heal)]
     );
 }
 
