@@ -70,7 +70,7 @@ fn a_late_plan_moves_nothing_for_a_stopped_rebalancing() {
     }
 }
 
-fn scatter() -> Goal {
+pub(super) fn scatter() -> Goal {
     Goal::Scatter {
         service: "campaign".into(),
         bytes: true,

@@ -322,3 +322,69 @@ fn moves_to_a_dead_node_end_when_it_is_told_to_leave() {
     cluster.run(80);
     assert!(!aims_at_n5(&cluster));
 }
+
+#[test]
+fn a_merge_gets_rid_of_a_stray_learner() {
+    let mut cluster = Cluster::settled(4);
+    let (settings, id) = (
+        Settings {
+            auto_rebalance: false,
+            ..Settings::default()
+        },
+        RequestId(1),
+    );
+    cluster.ask(1, Request::SetSettings { settings, id });
+    let left = cluster.campaign();
+    let right = cluster.split_service("campaign", "m");
+    cluster.run(100);
+    let shard = cluster.map_of(1).shard(right).unwrap().clone();
+    let Response::Ids { first } = cluster.ask(
+        1,
+        Request::AllocateIds {
+            count: 1,
+            id: RequestId(6),
+        },
+    ) else {
+        panic!("no id")
+    };
+    let add = ReplicaChange::AddLearner {
+        node: (1..=4)
+            .map(NodeId)
+            .find(|&node| shard.replica_on(node).is_none())
+            .unwrap(),
+        replica: isx_protocol::id::ReplicaId(first),
+    };
+    let merge = cluster.start(2, Goal::Merge { left, right }, None).unwrap();
+    let control = |action, id| Request::ControlOp {
+        op: merge.id,
+        action,
+        id: RequestId(id),
+    };
+    cluster.ask(1, control(OpAction::Pause, 3));
+    let answer = cluster.ask(
+        1,
+        Request::ChangeReplicas {
+            shard: right,
+            epoch: shard.epoch,
+            changes: vec![add],
+            id: RequestId(4),
+        },
+    );
+    assert!(matches!(answer, Response::Shard(_)), "{answer:?}");
+    cluster.wait_for(|cluster| cluster.directory().map.shard(right).unwrap().replicas.len() == 4);
+    cluster.ask(1, control(OpAction::Resume, 5));
+    assert_eq!(cluster.until_over(&merge).op.state, OpState::Done);
+}
+
+#[test]
+fn a_scatter_names_the_operation_that_it_yields_to() {
+    let mut cluster = Cluster::lopsided(&[]);
+    let [left, right] = ["b", "d"].map(|key| cluster.map_of(1).find(&Position::new("campaign", key)).unwrap().id);
+    let scatter = cluster.start(2, super::large_plans::scatter(), None).unwrap();
+    let merge = cluster.start(3, Goal::Merge { left, right }, None).unwrap();
+    assert_eq!(
+        cluster.op(&scatter).limited_by,
+        format!("{}, which changes {left}", merge.id)
+    );
+    assert_eq!(cluster.until_over(&scatter).op.state, OpState::Done);
+}

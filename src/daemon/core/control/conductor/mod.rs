@@ -28,6 +28,7 @@ use isx_state::time::{Span, Time};
 
 mod asking;
 mod asks;
+mod claims;
 mod curing;
 mod drained;
 mod drop_blockers;

@@ -2,8 +2,9 @@
 //!
 //! A small cluster does all of that in one round. A large one reads a slice of its shards in each round, and the driver runs the plan on
 //! another thread. Such a view is not of one moment, so each step is checked against the present before it begins.
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use super::claims::Claims;
 use super::manual::keep_added_replicas;
 use super::plan_job::{PlanJob, Planned, Spreading};
 use super::premises::{Changes, Premises};
@@ -221,7 +222,7 @@ impl Conductor {
             running,
             limits,
             quarantined: reading.quarantined,
-            named: named_shards(see),
+            claims: Claims::of(see),
             rebalancing: rebalancing.filter(|_| !awaits_loads),
             scatters: running_ops(see)
                 .filter(|op| matches!(op.goal, Goal::Scatter { .. }) && !awaits_loads)
@@ -262,25 +263,12 @@ fn running_ops<'a>(see: &Seen<'a>) -> impl Iterator<Item = &'a Op> + use<'a> {
     see.directory.ledger.open().filter(|op| op.state == OpState::Running)
 }
 
-/// The shards that running operations change without the planner.
-pub(super) fn named_shards(see: &Seen<'_>) -> BTreeSet<ShardId> {
-    let naming = running_ops(see).filter(|op| !matches!(op.goal, Goal::SetReplicas { .. }));
-    naming.flat_map(|op| op.goal.shards()).collect()
-}
-
 /// Drops the steps that conflict with operations that began, paused or ended while the plan was made. Repairs and drains stay.
 fn yield_to_operators(see: &Seen<'_>, planned: &mut Planned) {
     let rebalancing = planned.rebalancing.as_ref();
     let is_stopped = rebalancing.is_some_and(|outlook| running_ops(see).all(|op| op.id != outlook.of.op));
-    let named = named_shards(see);
-    let scattered = BTreeSet::from_iter(running_ops(see).filter_map(|op| match &op.goal {
-        Goal::Scatter { service, .. } => Some(service.as_str()),
-        _ => None,
-    }));
-    let is_taken = |shard: &ShardDescriptor| named.contains(&shard.id) || scattered.contains(shard.range.service());
-    planned
-        .steps
-        .retain(|step| step.why <= Why::Drain || !(is_stopped || see.map.shard(step.shard).is_some_and(is_taken)));
+    planned.steps.retain(|step| step.why <= Why::Drain || !is_stopped);
+    Claims::of(see).filter(&planned.view, &mut planned.steps);
 }
 
 /// Whether a step can still begin.

@@ -1,9 +1,10 @@
 //! One plan, as a computation that needs nothing of the node. A large cluster runs it on another thread.
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::claims::Claims;
 use super::view::scattered;
 use isx_placement::lanes::{self, Utilization};
-use isx_placement::plan::{self, Goals, Limits, Step, StepKind, Why};
+use isx_placement::plan::{self, Goals, Limits, Step, StepKind};
 use isx_placement::view::{ClusterView, Health, NodeView, ReplicaView, ShardView};
 use isx_protocol::id::{NodeId, OpId, ShardId};
 use isx_protocol::op::Goal;
@@ -21,8 +22,7 @@ pub struct PlanJob {
     pub(super) running: Vec<Step>,
     pub(super) limits: Limits,
     pub(super) quarantined: BTreeMap<ShardId, NodeId>,
-    /// The shards that running operations name.
-    pub(super) named: BTreeSet<ShardId>,
+    pub(super) claims: Claims,
     pub(super) rebalancing: Option<Spreading>,
     pub(super) scatters: Vec<Spreading>,
 }
@@ -100,15 +100,7 @@ impl PlanJob {
         steps.retain(|step| {
             !matches!(step.kind, StepKind::Split { .. } | StepKind::Merge { .. }) || reshapes.next().is_some()
         });
-        // What an operation names is its own: a shard that it has moved would come back before it is seen to be done, and
-        // then it never would be.
-        let mut named = self.named.clone();
-        for scatter in &self.scatters {
-            // A scatter evens out one service, and the planner all together. Each would undo the other's moves.
-            let is_scattered = |shard: &&ShardView| matches!(&scatter.goal, Goal::Scatter { service, .. } if *service == view.services[usize::from(shard.service)].name);
-            named.extend(view.shards.iter().filter(is_scattered).map(|shard| shard.id));
-        }
-        steps.retain(|step| step.why <= Why::Drain || !named.contains(&step.shard));
+        self.claims.filter(view, &mut steps);
         steps
     }
 }

@@ -1,5 +1,5 @@
 //! From what is known to what begins next.
-use super::plan_cycle::named_shards;
+use super::claims::Claims;
 use super::plan_job::Planned;
 use super::{Asks, BECAUSE_MAX, Conductor, OWN, PLAN_EVERY, PLAN_EVERY_PER_THOUSAND, Seen, align};
 use isx_placement::plan::{Limits, Step, StepKind, Why};
@@ -58,6 +58,7 @@ impl Conductor {
         if let Some(outlook) = planned.rebalancing {
             self.note_planned(see, outlook, spread_left);
         }
+        let claims = Claims::of(see);
         for (outlook, steps) in planned.scatters {
             let Some(op) = open
                 .iter()
@@ -67,8 +68,7 @@ impl Conductor {
             };
             self.note_planned(see, outlook, steps.len() as u64 + under_way);
             // A merge brings together what a scatter separates, so the scatter waits for it.
-            let named = named_shards(see);
-            for step in steps.iter().filter(|step| !named.contains(&step.shard)) {
+            for step in steps.iter().filter(|step| !claims.shards.contains_key(&step.shard)) {
                 self.begin_step(see, step, view, (&open, Some(op)), &mut own, out);
             }
         }

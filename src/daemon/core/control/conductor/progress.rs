@@ -1,6 +1,7 @@
 //! How operations go: phases, speed, what is left, what limits them.
 use std::collections::{BTreeMap, VecDeque};
 
+use super::claims::Claims;
 use super::{Conductor, Seen};
 use crate::small_map::SmallMap;
 use isx_protocol::id::{NodeId, OpId, ShardId};
@@ -183,10 +184,25 @@ impl Seen<'_> {
                         |(node, busy)| format!("pace {} at {node}: {busy} at a time", op.pace),
                     )
             }),
-            OpState::Running if left > 0 => "hand-overs and rounds".to_owned(),
+            OpState::Running if left > 0 => self
+                .claim_on(&op.goal)
+                .unwrap_or_else(|| "hand-overs and rounds".to_owned()),
             OpState::Paused => "paused".to_owned(),
             _ => String::new(),
         }
+    }
+
+    /// The operation to which a scatter leaves one of its shards.
+    fn claim_on(&self, goal: &Goal) -> Option<String> {
+        let Goal::Scatter { service, .. } = goal else {
+            return None;
+        };
+        let is_scattered = |id| self.map.shard(id).is_some_and(|shard| shard.range.service() == service);
+        let (shard, op) = Claims::of(self)
+            .shards
+            .into_iter()
+            .find(|&(shard, _)| is_scattered(shard))?;
+        Some(format!("{op}, which changes {shard}"))
     }
 
     /// The node that takes part in most copies, and in how many.
