@@ -42,7 +42,7 @@ pub fn next_steps(
     )
 }
 
-/// The same for a scatter, whose view has the shards of one service. With the goal `load`, each lane gets as many of them.
+/// The same for a scatter, whose view has the shards of one service. With the goal `load`, it also evens out each host's lanes.
 pub fn next_scatter_steps(
     view: &ClusterView,
     goals: &Goals,

@@ -258,6 +258,51 @@ fn a_scatter_makes_the_moves_of_its_plan_and_fills_the_lanes_evenly() {
     assert!(is_paired(&view));
 }
 
+#[test]
+fn a_scatter_ends_and_evens_out_the_lanes_of_each_host() {
+    let goals = Goals {
+        load: true,
+        ..Goals::none()
+    };
+    for (nodes, replicas, is_mixed) in [(4, 1, false), (5, 1, true), (4, 3, false), (7, 3, false), (5, 3, true)] {
+        for shards in 4..30 {
+            let lanes = |host: u64| if is_mixed { 1 + host as u32 % 4 } else { 3 };
+            let mut view = cluster(
+                Synthetic {
+                    nodes,
+                    shards,
+                    replicas,
+                    ..Synthetic::default()
+                },
+                lanes,
+            );
+            view.shards.retain(|shard| shard.id != DIRECTORY_SHARD);
+            view.shards.iter_mut().for_each(|shard| shard.load = 0);
+            let (mut applier, mut made) = (Applier::new(&view), 0);
+            while let steps @ [_, ..] = &next_scatter_steps(&view, &goals, &[], &Limits::of(&view), Some(0))[..] {
+                assert!(steps.iter().all(|step| applier.apply(&mut view, step)));
+                made += steps.len();
+                assert!(made <= 6 * view.shards.len(), "{steps:?}");
+            }
+            for host in 1..=u64::from(nodes) {
+                let held = || view.shards.iter().flat_map(|shard| &shard.replicas);
+                let count = |lane| {
+                    held()
+                        .filter(|replica| replica.node == NodeId(host).with_lane(lane))
+                        .count()
+                };
+                let counts = Vec::from_iter((0..lanes(host)).map(count));
+                // Replicas that move together cannot be even on all their hosts at once.
+                let gap = counts.iter().max().unwrap() - counts.iter().min().unwrap();
+                assert!(
+                    gap <= replicas as usize,
+                    "{nodes} nodes, {shards} shards of {replicas}: n{host} has {counts:?}"
+                );
+            }
+        }
+    }
+}
+
 /// Four hosts. The first three have all shards in lane 1, the first leads them, and the third has lost that lane.
 fn with_a_lost_lane() -> (ClusterView, NodeId) {
     let mut view = cluster(
