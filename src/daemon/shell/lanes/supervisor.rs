@@ -18,7 +18,7 @@ use crate::shell::{Shared, StartError, StopReason, chain};
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_security::first_start::write_mark;
-use isx_store::Opened;
+use isx_store::{OpenError, Opened};
 
 pub(in crate::shell) enum Event {
     /// This host's lanes and all hosts, from the map of lane 0.
@@ -64,6 +64,15 @@ pub(in crate::shell) fn open_stores(
     // A store that the list has lost is opened later, so it counts as in use.
     let mut unlisted = lane_files::stored(&config.data_dir);
     unlisted.retain(|&lane| stores.iter().all(|store| store.identity.node.lane() != lane));
+    // Files that were put back after their lane's removal would stop the node when that lane's successor starts.
+    for removed in files.with_state(LaneState::Removed) {
+        if let Some(successor) = removed.next_generation().filter(|_| unlisted.contains(&removed.lane()))
+            && let Err(StartError::Store { path, source }) = open_store(config, successor, plan, notifier, &RealMachine)
+            && matches!(&*source, OpenError::Foreign { found, .. } if files.state(found.node) == Some(LaneState::Removed))
+        {
+            return Err(StartError::Store { path, source });
+        }
+    }
     match in_use.map(|store| store.identity.node.lane()).chain(unlisted).max() {
         Some(lane) if lane >= plan.count && !config.drains_lanes() => Err(refuse(
             config,
