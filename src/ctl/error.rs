@@ -337,12 +337,7 @@ impl From<ClientError> for CtlError {
                 .next("isxctl op list --all  shows what was begun"),
             ClientError::Unreachable { tried } => unreachable_nodes(&tried),
             ClientError::TimedOut { code, .. } => {
-                // The shard has no leader: report a missing quorum, not a slow answer.
-                let exit = match code {
-                    Some(Code::NoLeader | Code::LeaderChanged) => UNREACHABLE,
-                    Some(Code::Busy) => THROTTLED,
-                    _ => TIME_LIMIT,
-                };
+                let exit = code.map_or(TIME_LIMIT, crate::exit::after_retries);
                 // The code is printed after the message.
                 let message = code
                     .iter()

@@ -46,6 +46,16 @@ pub const CHANGES: u8 = 20;
 /// Interrupted by Ctrl-C; what was started goes on.
 pub const INTERRUPTED: u8 = 130;
 
+/// The exit code of a request that reached its time limit, with this as its last error.
+pub(crate) fn after_retries(code: Code) -> u8 {
+    match code {
+        // The shard has no leader: report a missing quorum, not a slow answer.
+        Code::NoLeader | Code::LeaderChanged => UNREACHABLE,
+        Code::Busy => THROTTLED,
+        _ => TIME_LIMIT,
+    }
+}
+
 /// The exit code of an error that a node answered.
 pub fn of(code: Code) -> u8 {
     match code {

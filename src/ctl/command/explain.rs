@@ -2,7 +2,7 @@
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
-use isx_protocol::error::Code;
+use isx_protocol::error::{Class, Code};
 
 pub(crate) fn run(env: &Environment, text: &str) -> Ended {
     let digits = text.trim_start_matches(|c: char| !c.is_ascii_digit());
@@ -24,8 +24,14 @@ pub(crate) fn run(env: &Environment, text: &str) -> Ended {
             "exit": exit::of(code), "text": code.explain(),
         }));
     }
+    let after_retries = match exit::after_retries(code) {
+        other if code.class() == Class::Retry && other != exit::of(code) => {
+            format!(", or with {other} if it has retried until its time limit")
+        }
+        _ => String::new(),
+    };
     env.print(&format!(
-        "{code}  {}\n\n{}\n\nisxctl exits with code {}.\n",
+        "{code}  {}\n\n{}\n\nisxctl exits with code {}{after_retries}.\n",
         code.summary(),
         code.explain(),
         exit::of(code)
