@@ -313,7 +313,7 @@ impl Cluster {
         let firsts = self.services.iter().map(|service| Position::new(&service.name, ""));
         let ends = self.shards.values().map(|shard| shard.range.end.clone());
         let mut wanted = firsts.chain(ends.filter(|end| end.parts().1.is_some()));
-        wanted.any(|start| !starts.contains(&start))
+        !self.services.are_known || wanted.any(|start| !starts.contains(&start))
     }
 
     /// The directory, with how it is.
@@ -446,6 +446,9 @@ impl Cluster {
         ];
         if !because.is_empty() {
             envelope.push(("missingBecause", because.into()));
+        }
+        if self.lacks_shards() {
+            envelope.push(("lacksShards", true.into()));
         }
         if !self.relayed.is_empty() {
             envelope.push((

@@ -172,7 +172,7 @@ fn lanes(cluster: &Cluster) -> Listing<'_, (NodeId, LaneStatus)> {
         }
         rows.extend(lanes.into_iter().map(|lane| (status.node, lane)));
     }
-    rows.sort_by_key(|(_, lane)| std::cmp::Reverse(lane.busy_percent));
+    rows.sort_by_key(|(_, lane)| (lane.state == LaneState::Active, std::cmp::Reverse(lane.busy_percent)));
     Listing::new("isx.top.lanes/1")
         .column("NODE", "node", |(node, _): &(NodeId, LaneStatus)| {
             cluster.node_name(*node)

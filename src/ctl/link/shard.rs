@@ -190,6 +190,11 @@ impl Cluster {
         leaders
     }
 
+    /// The map names no lanes, so this is any replica that a node with a lost lane lacks.
+    pub(crate) fn is_in_lost_lane(&self, node: NodeId, shard: ShardId) -> bool {
+        matches!(said(self.answered.get(&node), shard), Said::Absent) && self.counters_of(node).has_lost_lane()
+    }
+
     pub(crate) fn health_of<'a>(&'a self, shard: &'a ShardDescriptor) -> ShardHealth<'a> {
         let of = |replica: &'a ReplicaDescriptor| (replica, said(self.answered.get(&replica.node), shard.id));
         let all = Vec::from_iter(shard.replicas.iter().map(of));
@@ -202,7 +207,7 @@ impl Cluster {
                 Said::Copy(_) if shard.is_quarantined(replica.id) => quarantined += 1,
                 Said::Copy(_) if self.has_lost_files(replica.node) => without_files += 1,
                 Said::Copy(_) => sound.push(replica.node),
-                Said::Absent if self.counters_of(replica.node).has_lost_lane() => {}
+                Said::Absent if self.is_in_lost_lane(replica.node, shard.id) => {}
                 Said::Absent => absent += 1,
                 Said::Untold => untold += 1,
                 Said::Nothing => {}

@@ -37,6 +37,7 @@ shows_only_hosts() {
     for key in a-0000000 m-0000012 z-0000025; do isxctl campaign get $key > /dev/null; done
     [ $(($(gets) - before)) = 3 ]
     fails 3 'is a lane; name its node, n1' isxctl node show n1/2
+    says '^n1 is ' isxctl why n1/2
     isxctl backup create --to b --timeout 60s > /dev/null
     says 260 isxctl backup verify --from b
 }
@@ -77,7 +78,9 @@ loses_and_regains_a_lane() {
     await '{ isxctl health -o name || true; } | grep SHARD_NO_QUORUM'
     says 'lane  2   lost' isxctl node show n1
     { isxctl health || true; } | grep 'n1: lane 2 is lost'
-    isxctl dev kill n1; mv away "$data/lanes/2"
+    [ "$(isxctl top lanes --limit 1 -o plain --columns STATE)" = lost ]
+    says 'n1 has lost the files of lane 2' isxctl why SHARD_NO_QUORUM
+    isxctl dev kill n1; cp -a away "$data/lanes/2"
     isxctl dev up --lanes 3 > /dev/null
     [ "$(contents)" = "$(cat contents)" ]
 }
@@ -86,6 +89,10 @@ lowers_and_raises() {
     set_lanes 2
     await '[ ! -e "$data/lanes/2" ]'
     ! isxctl events | grep refusal || false
+    await 'grep removed "$data/lanes.json"'
+    isxctl dev kill n1; mv away "$data/lanes/2"
+    fails 78 'put back after its lane had been replaced' isxd run --config "$config"
+    rm -r "$data/lanes/2"; set_lanes 2
     [ "$(contents)" = "$(cat contents)" ]
     set_lanes 3; scatter campaign
     [ "$(lanes_of campaign)" = "0 1 2" ]
@@ -163,4 +170,8 @@ serves_with_a_partial_map() {
     await '[ "$(via shard list -o name | wc -l)" = 8 ]'
     via backup create --to b > /dev/null
     says 260 isxctl backup verify --from b
+    isxctl dev down > /dev/null
+    isxctl dev start "$outside" || [ $? = 7 ]
+    await 'via shard list -o json | grep "lacksShards.: true"'
+    fails 7 'the services are not known' via service list
 }

@@ -88,7 +88,15 @@ pub(crate) fn restore_quorum(cluster: &Cluster) -> String {
         let lost = voters().filter(|voter| lost.contains(&&voter.node)).count();
         lost > 0 && 2 * lost >= voters().count()
     });
+    let has_lost_lane = cluster
+        .answered
+        .keys()
+        .any(|&node| cluster.counters_of(node).has_lost_lane());
     match is_beyond_repair {
+        false if has_lost_lane && cluster.silent.is_empty() => {
+            "put the lost lane's files back and restart its node; only if they are gone, use `isxctl recover`"
+                .to_owned()
+        }
         true => "mount the missing volumes and start their nodes; only if those disks are lost, use `isxctl recover`"
             .to_owned(),
         false => format!(

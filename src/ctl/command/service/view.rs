@@ -195,6 +195,7 @@ pub(crate) async fn list(env: &Environment) -> Ended {
     // Indexes are listed by `index list`.
     let named = cluster
         .services
+        .all()?
         .iter()
         .filter(|info| index::parts(&info.name).is_none());
     for info in named {

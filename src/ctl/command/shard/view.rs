@@ -241,8 +241,10 @@ pub(crate) fn show_shard(env: &Environment, cluster: &Cluster, health: &ShardHea
             cluster.node_name(replica.node)
         })
         .column("REPLICA", "", |replica| replica.id.to_string())
-        .column("STATE", "", |replica| {
-            told(replica).map_or_else(|| "no answer".to_owned(), |s| s.state.clone())
+        .column("STATE", "", |replica| match told(replica) {
+            Some(status) => status.state.clone(),
+            None if cluster.is_in_lost_lane(replica.node, shard.id) => "lane lost".to_owned(),
+            None => "no answer".to_owned(),
         })
         .column("TERM", "", |replica| told(replica).map(|s| s.term))
         .column("LAST", "", |replica| told(replica).map(|s| s.last_index))

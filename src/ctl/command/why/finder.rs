@@ -14,6 +14,7 @@ use crate::render::shell::command;
 use crate::render::text::{counted, named, span, timestamp};
 use isx_protocol::events::{ClusterEvent, EventKind};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, OpId, ShardId};
+use isx_protocol::lanes::{LaneState, LaneStatus};
 use isx_protocol::op::{Intent, OpState, OpView};
 use isx_protocol::quota::QuotaStatus;
 use isx_protocol::shard_map::Membership;
@@ -25,6 +26,7 @@ const NOTICED_FROM_MS: u64 = 500;
 const LACKS_LEADER: [WaitCode; 3] = [WaitCode::NoQuorum, WaitCode::LeaderSilent, WaitCode::Election];
 /// Shards or nodes that are followed where many have the same trouble.
 const FOLLOWED_MAX: usize = 4;
+const LANE_LOST: &str = "LANE_LOST";
 
 pub(super) struct Finder<'a> {
     pub(super) cluster: &'a Cluster,
@@ -192,6 +194,7 @@ impl<'a> Finder<'a> {
                     _ => causes.push(this.wait(reporter, wait)),
                 }
             }
+            causes.extend(this.lost_lanes(id));
             let findings = cluster
                 .answered
                 .get(&id)
@@ -207,6 +210,18 @@ impl<'a> Finder<'a> {
                 }
             }
             causes
+        })
+    }
+
+    fn lost_lanes(&self, id: NodeId) -> impl Iterator<Item = Cause> {
+        let lanes = self.cluster.answered.get(&id).into_iter().flat_map(LaneStatus::all_of);
+        lanes.filter(|lane| lane.state == LaneState::Lost).map(move |lane| {
+            Cause::new(
+                LANE_LOST,
+                self.cluster.node_name(id),
+                format!("has lost the files of lane {}", lane.lane),
+            )
+            .until("the lane's replicas are rebuilt, or its files are back")
         })
     }
 
@@ -285,6 +300,7 @@ impl<'a> Finder<'a> {
                 }
                 let mut of_node = if is_told { Vec::new() } else { this.node(replica.node) };
                 of_node.retain(|cause| cause.code != WaitCode::Forward.word());
+                of_node.retain(|cause| cause.code != LANE_LOST || cluster.is_in_lost_lane(replica.node, id));
                 if !of_node.is_empty() {
                     let role = if health.leader.is_some_and(|(node, _)| node == replica.node) {
                         "its leader"
@@ -304,7 +320,7 @@ impl<'a> Finder<'a> {
         let voters = health.shard.replicas.iter().filter(|replica| replica.role.votes());
         let dead: Vec<NodeId> = voters
             .map(|voter| voter.node)
-            .filter(|node| !cluster.answered.contains_key(node))
+            .filter(|&node| !cluster.answered.contains_key(&node) || cluster.is_in_lost_lane(node, id))
             .collect();
         let copies = cluster.answered.values().flat_map(|status| &status.replicas);
         let mut followed = copies.filter(|copy| copy.shard.id == id).filter_map(|copy| copy.leader);

@@ -247,6 +247,8 @@ fn subject(cluster: &Cluster, args: &WhyArgs) -> Result<Subject, CtlError> {
     // A service may have the name of a kind: its entities come first.
     let (kind, name) = match text.split_once('/') {
         Some((kind @ ("node" | "shard" | "op" | "index" | "caller"), name)) if !is_service(kind) => (kind, name),
+        // Events and plans name lanes in this way.
+        Some((node, _)) if !is_service(node) && text.parse::<NodeId>().is_ok() => ("node", node),
         Some(_) => return Ok(Subject::Entity(entity::position(cluster, text)?, partner)),
         None => ("", text),
     };

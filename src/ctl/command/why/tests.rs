@@ -58,3 +58,19 @@ fn every_wait_is_found_by_its_object_and_by_its_code() {
         assert_eq!(rows(&cluster, |finder| finder.of_code(code.word(), &[])), wanted);
     }
 }
+
+#[test]
+fn a_lost_lane_is_a_cause_of_its_own_shards_only() {
+    use isx_protocol::lanes::{LaneState, LaneStatus};
+    let mut cluster = sample::cluster();
+    for status in cluster.answered.values_mut() {
+        status.replicas.retain(|replica| replica.shard.id != ShardId(1));
+        LaneStatus::new(1, LaneState::Lost).add_to(status, std::iter::empty());
+    }
+    let found = rows(&cluster, |finder| finder.of_shard(ShardId(1)));
+    assert_eq!(
+        found,
+        ["1 NO_QUORUM s-1", "2 LANE_LOST n1", "2 LANE_LOST n2", "2 LANE_LOST n3"]
+    );
+    assert!(rows(&cluster, |finder| finder.of_shard(ShardId(2))).is_empty());
+}
