@@ -55,7 +55,7 @@ const REAL: Area = Area {
 pub const AREAS: [Area; 11] = [
     Area { name: "sim", parts: Some(sim), ..SIMULATED },
     Area { name: "windows", parts: Some(|_| tests(SIM, "sweep::windows", &[])), ..SIMULATED },
-    Area { name: "fleet", parts: Some(|_| tests(FLEET, "fleet::sweep::", &[])), fixed_profile: Some("fast"), ..SIMULATED },
+    Area { name: "fleet", parts: Some(|_| tests(FLEET, "fleet::sweep::", &[])), reader: Reader::Fleet, fixed_profile: Some("fast"), ..SIMULATED },
     Area { name: "mutants", parts: None, ..SIMULATED },
     Area { name: "cluster", parts: Some(cluster), ..REAL },
     Area { name: "backup", parts: Some(|settings| tests(&settings.select("cluster"), BACKUP_TESTS, &[])), ..REAL },

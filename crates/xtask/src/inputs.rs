@@ -14,6 +14,7 @@ use crate::{Result, git, records, results};
 pub enum Reader {
     UnitTests,
     Simulator,
+    Fleet,
     Offline,
     Processes,
     Deployment,
@@ -23,7 +24,7 @@ pub enum Reader {
 use Reader::*;
 
 /// Paths that only some tests read. The first prefix that matches applies.
-const READERS: [(&str, &[Reader]); 20] = [
+const READERS: [(&str, &[Reader]); 21] = [
     (".ci/clients", &[Processes]),
     (".ci/", &[]),
     ("benches/", &[]),
@@ -42,7 +43,8 @@ const READERS: [(&str, &[Reader]); 20] = [
     ("tests/fuzz/", &[Offline, Processes]),
     ("tests/offline/", &[Offline]),
     ("tests/scenarios/", &[Simulator]),
-    ("tests/sim/", &[Simulator]),
+    ("tests/sim/fleet/", &[Fleet]),
+    ("tests/sim/", &[Simulator, Fleet]),
     ("tests/support/", &[Offline, Processes]),
 ];
 
@@ -208,6 +210,7 @@ mod tests {
             ("crates/xtask/src/areas.rs", true),
             ("examples/schemas/campaign.toml", true),
             ("unknown/file", true),
+            ("tests/sim/fleet/mod.rs", false),
             ("src/ctl/lib.rs", false),
             ("src/daemon/shell/mod.rs", false),
             ("tests/cluster/main.rs", false),
