@@ -242,8 +242,11 @@ impl Fleet {
     }
 
     /// Runs a procedure of isxctl.
-    pub fn run_tool<T>(&mut self, work: impl AsyncFnOnce(&Tool<'_>) -> T) -> T {
-        let tool = Tool(self.into());
+    pub fn run_tool<T>(&mut self, step: &mut dyn FnMut(&mut Self), work: impl AsyncFnOnce(&Tool<'_>) -> T) -> T {
+        let tool = Tool {
+            fleet: self.into(),
+            step: RefCell::new(step),
+        };
         let Poll::Ready(result) = pin!(work(&tool)).poll(&mut Context::from_waker(Waker::noop())) else {
             unreachable!("the fleet runs while the tool waits")
         };
@@ -251,12 +254,17 @@ impl Fleet {
     }
 }
 
-pub struct Tool<'f>(RefCell<&'f mut Fleet>);
+pub struct Tool<'f> {
+    fleet: RefCell<&'f mut Fleet>,
+    step: RefCell<&'f mut dyn FnMut(&mut Fleet)>,
+}
 
 impl Cluster for Tool<'_> {
     async fn ask_all(&self, requests: Vec<Request>, limit: Option<Duration>) -> Vec<Result<Response, WireError>> {
         let limit = Span::millis(limit.map_or(10_000, |limit| limit.as_millis() as u64));
-        self.0.borrow_mut().ask_all(&requests, limit, &mut Fleet::step)
+        self.fleet
+            .borrow_mut()
+            .ask_all(&requests, limit, *self.step.borrow_mut())
     }
 }
 

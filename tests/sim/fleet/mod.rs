@@ -30,7 +30,7 @@ fn live_through(nodes: u64, shards: u64) -> Costs {
     run.lose(|node| node % driver::ZONES == 0);
     run.await_leaders();
     run.write();
-    run.await_healing();
+    run.await_healing(100);
     run.await_replicas();
     run.read();
     run.take_cut();
@@ -45,13 +45,16 @@ fn a_fleet_too_large_for_whole_maps_outlives_a_zone() {
 
 /// These need a build without debug assertions, whose checks read all shards in each round.
 mod sweep {
+    use std::collections::BTreeSet;
+
     use super::script::Script;
     use super::{Fleet, Run, live_through, variable};
+    use isx_protocol::id::NodeId;
 
-    /// A million shards need about 130 GiB.
+    /// A million shards need about 85 GiB.
     fn shards_that_fit() -> u64 {
-        const RESERVED_KIB: u64 = 6 << 20;
-        const SHARD_KIB: u64 = 128;
+        const RESERVED_KIB: u64 = 5 << 20;
+        const SHARD_KIB: u64 = 88;
         let memory = std::fs::read_to_string("/proc/meminfo").unwrap();
         let total_kib: u64 = memory.split_whitespace().nth(1).unwrap().parse().unwrap();
         let shards = total_kib.saturating_sub(RESERVED_KIB) / SHARD_KIB;
@@ -72,7 +75,7 @@ mod sweep {
         assert!(large.bytes_before_first_get <= 2 * small.bytes_before_first_get);
     }
 
-    /// Three of the directory's five nodes are real. The nodes form sets of three, so these share no other shard with a scripted one.
+    /// Three of the directory's five nodes are real.
     #[test]
     #[ignore = "sweep"]
     fn the_directory_with_a_million_shards() {
@@ -83,7 +86,15 @@ mod sweep {
         run.split();
         run.lose(|node| (9..=36).contains(&node) && node % 3 == 0);
         run.await_leaders();
-        run.await_healing();
+        run.await_healing(100);
         run.inspect();
+        run.take_cut();
+        // The rest of that zone, except the peers of real nodes: the script cannot hand a shard over to them.
+        let shared = (1..=3).flat_map(|node| run.map().shards_on(NodeId(node)));
+        let spared = BTreeSet::from_iter(shared.flat_map(|shard| &shard.replicas).map(|replica| replica.node.0));
+        run.lose(|node| node % 3 == 0 && !spared.contains(&node));
+        run.await_leaders();
+        // Replacing a million replicas would take hours.
+        run.await_healing(2);
     }
 }

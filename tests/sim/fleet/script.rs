@@ -1,11 +1,13 @@
 //! Plays the nodes of a cluster whose replicas do not fit into memory. They report to the directory as real ones do, and carry out its
-//! splits and changes of replicas at once.
+//! splits, its changes of replicas and a backup's cut at once.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::driver::Fleet;
 use isx_core::limits::REPORT_EVERY;
 use isx_core::time::Time;
+use isx_protocol::backup::{BackupResponse, ShardState, ShardStep};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
+use isx_protocol::key::Position;
 use isx_protocol::message::{Load, Message, Report, ShardLoad};
 use isx_protocol::request::{ReplicaChange, Request, Response};
 use isx_protocol::shard_map::{MapView, ReplicaDescriptor, ReplicaRole, ShardDescriptor};
@@ -18,6 +20,7 @@ const NEWS_PER_REPORT: usize = 256;
 pub struct Script {
     /// Each shard with its term.
     shards: BTreeMap<ShardId, (ShardDescriptor, u64)>,
+    starts: BTreeMap<Position, ShardId>,
     nodes: BTreeMap<NodeId, Scripted>,
 }
 
@@ -69,7 +72,7 @@ impl Script {
         }
     }
 
-    fn take(&mut self, id: NodeId, message: Message, fleet: &Fleet) -> Option<Message> {
+    fn take(&mut self, id: NodeId, message: Message, fleet: &mut Fleet) -> Option<Message> {
         match message {
             Message::Ping { at } => return Some(Message::Pong { at }),
             Message::MapUpdate(update) => self.learn(id, update.view, fleet),
@@ -106,6 +109,7 @@ impl Script {
 
     fn add(&mut self, shard: ShardDescriptor, fleet: &Fleet) {
         let id = shard.id;
+        self.starts.insert(shard.range.start.clone(), id);
         self.shards.insert(id, (shard, 1));
         self.elect(id, fleet);
     }
@@ -127,7 +131,7 @@ impl Script {
         leader.newly_led.insert(id);
     }
 
-    fn serve(&mut self, node: NodeId, request: Request, fleet: &Fleet) -> Response {
+    fn serve(&mut self, node: NodeId, request: Request, fleet: &mut Fleet) -> Response {
         match request {
             Request::ChangeReplicas {
                 shard, epoch, changes, ..
@@ -163,6 +167,39 @@ impl Script {
                     successor.newly_led.insert(shard);
                 }
                 Response::Asked
+            }
+            Request::BackupShard { at, step, .. } => Response::Backup(Box::new(self.back_up(node, &at, step, fleet))),
+            other => panic!("the script has no answer to {other:?}"),
+        }
+    }
+
+    fn back_up(&self, node: NodeId, at: &Position, step: ShardStep, fleet: &mut Fleet) -> BackupResponse {
+        let state = |at: &Position| {
+            let (shard, term) = &self.shards[&self.starts[at]];
+            ShardState {
+                id: shard.id,
+                node,
+                range: shard.range.clone(),
+                epoch: shard.epoch,
+                position: (*term, *term),
+                clock: Default::default(),
+                floors: Default::default(),
+                entities: 0,
+                loaded: None,
+                paused_ms: 0,
+            }
+        };
+        let mut cut = |at: &Position| {
+            fleet.views.insert(self.starts[at]);
+            state(at)
+        };
+        match step {
+            ShardStep::Probe => BackupResponse::Shard(state(at)),
+            ShardStep::Hold { .. } => BackupResponse::Held((1, 1)),
+            ShardStep::HoldAll { shards, .. } => BackupResponse::AllHeld(vec![Some((1, 1)); shards.len()]),
+            ShardStep::Cut { .. } => BackupResponse::Shard(cut(at)),
+            ShardStep::CutAll { shards, .. } => {
+                BackupResponse::AllCut(shards.iter().map(|(at, ..)| Some(cut(at))).collect())
             }
             other => panic!("the script has no answer to {other:?}"),
         }

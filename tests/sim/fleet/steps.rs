@@ -289,12 +289,19 @@ impl Run {
             .filter(|id| is_lost(id.0))
             .collect();
         self.lost.iter().for_each(|&node| self.fleet.kill(node));
+        println!("{} nodes are lost", self.lost.len());
     }
 
-    pub fn await_healing(&mut self) {
-        self.wait("heal", Span::secs(120), |run| {
-            run.lost.iter().map(|&node| run.map().replicas_on_host(node)).sum()
-        });
+    /// Waits until this share of the lost nodes' replicas has been replaced.
+    pub fn await_healing(&mut self, percent: usize) {
+        let left = |run: &Self| {
+            run.lost
+                .iter()
+                .map(|&node| run.map().replicas_on_host(node))
+                .sum::<usize>()
+        };
+        let allowed = left(self) * (100 - percent) / 100;
+        self.wait("heal", Span::secs(120), |run| left(run).saturating_sub(allowed));
     }
 
     /// The nodes hold exactly the replicas that the directory lists, and each has few peers.
@@ -326,7 +333,7 @@ impl Run {
         assert!(most <= PEERS_MAX);
     }
 
-    /// Asks the directory what `op list`, `node leave` and a backup do.
+    /// Asks the directory what `op list` and `node leave` do.
     pub fn inspect(&mut self) {
         let listed = self.ask(vec![Request::ListOps { all: true }]);
         assert!(
@@ -342,17 +349,15 @@ impl Run {
             matches!(&plan[0], Response::Told(told) if matches!(&**told, Told::Plan(plan) if plan.steps_total >= held))
         );
         self.report("plan to empty a node");
-        let survey = self
-            .fleet
-            .run_tool(async |tool| isx_core::backup::survey(tool).await)
-            .unwrap();
-        assert_eq!(survey.catalog.services.len() as u64, self.services);
-        self.report("read a backup's catalog");
     }
 
     pub fn take_cut(&mut self) {
-        let (manifest, _) = self.fleet.run_tool(async |tool| cut::take(tool, 1, 1).await).unwrap();
+        let (manifest, _) = self
+            .fleet
+            .run_tool(&mut self.step, async |tool| cut::take(tool, 1, 1).await)
+            .unwrap();
         let shards = BTreeSet::from_iter(self.map().shards().skip(1).map(|shard| shard.id));
+        assert_eq!(manifest.catalog.services.len() as u64, self.services);
         assert!(self.fleet.views == shards && manifest.shards.len() == shards.len());
         self.report(&format!("cut, which paused messages for {} ms", manifest.paused_ms));
     }
