@@ -30,13 +30,17 @@ impl Cluster {
     }
 }
 
-/// Plans a rebalancing, lets something happen, and then carries out that one plan.
 fn overtaken_by(meanwhile: impl FnOnce(&mut Cluster, &Op)) -> Cluster {
+    late_plan(Goal::Rebalance, meanwhile)
+}
+
+/// Plans for a goal, lets something happen, and then carries out that one plan.
+fn late_plan(goal: Goal, meanwhile: impl FnOnce(&mut Cluster, &Op)) -> Cluster {
     knobs::set(0);
     let mut cluster = Cluster::lopsided(&[]);
     become_large();
     let earlier = cluster.hold_next_plan();
-    let op = cluster.start(2, Goal::Rebalance, None).unwrap();
+    let op = cluster.start(2, goal, None).unwrap();
     cluster.planner().take_plan(earlier);
     let planned = cluster.hold_next_plan();
     meanwhile(&mut cluster, &op);
@@ -83,6 +87,21 @@ pub(super) fn scatter() -> Goal {
 fn a_late_plan_leaves_a_service_to_its_scatter() {
     let cluster = overtaken_by(|cluster, _| drop(cluster.start(3, scatter(), None).unwrap()));
     assert_eq!(cluster.led_by(1).len(), ALL);
+}
+
+#[test]
+fn a_scatter_leaves_its_shards_to_a_merge() {
+    let left = handed_over(&late_plan(scatter(), |_, _| {}))[0];
+    let cluster = late_plan(scatter(), |cluster, _| {
+        let map = cluster.map_of(1);
+        let right = map.find(&map.shard(left).unwrap().range.end).unwrap().id;
+        cluster.start(3, Goal::Merge { left, right }, None).unwrap();
+    });
+    let moved = handed_over(&cluster);
+    assert!(
+        !moved.is_empty() && !moved.contains(&left),
+        "the scatter moved {moved:?}"
+    );
 }
 
 #[test]

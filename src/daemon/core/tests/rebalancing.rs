@@ -323,6 +323,7 @@ fn moves_to_a_dead_node_end_when_it_is_told_to_leave() {
     assert!(!aims_at_n5(&cluster));
 }
 
+/// The conductor keeps the learner, because the shard lacks voters. The planner cannot use it, because its node is drained.
 #[test]
 fn a_merge_gets_rid_of_a_stray_learner() {
     let mut cluster = Cluster::settled(4);
@@ -347,20 +348,31 @@ fn a_merge_gets_rid_of_a_stray_learner() {
     ) else {
         panic!("no id")
     };
+    let node = (1..=4)
+        .map(NodeId)
+        .find(|&node| shard.replica_on(node).is_none())
+        .unwrap();
+    cluster.complete(
+        7,
+        Goal::Drain {
+            node,
+            everything: false,
+        },
+    );
+    let rule = PlacementRule {
+        name: "five".into(),
+        service: Some("campaign".into()),
+        zones: 1,
+        replicas: Some(5),
+        ..PlacementRule::default()
+    };
+    let answer = cluster.order(8, Order::SetRule { rule, unmet: true });
+    assert!(!matches!(answer, Response::Error(_)), "{answer:?}");
     let add = ReplicaChange::AddLearner {
-        node: (1..=4)
-            .map(NodeId)
-            .find(|&node| shard.replica_on(node).is_none())
-            .unwrap(),
+        node,
         replica: isx_protocol::id::ReplicaId(first),
     };
     let merge = cluster.start(2, Goal::Merge { left, right }, None).unwrap();
-    let control = |action, id| Request::ControlOp {
-        op: merge.id,
-        action,
-        id: RequestId(id),
-    };
-    cluster.ask(1, control(OpAction::Pause, 3));
     let answer = cluster.ask(
         1,
         Request::ChangeReplicas {
@@ -371,8 +383,6 @@ fn a_merge_gets_rid_of_a_stray_learner() {
         },
     );
     assert!(matches!(answer, Response::Shard(_)), "{answer:?}");
-    cluster.wait_for(|cluster| cluster.directory().map.shard(right).unwrap().replicas.len() == 4);
-    cluster.ask(1, control(OpAction::Resume, 5));
     assert_eq!(cluster.until_over(&merge).op.state, OpState::Done);
 }
 
@@ -387,4 +397,43 @@ fn a_scatter_names_the_operation_that_it_yields_to() {
         format!("{}, which changes {left}", merge.id)
     );
     assert_eq!(cluster.until_over(&scatter).op.state, OpState::Done);
+}
+
+/// The directory removes a leaving node or lane as soon as it lists no replica there.
+#[test]
+fn the_directory_lists_a_replica_before_it_votes() {
+    let mut cluster = Cluster::settled(4);
+    let shard = cluster.campaign();
+    let holders = cluster.map_of(1).shard(shard).unwrap().settled_nodes().unwrap();
+    let to = (1..=4).map(NodeId).find(|node| !holders.contains(node)).unwrap();
+    let conductor = cluster.leader_node(isx_protocol::id::DIRECTORY_SHARD);
+    let others = Vec::from_iter(holders.into_iter().filter(|&node| node != conductor));
+    cluster.ask(1, Request::TransferLeader { shard, to: others[0] });
+    cluster.wait_for(|cluster| cluster.leader_node(shard) == others[0]);
+    cluster
+        .start(
+            1,
+            Goal::Move {
+                shard,
+                from: others[1],
+                to,
+            },
+            None,
+        )
+        .unwrap();
+    // Messages now stay in sight for a tick.
+    cluster.is_far = true;
+    let promotes = |message: &Message| match message {
+        Message::Forward {
+            request: Request::ChangeReplicas { changes, .. },
+            ..
+        } => matches!(changes[0], ReplicaChange::Promote { .. }),
+        _ => false,
+    };
+    cluster.wait_for(|cluster| {
+        let mut inputs = cluster.under_way.iter();
+        inputs.any(|(_, input)| matches!(input, Input::Received { messages, .. } if messages.iter().any(promotes)))
+    });
+    let listed = cluster.directory().map.shard(shard).unwrap();
+    assert!(listed.replica_on(to).is_some(), "an unlisted learner is promoted");
 }
