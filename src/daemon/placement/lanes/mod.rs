@@ -91,7 +91,9 @@ fn steps_for(
     }
     let mut lanes = Lanes::new(view, spread, running);
     let mut host_view = hosts(view.clone());
-    for shard in &mut host_view.shards {
+    for (shard, with_lanes) in host_view.shards.iter_mut().zip(&view.shards) {
+        // Its leader refuses promotions until `repairs` has removed that voter.
+        shard.is_busy |= moves::superseded_voter(with_lanes).is_some();
         // A merge would undo the split that spread this load.
         shard.is_sticky |= shard.load > 0 && shard.leader.is_some_and(|host| !lanes.is_quiet(host));
     }

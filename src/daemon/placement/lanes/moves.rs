@@ -278,7 +278,7 @@ impl<'v> Lanes<'v> {
         self.steps.push(step);
     }
 
-    /// Removes the learner of an interrupted move within a host, or takes a replica out of a lane that is lost or leaves.
+    /// Removes what an interrupted move within a host has left, or takes a replica out of a lane that is lost or leaves.
     fn repair(&mut self, shard: &ShardView, goals: &Goals) {
         for replica in &shard.replicas {
             let (node, lane) = (replica.node, self.view.node(replica.node));
@@ -290,6 +290,7 @@ impl<'v> Lanes<'v> {
             };
             let why = match lane {
                 _ if replica.role == ReplicaRole::Learner && has_sibling() => Why::Excess,
+                _ if superseded_voter(shard) == Some(node) => Why::Excess,
                 _ if node.lane() == 0 || has_sibling() => continue,
                 _ if goals.heal && lane.is_none_or(|lane| lane.is_lost(&self.view.settings)) => Why::Heal,
                 _ if goals.drain && lane.is_some_and(NodeView::is_leaving) => Why::Drain,
@@ -299,7 +300,7 @@ impl<'v> Lanes<'v> {
                 return;
             }
             if why == Why::Excess {
-                // Healing and merges wait for this learner to go, so its removal must not wait for them.
+                // Healing and merges wait for this replica to go, so its removal must not wait for them.
                 self.push(shard, step(shard, StepKind::RemoveReplica { node }, Why::Heal));
             } else if let Some(to) = self.choose(shard.id, node.host(), self.model(shard)) {
                 self.push(shard, swap(shard, node, to, why));
@@ -417,6 +418,18 @@ impl<'v> Lanes<'v> {
             self.push(shard, swap(shard, from, to, Why::Bytes));
         }
     }
+}
+
+/// The older of two voters on one host. They remain if an only voter's move to another lane is cancelled, or its shard is split meanwhile.
+pub(super) fn superseded_voter(shard: &ShardView) -> Option<NodeId> {
+    let voters = || {
+        shard
+            .replicas
+            .iter()
+            .filter(|replica| replica.role == ReplicaRole::Voter)
+    };
+    let old = voters().find(|old| voters().any(|new| new.node.host() == old.node.host() && new.id > old.id))?;
+    Some(old.node)
 }
 
 fn replica_on(shard: &ShardView, host: NodeId) -> Option<NodeId> {

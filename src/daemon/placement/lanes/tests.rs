@@ -200,6 +200,22 @@ fn the_learner_of_an_interrupted_move_is_removed_and_not_promoted() {
 }
 
 #[test]
+fn the_older_of_two_voters_on_a_host_goes_before_any_is_added() {
+    for replicas in [1, 3] {
+        let mut view = three_hosts(1, 1 << 20, 0);
+        view.rules[0].replicas = replicas;
+        let shard = &mut view.shards[0];
+        shard.replicas.truncate(2);
+        let node = shard.replicas[0].node;
+        (shard.replicas[1].node, shard.replicas[1].id) = (node.with_lane(2), ReplicaId(99));
+        shard.leader = Some(node.with_lane(2));
+        let steps = settle(&mut view, &Goals::needful());
+        assert_eq!(steps[0].kind, StepKind::RemoveReplica { node });
+        assert_eq!(view.shards[0].replicas.len(), replicas as usize);
+    }
+}
+
+#[test]
 fn random_clusters_settle_with_one_voter_on_each_host() {
     for seed in 0..100 {
         let mut rng = fastrand::Rng::with_seed(seed);

@@ -145,7 +145,17 @@ impl Seen<'_> {
         let stays = |replica: &&ReplicaDescriptor| voters_after.contains(&replica.id);
         let after = shard.replicas.iter().filter(stays).filter(is_healthy).count();
         let majority = voters_after.len() / 2 + 1;
-        let wanted = self.wanted(shard);
+        // Two voters on one host are no safer than one, and no third can be promoted until one of them is gone.
+        let hosts = shard
+            .replicas
+            .iter()
+            .filter(|replica| replica.role.votes())
+            .map(|replica| replica.node.host());
+        let wanted = if before == 2 && BTreeSet::from_iter(hosts).len() == 1 {
+            1
+        } else {
+            self.wanted(shard)
+        };
         // A quarantined voter still stores entries, so it counts for the majority of a change that keeps all healthy voters.
         let following = shard.replicas.iter().filter(stays);
         let following = following
@@ -196,7 +206,8 @@ fn check_hosts(
     let is_to_lane =
         |change: &ReplicaChange| matches!(change, ReplicaChange::AddLearner { node, .. } if node.lane() > 0);
     // An only voter that changes its lane needs a second one to hand over to.
-    let why = if changes.iter().any(is_promotion) && hosts.len() < voters.len() && voters.len() > 2 {
+    let hands_over = voters.len() == 2 && shard.replicas.iter().filter(|replica| replica.role.votes()).count() == 1;
+    let why = if changes.iter().any(is_promotion) && hosts.len() < voters.len() && !hands_over {
         "would have two voters on one host"
     } else if shard.id == DIRECTORY_SHARD && changes.iter().any(is_to_lane) {
         "is the directory, which only lane 0 of a host can hold"
