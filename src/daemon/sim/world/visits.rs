@@ -31,6 +31,19 @@ impl World {
                 id: RequestId(node.0.into()),
             })?;
         }
+        // A freeze blocks the drop until the directory's clock has passed its end, and clocks can be minutes apart.
+        let frozen = self
+            .judges
+            .cover
+            .shards()
+            .filter(|shard| shard.range.service() == VISITED && shard.frozen.is_some());
+        for shard in Vec::from_iter(frozen.map(|shard| shard.id)) {
+            self.look(&Request::HoldShard {
+                shard,
+                for_ms: 0,
+                id: RequestId(shard.0.into()),
+            })?;
+        }
         self.tell(operator, Mode::DropOut);
         self.run_until_drained(Property::CatchUp, DROPPED, |world| {
             is_busy(world).then(|| format!("{VISITED} is not dropped: {}", world.clients[operator].in_the_way()))
