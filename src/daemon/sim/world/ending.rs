@@ -54,12 +54,16 @@ impl World {
         self.run_to(last)?;
         self.end_waits_for_lost()?;
         if self.plan.ends_with_second_loss && self.lose_another()? {
-            let records: Vec<Record> = self.records().cloned().collect();
-            judge_history(&records)?;
-            return Ok(self.report(&records));
+            return self.end_with_stopped_shards();
         }
         self.complete_upgrade()?;
-        self.serve_again()?;
+        match self.serve_again() {
+            Err(broken) if broken.property == Property::Back && self.is_only_current_copy_damaged() => {
+                self.counts.stopped_shards += 1;
+                return self.end_with_stopped_shards();
+            }
+            served => served?,
+        }
         self.end_what_is_left()?;
         self.read_everything()?;
         self.judge_rows()?;
@@ -75,6 +79,13 @@ impl World {
             self.restore_elsewhere()?;
         }
         Ok(report)
+    }
+
+    /// The checks that read every shard cannot run, but the clients' history must hold.
+    fn end_with_stopped_shards(&mut self) -> Result<Report, Violation> {
+        let records: Vec<Record> = self.records().cloned().collect();
+        judge_history(&records)?;
+        Ok(self.report(&records))
     }
 
     /// L1 BACK: every shard answers; then clients come to their end.

@@ -1,10 +1,13 @@
 //! A second machine is lost before the first is replaced. Shards that keep a majority serve, and the nodes report the others.
+use std::ops::ControlFlow;
+
 use super::World;
 use super::ending::BACK;
 use super::quorum::has_majority_without;
-use crate::check::{Property, Violation};
+use crate::check::{Property, Violation, replicas};
 use crate::client::Mode;
 use crate::fault::Fault;
+use isx_core::state::State as _;
 use isx_core::time::Span;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::request::Request;
@@ -47,6 +50,31 @@ impl World {
             }
         }
         Ok(true)
+    }
+
+    /// The exception to L1 BACK that docs/guarantees.md lists under "Two faults at once". An operator has left a shard with two replicas.
+    /// One has damaged rows, and its log no longer has the entries that the other lacks, so no sound copy of those writes exists.
+    pub(super) fn is_only_current_copy_damaged(&self) -> bool {
+        if !self.stage.rots || !self.plan.has_operators || self.lost.is_some() {
+            return false;
+        }
+        self.judges.cover.shards().any(|shard| {
+            let mut copies = Vec::new();
+            let holders = self.living().filter(|machine| shard.replica_on(machine.id).is_some());
+            for process in holders.flat_map(|machine| &machine.process) {
+                let is_damaged = shard.range.row_ranges().iter().any(|(start, end)| {
+                    let scanned = process.store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
+                    scanned.is_err()
+                });
+                replicas(&process.node, |replica| {
+                    if replica.shard.id == shard.id {
+                        copies.push((is_damaged, replica.first_index, replica.last_index));
+                    }
+                });
+            }
+            copies.sort_unstable();
+            shard.replicas.len() == 2 && matches!(copies[..], [(false, _, last), (true, first, _)] if last + 1 < first)
+        })
     }
 
     /// A running replica that reports a lost quorum for a shard that has one, or fails to report it for one that has not.

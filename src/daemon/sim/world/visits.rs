@@ -32,11 +32,14 @@ impl World {
             })?;
         }
         // A freeze blocks the drop until the directory's clock has passed its end, and clocks can be minutes apart.
+        // A freeze that has ended on every clock stays, and must not block it.
+        let clocks = self.living().map(|machine| machine.clock.read(self.schedule.now()));
+        let slowest = clocks.map(|clock| clock.wall_ms).min().unwrap_or_default();
         let frozen = self
             .judges
             .cover
             .shards()
-            .filter(|shard| shard.range.service() == VISITED && shard.frozen.is_some());
+            .filter(|shard| shard.range.service() == VISITED && shard.is_frozen(slowest));
         for shard in Vec::from_iter(frozen.map(|shard| shard.id)) {
             self.look(&Request::HoldShard {
                 shard,
