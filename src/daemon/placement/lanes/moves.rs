@@ -49,6 +49,8 @@ pub(super) struct Lanes<'v> {
     hosts: BTreeMap<NodeId, Vec<NodeId>>,
     /// Hosts whose measurements do not yet show the latest moves between their lanes.
     changing: BTreeSet<NodeId>,
+    /// For each replica that lately changed lanes on its host, the lane that it left.
+    origins: BTreeMap<(ShardId, NodeId), NodeId>,
     taken: BTreeSet<ShardId>,
     /// Shards whose right neighbours move into their lanes.
     merge_targets: BTreeSet<ShardId>,
@@ -106,6 +108,12 @@ impl<'v> Lanes<'v> {
             lanes,
             hosts,
             changing,
+            origins: view
+                .recent
+                .iter()
+                .filter(|moved| moved.what == Moved::Replica && moved.from.host() == moved.to.host())
+                .map(|moved| ((moved.shard, moved.to), moved.from))
+                .collect(),
             taken: BTreeSet::new(),
             merge_targets: BTreeSet::new(),
             room: BTreeMap::new(),
@@ -131,13 +139,20 @@ impl<'v> Lanes<'v> {
 
     /// The lane that a shard's other replicas follow: that of its newest one on the largest hosts. The leader cannot serve for
     /// this, because it hands over before it moves.
+    ///
+    /// A replica that had no choice comes last: its own lane was removed, or it began in lane 0, the only lane of a host that has just
+    /// joined. Following it would undo the spread on the other hosts.
     pub(super) fn model(&self, shard: &ShardView) -> Option<NodeId> {
+        let had_choice = |lane: NodeId| match self.origins.get(&(shard.id, lane)) {
+            Some(origin) => self.of(lane).contains(origin),
+            None => lane.lane() > 0,
+        };
         let open = shard
             .replicas
             .iter()
             .filter(|replica| self.lanes.get(&replica.node).is_some_and(|lane| lane.is_open));
         Some(
-            open.max_by_key(|replica| (self.of(replica.node).len(), replica.id))?
+            open.max_by_key(|replica| (self.of(replica.node).len(), had_choice(replica.node), replica.id))?
                 .node,
         )
     }

@@ -342,6 +342,44 @@ fn with_a_lost_lane() -> (ClusterView, NodeId) {
 }
 
 #[test]
+fn replicas_return_to_the_successor_of_a_lost_lane() {
+    let (mut view, lost) = with_a_lost_lane();
+    settle(&mut view, &Goals::needful());
+    assert_eq!(used_lanes(&view), [0, 1].into());
+    let lane = view.nodes.iter_mut().find(|lane| lane.id == lost).unwrap();
+    (lane.id, lane.health, lane.membership) = (lost.next_generation().unwrap(), Health::Up, Membership::Active);
+    view.nodes.sort_by_key(|node| node.id);
+    settle(&mut view, &Goals::all());
+    assert_eq!(used_lanes(&view), [1].into());
+}
+
+#[test]
+fn a_host_whose_lanes_start_late_follows_the_other_hosts() {
+    let (mut view, lost) = with_a_lost_lane();
+    let lane = view.nodes.iter_mut().find(|lane| lane.id == lost).unwrap();
+    (lane.health, lane.membership) = (Health::Up, Membership::Active);
+    let all = view.nodes.clone();
+    view.nodes.retain(|lane| lane.id != NodeId(4).with_lane(1));
+    settle(&mut view, &Goals::all());
+    assert_eq!(used_lanes(&view), [0, 1].into());
+    view.nodes = all;
+    settle(&mut view, &Goals::all());
+    assert_eq!(used_lanes(&view), [1].into());
+}
+
+#[test]
+fn replicas_follow_a_move_into_lane_0() {
+    let mut view = three_hosts(1, 1 << 20, 0);
+    for lane in [2, 0] {
+        let from = view.shards[0].replicas[0].node;
+        let step = moves::swap(&view.shards[0], from, from.host().with_lane(lane), Why::Load);
+        assert!(Applier::new(&view).apply(&mut view, &step));
+        settle(&mut view, &Goals::all());
+        assert_eq!(used_lanes(&view), [lane].into());
+    }
+}
+
+#[test]
 fn a_lost_lane_is_repaired_before_leaders_are_spread() {
     let (view, _) = with_a_lost_lane();
     let limits = Limits {
