@@ -102,7 +102,7 @@ impl Directory {
         }
         match *step {
             DirectoryStep::AddService { restore, service, cuts } => {
-                let mut copies = copies_by_node(&self.map);
+                let mut copies = copies_by_node(&self.map, service.replicas);
                 let replicas = restored_copies(service.replicas, copies.len());
                 if !are_cuts_of(&service.name, &cuts) || replicas == 0 {
                     return Err(WireError::new(

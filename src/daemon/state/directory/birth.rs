@@ -61,7 +61,7 @@ impl NewService {
             let text = format!("{error}; nothing was changed");
             return Err(WireError::new(Code::BadRequest, text));
         }
-        let mut copies = copies_by_node(map);
+        let mut copies = copies_by_node(map, replicas);
         if copies.len() <= SETLESS_NODES_MAX {
             return Self::place(map, name, replicas, cuts, &mut copies);
         }
@@ -189,12 +189,15 @@ pub(super) fn are_cuts_of(name: &str, cuts: &[Position]) -> bool {
 pub(crate) type CopiesByNode<'a> = BTreeMap<NodeId, (usize, &'a str)>;
 
 /// How many copies each active host has, and its zone. A new service begins in lane 0.
-pub(crate) fn copies_by_node(map: &ShardMap) -> CopiesByNode<'_> {
+/// Hosts that are drained to leave are left out, unless too few remain for `replicas`.
+pub(crate) fn copies_by_node(map: &ShardMap, replicas: u32) -> CopiesByNode<'_> {
     let active = map
         .nodes
         .values()
         .filter(|node| node.membership == Membership::Active && node.id.lane() == 0);
+    let needs_all = active.clone().filter(|node| node.stays()).count() < replicas as usize;
     active
+        .filter(|node| needs_all || node.stays())
         .map(|node| (node.id, (map.replicas_on_host(node.id), node.zone.as_str())))
         .collect()
 }
@@ -272,4 +275,37 @@ impl Directory {
         self.next_id += 1;
         self.next_id - 1
     }
+}
+
+#[test]
+fn a_new_service_avoids_a_drained_node_if_it_can() {
+    use isx_protocol::op::{Intent, Overlay};
+    use isx_protocol::shard_map::NodeInfo;
+
+    let mut map = ShardMap::default();
+    for (id, intent) in (1..).map(NodeId).zip([Intent::DrainAll, Intent::Stay, Intent::Stay]) {
+        let node = NodeInfo {
+            id,
+            name: id.to_string(),
+            address: String::new(),
+            zone: id.to_string(),
+            membership: Membership::Active,
+            store_id: 1,
+            version: String::new(),
+            overlay: Overlay {
+                intent,
+                ..Overlay::default()
+            },
+            key: None,
+            signs: false,
+        };
+        map.nodes.insert(id, node);
+    }
+    let nodes = |replicas| {
+        NewService::draft(&map, "click".into(), replicas, Vec::new())
+            .unwrap()
+            .nodes
+    };
+    assert_eq!(nodes(1), [[NodeId(2)]]);
+    assert_eq!(nodes(3), [[1, 2, 3].map(NodeId)]);
 }

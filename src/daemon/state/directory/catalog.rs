@@ -217,7 +217,9 @@ impl Directory {
     /// The indexes that begin: those whose service is not there yet, copied as often as what they are over, cut when they grow; and
     /// those that no schema has kept since an earlier one wanted them, or whose encoding changes. Outdated links are listed too.
     fn draft_indexes(&self, command: &CatalogCommand, map: &ShardMap) -> Vec<NewService> {
-        let (mut wanted, mut copies_on) = (Vec::new(), copies_by_node(map));
+        let replicas_of = |record: &SchemaRecord| Some(self.map.services.get(&record.schema.service)?.replicas);
+        let replicas = command.records.iter().filter_map(replicas_of).max().unwrap_or(1);
+        let (mut wanted, mut copies_on) = (Vec::new(), copies_by_node(map, replicas));
         for record in &command.records {
             let service = &record.schema.service;
             let (Ok(schema), Some(over)) = (record.schema.parse(), self.map.services.get(service)) else {
