@@ -13,7 +13,7 @@ pub(super) mod snapshots;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -24,10 +24,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::link::{Link, is_heartbeat};
 use super::Shared;
-use super::inbox::Report;
+use super::inbox::{Inbox, Report};
 use super::net::admission::{Standing, check_versions, judge_member};
 use super::net::wire::{Close, GREETING_TIMEOUT, Wire};
 use super::pki::renewal;
+use super::sync::{Mutex, MutexGuard};
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::error::{Code, WireError};
@@ -248,8 +249,8 @@ impl Peers {
             .collect()
     }
 
-    /// Makes a link the peer's current one. Refused where the map has changed since the hello was judged.
-    fn attach(&self, link: &Arc<Link>) -> Result<(), WireError> {
+    /// Makes a link the peer's current one, here and in the driver. Refused where the map has changed since the hello was judged.
+    pub(super) fn attach(&self, link: &Arc<Link>, inbox: &Inbox) -> Result<(), WireError> {
         let mut known = self.lock();
         self.judge(&known, &link.hello, link.key.as_ref())?;
         if self.is_closed.load(Ordering::Relaxed) {
@@ -263,6 +264,8 @@ impl Peers {
                 .close(Close::Replaced.code(), b"replaced by a newer connection");
         }
         peer.changed.notify_one();
+        // Under the lock: if two threads reported out of order, the driver would keep the closed link, and no node would dial again.
+        inbox.push(Report::PeerUp(link.clone()));
         Ok(())
     }
 
@@ -496,11 +499,10 @@ fn judge(
 pub(super) async fn converse(shared: &Arc<Shared>, wire: Wire, hello: NodeHello, level: u32, key: Option<KeyHash>) {
     let node = hello.node;
     let link = Arc::new(Link::new(hello, level, key, wire.connection));
-    if let Err(error) = shared.peers.attach(&link) {
+    if let Err(error) = shared.peers.attach(&link, &shared.inbox) {
         return link.refuse(&error);
     }
     shared.credentials.show(shared, &link);
-    shared.inbox.push(Report::PeerUp(link.clone()));
     tracing::debug!(%node, from = %link.connection.remote_address(), "connected to {node}");
     // They end with this task, however it ends.
     let mut beside = JoinSet::new();

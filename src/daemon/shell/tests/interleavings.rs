@@ -15,12 +15,14 @@ use crate::shell::clients::accounts::{Accounts, Holding};
 use crate::shell::clients::session::{Appended, Line, Session};
 use crate::shell::inbox::{DiskReport, Inbox, Report};
 use crate::shell::net::unread::Unread;
+use crate::shell::peers::Peers;
 use crate::shell::peers::link::Link;
 use crate::shell::telemetry::Counters;
 use isx_core::input::SessionId;
 use isx_core::shares::Held;
 use isx_core::state::LogSeq;
 use isx_protocol::codec;
+use isx_protocol::id::NodeId;
 use isx_protocol::message::{Message, Principal};
 use isx_protocol::request::{Response, ResponseFrame};
 
@@ -180,6 +182,24 @@ fn messages_and_the_close_wake_the_writer_of_a_link() {
                 link.filled().await;
             }
         });
+    });
+}
+
+#[test]
+fn crossed_dials_leave_the_driver_with_the_open_link() {
+    let real = rig::run(async || Rig::start(3).await.link(0, 1));
+    model(move || {
+        let (peers, inbox) = (Arc::new(Peers::new(NodeId(1))), Arc::new(Inbox::default()));
+        let connect = || {
+            let link = Arc::new(Link::new(real.hello.clone(), real.level, None, real.connection.clone()));
+            spawn(&(peers.clone(), inbox.clone()), move |(peers, inbox)| {
+                peers.attach(&link, inbox).expect("a newer node");
+            })
+        };
+        run_beside([connect(), connect()], async {});
+        let mut reports = Vec::new();
+        inbox.take(&mut reports);
+        assert!(matches!(&reports[..], [_, Report::PeerUp(last)] if Arc::ptr_eq(last, &peers.links()[0])));
     });
 }
 
