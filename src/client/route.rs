@@ -219,8 +219,22 @@ impl Client {
         request: &Request,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
-        let connection = self.reach(node, deadline).await?;
-        self.ask_on(&connection, request, deadline).await
+        loop {
+            let connection = self.reach(node, deadline).await?;
+            let answer = self.ask_on(&connection, request, deadline).await;
+            // This client replaces a connection that is silent. The node has accepted the new one, so it is slow and not down.
+            let current = self.shared.state().links.get(&node).and_then(|link| link.up.clone());
+            let is_replaced = current.is_some_and(|current| !Arc::ptr_eq(&current, &connection));
+            // A request that may have changed something ends with neither error.
+            let is_lost = matches!(
+                answer,
+                Err(ClientError::TimedOut { .. } | ClientError::Unreachable { .. })
+            );
+            // A worker does better to pull from another node.
+            if !is_lost || !is_replaced || request.is_pull() || Instant::now() >= deadline {
+                return answer;
+            }
+        }
     }
 
     /// One request on one connection: no routing, no retries.

@@ -8,6 +8,7 @@ pub(super) mod observer;
 pub(super) mod primitives;
 mod protocol_1;
 mod rig;
+mod slow_node;
 
 use std::net::UdpSocket;
 use std::path::Path;
