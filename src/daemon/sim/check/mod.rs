@@ -93,7 +93,7 @@ pub use mail::Mail;
 pub use once::Once;
 pub use operators::Operators;
 pub use parking::{Name, Parking};
-pub(crate) use rot::ailing;
+pub(crate) use rot::{ailing, scan_error};
 pub use same::Same;
 pub(crate) use serve::judge_findings;
 pub use serve::{Judged, SickReport};

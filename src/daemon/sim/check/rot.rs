@@ -4,6 +4,15 @@ use std::ops::ControlFlow;
 
 use crate::machine::Machine;
 use isx_core::state::State;
+use isx_protocol::shard_map::ShardDescriptor;
+
+/// The first error in reading all rows of a shard.
+pub(crate) fn scan_error(store: &impl State, shard: &ShardDescriptor) -> Option<String> {
+    shard.range.row_ranges().iter().find_map(|(start, end)| {
+        let scanned = store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
+        scanned.err().map(|error| error.to_string())
+    })
+}
 
 /// A copy that is damaged or set aside.
 pub(crate) fn ailing<'a>(living: impl Iterator<Item = &'a Machine>) -> Option<String> {
@@ -13,11 +22,7 @@ pub(crate) fn ailing<'a>(living: impl Iterator<Item = &'a Machine>) -> Option<St
         };
         for replica in process.node.replicas() {
             let (shard, id) = (&replica.shard, replica.id);
-            let unreadable = shard.range.row_ranges().iter().find_map(|(start, end)| {
-                let scanned = process.store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
-                scanned.err()
-            });
-            if let Some(error) = unreadable.filter(|_| !replica.is_installing()) {
+            if let Some(error) = scan_error(&process.store, shard).filter(|_| !replica.is_installing()) {
                 return Some(format!("{} {id} on {}: {error}", shard.id, machine.id));
             }
             if let Some(why) = replica.damage() {

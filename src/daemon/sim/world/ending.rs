@@ -57,12 +57,9 @@ impl World {
             return self.end_with_stopped_shards();
         }
         self.complete_upgrade()?;
-        match self.serve_again() {
-            Err(broken) if broken.property == Property::Back && self.is_only_current_copy_damaged() => {
-                self.counts.stopped_shards += 1;
-                return self.end_with_stopped_shards();
-            }
-            served => served?,
+        if let Err(violation) = self.serve_again() {
+            self.excuse_damaged_shards(violation)?;
+            return self.end_with_stopped_shards();
         }
         self.end_what_is_left()?;
         self.read_everything()?;

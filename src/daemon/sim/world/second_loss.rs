@@ -1,13 +1,10 @@
 //! A second machine is lost before the first is replaced. Shards that keep a majority serve, and the nodes report the others.
-use std::ops::ControlFlow;
-
 use super::World;
 use super::ending::BACK;
 use super::quorum::has_majority_without;
-use crate::check::{Property, Violation, replicas};
+use crate::check::{Property, Violation, replicas, scan_error};
 use crate::client::Mode;
 use crate::fault::Fault;
-use isx_core::state::State as _;
 use isx_core::time::Span;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::request::Request;
@@ -32,49 +29,63 @@ impl World {
             let serves = has_majority_without(&shard, &dead);
             self.run_until(Property::Why, BACK, |world| world.misreports(&shard, serves))?;
             self.counts.stopped_shards += u64::from(!serves);
-            if shard.id != DIRECTORY_SHARD {
-                let (service, key) = shard.range.start.parts();
-                let get = Request::Get {
-                    service: service.to_owned(),
-                    key: format!("{}!", key.unwrap_or_default()),
-                };
-                let until = self.schedule.now() + if serves { BACK } else { Span::millis(500) };
-                if self.look_until(&get, until)?.is_some() != serves {
-                    let text = format!(
-                        "without {dead:?}, {shard:?} answers {:?}\n{}",
-                        self.looked.1,
-                        self.describe()
-                    );
-                    return Err(Violation::new(Property::Core, text));
-                }
+            let patience = if serves { BACK } else { Span::millis(500) };
+            if shard.id != DIRECTORY_SHARD && self.answers_within(&shard, patience)? != serves {
+                let text = format!(
+                    "without {dead:?}, {shard:?} answers {:?}\n{}",
+                    self.looked.1,
+                    self.describe()
+                );
+                return Err(Violation::new(Property::Core, text));
             }
         }
         Ok(true)
     }
 
+    fn answers_within(&mut self, shard: &ShardDescriptor, patience: Span) -> Result<bool, Violation> {
+        let (service, key) = shard.range.start.parts();
+        let get = Request::Get {
+            service: service.to_owned(),
+            key: format!("{}!", key.unwrap_or_default()),
+        };
+        Ok(self.look_until(&get, self.schedule.now() + patience)?.is_some())
+    }
+
+    /// Accepts a violation of L1 BACK only if some shard has no sound current copy, and every other shard answers.
+    pub(super) fn excuse_damaged_shards(&mut self, violation: Violation) -> Result<(), Violation> {
+        let shards = self.judges.cover.shards().cloned();
+        let (damaged, others): (Vec<_>, Vec<_>) = shards.partition(|shard| self.is_only_current_copy_damaged(shard));
+        if violation.property != Property::Back || damaged.is_empty() {
+            return Err(violation);
+        }
+        self.counts.stopped_shards += damaged.len() as u64;
+        for shard in others.iter().filter(|shard| shard.id != DIRECTORY_SHARD) {
+            if !self.answers_within(shard, BACK)? {
+                let text = format!("{} has a sound copy and does not answer\n{}", shard.id, self.describe());
+                return Err(Violation::new(Property::Back, text));
+            }
+        }
+        Ok(())
+    }
+
     /// The exception to L1 BACK that docs/guarantees.md lists under "Two faults at once". An operator has left a shard with two replicas.
     /// One has damaged rows, and its log no longer has the entries that the other lacks, so no sound copy of those writes exists.
-    pub(super) fn is_only_current_copy_damaged(&self) -> bool {
+    fn is_only_current_copy_damaged(&self, shard: &ShardDescriptor) -> bool {
         if !self.stage.rots || !self.plan.has_operators || self.lost.is_some() {
             return false;
         }
-        self.judges.cover.shards().any(|shard| {
-            let mut copies = Vec::new();
-            let holders = self.living().filter(|machine| shard.replica_on(machine.id).is_some());
-            for process in holders.flat_map(|machine| &machine.process) {
-                let is_damaged = shard.range.row_ranges().iter().any(|(start, end)| {
-                    let scanned = process.store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
-                    scanned.is_err()
-                });
-                replicas(&process.node, |replica| {
-                    if replica.shard.id == shard.id {
-                        copies.push((is_damaged, replica.first_index, replica.last_index));
-                    }
-                });
-            }
-            copies.sort_unstable();
-            shard.replicas.len() == 2 && matches!(copies[..], [(false, _, last), (true, first, _)] if last + 1 < first)
-        })
+        let mut copies = Vec::new();
+        let holders = self.living().filter(|machine| shard.replica_on(machine.id).is_some());
+        for process in holders.flat_map(|machine| &machine.process) {
+            let is_damaged = scan_error(&process.store, shard).is_some();
+            replicas(&process.node, |replica| {
+                if replica.shard.id == shard.id {
+                    copies.push((is_damaged, replica.first_index, replica.last_index));
+                }
+            });
+        }
+        copies.sort_unstable();
+        shard.replicas.len() == 2 && matches!(copies[..], [(false, _, last), (true, first, _)] if last + 1 < first)
     }
 
     /// A running replica that reports a lost quorum for a shard that has one, or fails to report it for one that has not.
