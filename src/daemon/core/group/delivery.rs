@@ -57,10 +57,8 @@ impl ShardGroup {
             let place = router.whereabouts(&pair.1);
             (pair, place)
         });
-        let placed = Vec::from_iter(placed);
-        for ((_, to), _) in placed.iter().filter(|(_, place)| place.is_none()) {
-            self.look_up(to);
-        }
+        let mut placed = Vec::from_iter(placed);
+        self.look_up_receivers(shard, &mut placed);
         self.messages.send(shard, placed, state, &mut turn!(self, effects))
     }
 

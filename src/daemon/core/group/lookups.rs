@@ -2,6 +2,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ShardGroup;
+use super::messages::Pair;
 use super::request::route::Route;
 use super::shards::watch::Cursor;
 use crate::cluster::registry::with_leaders;
@@ -63,6 +64,28 @@ impl ShardGroup {
         if self.has_partial_map() && self.shards.holder_of(position).is_none() {
             self.want(Key::Position(position.clone()));
         }
+    }
+
+    /// Fetches the missing routes of a shard's messages, and removes the pairs that wait for them. A retry refreshes its cached route,
+    /// because the node that a stale route leads to may not know a better one.
+    pub(super) fn look_up_receivers(&mut self, shard: ShardId, routed: &mut Vec<(Pair, Option<(ShardId, NodeId)>)>) {
+        if !self.has_partial_map() {
+            return;
+        }
+        routed.retain(|(pair, route)| match route {
+            _ if self.shards.holder_of(&pair.1).is_some() => true,
+            None => {
+                self.want(Key::Position(pair.1.clone()));
+                !self.messages.wait_for_route(shard, pair, self.clock.now)
+            }
+            Some((target, _)) => {
+                if self.messages.is_retrying(shard, pair) {
+                    // Many pairs share this lookup.
+                    self.want(Key::Shard(*target));
+                }
+                true
+            }
+        });
     }
 
     fn want(&mut self, key: Key) {

@@ -1,10 +1,11 @@
 //! A node of a large cluster knows its own shards, and reaches everything else without talking to all nodes.
-use super::handlers::{App, inner, pull};
+use super::handlers::{App, commit, inner, pull, send};
 use super::*;
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::inbox::InboxResponse;
 use isx_protocol::operator::Order;
 use isx_protocol::quota::QuotaChange;
+use isx_protocol::shard_map::{MapView, ShardDescriptor, ShardMap};
 use isx_state::knobs;
 
 const NODES: u64 = 14;
@@ -58,7 +59,7 @@ fn a_client_gets_the_whole_map_from_any_node_but_not_at_its_start() {
         let Response::Map(rest) = cluster.ask(node, Request::MapFrom { from }) else {
             panic!()
         };
-        let mut map = isx_protocol::shard_map::ShardMap::default();
+        let mut map = ShardMap::default();
         [&head, &rest].into_iter().for_each(|part| map.learn(part));
         assert_eq!(
             (map.shard_count() as u64, map.version),
@@ -115,6 +116,69 @@ fn a_worker_gets_far_work_without_dialling_all_nodes() {
     };
     assert_eq!(Vec::from_iter(tasks.iter().map(|task| task.key.as_str())), ["10x"]);
     assert_eq!(peers_of(&app.cluster, NODE).len(), neighbours.len() + 1);
+}
+
+/// An application in which `05x` can send to `10x`, the node that sends, and the receiver's shard.
+fn far_pair() -> (App, NodeId, ShardDescriptor) {
+    let mut app = App::with(large(), "service = \"campaign\"\nhandler.add = { create = true }");
+    app.commit("05x", serde_json::json!({"put": {}}));
+    let shard_of = |key| {
+        app.cluster
+            .map_of(1)
+            .find(&Position::new("campaign", key))
+            .unwrap()
+            .clone()
+    };
+    let (sender, target) = (app.cluster.leader_node(shard_of("05x").id), shard_of("10x"));
+    (app, sender, target)
+}
+
+fn map_mut(app: &mut App, node: NodeId) -> &mut ShardMap {
+    &mut app.cluster.nodes.get_mut(&node).unwrap().0.group.cluster.map
+}
+
+/// Runs for `span`, while the node's cache loses the shard once in so many ticks.
+fn evict_every(app: &mut App, (node, shard): (NodeId, ShardId), ticks: u64, span: Span) {
+    let until = app.cluster.now + span;
+    while app.cluster.now < until {
+        map_mut(app, node).retain(|known| known.id != shard);
+        app.cluster.run(ticks);
+    }
+}
+
+fn send_far(app: &mut App) {
+    let answer = app.write("05x", Change::Commit(commit(send("10x", &["add"]))));
+    assert!(matches!(answer, Response::Written(_)), "{answer:?}");
+}
+
+#[test]
+fn a_message_arrives_although_its_backoff_outlasts_cached_routes() {
+    let (mut app, sender, target) = far_pair();
+    map_mut(&mut app, sender).retain(|known| known.id != target.id);
+    send_far(&mut app);
+    evict_every(&mut app, (sender, target.id), 1, Span::secs(8));
+    assert!(app.queued("10x").is_empty());
+    evict_every(&mut app, (sender, target.id), 8, Span::secs(8));
+    assert_eq!(app.queued("10x"), ["add"], "the message is stuck");
+}
+
+#[test]
+fn a_message_arrives_although_its_stale_route_leads_to_a_node_without_one() {
+    let (mut app, sender, mut stale) = far_pair();
+    let (stranger, target) = (NodeId(NODES), stale.id);
+    assert!(stale.replica_on(stranger).is_none());
+    stale.replicas.truncate(1);
+    (stale.epoch.0, stale.replicas[0].node) = (stale.epoch.0 - 1, stranger);
+    for node in [sender, stranger] {
+        map_mut(&mut app, node).retain(|known| known.id != target);
+    }
+    map_mut(&mut app, sender).learn(&MapView {
+        shards: vec![stale],
+        ..MapView::default()
+    });
+    send_far(&mut app);
+    evict_every(&mut app, (stranger, target), 1, Span::secs(2));
+    assert_eq!(app.queued("10x"), ["add"], "the message is stuck");
 }
 
 #[test]

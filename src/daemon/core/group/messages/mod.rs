@@ -315,6 +315,18 @@ impl Messages {
         }
     }
 
+    /// Whether the pair's last attempt failed.
+    pub(crate) fn is_retrying(&self, shard: ShardId, pair: &Pair) -> bool {
+        let standing = self.senders.get(&shard).and_then(|sender| sender.pair(pair));
+        standing.is_some_and(|standing| standing.attempts > 0)
+    }
+
+    /// See [`Sender::wait_for_route`].
+    pub(crate) fn wait_for_route(&mut self, shard: ShardId, pair: &Pair, now: Time) -> bool {
+        let sender = self.senders.get_mut(&shard);
+        sender.is_some_and(|sender| sender.wait_for_route(pair, now))
+    }
+
     /// Sends what these pairs have to say. With each comes the shard that holds the receiver, and the node that leads it, where they
     /// are known.
     pub(crate) fn send(

@@ -27,6 +27,8 @@ pub(super) struct Standing {
     /// Since when the first message that is outstanding has been the first.
     pub(super) waits_since: Time,
     pub(super) attempts: u32,
+    /// How often the current attempt has paused for a route lookup.
+    pub(super) route_waits: u32,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]

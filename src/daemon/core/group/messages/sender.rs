@@ -220,9 +220,14 @@ impl Sender {
         } else {
             return;
         };
+        self.set_alarm(pair, now + after);
+    }
+
+    fn set_alarm(&mut self, pair: Pair, at: Time) {
         // An alarm that comes too early is set again.
-        if standing.alarm.is_none_or(|alarm| now + after < alarm) {
-            let at = now + after;
+        if let Some(standing) = self.pairs.get_mut(&pair)
+            && standing.alarm.is_none_or(|alarm| at < alarm)
+        {
             if let Some(old) = standing.alarm.replace(at) {
                 self.alarms.remove(&(old, pair.clone()));
             }
@@ -378,6 +383,21 @@ impl Sender {
         self.ready.drain(..count).collect()
     }
 
+    /// Pauses a ready pair briefly while its route is looked up: a cached route may not outlast a long backoff. Returns false if this
+    /// attempt has waited long enough.
+    pub(super) fn wait_for_route(&mut self, pair: &Pair, now: Time) -> bool {
+        let may_wait =
+            |standing: &&mut Standing| standing.stage == Stage::Ready && standing.route_waits < ROUTE_WAITS_MAX;
+        let Some(standing) = self.pairs.get_mut(pair).filter(may_wait) else {
+            return false;
+        };
+        standing.stage = Stage::Resting;
+        standing.route_waits += 1;
+        let at = now + backoff(standing.route_waits);
+        self.set_alarm(pair.clone(), at);
+        true
+    }
+
     /// Puts what these pairs have to say into batches. With each comes the shard that holds the receiver, and the node that leads
     /// it, where they are known.
     pub(super) fn send(
@@ -394,6 +414,7 @@ impl Sender {
             let Some(standing) = standing.filter(|standing| standing.stage == Stage::Ready) else {
                 continue;
             };
+            standing.route_waits = 0;
             if standing.partner.held.is_some() {
                 standing.stage = Stage::Resting;
                 continue;
@@ -486,6 +507,8 @@ const CONFIRM_WITHIN: Span = Span::millis(2_000);
 const BACKOFF_FIRST: Span = Span::millis(50);
 /// 50 ms doubled nine times is 26 s.
 const BACKOFF_DOUBLINGS_MAX: u32 = 10;
+/// The pauses of one attempt add up to 1.55 s, about as long as a request waits for a lookup.
+const ROUTE_WAITS_MAX: u32 = 5;
 /// Pairs that crowd each other out come back together, and one of them gets through each time: every 400 ms.
 const CROWDED_DOUBLINGS_MAX: u32 = 3;
 /// An acknowledgement that is not in the rows by then is proposed again.
