@@ -15,6 +15,8 @@ const BUSY: u64 = 700;
 const QUIET: u64 = 250;
 /// The least relief for which a shard is copied, as utilization.
 const RELIEF_MIN: u64 = 100;
+/// Fewer requests a second do not explain a busy lane. It probably waits for a CPU, and splits would never end.
+const SPLIT_LOAD_MIN: u64 = 20;
 /// The time over which hosts measure utilization.
 const MEASURED_MS: u64 = 10_000;
 /// A smaller difference between two lanes is not worth a move.
@@ -396,7 +398,8 @@ impl<'v> Lanes<'v> {
         }
         let share = |shard: &ShardView| self.lanes[&from].share_of(shard);
         let helps = |shard: &&ShardView| share(shard) > 0 && share(shard) + RELIEF_MIN <= gap;
-        let busiest = self.movable(from).max_by_key(|shard| shard.load);
+        let loaded = self.movable(from).filter(|shard| shard.load >= SPLIT_LOAD_MIN);
+        let busiest = loaded.max_by_key(|shard| shard.load);
         let large = busiest.filter(|shard| may_split && shard.entities >= 2 && share(shard) + RELIEF_MIN > gap);
         let begin = |shard: &'v ShardView| {
             let weigh = |lane: &Lane| (lane.utilization, lane.share_of(shard));

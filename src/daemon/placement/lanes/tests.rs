@@ -146,6 +146,18 @@ fn a_busy_shard_is_split_and_spread_and_merges_when_it_is_quiet() {
 }
 
 #[test]
+fn a_nearly_idle_shard_is_not_split_in_a_lane_that_waits_for_a_cpu() {
+    let starved = Utilization::from_iter((1..=3).map(|host| (NodeId(host), vec![810, 310, 310, 310])));
+    for (load, expected) in [(1, false), (19, false), (20, true)] {
+        let view = three_hosts(1, 1 << 20, load);
+        let limits = Limits::of(&view);
+        let steps = next_steps(&view, &starved, &Goals::all(), &[], &limits, None, &BTreeMap::new());
+        let splits = steps.iter().any(|step| matches!(step.kind, StepKind::Split { .. }));
+        assert_eq!(splits, expected, "{load} requests a second: {steps:?}");
+    }
+}
+
+#[test]
 fn one_hot_entity_is_not_passed_around() {
     let mut view = three_hosts(1, 1 << 20, 2_400);
     view.shards[0].entities = 1;
