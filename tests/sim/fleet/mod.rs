@@ -18,13 +18,14 @@ struct Costs {
     bytes_before_first_get: u64,
 }
 
-/// Starts, serves, splits, loses a zone, heals and takes a cut.
-fn live_through(nodes: u64, shards: u64) -> Costs {
+/// Starts, serves, splits, loses a zone, heals and takes a cut. `check` runs before the stages that take long.
+fn live_through(nodes: u64, shards: u64, check: impl Fn(&Costs)) -> Costs {
     println!("{nodes} nodes with {shards} shards");
     let mut run = Run::new(Fleet::start(nodes, nodes), Box::new(Fleet::step));
     run.create_services(shards);
     run.await_leaders();
     let costs = run.measure_rest();
+    check(&costs);
     run.write();
     run.split();
     run.lose(|node| node % driver::ZONES == 0);
@@ -40,7 +41,7 @@ fn live_through(nodes: u64, shards: u64) -> Costs {
 #[test]
 #[ignore = "slow"]
 fn a_fleet_too_large_for_whole_maps_outlives_a_zone() {
-    live_through(66, 400);
+    live_through(66, 400, |_| {});
 }
 
 /// These need a build without debug assertions, whose checks read all shards in each round.
@@ -64,15 +65,13 @@ mod sweep {
     #[test]
     #[ignore = "sweep"]
     fn a_thousand_nodes() {
-        let large = live_through(
-            variable("ISX_FLEET_NODES", 1_000),
-            variable("ISX_FLEET_SHARDS", shards_that_fit()),
-        );
-        let small = live_through(27, 3_000);
-        println!("27 nodes: {small:?}\nall nodes: {large:?}");
-        assert!(large.messages_per_s <= 2 * small.messages_per_s && large.bytes_per_s <= 2 * small.bytes_per_s);
-        assert!(large.map_bytes <= 2 * small.map_bytes);
-        assert!(large.bytes_before_first_get <= 2 * small.bytes_before_first_get);
+        let small = live_through(27, 3_000, |_| {});
+        let nodes = variable("ISX_FLEET_NODES", 1_000);
+        live_through(nodes, variable("ISX_FLEET_SHARDS", shards_that_fit()), |large| {
+            assert!(large.messages_per_s <= 2 * small.messages_per_s && large.bytes_per_s <= 2 * small.bytes_per_s);
+            assert!(large.map_bytes <= 2 * small.map_bytes);
+            assert!(large.bytes_before_first_get <= 2 * small.bytes_before_first_get);
+        });
     }
 
     /// Three of the directory's five nodes are real.

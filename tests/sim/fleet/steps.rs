@@ -55,13 +55,18 @@ impl Run {
             let map = run.fleet.hosts[&NodeId(1)].node.map();
             map.nodes.values().filter(|node| node.store_id == 0).count()
         });
+        run.set_auto_rebalance(true);
+        run
+    }
+
+    fn set_auto_rebalance(&mut self, auto_rebalance: bool) {
         let settings = Settings {
             heal_after_ms: 10_000,
+            auto_rebalance,
             ..Settings::default()
         };
-        let id = run.id();
-        run.ask(vec![Request::SetSettings { settings, id }]);
-        run
+        let id = self.id();
+        self.ask(vec![Request::SetSettings { settings, id }]);
     }
 
     fn id(&mut self) -> RequestId {
@@ -169,16 +174,18 @@ impl Run {
         });
     }
 
+    fn has_operations(&self) -> bool {
+        let mut hosts = self.fleet.hosts.values();
+        hosts.any(|host| !host.node.undertakings().is_empty())
+    }
+
     pub fn measure_rest(&mut self) -> Costs {
-        // The first plan for balance waits for all loads, so operations can begin after a quiet moment.
+        // The pause between plans grows with the shards, so a rebalancing could begin after any quiet time.
+        self.set_auto_rebalance(false);
+        // The shards of the last operation need time to hibernate.
         let busy_at = std::cell::Cell::new(self.fleet.now);
         self.wait("all operations end", Span::secs(120), |run| {
-            if run
-                .fleet
-                .hosts
-                .values()
-                .any(|host| !host.node.undertakings().is_empty())
-            {
+            if run.has_operations() {
                 busy_at.set(run.fleet.now);
             }
             usize::from(run.fleet.now.since(busy_at.get()) < Span::secs(6))
@@ -186,6 +193,7 @@ impl Run {
         self.fleet.traffic = Some(BTreeMap::new());
         self.pass(Span::secs(2));
         let traffic = self.fleet.traffic.take().unwrap();
+        assert!(!self.has_operations(), "the cluster was not idle");
         let directory = self.map().shard(DIRECTORY_SHARD).unwrap();
         let others = Vec::from_iter(
             self.fleet
@@ -208,6 +216,7 @@ impl Run {
             bytes_before_first_get: codec::length(&self.ask(vec![Request::Map])) as u64,
         };
         self.report(&format!("at rest, {costs:?}"));
+        self.set_auto_rebalance(true);
         costs
     }
 
