@@ -79,11 +79,16 @@ fn each_signal_does_what_the_page_says() {
         for other in (0..3).filter(|other| *other != leader) {
             cluster.signal(other, Signal::STOP);
         }
-        cluster.signal(leader, Signal::TERM);
-        told(&cluster, leader, "SIGTERM: handing over");
-        cluster.signal(leader, Signal::TERM);
-        assert_eq!(cluster.ended(leader).await, Some(0), "a second SIGTERM");
-        told(&cluster, leader, "SIGTERM again: stopping at once");
+        // n1's log already has the line for SIGTERM. Without a new line to wait for, the two signals could arrive as one.
+        let (signal, name) = match leader {
+            0 => (Signal::INT, "SIGINT"),
+            _ => (Signal::TERM, "SIGTERM"),
+        };
+        cluster.signal(leader, signal);
+        told(&cluster, leader, &format!("{name}: handing over"));
+        cluster.signal(leader, signal);
+        assert_eq!(cluster.ended(leader).await, Some(0), "a second {name}");
+        told(&cluster, leader, &format!("{name} again: stopping at once"));
     });
 }
 
