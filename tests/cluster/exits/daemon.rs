@@ -72,6 +72,9 @@ fn each_signal_does_what_the_page_says() {
         told(&cluster, 1, "SIGINT: handing over");
         assert_eq!(cluster.ended(1).await, Some(0), "SIGINT");
 
+        // The wait between the two signals must not match the line of n1's first stop, or they could arrive as one.
+        std::fs::write(cluster.home.path("c/n1/log"), "").unwrap();
+
         // No node takes over from a node whose peers stand still, so that the second signal finds it waiting.
         (0..2).for_each(|n| cluster.run(n));
         client.put("campaign", "c-1", "{}").await.expect("it serves");
@@ -79,16 +82,11 @@ fn each_signal_does_what_the_page_says() {
         for other in (0..3).filter(|other| *other != leader) {
             cluster.signal(other, Signal::STOP);
         }
-        // n1's log already has the line for SIGTERM. Without a new line to wait for, the two signals could arrive as one.
-        let (signal, name) = match leader {
-            0 => (Signal::INT, "SIGINT"),
-            _ => (Signal::TERM, "SIGTERM"),
-        };
-        cluster.signal(leader, signal);
-        told(&cluster, leader, &format!("{name}: handing over"));
-        cluster.signal(leader, signal);
-        assert_eq!(cluster.ended(leader).await, Some(0), "a second {name}");
-        told(&cluster, leader, &format!("{name} again: stopping at once"));
+        cluster.signal(leader, Signal::TERM);
+        told(&cluster, leader, "SIGTERM: handing over");
+        cluster.signal(leader, Signal::TERM);
+        assert_eq!(cluster.ended(leader).await, Some(0), "a second SIGTERM");
+        told(&cluster, leader, "SIGTERM again: stopping at once");
     });
 }
 
