@@ -13,10 +13,12 @@ use super::steps::Why;
 const CHOICE: usize = 16;
 /// Nodes of one zone tried as a target before the zone counts as barren for the node that gives. Unit: nodes.
 const TARGETS: usize = 4;
+/// Passes that keep the limit of peers, before one that ignores it.
+const LIMITED_PASSES: usize = 8;
 /// Led shards looked at for one move for load. Unit: shards.
 const LEAD_CHOICE: usize = 64;
 /// A smaller difference between two nodes is not worth a move. Unit: bytes.
-const BYTES_FLOOR: u128 = 8 << 20;
+pub(crate) const BYTES_FLOOR: u128 = 8 << 20;
 
 /// How far from its share a node may be.
 #[derive(Debug, Clone, Copy)]
@@ -106,11 +108,25 @@ impl Draft<'_> {
     }
 
     fn level(&mut self, metric: Metric, why: Why) {
+        let limits_peers = self.limits_peers;
+        // A node at the limit of peers takes more than their surplus from the nodes near it, and the next pass refills those.
+        for _ in 0..LIMITED_PASSES {
+            if !limits_peers || !self.level_once(metric, why) {
+                break;
+            }
+        }
+        self.limits_peers = false;
+        self.level_once(metric, why);
+        self.limits_peers = limits_peers;
+    }
+
+    /// Returns whether it moved anything.
+    fn level_once(&mut self, metric: Metric, why: Why) -> bool {
         self.compare_by(metric);
         let band = self.band(metric);
         let mut hot: BTreeSet<(u64, u32)> = self.targets().map(|at| (self.score(metric, at), at)).collect();
         if self.is_within_band(metric) {
-            return;
+            return false;
         }
         let copies = self.band(Metric::Replicas);
         let mut search = Search {
@@ -120,6 +136,7 @@ impl Draft<'_> {
             keeps_peers: false,
         };
         let mut moves_left = self.copies.len() * 4 + 64;
+        let mut has_moved = false;
         while let Some(&(score, from)) = hot.last() {
             moves_left -= 1;
             if moves_left == 0 || self.is_full() {
@@ -129,12 +146,14 @@ impl Draft<'_> {
                 hot.remove(&(score, from));
                 continue;
             };
+            has_moved = true;
             for (before, node) in changed {
                 if hot.remove(&(before, node)) {
                     hot.insert((self.score(metric, node), node));
                 }
             }
         }
+        has_moved
     }
 
     /// Moves something from `from`, or from a node that is about as full, to a node that has less. Returns both nodes, with the scores
@@ -159,8 +178,7 @@ impl Draft<'_> {
             if search.barren.contains(&(from, zone)) {
                 continue;
             }
-            let rungs: Vec<(u64, u32)> = self.ladder[zone as usize].iter().take(TARGETS).copied().collect();
-            for (theirs, to) in rungs {
+            for (theirs, to) in self.emptiest(zone) {
                 if to == from || mine.saturating_sub(theirs) <= band.inner {
                     break;
                 }
@@ -183,17 +201,21 @@ impl Draft<'_> {
         None
     }
 
+    /// The targets to try in a zone, with their scores. Nodes at the limit of peers can take from few others, so they do not use up the tries.
+    fn emptiest(&self, zone: u32) -> Vec<(u64, u32)> {
+        let mut open = 0;
+        let rungs = self.ladder[zone as usize].iter().copied().take(TARGETS * 16);
+        Vec::from_iter(rungs.take_while(|&(_, node)| {
+            open += usize::from(!self.is_at_peer_limit(node));
+            open <= TARGETS
+        }))
+    }
+
     /// Pairs that are about as uneven as `from` and `to`, and where a move may make no new peers.
     fn pairs_near(&self, metric: Metric, band: Band, (from, to): (u32, u32), search: &Search) -> Vec<(u32, u32)> {
         let score = |node: u32| self.score(metric, node);
-        let givers = self
-            .near(to)
-            .into_iter()
-            .filter(|&giver| score(giver) + band.inner > score(from));
-        let takers = self
-            .near(from)
-            .into_iter()
-            .filter(|&taker| score(taker) < score(to) + band.inner);
+        let givers = self.near(to).filter(|&giver| score(giver) + band.inner > score(from));
+        let takers = self.near(from).filter(|&taker| score(taker) < score(to) + band.inner);
         let pairs = givers.map(|giver| (giver, to)).chain(takers.map(|taker| (from, taker)));
         let is_open = |&(giver, taker): &(u32, u32)| {
             score(giver) > score(taker) + band.inner && !search.apart.contains(&(giver, taker))
@@ -281,7 +303,10 @@ impl Draft<'_> {
             let at = (start + step) % held.len();
             let shard = held[at] as usize;
             let bytes = self.bytes_of(shard);
-            let adds_peers = search.keeps_peers && self.new_peers(shard, from, to) > 0;
+            let adds_peers = match search.keeps_peers {
+                true => self.new_peers(shard, from, to) > 0,
+                false => self.exceeds_peer_limit(shard, from, to),
+            };
             if bytes < wanted.min || bytes >= wanted.max || adds_peers || !self.may_go(shard, from, to) {
                 continue;
             }

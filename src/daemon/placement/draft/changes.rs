@@ -38,7 +38,6 @@ impl Draft<'_> {
         let is_new = self.copies[shard].put(node, true, true);
         debug_assert!(is_new, "room for one more copy was checked");
         self.held[node as usize].push(shard as u32);
-        self.peers.connect(self.copies[shard].nodes());
         self.change(node, |node| {
             node.replicas += 1;
             node.bytes += bytes;
@@ -82,6 +81,7 @@ impl Draft<'_> {
             0
         } else {
             self.arrive(shard, node);
+            self.peers.connect(self.copies[shard].nodes());
             self.bytes_of(shard)
         };
         self.step(shard, StepKind::AddReplica { node: id }, why, bytes);
@@ -92,6 +92,7 @@ impl Draft<'_> {
         self.arrive(shard, to);
         let was_lead = self.lead[shard] == from;
         self.depart(shard, from);
+        self.peers.connect(self.copies[shard].nodes());
         let lead = if was_lead {
             let next = lead.or_else(|| self.follower(shard, from));
             self.let_lead(shard, next.unwrap_or(NONE));

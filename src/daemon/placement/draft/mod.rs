@@ -41,6 +41,8 @@ pub(super) struct Draft<'v> {
     pub ladder: Vec<BTreeSet<(u64, u32)>>,
     pub metric: Metric,
     peers: peers::Peers,
+    /// Whether steps keep the limit of [peers](peers).
+    pub limits_peers: bool,
     /// Shard numbers and where their copies were lately.
     left: BTreeMap<u32, Vec<u32>>,
     cooling: BTreeSet<u32>,
@@ -86,6 +88,7 @@ impl<'v> Draft<'v> {
             },
             held: vec![Vec::new(); node.len()],
             peers: peers::Peers::new(node.len()),
+            limits_peers: false,
             ladder: vec![BTreeSet::new(); zones.len()],
             copies: Vec::with_capacity(view.shards.len()),
             lead: Vec::with_capacity(view.shards.len()),
@@ -113,6 +116,7 @@ impl<'v> Draft<'v> {
         draft.read_shards();
         draft.read_recent();
         draft.reserve(running);
+        draft.limits_peers = draft.peers.is_limit_useful();
         let mut tolerance = Tolerance::UNBOUNDED;
         for shard in 0..draft.copies.len() {
             tolerance = tolerance.with(draft.spare(shard));
@@ -249,6 +253,13 @@ impl<'v> Draft<'v> {
             };
             let leaves = leaves.filter(|&node| has(node));
             if let Some(at) = arrives {
+                if let Some(&shard) = at_of.get(&step.shard) {
+                    let staying = self.copies[shard]
+                        .nodes()
+                        .iter()
+                        .filter(|&&node| Some(node as usize) != leaves);
+                    self.peers.connect(&Vec::from_iter(staying.copied().chain([at as u32])));
+                }
                 let node = &mut self.node[at];
                 node.replicas += 1;
                 node.bytes += step.bytes;

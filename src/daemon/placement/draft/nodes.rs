@@ -1,5 +1,6 @@
 //! Nodes as they will be, and how they compare: the fuller one takes less.
 use super::Draft;
+use crate::spread::BYTES_FLOOR;
 use crate::view::{ClusterView, Health, Intent, NodeView};
 use isx_protocol::id::NodeId;
 use isx_protocol::shard_map::Membership;
@@ -90,9 +91,11 @@ impl Draft<'_> {
         }
         let targets = || self.node.iter().filter(|n| n.is_target);
         let count = targets().count().max(1) as u64;
+        // A few bytes in a nearly empty cluster would decide where replicas go, and each change of target makes new peers.
+        let bytes_floor = if self.has_sets() { BYTES_FLOOR } else { 1 };
         self.mean = (
             (self.node.iter().map(|n| n.replicas).sum::<u64>() / count).max(1),
-            (self.node.iter().map(|n| u128::from(n.bytes)).sum::<u128>() / u128::from(count)).max(1) as u64,
+            (self.node.iter().map(|n| u128::from(n.bytes)).sum::<u128>() / u128::from(count)).max(bytes_floor) as u64,
         );
     }
 

@@ -2,47 +2,59 @@
 //!
 //! The sets are not stored. Among nodes that are about equally full, a replica goes to one that already shares shards with the
 //! replicas that stay. A set so takes shards until its nodes are fuller than the hysteresis allows, and only then another one begins.
-use std::collections::BTreeSet;
-
-use super::Draft;
+use super::{COPIES_MAX, Draft};
 use isx_protocol::partial_map::SETLESS_NODES_MAX;
 
 /// Bounds the work for one step where the shards lie at random.
 const PEERS_TRIED_MAX: usize = 64;
 
-/// A node with more peers than this begins a new set only if no other node can.
+/// A node with more peers than this begins a new set only if all others are much fuller.
 const PEERS_PLENTY: usize = 24;
 
-/// For each node, the nodes that share a shard with it. Empty in a small cluster.
+/// Staying within this many peers is worth additional moves. It gives way only where a repair or the balance needs more.
+const PEERS_LIMIT: usize = 56;
+
+/// For each node, the nodes that share a shard with it, in order. Empty in a small cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Peers(Vec<BTreeSet<u32>>);
+pub(crate) struct Peers(Vec<Vec<u32>>);
 
 impl Peers {
     pub(super) fn new(nodes: usize) -> Self {
-        Self(vec![BTreeSet::new(); if nodes > SETLESS_NODES_MAX { nodes } else { 0 }])
+        Self(vec![Vec::new(); if nodes > SETLESS_NODES_MAX { nodes } else { 0 }])
     }
 
     pub(super) fn connect(&mut self, nodes: &[u32]) {
         for &node in nodes {
-            if let Some(peers) = self.0.get_mut(node as usize) {
-                peers.extend(nodes.iter().filter(|&&other| other != node));
+            let Some(peers) = self.0.get_mut(node as usize) else {
+                continue;
+            };
+            for &other in nodes.iter().filter(|&&other| other != node) {
+                if let Err(at) = peers.binary_search(&other) {
+                    peers.insert(at, other);
+                }
             }
         }
     }
 
-    fn has_plenty(&self, node: u32) -> bool {
-        self.0
-            .get(node as usize)
-            .is_some_and(|peers| peers.len() > PEERS_PLENTY)
+    fn count(&self, node: u32) -> usize {
+        self.0.get(node as usize).map_or(0, Vec::len)
     }
 
-    fn of(&self, node: u32) -> impl Iterator<Item = u32> {
+    fn has_plenty(&self, node: u32) -> bool {
+        self.count(node) > PEERS_PLENTY
+    }
+
+    /// False where no node can reach the limit, and where most are beyond it because the shards lie at random.
+    pub(super) fn is_limit_useful(&self) -> bool {
+        let beyond = self.0.iter().filter(|peers| peers.len() > PEERS_LIMIT).count();
+        let in_use = self.0.iter().filter(|peers| !peers.is_empty()).count();
+        self.0.len() > PEERS_LIMIT && beyond * 2 < in_use
+    }
+
+    fn of(&self, node: u32) -> &[u32] {
         self.0
             .get(node as usize)
-            .into_iter()
-            .flatten()
-            .copied()
-            .take(PEERS_TRIED_MAX)
+            .map_or(&[], |peers| &peers[..peers.len().min(PEERS_TRIED_MAX)])
     }
 }
 
@@ -54,21 +66,36 @@ impl Draft<'_> {
         known.map_or(0, |known| staying.filter(|node| !known.contains(node)).count())
     }
 
+    /// Whether that move would give `to`, or a node that stays, a peer beyond the limit.
+    pub fn exceeds_peer_limit(&self, shard: usize, from: u32, to: u32) -> bool {
+        let staying = self.copies[shard].nodes().iter().filter(|&&node| node != from);
+        let new = staying.filter(|node| self.limits_peers && !self.peers.0[to as usize].contains(node));
+        new.zip(self.peers.count(to)..)
+            .any(|(&node, count)| self.peers.count(node).max(count) >= PEERS_LIMIT)
+    }
+
+    /// Whether the limit may keep the node from joining a further set.
+    pub fn is_at_peer_limit(&self, node: u32) -> bool {
+        self.limits_peers && self.peers.count(node) + COPIES_MAX > PEERS_LIMIT
+    }
+
     /// A node that is as good for the zones as `emptiest`, is not much fuller or is below its share, and makes fewer new peers. Otherwise `emptiest`.
+    /// To keep the limit of peers, a node of any fill will do.
     pub(super) fn prefer_peer(&self, shard: usize, leaving: u32, emptiest: u32) -> u32 {
         let crowd = |node: u32| self.in_zone(shard, self.node[node as usize].zone, leaving);
         let least = self.score(self.metric, emptiest);
         let fullest = self.score_with_margin(emptiest, least);
         let copies = &self.copies[shard];
-        let is_fit = |&node: &u32| {
+        let is_allowed = |&node: &u32| {
             self.node[node as usize].is_target
                 && !copies.has(node)
                 && crowd(node) == crowd(emptiest)
-                && (self.score(self.metric, node) <= fullest || self.is_below_share(node))
                 && self.fits(node, self.bytes_of(shard))
         };
+        let is_fit =
+            |&node: &u32| is_allowed(&node) && (self.score(self.metric, node) <= fullest || self.is_below_share(node));
         let staying = copies.nodes().iter().filter(|&&node| node != leaving);
-        let peers = staying.flat_map(|&node| self.peers.of(node)).filter(is_fit);
+        let peers = staying.flat_map(|&node| self.peers.of(node)).copied();
         // A node that is far emptier than all others would otherwise join every set that has lost a node.
         let zone = &self.ladder[self.node[emptiest as usize].zone as usize];
         let tried = if self.peers.has_plenty(emptiest) {
@@ -83,11 +110,16 @@ impl Draft<'_> {
             let is_crowded = new_peers > 0 && self.peers.has_plenty(node);
             (is_crowded, new_peers, self.score(self.metric, node), node)
         };
+        let fit = peers.clone().filter(is_fit).chain(stranger).chain([emptiest]);
+        let best = fit.min_by_key(rank).unwrap_or(emptiest);
+        if !self.exceeds_peer_limit(shard, leaving, best) {
+            return best;
+        }
         peers
-            .chain(stranger)
-            .chain([emptiest])
+            .chain(zone.iter().take(PEERS_TRIED_MAX).map(|&(_, node)| node))
+            .filter(|&node| is_allowed(&node) && !self.exceeds_peer_limit(shard, leaving, node))
             .min_by_key(rank)
-            .unwrap_or(emptiest)
+            .unwrap_or(best)
     }
 
     /// The shares include the replicas of lost nodes. So a node takes all that it will end with from few sets, however empty others are.
@@ -109,9 +141,14 @@ impl Draft<'_> {
     }
 
     /// The nodes that have a peer in common with this one. Only between those can a replica move without making new peers.
-    pub fn near(&self, node: u32) -> BTreeSet<u32> {
-        let near = self.peers.of(node).flat_map(|peer| self.peers.of(peer));
-        near.filter(|&other| other != node && self.node[other as usize].is_target)
-            .collect()
+    pub fn near(&self, node: u32) -> impl Iterator<Item = u32> {
+        let mut is_near = vec![false; self.node.len()];
+        for &peer in self.peers.of(node) {
+            for &other in self.peers.of(peer) {
+                is_near[other as usize] = true;
+            }
+        }
+        (0..is_near.len() as u32)
+            .filter(move |&other| is_near[other as usize] && other != node && self.node[other as usize].is_target)
     }
 }
