@@ -143,6 +143,8 @@ fn a_shard_that_stands_still_is_told_and_thawed() {
             files: ["ca.pem", "node.pem", "node.key"].map(|name| home.join(name)),
         };
         cluster.kill(dying.0 as usize - 1);
+        // A freeze that is forwarded to the dead leader has an unknown outcome. After a write, both living nodes know its successor.
+        client.put("advertiser", "k", "{}").await.expect("a new leader");
         let to = (living.id, living.address.as_str());
         let connect = async || {
             let began = Instant::now();
