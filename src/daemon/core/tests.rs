@@ -137,6 +137,7 @@ mod dropping;
 mod dry_runs;
 mod failover;
 mod forgetting;
+mod forwarded_reads;
 mod founding;
 mod handing;
 mod handlers;

@@ -231,6 +231,7 @@ impl Driver {
             }
             self.shared.inbox.take(&mut reports);
             count(&self.shared.counters.rounds);
+            // Leases are only sound if the clock is read after the inputs have arrived.
             let clock = clock::now();
             self.measured.round = clock.now;
             if clock.now >= self.node.next_deadline() {
@@ -296,7 +297,7 @@ impl Driver {
 
     fn step(&mut self, clock: Clock, input: Input) {
         #[cfg(test)]
-        super::tests::observer::input(self.shared.node, &input);
+        super::tests::observer::input(self.shared.node, clock.now, &input);
         self.node.step(clock, input, &mut self.store, &mut self.effects);
     }
 

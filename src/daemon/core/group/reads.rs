@@ -15,6 +15,7 @@ use isx_state::apply::known_or;
 use isx_state::budget::Budgeted;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::{State, StateError};
+use isx_state::time::Time;
 
 impl ShardGroup {
     // --- reads -------------------------------------------------------------------------------------------------
@@ -28,8 +29,11 @@ impl ShardGroup {
         effects: &mut Effects,
     ) {
         let now = self.clock.now;
-        // An answer that goes through another node can't be taken back when it leaves late: those reads ask a majority.
-        let lease_allowed = matches!(waiting.waiter, Waiter::Client { .. });
+        // A forwarded answer cannot be withdrawn, and need not be: the driver read `now` after the request had arrived.
+        let is_forwarded = matches!(waiting.waiter, Waiter::Peer { .. });
+        // One input can bring many forwarded reads. Those beyond the turn's budget wait for a majority.
+        let lease_allowed =
+            matches!(waiting.waiter, Waiter::Client { .. }) || is_forwarded && !self.requests.answered.is_full();
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
@@ -46,6 +50,22 @@ impl ShardGroup {
             .watch
             .busy
             .extend(replica.has_first_request().then_some(shard));
+        let before = effects.len();
+        self.answer_under_lease(shard, read, valid_until, state, effects);
+        if is_forwarded {
+            self.requests.answered.count(&effects[before..]);
+        }
+    }
+
+    fn answer_under_lease(
+        &mut self,
+        shard: ShardId,
+        read: Read,
+        valid_until: Time,
+        state: &dyn State,
+        effects: &mut Effects,
+    ) {
+        let waiting = read.waiting;
         if matches!(read.request, Request::Changes { .. }) {
             let Some(replica) = self.shards.replicas.remove(&shard) else {
                 return;

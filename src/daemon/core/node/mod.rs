@@ -53,6 +53,8 @@ impl Node {
     }
 
     /// Takes in one thing that happened. Follow one or more steps with one `settle`.
+    ///
+    /// Read `clock` after the input has arrived. With an earlier reading, an expired lease could count as valid.
     pub fn step(&mut self, clock: Clock, input: Input, state: &mut dyn State, effects: &mut Effects) {
         let group = &mut self.group;
         if group.cluster.life.is_over() {

@@ -124,6 +124,24 @@ fn an_answer_that_outlasts_its_lease_is_withdrawn() {
 }
 
 #[test]
+fn the_clock_is_read_after_a_forwarded_read_has_arrived() {
+    run(async || {
+        let mut rig = Rig::start(3).await;
+        for _ in 0..3 {
+            rig.settle().await;
+            observer::with(|observer| observer.advance(Span::millis(1)));
+            assert!(is_found(rig.nodes[1].client.ask(get("first")).await));
+            let judged_at = observer::with(|observer| observer.forward_clock.take());
+            assert_eq!(
+                judged_at,
+                observer::clock().map(|clock| clock.now),
+                "the lease was checked by an old clock"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_full_node_refuses_its_own_callers_and_says_so() {
     run(async || overfill_the_leader_through(0).await);
 }

@@ -10,7 +10,7 @@ use raft::eraftpb::MessageType;
 use super::fake::{FakeDisk, Job};
 use isx_core::input::Input;
 use isx_core::state::{LogBatch, LogSeq};
-use isx_core::time::{Clock, Span};
+use isx_core::time::{Clock, Span, Time};
 use isx_protocol::id::NodeId;
 use isx_protocol::message::{Message, RaftMessage};
 
@@ -26,9 +26,9 @@ pub(crate) fn clock() -> Option<Clock> {
 }
 
 /// Called before a core gets an input. A broken rule panics, which ends the test.
-pub(crate) fn input(node: NodeId, input: &Input) {
+pub(crate) fn input(node: NodeId, now: Time, input: &Input) {
     if clock().is_some() {
-        with(|observer| observer.check(node, input));
+        with(|observer| observer.check(node, now, input));
     }
 }
 
@@ -53,6 +53,8 @@ pub(super) struct Observer {
     /// Checkpoints and installs that cores were told of.
     pub(super) reported: Vec<(NodeId, Job)>,
     pub(super) markers_under_way: usize,
+    /// The time that a core was given with the last forwarded request.
+    pub(super) forward_clock: Option<Time>,
     /// The persisted number in the latest frame, by sender and receiver.
     claimed: BTreeMap<(NodeId, NodeId), LogSeq>,
 }
@@ -66,6 +68,7 @@ impl Observer {
             unreported: BTreeMap::new(),
             reported: Vec::new(),
             markers_under_way: 0,
+            forward_clock: None,
             claimed: BTreeMap::new(),
         }
     }
@@ -77,7 +80,7 @@ impl Observer {
         };
     }
 
-    fn check(&mut self, node: NodeId, input: &Input) {
+    fn check(&mut self, node: NodeId, now: Time, input: &Input) {
         match input {
             Input::Asked { .. } => {
                 if let Some(span) = self.pause.take() {
@@ -103,6 +106,7 @@ impl Observer {
                 for message in messages {
                     match message {
                         Message::Raft(raft) if !raft.message.reject => self.check_promise(*from, node, raft),
+                        Message::Forward { .. } => self.forward_clock = Some(now),
                         Message::ForwardReply { id: MARKER, .. } => self.markers_under_way -= 1,
                         _ => {}
                     }
