@@ -52,10 +52,11 @@ const REAL: Area = Area {
 };
 
 #[rustfmt::skip]
-pub const AREAS: [Area; 11] = [
+pub const AREAS: [Area; 12] = [
     Area { name: "sim", parts: Some(sim), ..SIMULATED },
     Area { name: "windows", parts: Some(|_| tests(SIM, "sweep::windows", &[])), ..SIMULATED },
     Area { name: "fleet", parts: Some(|_| tests(FLEET, "fleet::sweep::", &[])), reader: Reader::Fleet, fixed_profile: Some("fast"), ..SIMULATED },
+    Area { name: "model", parts: Some(model), packages: &[], reader: Reader::Model, fixed_profile: Some("-") },
     Area { name: "mutants", parts: None, ..SIMULATED },
     Area { name: "cluster", parts: Some(cluster), ..REAL },
     Area { name: "backup", parts: Some(|settings| tests(&settings.select("cluster"), BACKUP_TESTS, &[])), ..REAL },
@@ -141,6 +142,11 @@ fn sim(settings: Settings) -> Result<Vec<Part>> {
     let searches = tests(SIM, "sweep::search", &[("ISX_SWEEP_MINUTES", &minutes)])?;
     parts.extend(searches.into_iter().map(|part| part.timed(true)));
     Ok(parts)
+}
+
+fn model(_: Settings) -> Result<Vec<Part>> {
+    let mut check = cargo("test --locked --manifest-path tests/model/Cargo.toml --target-dir target/model");
+    Ok(vec![Part::new("tests/model", move || must_pass(&mut check))])
 }
 
 fn cluster(settings: Settings) -> Result<Vec<Part>> {

@@ -15,6 +15,7 @@ pub enum Reader {
     UnitTests,
     Simulator,
     Fleet,
+    Model,
     Offline,
     Processes,
     Deployment,
@@ -24,7 +25,7 @@ pub enum Reader {
 use Reader::*;
 
 /// Paths that only some tests read. The first prefix that matches applies.
-const READERS: [(&str, &[Reader]); 21] = [
+const READERS: [(&str, &[Reader]); 22] = [
     (".ci/clients", &[Processes]),
     (".ci/", &[]),
     ("benches/", &[]),
@@ -41,6 +42,7 @@ const READERS: [(&str, &[Reader]); 21] = [
     ("tests/compat/", &[Offline, Processes]),
     ("tests/deploy/", &[Deployment]),
     ("tests/fuzz/", &[Offline, Processes]),
+    ("tests/model/", &[Model]),
     ("tests/offline/", &[Offline]),
     ("tests/scenarios/", &[Simulator]),
     ("tests/sim/fleet/", &[Fleet]),

@@ -26,7 +26,7 @@ usage: cargo xtask COMMAND
   dist [--from DIR]   Build the Debian package and the tarball into target/dist. --from packs built programs.
   quick [FILTER]      Run the unit tests of the edited packages, and the scenarios
     -p PACKAGE          Test this package instead; can be repeated
-  sweep [AREA]        Run the long searches that have not passed on this content: sim, windows, fleet, mutants, cluster,
+  sweep [AREA]        Run the long searches that have not passed on this content: sim, windows, fleet, model, mutants, cluster,
                       backup, upgrade, deploy, fuzz, http, package, or all
     --status            Show which parts have passed, and run nothing
     --again             Also run the parts that have passed

@@ -159,7 +159,7 @@ fn a_diff_picks_areas() {
     project.write("tests/sim/new.rs", "");
     assert_eq!(picked(), "sim windows fleet mutants package");
     project.write("unknown", "");
-    assert_eq!(picked().split(' ').count(), 11);
+    assert_eq!(picked().split(' ').count(), 12);
 }
 
 #[test]
