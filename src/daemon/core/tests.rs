@@ -14,6 +14,7 @@ use isx_protocol::error::{Code, Proof, WireError};
 use isx_protocol::id::{ClusterId, NodeId, RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position, split_row_key};
 use isx_protocol::message::{Message, Principal, Role};
+use isx_protocol::parcel::Parcel;
 use isx_protocol::request::*;
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_state::limits::{CLOSE_SESSIONS_AFTER, TICK, UNSEAL_AFTER};
@@ -118,6 +119,9 @@ struct Cluster {
     under_way: Vec<(NodeId, Input)>,
     /// Messages by sender and receiver.
     sent: BTreeMap<(u64, u64), usize>,
+    /// The batches that nodes have sent each other, with their ids.
+    batches: Vec<(u64, Vec<Parcel>)>,
+    loses_receipts: bool,
 }
 
 mod absorbed;
@@ -165,6 +169,7 @@ mod rights;
 mod scopes;
 mod shares;
 mod status;
+mod tickets;
 mod timers;
 mod turns;
 mod unseal;
@@ -257,6 +262,8 @@ impl Cluster {
             is_far: false,
             under_way: Vec::new(),
             sent: BTreeMap::new(),
+            batches: Vec::new(),
+            loses_receipts: false,
         };
         for founder in &founders {
             let mut config = config(founder, &founders, false);
@@ -318,6 +325,11 @@ impl Cluster {
                         if let Message::ForwardReply { response, .. } = &message {
                             self.forwarded += 1;
                             forwarded += codec::length(response);
+                        }
+                        match &message {
+                            Message::Deliver { id, parcels, .. } => self.batches.push((*id, parcels.clone())),
+                            Message::Delivered { .. } if self.loses_receipts => continue,
+                            _ => {}
                         }
                         let messages = vec![message];
                         let received = (peer, Input::Received { from: to, messages });

@@ -22,6 +22,7 @@ use isx_core::state::{LogBatch, LogSeq};
 use isx_protocol::inbox::InboxQuery;
 use isx_protocol::key::{KeyOrder, Position, RowKind, row_key, work_key};
 use isx_protocol::message::Message;
+use isx_protocol::parcel::Content;
 use isx_protocol::request::{Change, Request};
 use isx_store::{FileReader, Reads};
 
@@ -311,10 +312,10 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Load> {
                 })
             }
             Command::Deliver(parcels) => rows.extend(parcels.iter().flat_map(|parcel| {
-                [
-                    Load::Entity(parcel.to.clone()),
-                    Load::Row(source_row(&parcel.to, &parcel.from)),
-                ]
+                let needs_head = !matches!(parcel.content, Content::Close { .. });
+                let head = needs_head.then(|| Load::Entity(parcel.to.clone()));
+                head.into_iter()
+                    .chain([Load::Row(source_row(&parcel.to, &parcel.from))])
             })),
             Command::Acknowledge(all) => {
                 rows.extend(all.iter().map(|known| Load::Row(partner_row(&known.from, &known.to))))

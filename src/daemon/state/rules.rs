@@ -11,9 +11,9 @@ use crate::rows::StateError;
 use crate::shard::ShardState;
 use isx_protocol::activity::Body;
 use isx_protocol::key::Position;
-use isx_protocol::legacy;
 use isx_protocol::reclaim::Floors;
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
+use isx_protocol::{generation, legacy, level};
 
 /// Parsed schemas. Its contents never affect a result.
 #[derive(Debug, Default)]
@@ -28,6 +28,8 @@ pub struct Judge {
     plain: &'static dyn Rules,
     level: u32,
     floors: Floors,
+    ticket_floor: Option<u64>,
+    session_base: u64,
 }
 
 impl Rules for Judge {
@@ -52,6 +54,14 @@ impl Rules for Judge {
 
     fn floors(&self) -> Floors {
         self.floors
+    }
+
+    fn ticket_floor(&self) -> Option<u64> {
+        self.ticket_floor
+    }
+
+    fn session_base(&self) -> u64 {
+        self.session_base
     }
 
     fn pools(&self) -> Vec<&str> {
@@ -79,11 +89,23 @@ impl Judge {
             true => &RelayRules,
             false => &NoRules,
         };
+        let (mut floors, ticket_floor) = (shard.floors(), shard.ticket_floor());
+        if ticket_floor.is_some() {
+            // The ticket floor applies to every entity, so a new head needs no copy of it.
+            floors.closed = 0;
+        }
+        let session_base = if shard.level() >= level::SESSION_GENERATIONS {
+            generation::session_base(shard.history)
+        } else {
+            0
+        };
         Self {
             schema,
             plain,
             level: shard.level(),
-            floors: shard.floors(),
+            floors,
+            ticket_floor,
+            session_base,
         }
     }
 }

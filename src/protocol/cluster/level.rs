@@ -100,6 +100,10 @@ pub const LANES: u32 = 3;
 pub const PARTIAL_MAPS: u32 = 3;
 /// One request holds or cuts many shards of a node.
 pub const BATCHED_CUTS: u32 = 3;
+/// One ticket opens sessions with all entities of a shard, and closing a session rewrites no document.
+pub const SHARD_TICKETS: u32 = 3;
+/// A service that is created again or restored repeats no session number of its predecessor.
+pub const SESSION_GENERATIONS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

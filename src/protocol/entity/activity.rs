@@ -245,9 +245,9 @@ pub enum ActivityAction {
 pub struct ActivityView {
     /// Messages that it has outstanding, over all pairs.
     pub outstanding: u64,
-    /// Sessions that it has ever opened.
+    /// The number of the last session that it has opened.
     pub sessions: u64,
-    /// Senders that it has ever forgotten.
+    /// Senders that it has forgotten below feature level 3. Closing a session at that level does not write to the entity.
     pub closed: u64,
     /// One item per other entity with which a session is open in either direction, in their order.
     pub pairs: Vec<PartnerView>,

@@ -40,6 +40,12 @@ pub fn next_version(current: u64, place: u64) -> u64 {
     current.max(place / PLACES * VERSIONS + u64::from(current > 0)) + 1
 }
 
+/// The session numbers of this place's generation lie above the result. They have blocks of the same size as versions.
+#[doc(hidden)]
+pub fn session_base(place: u64) -> u64 {
+    place / PLACES * VERSIONS
+}
+
 /// The first version of this version's generation.
 pub fn first_version(version: u64) -> u64 {
     version.saturating_sub(1) / VERSIONS * VERSIONS + 1

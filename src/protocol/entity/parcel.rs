@@ -2,7 +2,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::key::Position;
+use crate::key::{KeyRange, Position};
 use crate::shard_map::RouteHint;
 
 /// What one entity has for another, as far as it fits a batch.
@@ -25,7 +25,7 @@ pub struct Parcel {
 pub enum Content {
     /// Messages in order. None at all asks how far the receiver is.
     Letters {
-        /// For the first messages of a session: the number of pairs that the receiver had forgotten when it was asked.
+        /// For the first messages of a session: proof that the receiver has not forgotten the session.
         ticket: Option<u64>,
         /// Number of the first of them.
         first: u64,
@@ -33,7 +33,20 @@ pub enum Content {
         letters: Vec<Bytes>,
     },
     /// The session is over: all its messages are applied, and the sender will never go on with it.
+    /// A shard with shard tickets keeps the mark, and answers with the bound for [`Content::Close`].
     Finish,
+    /// The session is over, and the receiver may remove its mark.
+    Close {
+        /// No ticket of the sessions that the mark covers is higher.
+        bound: u64,
+    },
+}
+
+impl Content {
+    /// Whether it belongs to the closing of a session.
+    pub fn is_closing(&self) -> bool {
+        matches!(self, Self::Finish | Self::Close { .. })
+    }
 }
 
 /// What became of a parcel.
@@ -46,7 +59,7 @@ pub enum Receipt {
     },
     /// The receiver has no row for the session; with this ticket it will make one.
     Ticket {
-        /// How many pairs it has ever forgotten.
+        /// The ticket. In answer to [`Content::Finish`], it is the bound with which to close.
         closed: u64,
     },
     /// The receiver has no row for the session any more.
@@ -59,6 +72,13 @@ pub enum Receipt {
     Later,
     /// Other parcels have filled the log entry. The receiver is well, so the sender does not wait long.
     Crowded,
+    /// Like [`Receipt::Ticket`], and the ticket also opens sessions with other entities.
+    ShardTicket {
+        /// The ticket.
+        ticket: u64,
+        /// The entities for which it may be used.
+        range: Box<KeyRange>,
+    },
 }
 
 impl Parcel {
@@ -67,6 +87,7 @@ impl Parcel {
         let letters = match &self.content {
             Content::Letters { letters, .. } => letters.iter().map(|letter| letter.len() + 4).sum(),
             Content::Finish => 0,
+            Content::Close { .. } => 10,
         };
         self.from.0.len() + self.to.0.len() + 24 + letters
     }

@@ -34,7 +34,7 @@ pub struct Floors {
     pub version: u64,
     /// Sessions opened as a sender.
     pub sessions: u64,
-    /// Sessions closed as a receiver. Tickets refer to this count.
+    /// Sessions closed as a receiver. No lower ticket is valid. With shard tickets, each closing also raises it.
     pub closed: u64,
     /// Reservations made as a requester.
     pub reservations: u64,

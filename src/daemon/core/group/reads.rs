@@ -146,7 +146,8 @@ impl ShardGroup {
     ) -> Result<(), StateError> {
         for read in replica.finish_round() {
             if let Waiter::Dispatch { shard, term } = read.waiting.waiter {
-                self.messages.leadership_confirmed(shard, term, true, self.clock.now);
+                self.messages
+                    .leadership_confirmed(shard, term, replica.may_confirm_tickets(), self.clock.now);
             } else {
                 replica.put_confirmed(read);
             }

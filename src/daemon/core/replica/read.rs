@@ -58,6 +58,12 @@ impl Replica {
         self.reads_from() <= self.applied()
     }
 
+    /// Whether confirmed leadership proves that the outboxes are current. A sealed shard can keep its leader after another shard has
+    /// absorbed it, delivered its messages and closed their sessions.
+    pub(crate) fn may_confirm_tickets(&self) -> bool {
+        self.shard.sealed.is_none()
+    }
+
     /// What must be applied before a leader answers reads, once a majority has confirmed that it leads.
     ///
     /// Not all that is committed: a leader answers a write when it has applied it, so what it has not applied no client was told of,

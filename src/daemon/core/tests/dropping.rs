@@ -1,5 +1,6 @@
 //! Services that are dropped: only where nothing needs them, all of them or nothing, and for good.
 use super::*;
+use isx_protocol::activity::ActivityAction;
 use isx_protocol::error::Class;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch};
 use isx_protocol::key::{RowKind, row_key};
@@ -487,4 +488,38 @@ fn a_service_that_is_created_again_has_no_schema() {
     cluster.create(2, &[]);
     let response = cluster.change(3, "a", put());
     assert!(matches!(response, Response::Written(_)), "{response:?}");
+}
+
+/// A late `Close` would end a new session of the same number.
+#[test]
+fn a_service_that_is_created_again_repeats_no_session_number() {
+    let mut cluster = settled();
+    let sessions = [100, 200].map(|id| {
+        cluster.create(id, &[]);
+        let commit = serde_json::json!({"put": {}, "send": [{"to": "campaign/c", "action": "note"}]});
+        let sent = match cluster.change(id + 1, "k", Change::Commit(handlers::commit(commit))) {
+            Response::Written(written) => written.sent[0].clone(),
+            other => panic!("{other:?}"),
+        };
+        cluster.run(20);
+        let action = ActivityAction::Drop {
+            session: sent.session,
+            number: sent.number,
+        };
+        let give_up = Change::Activity {
+            with: sent.to,
+            action,
+            by: String::new(),
+            because: "it was refused".into(),
+        };
+        for (id, change) in [(id + 2, give_up), (id + 3, Change::Delete)] {
+            let response = cluster.change(id, "k", change);
+            assert!(matches!(response, Response::Written(_)), "{response:?}");
+        }
+        cluster.run(400);
+        assert_eq!(cluster.drop_service(&cluster.service("click"), false), Ok(()));
+        cluster.run(200);
+        sent.session
+    });
+    assert_eq!(sessions, [1, 10_000_000_001], "a session number was used again");
 }

@@ -10,7 +10,7 @@ use crate::knobs;
 use crate::marks::{Mark, reached};
 use crate::rows::StateError;
 use crate::shape::{freeze, seal};
-use isx_protocol::parcel::{Parcel, Receipt};
+use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::Response;
 
 impl<'e> Applier<'_, 'e, '_> {
@@ -18,6 +18,14 @@ impl<'e> Applier<'_, 'e, '_> {
     pub(super) fn deliver(&mut self, parcels: &'e [Parcel]) -> Result<Response, StateError> {
         if let Some(refusal) = self.refuse_if_sealed().or_else(|| self.refuse_if_frozen()) {
             return Ok(refusal);
+        }
+        // The floor depends on the log alone, and not on which marks exist: a replay can meet newer rows.
+        for parcel in parcels {
+            if let Content::Close { bound } = parcel.content
+                && self.shard.shard.range.contains(&parcel.to)
+            {
+                self.shard.revoke_tickets(bound);
+            }
         }
         let (rules, mut delta) = (self.judge()?, Delta::default());
         let (mut receipts, mut all) = (Vec::with_capacity(parcels.len()), Vec::with_capacity(parcels.len()));
@@ -32,6 +40,11 @@ impl<'e> Applier<'_, 'e, '_> {
                 continue;
             }
             let context = self.shard.context(&parcel.to, self.entry.payload.wall_ms);
+            // In a replay, a half that was split off later may already have newer rows from a snapshot, and a higher floor.
+            if self.host.others.hold(&parcel.to) {
+                receipts.push((parcel.slot, Receipt::Later));
+                continue;
+            }
             let delivered = inbox::deliver(parcel, context, &rules, self.rows, &mut delta)?;
             receipts.push((parcel.slot, delivered.receipt.clone()));
             all.push((parcel, delivered));

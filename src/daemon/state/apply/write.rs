@@ -3,7 +3,6 @@ use super::Applier;
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::results;
 use crate::entity::write::context::Delta;
-use crate::entity::write::effects::Rules;
 use crate::entity::write::machine;
 use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
@@ -59,7 +58,7 @@ impl Applier<'_, '_, '_> {
             )?;
             let answer = if matches!(**change, InboxWrite::EarlyResults { .. }) {
                 delta.inboxes.keeps_lease = receipt.committed as usize == results.len();
-                let version = Subject::load(position, rules.floors(), self.rows)?.head.version;
+                let version = Subject::load(position, &rules, self.rows)?.head.version;
                 InboxResponse::EarlyReceipt { receipt, version }
             } else {
                 InboxResponse::Receipt(receipt)

@@ -21,6 +21,7 @@ use isx_protocol::key::{KeyOrder, Position};
 use isx_protocol::level;
 use isx_protocol::reclaim::{Floors, Residue};
 use isx_protocol::schema::bundle::{Bundle, Ruleset};
+use isx_protocol::schema::index;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardDescriptor;
 
@@ -67,6 +68,26 @@ impl ShardState {
     /// Where a key without rows starts.
     pub fn floors(&self) -> Floors {
         self.clients.extension.floors
+    }
+
+    /// The lowest valid ticket, or `None` if the shard has entity tickets. An index does, because its sessions close at once, which would
+    /// invalidate shard tickets while senders still use them.
+    pub(crate) fn ticket_floor(&self) -> Option<u64> {
+        let has_shard_tickets =
+            self.level() >= level::SHARD_TICKETS && index::parts(self.shard.range.service()).is_none();
+        has_shard_tickets.then(|| self.floors().closed)
+    }
+
+    /// The ticket that the shard issues for its whole range, unless it has entity tickets.
+    pub fn ticket(&self) -> Option<u64> {
+        self.ticket_floor().map(|floor| floor.max(self.history))
+    }
+
+    /// Invalidates the shard tickets up to `bound`.
+    pub(crate) fn revoke_tickets(&mut self, bound: u64) {
+        if let Some(floor) = self.ticket_floor() {
+            self.clients.extension.floors.closed = floor.max(bound.saturating_add(1));
+        }
     }
 
     pub fn residue(&self) -> Residue {

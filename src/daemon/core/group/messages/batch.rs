@@ -5,7 +5,7 @@ use super::pair::Pair;
 use crate::turn::Turn;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::message::Message;
-use isx_protocol::parcel::{Content, Parcel, Receipt};
+use isx_protocol::parcel::{Parcel, Receipt};
 use isx_protocol::request::DOCUMENT_BYTES_MAX;
 use isx_state::broken;
 use isx_state::limits::ENTRY_BYTES_MAX;
@@ -99,7 +99,7 @@ impl Batches {
         mut parcel: Parcel,
         turn: &mut Turn<'_>,
     ) -> u64 {
-        let is_finish = parcel.content == Content::Finish;
+        let is_finish = parcel.content.is_closing();
         let last = &mut self.last;
         let batch = self.filling.entry((target, is_finish)).or_insert_with(|| {
             *last += 1;

@@ -33,18 +33,20 @@ pub(crate) fn look_at(
     let mut arrived = Arrived::default();
     let range = &replica.shard.range;
     let order = range.order();
+    // One receipt of a batch is enough to name the range, whose keys can be long.
+    let mut shard_ticket = replica.ticket();
     for mut parcel in parcels {
         parcel.to = order.place(parcel.to);
         if !range.contains(&parcel.to) {
             arrived.receipts.push((parcel.slot, elsewhere(&parcel.to)));
             continue;
         }
-        arrived.is_finish = parcel.content == Content::Finish;
+        arrived.is_finish = parcel.content.is_closing();
         // A session that this replica does not know may be in the log behind it; that is no reason to call it closed.
         let known = if arrived.is_finish {
             None
         } else {
-            match inbox::inspect_above(&parcel, replica.floors(), state) {
+            match inbox::inspect_in(&parcel, replica, state) {
                 Err(StateError::Checksum { key }) => {
                     arrived.damaged = Some(key);
                     Some(Receipt::Later)
@@ -53,6 +55,13 @@ pub(crate) fn look_at(
             }
         };
         match known {
+            Some(Receipt::Ticket { closed: ticket }) if shard_ticket == Some(ticket) => {
+                shard_ticket = None;
+                let range = Box::new(range.clone());
+                arrived
+                    .receipts
+                    .push((parcel.slot, Receipt::ShardTicket { ticket, range }));
+            }
             Some(receipt) => arrived.receipts.push((parcel.slot, receipt)),
             None if must_wait(&parcel) => arrived.receipts.push((parcel.slot, Receipt::Later)),
             None => arrived.proposed.push(parcel),

@@ -12,6 +12,7 @@ pub(crate) mod deliver;
 mod pair;
 mod read;
 mod sender;
+mod tickets;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ use crate::waiting::{Waiter, Waiting};
 use crate::waits::Reasons;
 use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::{KeyRange, Position};
+use isx_protocol::level;
 use isx_protocol::parcel::{Parcel, Receipt};
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ShardMap;
@@ -191,8 +193,11 @@ impl Messages {
         if !delta.pairs.is_empty() || !delta.timers.is_empty() {
             self.active.insert(shard);
         }
+        // A readable leader has applied all earlier terms, so this entry is its own.
+        let is_own_entry = replica.is_leader() && replica.term() == sender.term && replica.is_readable();
+        let may_track = is_own_entry && sender.unread.is_empty() && replica.level() >= level::SHARD_TICKETS;
         for news in delta.pairs {
-            sender.learn(news, turn.now());
+            sender.learn(news, may_track, turn.now());
         }
         for (entity, bytes) in delta.kept {
             sender.learn_kept(entity, bytes);
@@ -493,5 +498,5 @@ const GAUGE_PAIRS_MAX: usize = 100_000;
 const WAIT_PAIRS_MAX: usize = 2_000;
 /// A rate counted longer ago says nothing of now. Unit: ms.
 const RATE_STALE_MS: u64 = 10_000;
-/// Sessions end at their receivers this often, all at once: a ticket is good for as long as none of them does.
+/// Sessions end at their receivers this often, all at once: an entity ticket is good for as long as none of them does.
 const FINISH_EVERY: Span = Span::millis(250);

@@ -1,4 +1,5 @@
 //! How a sending entity stands with one receiver, as the leader of its shard knows it.
+use super::tickets::Bound;
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Content;
 use isx_state::entity::messages::message::{Partner, read_filed};
@@ -19,6 +20,7 @@ pub(super) struct Standing {
     /// The receiver has applied all up to this number; the rows may not say so yet.
     pub(super) done: u64,
     pub(super) ticket: Option<u64>,
+    pub(super) bound: Bound,
     pub(super) stage: Stage,
     /// When the sender looks at it again.
     pub(super) alarm: Option<Time>,
@@ -61,12 +63,17 @@ impl Standing {
     pub(super) fn learn(&mut self, partner: Partner, again: bool, now: Time) {
         if partner.session != self.partner.session {
             self.ticket = None;
+            self.bound.note_new_session();
             self.done = 0;
             self.attempts = 0;
             if matches!(self.stage, Stage::Sent(_) | Stage::Confirming) {
                 // What is under way speaks of the session before.
                 self.stage = Stage::Resting;
             }
+        }
+        if partner.closing && !self.partner.closing && matches!(self.stage, Stage::Sent(_)) {
+            // A ticket in answer to an earlier parcel must not be taken for the bound.
+            self.stage = Stage::Resting;
         }
         let done_before = self.done;
         self.done = self.done.max(partner.acked);
@@ -89,10 +96,15 @@ impl Standing {
     }
 
     /// What the next parcel brings; `None` if there is nothing.
-    pub(super) fn content(&self, pair: &Pair, state: &dyn State) -> Result<Option<Content>, StateError> {
+    pub(super) fn content(
+        &mut self,
+        pair: &Pair,
+        cached_ticket: impl FnOnce() -> Option<u64>,
+        state: &dyn State,
+    ) -> Result<Option<Content>, StateError> {
         let partner = &self.partner;
         if partner.closing {
-            return Ok(Some(Content::Finish));
+            return Ok(Some(self.bound.closing()));
         }
         let first = self.done.max(partner.acked) + 1;
         if first >= partner.next {
@@ -102,7 +114,14 @@ impl Standing {
         // Before the first message of a session the receiver is asked whether it knows the session.
         // Ticket 0 needs no question, because a receiver that has never closed a session cannot have forgotten this one. Most
         // index entries that get a put are new.
-        let ticket = self.ticket.or((first == 1 && is_for_index(pair)).then_some(0));
+        let ticket = match first {
+            1 if is_for_index(pair) => self.ticket.or(Some(0)),
+            1 => self.ticket.max(cached_ticket()),
+            _ => None,
+        };
+        if let Some(ticket) = ticket {
+            self.bound.note_sent(ticket);
+        }
         let knocks = first == 1 && ticket.is_none();
         if !knocks {
             let mut bytes = 0;

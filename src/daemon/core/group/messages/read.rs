@@ -65,7 +65,7 @@ impl Sender {
                     letter: None,
                     again: false,
                 };
-                self.learn(news, now);
+                self.learn(news, false, now);
             }
             for (entity, value) in tallies {
                 let tally: Tally = codec::decode(&value)

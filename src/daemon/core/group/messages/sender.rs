@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::batch::{Batches, Origin};
 use super::pair::{Pair, Stage, Standing, is_for_index};
+use super::tickets::{Bound, TicketCache, Unconfirmed};
 use super::timers::Timers;
 use crate::replica::{Read, Replica};
 use crate::turn::Turn;
@@ -38,11 +39,12 @@ pub(super) struct Sender {
     kept_bytes: u64,
     /// To be proposed with the next entry.
     acknowledgements: Vec<Acknowledgement>,
-    /// Tickets that may be used as soon as this node is known to have led after they came: pair, session, ticket.
-    tickets: Vec<(Pair, u64, u64)>,
+    /// Tickets that may be used as soon as this node is known to have led after they came.
+    tickets: Vec<Unconfirmed>,
     /// The same, for which a majority is being asked.
-    confirming: Vec<(Pair, u64, u64)>,
+    confirming: Vec<Unconfirmed>,
     asked: bool,
+    cached_tickets: TicketCache,
     pub(super) timers: Timers,
     /// Reading the rows has met an inbox.
     pub(super) has_met_inbox: bool,
@@ -65,6 +67,7 @@ impl Sender {
             tickets: Vec::new(),
             confirming: Vec::new(),
             asked: false,
+            cached_tickets: TicketCache::default(),
             timers: Timers::default(),
             has_met_inbox: false,
         }
@@ -119,8 +122,8 @@ impl Sender {
         self.kept_bytes = self.kept_bytes + bytes - before.unwrap_or(0);
     }
 
-    /// A pair's row is now like this.
-    pub(super) fn learn(&mut self, news: PairNews, now: Time) {
+    /// A pair's row is now like this. `may_track`: a pair that is not listed yet was made by this leader, and can close with a bound.
+    pub(super) fn learn(&mut self, news: PairNews, may_track: bool, now: Time) {
         let pair = (news.from, news.to);
         let Some(partner) = news.partner else {
             if let Some(standing) = self.pairs.remove(&pair) {
@@ -129,12 +132,20 @@ impl Sender {
                     self.alarms.remove(&(alarm, pair));
                 }
             }
+            if self.pairs.is_empty() {
+                self.cached_tickets = TicketCache::default();
+            }
             return;
         };
-        let standing = self
-            .pairs
-            .entry(pair.clone())
-            .or_insert_with(|| Standing::new(partner.session));
+        let bound = if may_track && !is_for_index(&pair) {
+            Bound::Tracked(0)
+        } else {
+            Bound::Unknown
+        };
+        let standing = self.pairs.entry(pair.clone()).or_insert_with(|| Standing {
+            bound,
+            ..Standing::new(partner.session)
+        });
         self.outstanding = self.outstanding + partner.outstanding() - standing.partner.outstanding();
         standing.learn(partner, news.again, now);
         self.consider(pair, now);
@@ -180,7 +191,7 @@ impl Sender {
             self.alarms.len()
         );
         for (pair, standing) in &self.pairs {
-            let is_confirmed = |(of, ..): &(Pair, u64, u64)| of == pair;
+            let is_confirmed = |waiting: &Unconfirmed| waiting.pair == *pair;
             let is_seen_to = match standing.stage {
                 Stage::Resting => standing
                     .alarm
@@ -320,7 +331,7 @@ impl Sender {
         if self.tickets.is_empty() || self.asked {
             return false;
         }
-        let tickets = std::mem::take(&mut self.tickets);
+        self.confirming = std::mem::take(&mut self.tickets);
         let waiting = Waiting {
             waiter: Waiter::Dispatch {
                 shard: replica.shard.id,
@@ -339,11 +350,8 @@ impl Sender {
                 by: String::new(),
             },
         ) {
-            Some(_) => self.confirmed(tickets),
-            None => {
-                self.confirming = tickets;
-                self.asked = true;
-            }
+            Some(_) => self.leadership_confirmed(replica.may_confirm_tickets(), now),
+            None => self.asked = true,
         }
         self.asked
     }
@@ -353,23 +361,34 @@ impl Sender {
         self.asked = false;
         let tickets = std::mem::take(&mut self.confirming);
         if is_sure {
-            return self.confirmed(tickets);
+            return self.confirmed(tickets, now);
         }
-        for (pair, _, _) in tickets {
+        for Unconfirmed { pair, .. } in tickets {
             self.put_off(pair, now);
         }
     }
 
     /// This node has led the shard at some time after these tickets came.
-    fn confirmed(&mut self, tickets: Vec<(Pair, u64, u64)>) {
-        for (pair, session, closed) in tickets {
+    fn confirmed(&mut self, tickets: Vec<Unconfirmed>, now: Time) {
+        for Unconfirmed {
+            pair,
+            session,
+            ticket,
+            range,
+        } in tickets
+        {
+            if let Some(range) = range {
+                // The first session that uses a ticket invalidates it when it closes.
+                self.cached_tickets
+                    .insert(*range, ticket, now, Span(self.close_after.0 / 2));
+            }
             let Some(standing) = self.pairs.get_mut(&pair) else {
                 continue;
             };
             if standing.stage != Stage::Confirming || standing.partner.session != session {
                 continue;
             }
-            standing.ticket = Some(closed);
+            standing.ticket = Some(ticket);
             standing.stage = Stage::Ready;
             self.ready.push_back(pair);
         }
@@ -427,7 +446,7 @@ impl Sender {
                 batches.wait(place.0, shard, pair);
                 continue;
             }
-            let Some(content) = standing.content(&pair, state)? else {
+            let Some(content) = standing.content(&pair, || self.cached_tickets.get(&pair.1, now), state)? else {
                 // There is nothing to do any more.
                 standing.stage = Stage::Resting;
                 self.consider(pair, now);
@@ -471,10 +490,30 @@ impl Sender {
                 }
                 self.consider(pair, now);
             }
-            Receipt::Ticket { closed } if standing.done == 0 && !standing.partner.closing => {
+            Receipt::Ticket { closed: bound } if standing.partner.closing && standing.bound == Bound::Unknown => {
+                standing.bound = Bound::Reported(bound);
+                standing.attempts = 0;
+                // Other senders still use the tickets that closing invalidates.
+                if let Some(alarm) = standing.alarm.take() {
+                    self.alarms.remove(&(alarm, pair.clone()));
+                }
+                self.set_alarm(pair, now + self.close_after);
+            }
+            Receipt::Ticket { closed: ticket } | Receipt::ShardTicket { ticket, .. }
+                if standing.done == 0 && !standing.partner.closing =>
+            {
                 standing.ticket = None;
                 standing.stage = Stage::Confirming;
-                self.tickets.push((pair, session, closed));
+                let range = match receipt {
+                    Receipt::ShardTicket { range, .. } => Some(range),
+                    _ => None,
+                };
+                self.tickets.push(Unconfirmed {
+                    pair,
+                    session,
+                    ticket,
+                    range,
+                });
             }
             Receipt::Closed if standing.partner.closing => {
                 self.acknowledge(&pair, session, Known::Forgotten);

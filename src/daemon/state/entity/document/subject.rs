@@ -5,6 +5,7 @@ use super::head::Head;
 use super::packing::decode_head;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::Draft;
+use crate::entity::write::effects::Rules;
 use crate::rows::{State, StateError};
 use isx_protocol::key::{Position, RowKind, row_key};
 use isx_protocol::reclaim::{Floors, Residue};
@@ -17,11 +18,20 @@ pub(crate) struct Subject {
     size_before: i64,
     residue_before: Residue,
     pub floors: Floors,
+    /// See [`Rules::session_base`].
+    pub session_base: u64,
     changed: bool,
 }
 
 impl Subject {
-    pub fn load(position: Position, floors: Floors, state: &dyn State) -> Result<Self, StateError> {
+    pub fn load(position: Position, rules: &dyn Rules, state: &dyn State) -> Result<Self, StateError> {
+        let mut subject = Self::load_to_read(position, rules.floors(), state)?;
+        subject.session_base = rules.session_base();
+        Ok(subject)
+    }
+
+    /// The result must open no session.
+    pub fn load_to_read(position: Position, floors: Floors, state: &dyn State) -> Result<Self, StateError> {
         let row = row_key(&position, RowKind::Head, &[]);
         let value = state.get(&row)?;
         let head = match &value {
@@ -36,6 +46,7 @@ impl Subject {
             existed: head.exists,
             residue_before: value.map(|value| residue(&head, &row, &value)).unwrap_or_default(),
             floors,
+            session_base: 0,
             size_before: size(&head, &position),
             position,
             head,

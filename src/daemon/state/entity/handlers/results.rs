@@ -53,7 +53,7 @@ pub fn apply(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<ResultsReceipt, StateError> {
-    let mut subject = Subject::load(entity, rules.floors(), state)?;
+    let mut subject = Subject::load(entity, rules, state)?;
     let mut inbox = Inbox::load(&subject.position, state)?;
     // The log is being applied again over newer rows.
     if inbox.header.place.max(subject.head.changed_at) > context.change_at {

@@ -27,7 +27,7 @@ pub(super) const SEARCH_MAX: u64 = 1_000;
 pub fn task(entity: &Position, pull: &Pull, rules: &dyn Rules, state: &dyn State) -> Result<Option<Task>, StateError> {
     let (inbox, current) = (
         Inbox::load(entity, state)?,
-        Subject::load(entity.clone(), rules.floors(), state)?.head,
+        Subject::load(entity.clone(), rules, state)?.head,
     );
     let (service, key) = entity.parts();
     let (mut messages, mut bytes, mut timeout_ms, mut is_stateless) = (Vec::<InboxMessage>::new(), 0, 0, false);
@@ -99,7 +99,7 @@ pub fn call(entity: &Position, request: RequestId, now_ms: u64, state: &dyn Stat
         return Ok(CallState::Queued);
     }
     call_state(
-        &Subject::load(entity.clone(), Default::default(), state)?,
+        &Subject::load_to_read(entity.clone(), Default::default(), state)?,
         request,
         now_ms,
         state,

@@ -102,7 +102,7 @@ fn act(step: u64, choice: u8, key: &str, rules: &Newest, rows: &mut Rows, delta:
             return drop(inbox::deliver(&parcel, CONTEXT, rules, rows, delta).unwrap());
         }
         _ => {
-            let mut subject = Subject::load(parent, Default::default(), rows).unwrap();
+            let mut subject = Subject::load(parent, &crate::entity::write::effects::NoRules, rows).unwrap();
             broadcast::advance(&mut subject, level::NEWEST, CONTEXT, rows, delta).unwrap();
             return subject.store(rows, delta);
         }
@@ -173,7 +173,12 @@ fn sends_a_page(level: u32, count: u64, bytes: usize) -> bool {
     act(1, 4, "1", &rules, rows, delta);
     (2..10).for_each(|step| act(step, 9, &step.to_string(), &rules, rows, delta));
     act(10, 0, "", &rules, rows, delta);
-    let mut parent = Subject::load(Position::new("parent", "p"), Default::default(), rows).unwrap();
+    let mut parent = Subject::load(
+        Position::new("parent", "p"),
+        &crate::entity::write::effects::NoRules,
+        rows,
+    )
+    .unwrap();
     let message = Parked {
         code: Code::NotAccepted,
         reason: String::new(),

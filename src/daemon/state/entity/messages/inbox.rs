@@ -6,6 +6,7 @@ use super::broadcast;
 use super::message::*;
 use super::outbox;
 use super::refusals;
+use super::tickets::{Tickets, screen};
 use crate::entity::document::subject::Subject;
 use crate::entity::handlers::arrival::{self, Arrival};
 use crate::entity::pools::settlement;
@@ -17,6 +18,7 @@ use crate::entity::write::draft::{Draft, Lasts, Stop, outcome, refuse};
 use crate::entity::write::effects::Rules;
 use crate::knobs;
 use crate::rows::{State, StateError};
+use crate::shard::ShardState;
 use isx_protocol::activity::{Body, REASON_BYTES_MAX, Rejection, Returned};
 use isx_protocol::change::How;
 use isx_protocol::codec;
@@ -48,17 +50,29 @@ pub struct Delivered {
 /// The receipt of a parcel that can't change anything, from the rows as they are: for a leader, who need not trouble the
 /// log with it.
 pub fn inspect(parcel: &Parcel, state: &dyn State) -> Result<Option<Receipt>, StateError> {
-    inspect_above(parcel, Floors::default(), state)
+    inspect_with(parcel, Floors::default(), Tickets::Entity, state)
 }
 
-/// The same in a shard that may have reclaimed entities.
-pub fn inspect_above(parcel: &Parcel, floors: Floors, state: &dyn State) -> Result<Option<Receipt>, StateError> {
-    judge(
+/// The same by the floors and tickets of a shard.
+pub fn inspect_in(parcel: &Parcel, shard: &ShardState, state: &dyn State) -> Result<Option<Receipt>, StateError> {
+    inspect_with(
         parcel,
-        read_row(&source_row(&parcel.to, &parcel.from), state)?,
-        floors,
+        shard.floors(),
+        Tickets::new(shard.ticket_floor(), shard.history),
         state,
     )
+}
+
+fn inspect_with(
+    parcel: &Parcel,
+    floors: Floors,
+    tickets: Tickets,
+    state: &dyn State,
+) -> Result<Option<Receipt>, StateError> {
+    let mark = read_row(&source_row(&parcel.to, &parcel.from), state)?;
+    screen(parcel, mark, tickets, || {
+        Ok(Subject::load_to_read(parcel.to.clone(), floors, state)?.head.closed)
+    })
 }
 
 /// Whether a parcel has to wait while the disk is full. Cascades and their index updates do not, because they free space.
@@ -90,28 +104,6 @@ pub fn adds_work(parcel: &Parcel) -> bool {
     letters.any(is_new_work)
 }
 
-fn judge(
-    parcel: &Parcel,
-    source: Option<Source>,
-    floors: Floors,
-    state: &dyn State,
-) -> Result<Option<Receipt>, StateError> {
-    match (&parcel.content, source) {
-        (Content::Finish, Some(source)) if source.session <= parcel.session => Ok(None),
-        (Content::Finish, _) => Ok(Some(Receipt::Closed)),
-        (Content::Letters { .. }, Some(source)) if source.session > parcel.session => Ok(Some(Receipt::Old)),
-        (Content::Letters { first, letters, .. }, Some(source)) if source.session == parcel.session => {
-            let brings_next = *first <= source.last + 1 && first + letters.len() as u64 > source.last + 1;
-            Ok((!brings_next).then_some(Receipt::Applied { last: source.last }))
-        }
-        (Content::Letters { ticket, first, letters }, _) => {
-            let closed = Subject::load(parcel.to.clone(), floors, state)?.head.closed;
-            let opens = *ticket == Some(closed) && *first == 1 && !letters.is_empty();
-            Ok((!opens).then_some(Receipt::Ticket { closed }))
-        }
-    }
-}
-
 /// Applies a parcel.
 pub fn deliver(
     parcel: &Parcel,
@@ -128,17 +120,23 @@ pub fn deliver(
     };
     let row = source_row(&parcel.to, &parcel.from);
     let known: Option<Source> = read_row(&row, state)?;
-    if let Some(receipt) = judge(parcel, known, rules.floors(), state)? {
+    let tickets = Tickets::new(rules.ticket_floor(), context.change_at.saturating_sub(1));
+    let load = |state: &dyn State| Subject::load(parcel.to.clone(), rules, state);
+    let mut loaded = None;
+    if let Some(receipt) = screen(parcel, known, tickets, || Ok(loaded.insert(load(state)?).head.closed))? {
         return Ok(nothing(receipt));
     }
-    let mut subject = Subject::load(parcel.to.clone(), rules.floors(), state)?;
     let Content::Letters { first, letters, .. } = &parcel.content else {
-        subject.head_mut().closed += 1;
-        subject.store(state, delta);
+        if tickets == Tickets::Entity {
+            let mut subject = load(state)?;
+            subject.head_mut().closed += 1;
+            subject.store(state, delta);
+        }
         state.put(row, None);
         delta.residue.sources -= 1;
         return Ok(nothing(Receipt::Closed));
     };
+    let mut subject = loaded.map_or_else(|| load(state), Ok)?;
     let last = known
         .filter(|known| known.session == parcel.session)
         .map_or(0, |known| known.last);

@@ -5,6 +5,7 @@ pub mod message;
 pub mod outbox;
 pub mod pair;
 pub mod refusals;
+mod tickets;
 pub mod traces;
 
 #[cfg(test)]

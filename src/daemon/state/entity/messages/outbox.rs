@@ -641,8 +641,9 @@ fn open_session(subject: &mut Subject, row: &[u8], state: &dyn State) -> Result<
     if let Some(partner) = read_row::<Partner>(row, state)?.filter(|partner| !partner.closing) {
         return Ok(partner);
     }
+    let base = subject.session_base;
     let head = subject.head_mut();
-    head.sessions += 1;
+    head.sessions = head.sessions.max(base) + 1;
     Ok(Partner {
         session: head.sessions,
         next: 1,

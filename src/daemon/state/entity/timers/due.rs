@@ -28,7 +28,7 @@ pub fn fire(
     if set_for != Some(timer.due_ms) || timer.due_ms > context.shard_time_ms {
         return Ok(());
     }
-    let mut subject = Subject::load(timer.entity.clone(), rules.floors(), state)?;
+    let mut subject = Subject::load(timer.entity.clone(), rules, state)?;
     if timer.what == of_broadcast() {
         broadcast::advance(&mut subject, rules.level(), context, state, delta)?;
         subject.store(state, delta);

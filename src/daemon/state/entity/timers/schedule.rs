@@ -280,7 +280,7 @@ pub fn fire(
     if tick.is_some_and(|tick| tick.checksum != named.checksum()) {
         return Ok(());
     }
-    let mut subject = Subject::load(entity.clone(), rules.floors(), state)?;
+    let mut subject = Subject::load(entity.clone(), rules, state)?;
     if named.is_declared && !adopt_schema(&mut subject, &named, context, rules, state, delta)? {
         return Ok(());
     }

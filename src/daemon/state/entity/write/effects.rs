@@ -29,6 +29,16 @@ pub trait Rules {
         Floors::default()
     }
 
+    /// New sessions get higher numbers than this.
+    fn session_base(&self) -> u64 {
+        0
+    }
+
+    /// The lowest valid ticket, or `None` if the shard has entity tickets.
+    fn ticket_floor(&self) -> Option<u64> {
+        None
+    }
+
     /// The service's schema.
     fn schema(&self) -> Option<&Schema> {
         self.ruleset().map(|rules| &*rules.own.schema)

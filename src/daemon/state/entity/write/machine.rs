@@ -73,11 +73,7 @@ pub fn apply_pinning(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Result<Written, WireError>, StateError> {
-    let mut subject = Subject::load(
-        context.order.position(&write.service, &write.key),
-        rules.floors(),
-        state,
-    )?;
+    let mut subject = Subject::load(context.order.position(&write.service, &write.key), rules, state)?;
     let digest = digest(write);
     if let Some(known) = remembered(&subject.head, &subject.position, write.id, context, state)? {
         return answer_again(write, &known, digest, context, state);
@@ -194,7 +190,7 @@ pub fn respond(
         }
         other => return Ok(other.map_or_else(Response::Error, Response::Written)),
     };
-    let Subject { position, head, .. } = Subject::load(
+    let Subject { position, head, .. } = Subject::load_to_read(
         context.order.position(&write.service, &write.key),
         Default::default(),
         state,
