@@ -112,6 +112,8 @@ kinds! {
     Lanes: 6, 25;
     /// The same with a light load that is scattered over the lanes at once, and with frequent faults of whole hosts.
     FilledLanes: 6, 11;
+    /// Another kind in which sessions close quickly, and many parcels arrive again after that.
+    LateParcels: 9, 10;
 }
 
 impl Kind {
@@ -119,6 +121,7 @@ impl Kind {
     pub fn run(self, usual: Options) -> Options {
         let seed = usual.seed;
         match self {
+            Kind::LateParcels => with_late_parcels(usual),
             Kind::Visits => Options { visits: true, ..usual },
             Kind::Loss => Options {
                 nodes: 4 + (seed % 2) as usize,
@@ -377,6 +380,29 @@ impl Kind {
                 ..usual
             },
         }
+    }
+}
+
+fn with_late_parcels(usual: Options) -> Options {
+    let kinds = [
+        Kind::Years,
+        Kind::Reclaiming,
+        Kind::Upgrade,
+        Kind::Backups,
+        Kind::OtherBackups,
+        Kind::Forsaken,
+    ];
+    // The kinds vary by the remainders of the seed, so the choice must not.
+    let run = kinds[fastrand::Rng::with_seed(usual.seed).usize(..kinds.len())].run(usual);
+    let plan = Plan {
+        late_copies: 300,
+        late_max: Span::secs(5),
+        close_sessions_after: Span::millis(200),
+        ..run.faults()
+    };
+    Options {
+        plan: Some(plan),
+        ..run
     }
 }
 

@@ -94,6 +94,28 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
                 ("lanes that have left", sum(|run| run.lanes[1] as u64), runs / 5),
             ]
         }
+        Kind::LateParcels => vec![
+            ("messages", sum(|run| run.messages), 20 * runs),
+            ("ended reservations", sum(|run| run.tentative.iter().sum()), runs),
+            (
+                "years",
+                sum(|run| run.leapt.as_millis() / (365 * 86_400_000)),
+                runs / 20,
+            ),
+            ("moves", sum(|run| run.operations[0] as u64), runs / 10),
+            ("merges", merges, runs / 10),
+            ("backups", sum(|run| run.backups[0]), runs / 10),
+            (
+                "runs that reclaim",
+                sum(|run| run.marks.contains_key(&Mark::EntityReclaimed).into()),
+                runs / 20,
+            ),
+            (
+                "runs that finalize under changes",
+                sum(|run| (!run.while_finalizing.is_empty()).into()),
+                runs / 50,
+            ),
+        ],
         Kind::Hashed => vec![("merges", merges, 0)],
         Kind::Stragglers => {
             let complete = sum(|run| {
@@ -195,6 +217,14 @@ in_parts!(hosts_with_lanes_outlive_faults: part_1 part_2 part_3 part_4 part_5 pa
 fn hosts_with_lanes_outlive_faults(part: Part) {
     let reports = run_part(part, Kind::FilledLanes, 2_000);
     let counts = counts(Kind::FilledLanes, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+in_parts!(late_parcels_apply_once: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn late_parcels_apply_once(part: Part) {
+    let reports = run_part(part, Kind::LateParcels, 2_000);
+    let counts = counts(Kind::LateParcels, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }
