@@ -314,8 +314,9 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Load> {
             Command::Deliver(parcels) => rows.extend(parcels.iter().flat_map(|parcel| {
                 let needs_head = !matches!(parcel.content, Content::Close { .. });
                 let head = needs_head.then(|| Load::Entity(parcel.to.clone()));
+                let needs_mark = !matches!(parcel.content, Content::Update { .. });
                 head.into_iter()
-                    .chain([Load::Row(source_row(&parcel.to, &parcel.from))])
+                    .chain(needs_mark.then(|| Load::Row(source_row(&parcel.to, &parcel.from))))
             })),
             Command::Acknowledge(all) => {
                 rows.extend(all.iter().map(|known| Load::Row(partner_row(&known.from, &known.to))))

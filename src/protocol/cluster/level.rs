@@ -104,6 +104,8 @@ pub const BATCHED_CUTS: u32 = 3;
 pub const SHARD_TICKETS: u32 = 3;
 /// A service that is created again or restored repeats no session number of its predecessor.
 pub const SESSION_GENERATIONS: u32 = 3;
+/// An index entry takes updates without a session, and the higher version wins.
+pub const INDEX_UPDATES: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::key::{KeyRange, Position};
 use crate::shard_map::RouteHint;
+use crate::trace::TraceParent;
 
 /// What one entity has for another, as far as it fits a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,26 @@ pub enum Content {
         /// No ticket of the sessions that the mark covers is higher.
         bound: u64,
     },
+    /// The latest state of an index entry. It needs no ticket, and leaves no mark.
+    #[doc(hidden)]
+    Update {
+        /// It comes back in [`Receipt::Applied`].
+        number: u64,
+        update: Box<IndexUpdate>,
+    },
+}
+
+/// What an index entry is to hold.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IndexUpdate {
+    /// The update takes effect only if the entry's version is lower.
+    pub version: u64,
+    /// When it was recorded. Unit: ms since 1970.
+    pub wall_ms: u64,
+    pub trace: Option<TraceParent>,
+    /// `None` deletes the entry.
+    pub document: Option<Bytes>,
 }
 
 impl Content {
@@ -79,6 +100,11 @@ pub enum Receipt {
         /// The entities for which it may be used.
         range: Box<KeyRange>,
     },
+    /// An index entry holds something else than its update, whose version is too low to replace it.
+    Superseded {
+        /// The version to exceed.
+        version: u64,
+    },
 }
 
 impl Parcel {
@@ -88,6 +114,7 @@ impl Parcel {
             Content::Letters { letters, .. } => letters.iter().map(|letter| letter.len() + 4).sum(),
             Content::Finish => 0,
             Content::Close { .. } => 10,
+            Content::Update { update, .. } => 72 + update.document.as_ref().map_or(0, Bytes::len),
         };
         self.from.0.len() + self.to.0.len() + 24 + letters
     }

@@ -14,6 +14,7 @@ use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Response;
 use isx_state::command::Command;
 use isx_state::entity::messages::inbox::{adds_data, adds_work};
+use isx_state::entity::messages::index_updates::is_entry;
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
 
@@ -58,8 +59,25 @@ impl ShardGroup {
             (pair, place)
         });
         let mut placed = Vec::from_iter(placed);
+        placed.retain(|(pair, place)| {
+            let is_gone = place.is_none() && self.is_dropped_index(shard, &pair.1);
+            if is_gone {
+                self.messages.abandon(shard, pair, self.clock.now);
+            }
+            !is_gone
+        });
         self.look_up_receivers(shard, &mut placed);
         self.messages.send(shard, placed, state, &mut turn!(self, effects))
+    }
+
+    /// An index can be dropped while the answer to its last update is lost. A map that has the shard's schema has its indexes too.
+    fn is_dropped_index(&self, shard: ShardId, receiver: &Position) -> bool {
+        let (map, index) = (&self.cluster.map, receiver.parts().0);
+        let is_current = |replica: &Replica| map.schema_revision() >= replica.schema.revision;
+        is_entry(receiver)
+            && map.dropped.contains_key(index)
+            && !map.services.contains_key(index)
+            && self.shards.replicas.get(&shard).is_some_and(is_current)
     }
 
     /// A batch for entities of a shard that this node is believed to lead.

@@ -2,11 +2,12 @@
 use bytes::Bytes;
 
 use isx_protocol::codec::encode;
+use isx_protocol::error::Code;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::{generation, level};
 
 use super::json;
-use super::record::Record;
+use super::record::{Data, Record};
 use crate::entity::document::subject::residue;
 use crate::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
 use crate::entity::write::machine::decode_current;
@@ -35,7 +36,11 @@ pub fn rows(
     );
     let row = |line| {
         place = place.saturating_add(1);
-        Ok(Record::parse(line, range)?.into_row(range, place, revision_offset))
+        let record = Record::parse(line, range)?;
+        if matches!(record.data, Data::IndexUpdate { .. }) && shard.level() < level::INDEX_UPDATES {
+            return Err(level::refusal(Code::BadRequest, "this backup", level::INDEX_UPDATES).text);
+        }
+        Ok(record.into_row(range, place, revision_offset))
     };
     json::lines(records).map(row).collect()
 }

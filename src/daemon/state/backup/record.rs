@@ -22,6 +22,7 @@ use super::json;
 use crate::entity::document::head::{Expiry, Head, Remembered, SchemaMark};
 use crate::entity::handlers::{self as queue, Backlog, Header, Queued};
 use crate::entity::messages::broadcast::{self, Broadcast};
+use crate::entity::messages::index_updates::{self, PairRow, Pending};
 use crate::entity::messages::message::{self, Filed, Parked, Partner, Source};
 use crate::entity::messages::refusals::Archive;
 use crate::entity::pools::tentative;
@@ -169,6 +170,12 @@ pub enum Data {
         id: RequestId,
         number: u64,
     },
+    /// Only a cluster at feature level 3 has these, and can restore them.
+    IndexUpdate {
+        to: Position,
+        state: Partner,
+        pending: Pending,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -280,6 +287,9 @@ impl Record {
                 entity.history.len().max(entity.requests.len()) <= most
             }
             Data::Sending { state, .. } => state.acked < state.next,
+            Data::IndexUpdate { to, state, .. } => {
+                state.acked < state.next.saturating_sub(1) && !state.closing && index_updates::is_entry(to)
+            }
             Data::Inbox(header) => header.first <= header.next && header.next.max(header.set_aside) < 1 << 62,
             // Higher first bytes mark traces and shared bodies.
             Data::Message { depth, .. } => *depth < 0x80,
@@ -333,6 +343,14 @@ impl Record {
             Data::RequestMessages { bucket, id, messages } => (request_row(bucket, id, b"\x01"), encode(&messages)),
             Data::RequestDocument { bucket, id, document } => (request_row(bucket, id, b"\x01d"), document),
             Data::Sending { to, state } => (message::partner_row(at, &to), encode(&state)),
+            Data::IndexUpdate {
+                to,
+                state: partner,
+                pending,
+            } => {
+                let pending = Some(pending);
+                (message::partner_row(at, &to), PairRow { partner, pending }.encode())
+            }
             Data::Receiving { from, state } => (message::source_row(at, &from), encode(&state)),
             Data::Message {
                 to,

@@ -10,6 +10,7 @@ use isx_protocol::key::{Position, split_partner_rest};
 use super::record::{Data, MessageBody};
 use crate::entity::handlers::{self as queue, Header};
 use crate::entity::messages::broadcast;
+use crate::entity::messages::index_updates::PairRow;
 use crate::entity::messages::message;
 use crate::entity::timers::schedule;
 use crate::entity::timers::timer;
@@ -156,7 +157,17 @@ pub(crate) fn receiving(rest: &Bytes, value: &Bytes) -> Option<Data> {
 }
 
 pub(crate) fn sending(rest: &Bytes, value: &Bytes) -> Option<Data> {
-    partner(rest, value).map(|(to, _, state)| Data::Sending { to, state })
+    let (
+        (to, _),
+        PairRow {
+            partner: state,
+            pending,
+        },
+    ) = split_partner_rest(rest).zip(PairRow::decode(value).ok())?;
+    Some(match pending {
+        Some(pending) => Data::IndexUpdate { to, state, pending },
+        None => Data::Sending { to, state },
+    })
 }
 
 pub(crate) fn shared_body(rest: &Bytes, value: &Bytes) -> Option<Data> {

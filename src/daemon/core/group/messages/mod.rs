@@ -326,6 +326,13 @@ impl Messages {
         standing.is_some_and(|standing| standing.attempts > 0)
     }
 
+    /// See [`Sender::abandon`].
+    pub(crate) fn abandon(&mut self, shard: ShardId, pair: &Pair, now: Time) {
+        if let Some(sender) = self.senders.get_mut(&shard) {
+            sender.abandon(pair, now);
+        }
+    }
+
     /// See [`Sender::wait_for_route`].
     pub(crate) fn wait_for_route(&mut self, shard: ShardId, pair: &Pair, now: Time) -> bool {
         let sender = self.senders.get_mut(&shard);

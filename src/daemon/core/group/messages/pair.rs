@@ -2,6 +2,7 @@
 use super::tickets::Bound;
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Content;
+use isx_state::entity::messages::index_updates::{self, is_entry};
 use isx_state::entity::messages::message::{Partner, read_filed};
 use isx_state::rows::{State, StateError};
 use isx_state::time::Time;
@@ -10,7 +11,7 @@ use isx_state::time::Time;
 pub(crate) type Pair = (Position, Position);
 
 pub(super) fn is_for_index((_, to): &Pair) -> bool {
-    isx_protocol::schema::index::parts(to.parts().0).is_some()
+    is_entry(to)
 }
 
 /// How one pair stands.
@@ -21,6 +22,8 @@ pub(super) struct Standing {
     pub(super) done: u64,
     pub(super) ticket: Option<u64>,
     pub(super) bound: Bound,
+    /// It has sent an update of an index entry, so it has no session to close.
+    pub(super) is_update: bool,
     pub(super) stage: Stage,
     /// When the sender looks at it again.
     pub(super) alarm: Option<Time>,
@@ -109,6 +112,13 @@ impl Standing {
         let first = self.done.max(partner.acked) + 1;
         if first >= partner.next {
             return Ok(None);
+        }
+        if is_for_index(pair)
+            && let Some(pending) = index_updates::pending(&pair.0, &pair.1, first, state)?
+        {
+            self.is_update = true;
+            let (number, update) = (partner.next - 1, Box::new(pending.update));
+            return Ok(Some(Content::Update { number, update }));
         }
         let mut letters = Vec::new();
         // Before the first message of a session the receiver is asked whether it knows the session.

@@ -5,6 +5,7 @@ use super::sender::Sender;
 use crate::replica::Replica;
 use isx_protocol::codec;
 use isx_protocol::key::{RowKind, split_partner_rest, split_row_key, work_start};
+use isx_state::entity::messages::index_updates::PairRow;
 use isx_state::entity::messages::message::{PairNews, Tally};
 use isx_state::entity::timers::timer::TimerNews;
 use isx_state::rows::{State, StateError};
@@ -56,12 +57,10 @@ impl Sender {
                 ControlFlow::Continue(())
             })?;
             for (from, to, value) in found {
-                let partner =
-                    codec::decode(&value).map_err(|error| StateError::Malformed(format!("{from} to {to}: {error}")))?;
                 let news = PairNews {
                     from,
                     to,
-                    partner: Some(partner),
+                    partner: Some(PairRow::decode(&value)?.partner),
                     letter: None,
                     again: false,
                 };

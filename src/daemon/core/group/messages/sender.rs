@@ -402,6 +402,17 @@ impl Sender {
         self.ready.drain(..count).collect()
     }
 
+    /// Ends a ready pair whose index no longer exists, as if the entry had answered.
+    pub(super) fn abandon(&mut self, pair: &Pair, now: Time) {
+        if let Some(Standing { partner, .. }) = self.pairs.get(pair) {
+            let (session, last) = (partner.session, partner.next - 1);
+            for known in [Known::Applied(last), Known::Idle, Known::Forgotten] {
+                self.acknowledge(pair, session, known);
+            }
+            self.put_off(pair.clone(), now);
+        }
+    }
+
     /// Pauses a ready pair briefly while its route is looked up: a cached route may not outlast a long backoff. Returns false if this
     /// attempt has waited long enough.
     pub(super) fn wait_for_route(&mut self, pair: &Pair, now: Time) -> bool {
@@ -482,7 +493,7 @@ impl Sender {
                 if last > standing.partner.acked {
                     standing.done = standing.done.max(last);
                     // An index entry rarely gets a second message soon, so its session ends while its rows are still in memory.
-                    let is_done = last == 1 && !standing.has_more() && is_for_index(&pair);
+                    let is_done = last == 1 && !standing.has_more() && !standing.is_update && is_for_index(&pair);
                     self.acknowledge(&pair, session, Known::Applied(last));
                     if is_done {
                         self.acknowledge(&pair, session, Known::Idle);
@@ -518,6 +529,10 @@ impl Sender {
             Receipt::Closed if standing.partner.closing => {
                 self.acknowledge(&pair, session, Known::Forgotten);
                 // Should the entry get lost, it is asked again.
+                self.put_off(pair, now);
+            }
+            Receipt::Superseded { version } => {
+                self.acknowledge(&pair, session, Known::Superseded(version));
                 self.put_off(pair, now);
             }
             Receipt::Crowded => {

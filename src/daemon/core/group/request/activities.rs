@@ -16,6 +16,7 @@ use isx_protocol::outcome::{ALL_CHILDREN, BROADCAST_SESSION};
 use isx_protocol::request::{LIST_BYTES_MAX, Response};
 use isx_state::budget::Budgeted;
 use isx_state::entity::messages::broadcast;
+use isx_state::entity::messages::index_updates::PairRow;
 use isx_state::entity::messages::message::{
     Parked, Partner, Rejections, Source, Tally, parked_row, partner_row, read_letter, read_recorded, read_row,
     rejections_row, source_row, split_parked_rest, tally_row,
@@ -52,8 +53,12 @@ impl Reader<'_> {
                 .collect()),
             None => rows_about_others(kind, entity, limit + 1, after, state),
         };
+        // No tally counts the updates of index entries.
+        let mut updates = 0;
         for (other, value) in rows(RowKind::Partner, &|other| partner_row(entity, other))? {
-            others.entry(other).or_default().0 = Some(decoded(entity, &value)?);
+            let PairRow { partner, pending } = PairRow::decode(&value)?;
+            updates += pending.map_or(0, |_| partner.outstanding());
+            others.entry(other).or_default().0 = Some(partner);
         }
         for (other, value) in rows(RowKind::Source, &|other| source_row(entity, other))? {
             others.entry(other).or_default().1 = Some(decoded(entity, &value)?);
@@ -113,7 +118,7 @@ impl Reader<'_> {
             None => Vec::new(),
         };
         Ok(ActivityView {
-            outstanding: tally.outstanding,
+            outstanding: tally.outstanding + updates,
             sessions: head.sessions,
             closed: head.closed,
             pairs,
@@ -266,7 +271,7 @@ fn sending(
             if kind == RowKind::Partner as u8
                 && let Some((to, _)) = split_partner_rest(&rest)
             {
-                match decoded::<Partner>(&from, value) {
+                match PairRow::decode(value).map(|pair| pair.partner) {
                     Ok(partner) if wanted(&partner) => found.push((from.clone(), to.clone(), partner)),
                     Ok(_) => {}
                     Err(error) => {

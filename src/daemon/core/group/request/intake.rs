@@ -52,7 +52,16 @@ pub(crate) fn takes_no(
         Change::Inbox(write) => write.commits().any(|commit| commit.receivers().next().is_some()),
         other => matches!(other, Change::Send { .. }),
     };
-    if sends && (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX) {
+    // No entity's outbox limits the updates of index entries. An operator must still be able to unpark.
+    let may_update = || {
+        let has_indexes = replica
+            .rules
+            .iter()
+            .any(|rules| rules.own.schema.indexes().next().is_some());
+        let is_exempt = write.change.deletes() || matches!(write.change, Change::Activity { .. });
+        has_indexes && !is_exempt && replica.level() >= level::INDEX_UPDATES
+    };
+    if (outstanding >= OUTBOX_SHARD_MAX || kept >= OUTBOX_SHARD_BYTES_MAX) && (sends || may_update()) {
         let text = format!("{shard} has over {OUTBOX_SHARD_MAX} messages outstanding, or {kept} bytes of them");
         return Some(WireError::new(Code::ShardOutboxFull, text));
     }

@@ -16,6 +16,7 @@ use isx_protocol::schema::rebuild::{
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::text::RESUME_BYTES_MAX;
 use isx_protocol::{codec, level};
+use isx_state::entity::messages::index_updates::{self, PairRow};
 use isx_state::entity::messages::message::outbox_row;
 use isx_state::entity::schemas::derived;
 use isx_state::entity::schemas::schema::ChildRow;
@@ -123,6 +124,18 @@ impl Survey<'_> {
                     self.add(position.name(), other, TaskKind::Await(u64::from_be_bytes(*number)), 1);
                 }
             }
+            Pass::Settle | Pass::Deliver if is(RowKind::Partner) => {
+                if let Some((to, _)) = split_partner_rest(&rest)
+                    && let (service, Some(other)) = to.parts()
+                    && service == self.target
+                    && let PairRow {
+                        partner,
+                        pending: Some(_),
+                    } = PairRow::decode(value)?
+                {
+                    self.add(position.name(), other, TaskKind::Await(partner.next - 1), 1);
+                }
+            }
             Pass::Prune if is(RowKind::Head) && index::parts(self.target).is_some() => {
                 if let (true, Some(entity)) = (machine::decode_current(row, value)?.exists, index::entity_of(key)) {
                     self.add(Position::new(self.source, entity), key, TaskKind::Check, 1);
@@ -192,8 +205,10 @@ impl Survey<'_> {
         }
         Ok(match task.kind {
             TaskKind::Await(number) => {
-                let row = outbox_row(&entity, &Position::new(self.target, &task.other), number);
-                rows.get(&row)?.map(|_| task.kind)
+                let to = Position::new(self.target, &task.other);
+                let is_outstanding = rows.get(&outbox_row(&entity, &to, number))?.is_some()
+                    || index_updates::pending(&entity, &to, number, rows)?.is_some();
+                is_outstanding.then_some(task.kind)
             }
             TaskKind::Check => {
                 let document = machine::read(&entity, rows)?.unwrap_or_default().document;

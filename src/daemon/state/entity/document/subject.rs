@@ -3,6 +3,7 @@ use bytes::Bytes;
 
 use super::head::Head;
 use super::packing::decode_head;
+use crate::entity::messages::message::Partner;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::Draft;
 use crate::entity::write::effects::Rules;
@@ -19,7 +20,9 @@ pub(crate) struct Subject {
     residue_before: Residue,
     pub floors: Floors,
     /// See [`Rules::session_base`].
-    pub session_base: u64,
+    session_base: u64,
+    /// The shard's feature level.
+    pub level: u32,
     changed: bool,
 }
 
@@ -27,6 +30,7 @@ impl Subject {
     pub fn load(position: Position, rules: &dyn Rules, state: &dyn State) -> Result<Self, StateError> {
         let mut subject = Self::load_to_read(position, rules.floors(), state)?;
         subject.session_base = rules.session_base();
+        subject.level = rules.level();
         Ok(subject)
     }
 
@@ -47,6 +51,7 @@ impl Subject {
             residue_before: value.map(|value| residue(&head, &row, &value)).unwrap_or_default(),
             floors,
             session_base: 0,
+            level: isx_protocol::level::BASE,
             size_before: size(&head, &position),
             position,
             head,
@@ -67,6 +72,18 @@ impl Subject {
     pub(crate) fn head_mut(&mut self) -> &mut Head {
         self.changed = true;
         &mut self.head
+    }
+
+    /// A pair under a number that the entity has never used.
+    pub(crate) fn open_session(&mut self) -> Partner {
+        let base = self.session_base;
+        let head = self.head_mut();
+        head.sessions = head.sessions.max(base) + 1;
+        Partner {
+            session: head.sessions,
+            next: 1,
+            ..Partner::default()
+        }
     }
 
     /// Writes the head back.

@@ -13,7 +13,8 @@ use isx_protocol::schema::{Raw, Schema};
 
 use super::{Inbox, Kind, Queued, backlog_row, view};
 use crate::entity::document::subject::Subject;
-use crate::entity::messages::message::{Letter, Partner, partner_row, read_row};
+use crate::entity::messages::index_updates::PairRow;
+use crate::entity::messages::message::{Letter, partner_row};
 use crate::entity::pools::outcomes;
 use crate::entity::timers::timer;
 use crate::entity::write::context::{Context, Delta};
@@ -130,7 +131,7 @@ fn must_wait(
 /// Whether the entity has messages outstanding for the sender. If both then answered "later", neither could empty its outbox.
 fn is_waiting_for(entity: &Position, sender: Option<&Position>, state: &dyn State) -> Result<bool, StateError> {
     let Some(sender) = sender else { return Ok(false) };
-    Ok(read_row::<Partner>(&partner_row(entity, sender), state)?.is_some_and(|partner| partner.outstanding() > 0))
+    Ok(PairRow::read(&partner_row(entity, sender), state)?.is_some_and(|pair| pair.partner.outstanding() > 0))
 }
 
 fn check(handler: &Handler, data: &[u8], subject: &Subject, inbox: &Inbox) -> Result<(), WireError> {

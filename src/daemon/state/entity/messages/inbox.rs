@@ -3,6 +3,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::broadcast;
+use super::index_updates;
 use super::message::*;
 use super::outbox;
 use super::refusals;
@@ -47,6 +48,17 @@ pub struct Delivered {
     pub lags_ms: Vec<u64>,
 }
 
+impl Delivered {
+    pub(super) fn without_effect(receipt: Receipt) -> Self {
+        Self {
+            receipt,
+            applied: 0..0,
+            refused: Vec::new(),
+            lags_ms: Vec::new(),
+        }
+    }
+}
+
 /// The receipt of a parcel that can't change anything, from the rows as they are: for a leader, who need not trouble the
 /// log with it.
 pub fn inspect(parcel: &Parcel, state: &dyn State) -> Result<Option<Receipt>, StateError> {
@@ -69,6 +81,10 @@ fn inspect_with(
     tickets: Tickets,
     state: &dyn State,
 ) -> Result<Option<Receipt>, StateError> {
+    if let Content::Update { .. } = parcel.content {
+        // Only the log may answer: a deposed leader could find the same content in an outdated entry.
+        return Ok(None);
+    }
     let mark = read_row(&source_row(&parcel.to, &parcel.from), state)?;
     screen(parcel, mark, tickets, || {
         Ok(Subject::load_to_read(parcel.to.clone(), floors, state)?.head.closed)
@@ -78,7 +94,7 @@ fn inspect_with(
 /// Whether a parcel has to wait while the disk is full. Cascades and their index updates do not, because they free space.
 pub fn adds_data(parcel: &Parcel) -> bool {
     let Content::Letters { letters, .. } = &parcel.content else {
-        return false;
+        return puts_entry(parcel);
     };
     let mut bodies = letters
         .iter()
@@ -95,13 +111,17 @@ pub fn adds_data(parcel: &Parcel) -> bool {
 /// work that was admitted.
 pub fn adds_work(parcel: &Parcel) -> bool {
     let Content::Letters { letters, .. } = &parcel.content else {
-        return false;
+        return puts_entry(parcel);
     };
     let is_new_work = |letter: Letter| matches!(letter.body, Body::Put { .. } | Body::Merge { .. } | Body::Call { .. });
     let mut letters = letters
         .iter()
         .flat_map(|letter| codec::decode::<Letter>(split_trace(letter).1));
     letters.any(is_new_work)
+}
+
+fn puts_entry(parcel: &Parcel) -> bool {
+    matches!(&parcel.content, Content::Update { update, .. } if update.document.is_some())
 }
 
 /// Applies a parcel.
@@ -112,12 +132,10 @@ pub fn deliver(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Delivered, StateError> {
-    let nothing = |receipt| Delivered {
-        receipt,
-        applied: 0..0,
-        refused: Vec::new(),
-        lags_ms: Vec::new(),
-    };
+    if let Content::Update { number, update } = &parcel.content {
+        return index_updates::deliver(parcel, (*number, update), context, rules, state, delta);
+    }
+    let nothing = Delivered::without_effect;
     let row = source_row(&parcel.to, &parcel.from);
     let known: Option<Source> = read_row(&row, state)?;
     let tickets = Tickets::new(rules.ticket_floor(), context.change_at.saturating_sub(1));

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::index_updates;
 use crate::rows::{State, StateError};
 use isx_protocol::activity::{Body, Rejection};
 use isx_protocol::codec;
@@ -168,6 +169,8 @@ pub enum Known {
     /// Sets a receiver's mark. No node proposes it, but it is part of the log's format.
     #[doc(hidden)]
     Planted(u64),
+    /// An index entry takes only updates above this version.
+    Superseded(u64),
 }
 
 /// A pair's row at its sender has changed: for the leader's list of what is to be sent.
@@ -307,7 +310,8 @@ pub fn read_letter(
     state: &dyn State,
 ) -> Result<Option<Letter>, StateError> {
     let Some(filed) = read_filed(from, to, number, state)? else {
-        return Ok(None);
+        let pending = index_updates::pending(from, to, number, state)?;
+        return Ok(pending.map(|pending| index_updates::as_letter(&pending.update)));
     };
     let letter = codec::decode(split_trace(&filed.letter()).1);
     letter
@@ -323,7 +327,7 @@ pub fn read_recorded(
     state: &dyn State,
 ) -> Result<Option<u64>, StateError> {
     let Some(value) = state.get(&outbox_row(from, to, number))? else {
-        return Ok(None);
+        return Ok(index_updates::pending(from, to, number, state)?.map(|pending| pending.since_ms));
     };
     let head = shared_body(&value).map_or(value, |(_, head)| head);
     match postcard::take_from_bytes::<(u8, u64)>(split_trace(&head).1) {

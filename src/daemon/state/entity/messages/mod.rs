@@ -1,6 +1,7 @@
 //! Messages between entities: sessions, outboxes, receipts and refusals.
 pub mod broadcast;
 pub mod inbox;
+pub mod index_updates;
 pub mod message;
 pub mod outbox;
 pub mod pair;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::broadcast;
+use super::index_updates::{self, PairRow, takes_updates};
 use super::message::*;
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
@@ -51,7 +52,12 @@ pub(crate) fn check_bounds(draft: &Draft<'_>, level: u32, state: &dyn State) -> 
         let text = format!("{from} would send at the end of {MESSAGE_DEPTH_MAX} messages that caused one another");
         return refuse(Code::TooDeep, text);
     }
-    let tally = bounded_tally(from, level, state)?;
+    let has_messages = !draft.broadcasts.is_empty() || draft.sends.iter().any(|sent| !takes_updates(&sent.to, level));
+    let tally = match has_messages || draft.sends.is_empty() {
+        true => bounded_tally(from, level, state)?,
+        // Only the shard's bound limits updates of index entries.
+        false => Tally::default(),
+    };
     let (allowed, allowed_bytes) = match draft.depth {
         0 if !draft.is_handler => (OUTBOX_ENTITY_MAX, OUTBOX_ENTITY_BYTES_MAX),
         _ => (2 * OUTBOX_ENTITY_MAX, 2 * OUTBOX_ENTITY_BYTES_MAX),
@@ -169,12 +175,18 @@ impl Shared {
 /// Records messages.
 pub(crate) fn send(
     subject: &mut Subject,
-    sends: Vec<Outgoing>,
+    all: Vec<Outgoing>,
     depth: u8,
     context: Context,
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<Vec<Sent>, StateError> {
+    let mut sends = Vec::new();
+    for sent in all {
+        let is_update = takes_updates(&sent.to, subject.level)
+            && index_updates::record(subject, (&sent.to, &sent.body), context.wall_ms, state, delta)?;
+        sends.extend((!is_update).then_some(sent));
+    }
     if sends.is_empty() {
         return Ok(Vec::new());
     }
@@ -333,7 +345,7 @@ pub(crate) fn operate(
     draft.level = level;
     let from = draft.position;
     let row = partner_row(from, to);
-    let Some(mut partner) = read_row::<Partner>(&row, state)? else {
+    let Some(PairRow { mut partner, pending }) = PairRow::read(&row, state)? else {
         return refuse(Code::NoSuchMessage, format!("{from} has no session open with {to}"));
     };
     let wall_ms = draft.context.wall_ms;
@@ -360,6 +372,10 @@ pub(crate) fn operate(
         }
         ActivityAction::Park => partner.held = Some(Held { by, since_ms: wall_ms }),
         ActivityAction::Unpark => partner.held = None,
+        ActivityAction::Cancel { .. } | ActivityAction::Skip if pending.is_some() => {
+            let text = format!("the update of {to} cannot be cancelled: the index would stay wrong");
+            return refuse(Code::BadRequest, text);
+        }
         ActivityAction::Cancel { .. } | ActivityAction::Skip => {
             let first = partner.acked + 1;
             let number = match action {
@@ -388,11 +404,12 @@ pub(crate) fn operate(
             draft.rows.insert(tally_row(from), tally.row());
         }
     }
-    draft.rows.insert(row, Some(codec::encode(&partner)));
+    let pair = PairRow { partner, pending };
+    draft.rows.insert(row, Some(pair.encode()));
     draft.pairs.push(PairNews {
         from: from.clone(),
         to: to.clone(),
-        partner: Some(partner),
+        partner: Some(pair.partner),
         letter: None,
         again: true,
     });
@@ -559,10 +576,28 @@ pub fn acknowledge(known: &Acknowledgement, state: &mut dyn State, delta: &mut D
         return Ok(());
     }
     let row = partner_row(from, to);
-    let Some(mut partner) = read_row::<Partner>(&row, state)? else {
+    let Some(PairRow {
+        mut partner,
+        mut pending,
+    }) = PairRow::read(&row, state)?
+    else {
         return Ok(());
     };
     if partner.session != known.session {
+        return Ok(());
+    }
+    if let Some(update) = &mut pending {
+        if index_updates::acknowledge(&mut partner, update, known.what) {
+            let left = (partner.outstanding() > 0).then_some(PairRow { partner, pending });
+            state.put(row, left.as_ref().map(PairRow::encode));
+            delta.pairs.push(PairNews {
+                from: from.clone(),
+                to: to.clone(),
+                partner: left.map(|pair| pair.partner),
+                letter: None,
+                again: true,
+            });
+        }
         return Ok(());
     }
     match known.what {
@@ -609,7 +644,7 @@ pub fn acknowledge(known: &Acknowledgement, state: &mut dyn State, delta: &mut D
             }
             return Ok(());
         }
-        Known::Planted(_) => return Ok(()),
+        Known::Planted(_) | Known::Superseded(_) => return Ok(()),
     }
     state.put(row, Some(codec::encode(&partner)));
     delta.pairs.push(PairNews {
@@ -641,12 +676,5 @@ fn open_session(subject: &mut Subject, row: &[u8], state: &dyn State) -> Result<
     if let Some(partner) = read_row::<Partner>(row, state)?.filter(|partner| !partner.closing) {
         return Ok(partner);
     }
-    let base = subject.session_base;
-    let head = subject.head_mut();
-    head.sessions = head.sessions.max(base) + 1;
-    Ok(Partner {
-        session: head.sessions,
-        next: 1,
-        ..Partner::default()
-    })
+    Ok(subject.open_session())
 }

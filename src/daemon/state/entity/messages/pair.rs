@@ -1,4 +1,5 @@
 //! What a sender's rows say of one receiver, for a caller that asks what became of a message.
+use super::index_updates::PairRow;
 use super::message::*;
 use crate::rows::{State, StateError};
 use isx_protocol::activity::{PAIR_VIEW_MAX, PairView};
@@ -15,7 +16,7 @@ pub fn view(from: &Position, to: &Position, state: &dyn State) -> Result<PairVie
             .filter(|rejection| rejection.by == *to)
             .collect();
     }
-    let Some(partner) = read_row::<Partner>(&partner_row(from, to), state)? else {
+    let Some(PairRow { partner, .. }) = PairRow::read(&partner_row(from, to), state)? else {
         return Ok(view);
     };
     (view.session, view.acked) = (partner.session, partner.acked);

@@ -41,6 +41,7 @@ pub(super) fn screen(
 ) -> Result<Option<Receipt>, StateError> {
     let is_covered = mark.is_some_and(|mark| mark.session <= parcel.session);
     Ok(match (&parcel.content, mark) {
+        (Content::Update { .. }, _) => None,
         (Content::Finish | Content::Close { .. }, _) if !is_covered => Some(Receipt::Closed),
         (Content::Finish, _) if tickets != Tickets::Entity => Some(tickets.issue(read_closed()?)),
         (Content::Finish | Content::Close { .. }, _) => None,

@@ -1,9 +1,7 @@
-//! Entries of indexes, kept by messages.
+//! Computes which index entries a change puts and deletes.
 //!
-//! An entry is an entity of the index's own service (`protocol::schema::index`), and its key names the one entity that it is
-//! about. So each entry hears from one sender only, in order, each message once: what the last message to it said is what the
-//! entity was when it last had anything to do with that value. Nothing needs to be compared with anything when a message
-//! arrives, whatever became of other values meanwhile, and once nothing is on its way the index is exact.
+//! An entry's key (`protocol::schema::index`) names the one entity that it is about. So each entry has one sender, and the index is
+//! exact once each entry has that sender's last [update](crate::entity::messages::index_updates).
 use bytes::Bytes;
 
 use crate::entity::write::draft::Draft;
