@@ -122,6 +122,8 @@ struct Cluster {
     /// The batches that nodes have sent each other, with their ids.
     batches: Vec<(u64, Vec<Parcel>)>,
     loses_receipts: bool,
+    /// How far all wall clocks are ahead.
+    wall_offset_ms: u64,
 }
 
 mod absorbed;
@@ -146,6 +148,7 @@ mod founding;
 mod handing;
 mod handlers;
 mod histories;
+mod index_updates;
 mod indexes;
 mod joining;
 mod lanes;
@@ -264,6 +267,7 @@ impl Cluster {
             sent: BTreeMap::new(),
             batches: Vec::new(),
             loses_receipts: false,
+            wall_offset_ms: 0,
         };
         for founder in &founders {
             let mut config = config(founder, &founders, false);
@@ -290,7 +294,7 @@ impl Cluster {
     fn clock(&self) -> Clock {
         Clock {
             now: self.now,
-            wall_ms: self.now.0 / 1_000_000,
+            wall_ms: self.now.0 / 1_000_000 + self.wall_offset_ms,
         }
     }
 

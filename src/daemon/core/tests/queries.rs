@@ -254,22 +254,60 @@ fn check_one_query(cluster: &Cluster, entities: &BTreeMap<String, Model>, rng: &
     assert_eq!(cluster.keys_of(query.clone().sort("-key")).unwrap(), found, "{query:?}");
 }
 
+fn write_some(cluster: &mut Cluster, entities: &mut BTreeMap<String, Model>, rng: &mut fastrand::Rng) {
+    let mut writes = Vec::new();
+    for key in (0..60).map(|n| format!("k{n}")) {
+        if rng.u8(..8) == 0 && entities.remove(&key).is_some() {
+            writes.push((key, Value::Null));
+        } else if rng.bool() {
+            let (model, document) = draw_entity(rng);
+            entities.insert(key.clone(), model);
+            writes.push((key, document));
+        }
+    }
+    cluster.write_all("campaign", writes);
+}
+
+fn check_queries(cluster: &Cluster, entities: &BTreeMap<String, Model>, round: u64) {
+    isx_property::check(0..u64::MAX, |seed| {
+        let mut rng = fastrand::Rng::with_seed(seed ^ round);
+        (0..4).for_each(|_| check_one_query(cluster, entities, &mut rng));
+    });
+}
+
+#[test]
+fn queries_return_what_a_scan_returns_while_indexes_convert() {
+    let mut rng = fastrand::Rng::with_seed(55);
+    let (mut cluster, mut entities) = (Cluster::at_level_2(), BTreeMap::new());
+    cluster.run(200);
+    cluster.apply_schemas(&[SCHEMA]);
+    cluster.until_rebuilt();
+    let has_sessions = |cluster: &Cluster| cluster.rows_of_pairs().contains(&RowKind::Source);
+    // The messages are applied, but their sessions stay open.
+    cluster.loses_receipts = true;
+    write_some(&mut cluster, &mut entities, &mut rng);
+    cluster.run(200);
+    check_queries(&cluster, &entities, 0);
+
+    cluster.upgrade();
+    write_some(&mut cluster, &mut entities, &mut rng);
+    cluster.loses_receipts = false;
+    cluster.wait_for(|cluster| !cluster.rows_of_pairs().contains(&RowKind::Outbox));
+    assert!(has_sessions(&cluster));
+    check_queries(&cluster, &entities, 1);
+
+    cluster.wait_for(|cluster| cluster.rows_of_pairs().is_empty());
+    write_some(&mut cluster, &mut entities, &mut rng);
+    assert!(!has_sessions(&cluster));
+    check_queries(&cluster, &entities, 2);
+}
+
 #[test]
 fn queries_return_what_a_scan_returns() {
     let mut rng = fastrand::Rng::with_seed(35);
     let (mut cluster, mut entities) = (Cluster::conducted(1), BTreeMap::new());
     for round in 0..4 {
-        let mut writes = Vec::new();
-        for key in (0..60).map(|n| format!("k{n}")) {
-            if rng.u8(..8) == 0 && entities.remove(&key).is_some() {
-                writes.push((key, Value::Null));
-            } else if rng.bool() {
-                let (model, document) = draw_entity(&mut rng);
-                entities.insert(key.clone(), model);
-                writes.push((key, document));
-            }
-        }
-        cluster.write_all("campaign", writes);
+        write_some(&mut cluster, &mut entities, &mut rng);
         match round {
             0 => cluster.apply_schemas(&[SCHEMA]),
             1 => {
@@ -287,10 +325,7 @@ fn queries_return_what_a_scan_returns() {
             _ => cluster.run(100),
         }
         cluster.until_rebuilt();
-        isx_property::check(0..u64::MAX, |seed| {
-            let mut rng = fastrand::Rng::with_seed(seed ^ round);
-            (0..4).for_each(|_| check_one_query(&cluster, &entities, &mut rng));
-        });
+        check_queries(&cluster, &entities, round);
     }
     let descending = cluster.keys_of(Query::new("campaign").sort("-key").limit(7)).unwrap();
     assert!(descending.iter().eq(entities.keys().rev()));

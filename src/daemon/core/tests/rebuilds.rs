@@ -36,7 +36,7 @@ impl Cluster {
         self.conducting().group.cluster.directory.as_ref().unwrap()
     }
 
-    fn fresh_id(&self, nth: usize) -> RequestId {
+    pub(super) fn fresh_id(&self, nth: usize) -> RequestId {
         RequestId(u128::from(self.now.0) << 64 | (nth as u128) << 8)
     }
 
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     /// The keys of an index of one shard.
-    fn entries(&mut self, index: &str) -> Vec<String> {
+    pub(super) fn entries(&mut self, index: &str) -> Vec<String> {
         let (from, to) = (Position::new(index, ""), Position::end_of(index));
         match self.ask(
             1,
