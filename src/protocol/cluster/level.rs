@@ -106,6 +106,8 @@ pub const SHARD_TICKETS: u32 = 3;
 pub const SESSION_GENERATIONS: u32 = 3;
 /// An index entry takes updates without a session, and the higher version wins.
 pub const INDEX_UPDATES: u32 = 3;
+/// An index can include fields of its entities.
+pub const INCLUDED_FIELDS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

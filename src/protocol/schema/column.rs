@@ -38,6 +38,8 @@ pub struct Column {
     pub descending: bool,
     /// The declared type at `path`.
     pub kind: FieldType,
+    /// The entry holds this field in its document, and not in its key. [`Field::columns`] leaves it out.
+    pub(crate) is_included: bool,
 }
 
 impl Column {
@@ -52,6 +54,7 @@ impl Column {
             path,
             descending: name != text,
             kind,
+            is_included: false,
         })
     }
 
@@ -111,7 +114,10 @@ impl FieldType {
             FieldType::Enum(_) => "string".to_owned(),
             FieldType::List { items, .. } => format!("list of {}", items.encoding()),
             FieldType::Index(columns) => {
-                let describe = |column: &Column| format!("{column} ({})", column.kind.encoding());
+                let describe = |column: &Column| match column.is_included {
+                    true => format!("{column} (included)"),
+                    false => format!("{column} ({})", column.kind.encoding()),
+                };
                 columns.iter().map(describe).collect::<Vec<String>>().join(", ")
             }
             other => other.name().to_owned(),
@@ -123,12 +129,13 @@ impl Field {
     /// The columns of this field's index.
     pub fn columns(&self) -> Vec<Column> {
         if let FieldType::Index(columns) = &self.kind {
-            return columns.clone();
+            return columns.iter().filter(|column| !column.is_included).cloned().collect();
         }
         vec![Column {
             path: Path::field(&self.name),
             descending: false,
             kind: self.kind.clone(),
+            is_included: false,
         }]
     }
 
@@ -151,7 +158,7 @@ impl Field {
 
 fn compound_values(columns: &[Column], document: &Document<'_>) -> Option<Vec<String>> {
     let mut values = vec![String::new()];
-    for column in columns {
+    for column in columns.iter().filter(|column| !column.is_included) {
         let json = column.value(document);
         let parts: Vec<String> = if column.is_list() {
             let items = list_items(json)?.into_iter();

@@ -32,6 +32,8 @@ pub mod combined;
 pub mod diff;
 pub mod document;
 pub mod handler;
+#[doc(hidden)]
+pub mod included;
 pub mod index;
 pub mod number;
 pub mod parse;

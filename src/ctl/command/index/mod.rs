@@ -24,7 +24,7 @@ use isx_protocol::id::{ClusterId, RequestId};
 use isx_protocol::key::Position;
 use isx_protocol::request::{Change, Condition, ListItem, Request, Response, Write};
 use isx_protocol::schema::document::Document;
-use isx_protocol::schema::{Field, index};
+use isx_protocol::schema::{Field, included, index};
 
 /// Verbs on indexes.
 #[derive(Debug, Clone, Subcommand)]
@@ -523,32 +523,41 @@ impl Work {
         values.iter().map(|value| index::entry_key(value, key)).collect()
     }
 
+    /// Whether the entry exists, and holds the fields that the index includes of this document.
+    async fn has(&self, entry: &str, document: &[u8]) -> Result<bool, CtlError> {
+        let fields = (self.field.as_ref()).and_then(|field| field.entry_fields(&Document::parse(document).ok()?));
+        let holds =
+            |found: ListItem| included::decode_entry(&found.document).map(|(_, held)| held) == fields.as_deref();
+        Ok(self.read(entry).await?.is_some_and(holds))
+    }
+
     /// It lists the entry, because a get does not return instants.
-    async fn has(&self, entry: &str) -> Result<bool, CtlError> {
+    async fn read(&self, entry: &str) -> Result<Option<ListItem>, CtlError> {
         let query = ListQuery {
             service: self.name.clone(),
             from: entry.to_owned(),
             to: Some(format!("{entry} ")),
             limit: 1,
+            documents: true,
             ..ListQuery::default()
         };
-        Ok(!self.client.list(&query).await?.items.is_empty())
+        Ok(self.client.list(&query).await?.items.pop())
     }
 
     /// Whether an entity has its entries.
     async fn entity(&self, item: ListItem) -> Result<Seen, CtlError> {
-        let (mut entries, mut version) = (self.entries_of(&item.key, &item.document), item.version);
+        let (mut document, mut version) = (item.document, item.version);
         for _ in 0..LOOKS_MAX {
             let (mut seen, mut lacks_one) = (Seen::Right, false);
-            for entry in &entries {
-                if lacks_one || self.has(entry).await? {
+            for entry in &self.entries_of(&item.key, &document) {
+                if lacks_one || self.has(entry, &document).await? {
                     continue;
                 }
                 if self.is_on_the_way(&item.key, entry).await? {
                     seen = Seen::OnTheWay;
                 } else {
                     // Nothing is on its way. If it is still not there, and the entity was the same all the time, it is missing.
-                    lacks_one = !self.has(entry).await?;
+                    lacks_one = !self.has(entry, &document).await?;
                 }
             }
             if !lacks_one {
@@ -561,7 +570,7 @@ impl Work {
                 let mended = self.mend(&item.key, Vec::new()).await?;
                 return Ok(Seen::Wrong(Fault::Missing(item.key), mended));
             }
-            (entries, version) = (self.entries_of(&item.key, &entity.document), entity.version);
+            (document, version) = (entity.document, entity.version);
         }
         Ok(Seen::OnTheWay)
     }
@@ -585,7 +594,7 @@ impl Work {
             if self.is_on_the_way(&key, &entry).await? {
                 return Ok(Seen::OnTheWay);
             }
-            if !self.has(&entry).await? {
+            if self.read(&entry).await?.is_none() {
                 return Ok(Seen::Right);
             }
             if own().await? == (wanted, version) {

@@ -10,7 +10,7 @@ use crate::machine::Machine;
 use isx_core::entity::machine::decode_head;
 use isx_core::state::State;
 use isx_protocol::key::{RowKind, split_row_key};
-use isx_protocol::schema::{Document, Schema, index};
+use isx_protocol::schema::{Document, Schema, included, index};
 
 /// Compares each index with the entities that it is over; gives the number of entries.
 pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) -> Result<u64, Violation> {
@@ -27,13 +27,18 @@ pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) 
                     field
                         .entry_values(&document, isx_protocol::level::NEWEST)
                         .iter()
-                        .map(|value| index::entry_key(value, &key)),
+                        .map(|value| (index::entry_key(value, &key), field.entry_fields(&document))),
                 );
             }
             let name = index::service_of(service, &field.name);
-            let found: BTreeSet<String> = documents_in(&name, machines)?.into_keys().collect();
-            let missing: Vec<&String> = expected.difference(&found).collect();
-            let stale: Vec<&String> = found.difference(&expected).collect();
+            let fields = |entry: Bytes| included::decode_entry(&entry).map(|(_, fields)| entry.slice_ref(fields));
+            let found = BTreeSet::from_iter(
+                documents_in(&name, machines)?
+                    .into_iter()
+                    .map(|(key, entry)| (key, fields(entry))),
+            );
+            let missing: Vec<_> = expected.difference(&found).collect();
+            let stale: Vec<_> = found.difference(&expected).collect();
             if !missing.is_empty() || !stale.is_empty() {
                 let text = format!("{name}: {missing:?} are missing, {stale:?} are stale");
                 return Err(Violation::new(Property::Whole, text));

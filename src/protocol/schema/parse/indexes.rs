@@ -1,6 +1,9 @@
 //! Reads `[index.NAME]`.
+use std::collections::BTreeSet;
+
 use super::Reader;
 use crate::level;
+use crate::path::Path;
 use crate::schema::bundle::SchemaText;
 use crate::schema::column::{COLUMNS_MAX, Column};
 use crate::schema::source::{self, Value};
@@ -9,10 +12,20 @@ use crate::schema::{Field, FieldType, Schema};
 pub(super) fn read(top: &mut Reader, schema: &mut Schema) {
     let indexes = top.named("index", |name, inner| {
         let columns = read_columns(&inner.texts("fields").unwrap_or_default(), schema);
-        let columns = columns.inspect_err(|why| inner.problem("fields", why));
+        let mut columns = columns
+            .inspect_err(|why| inner.problem("fields", why))
+            .unwrap_or_default();
+        if let Some(names) = inner.texts("include") {
+            let included = read_included(&names, &columns, schema);
+            columns.extend(
+                included
+                    .inspect_err(|why| inner.problem("include", why))
+                    .unwrap_or_default(),
+            );
+        }
         Field {
             name,
-            kind: FieldType::Index(columns.unwrap_or_default()),
+            kind: FieldType::Index(columns),
             required: false,
             default: None,
             index: true,
@@ -53,6 +66,24 @@ fn read_columns(names: &[String], schema: &Schema) -> Result<Vec<Column>, String
     Ok(columns)
 }
 
+/// The fields of the key are always included, because a key cannot be decoded.
+fn read_included(names: &[String], key: &[Column], schema: &Schema) -> Result<Vec<Column>, String> {
+    let roots = key.iter().map(|column| column.path.root().0);
+    let column = |name: &str| {
+        let missing = || format!("{} has no top-level field `{name}`", schema.service);
+        Ok(Column {
+            path: Path::field(name),
+            descending: false,
+            kind: schema.field(name).ok_or_else(missing)?.kind.clone(),
+            is_included: true,
+        })
+    };
+    BTreeSet::from_iter(names.iter().map(String::as_str).chain(roots))
+        .into_iter()
+        .map(column)
+        .collect()
+}
+
 impl SchemaText {
     /// The feature level that a cluster needs for this text. It also covers syntax that leaves no trace in a [`Schema`].
     pub fn level(&self) -> u32 {
@@ -76,6 +107,9 @@ impl SchemaText {
 impl Field {
     /// The feature level that a cluster needs for this field.
     pub(crate) fn level(&self) -> u32 {
+        if self.included().next().is_some() {
+            return level::INCLUDED_FIELDS;
+        }
         let mut kind = &self.kind;
         while let FieldType::List { items, .. } | FieldType::Map { items, .. } = kind {
             kind = items;

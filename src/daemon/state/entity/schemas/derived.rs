@@ -1,7 +1,7 @@
 //! Applies `Change::Reindex`: an entity sends again what others derive from its document, and withdraws what is outdated.
 use std::collections::BTreeSet;
 
-use super::index::send_entry;
+use super::index::put_entry;
 use super::schema::{RELINK, unlink};
 use crate::entity::timers::schedule;
 use crate::entity::write::draft::{Draft, Stop, refuse};
@@ -77,8 +77,9 @@ pub(crate) fn resend(
     }
     // Sending a whole list for each of its stale entries would take quadratic time.
     if stale.is_empty() || own.len() == 1 {
+        let fields = schema.and_then(|schema| schema.index(field)?.entry_fields(&Document::parse(draft.before?).ok()?));
         for entry in &own {
-            send_entry(&index, entry, draft.version, draft);
+            put_entry(Position::new(&index, entry), draft.version, fields.as_deref(), draft);
         }
     }
     Ok(())

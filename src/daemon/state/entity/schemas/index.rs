@@ -2,14 +2,13 @@
 //!
 //! An entry's key (`protocol::schema::index`) names the one entity that it is about. So each entry has one sender, and the index is
 //! exact once each entry has that sender's last [update](crate::entity::messages::index_updates).
-use bytes::Bytes;
-
+use crate::entity::document::subject::next_version;
 use crate::entity::write::draft::Draft;
 use isx_protocol::activity::Body;
 
 use isx_protocol::key::Position;
 use isx_protocol::schema::document::Document;
-use isx_protocol::schema::{Schema, index};
+use isx_protocol::schema::{Schema, included, index};
 
 /// Sends what a change means for the indexes. Where the schema is not the one that the entity was judged by before, it may not
 /// have an entry that it should have: it is sent in any case.
@@ -28,17 +27,19 @@ pub(crate) fn follow(
             let entry = index::entry_key(value, key_of(draft));
             draft.send(Position::new(&service, &entry), Body::Delete);
         }
-        for value in new.iter().filter(|&value| !is_known || !old.contains(value)) {
-            let version =
-                crate::entity::document::subject::next_version(draft.version, draft.context.change_at, draft.floors);
-            send_entry(&service, &index::entry_key(value, key_of(draft)), version, draft);
+        let [old_fields, fields] = [before, after].map(|document| field.entry_fields(document?));
+        let is_current = is_known && old_fields == fields;
+        for value in new.iter().filter(|&value| !is_current || !old.contains(value)) {
+            let version = next_version(draft.version, draft.context.change_at, draft.floors);
+            let entry = Position::new(&service, &index::entry_key(value, key_of(draft)));
+            put_entry(entry, version, fields.as_deref(), draft);
         }
     }
 }
 
-pub(crate) fn send_entry(index: &str, entry: &str, version: u64, draft: &mut Draft<'_>) {
-    let document = Bytes::from(format!(r#"{{"version":{version}}}"#));
-    draft.send(Position::new(index, entry), Body::Put { document });
+pub(super) fn put_entry(entry: Position, version: u64, fields: Option<&[u8]>, draft: &mut Draft<'_>) {
+    let document = included::encode_entry(version, fields);
+    draft.send(entry, Body::Put { document });
 }
 
 fn key_of<'a>(draft: &Draft<'a>) -> &'a str {
