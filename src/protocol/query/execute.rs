@@ -10,7 +10,7 @@ use super::{Failure, IndexState, Query, QueryPage, Reader, SORTED_MAX};
 use crate::error::Code;
 use crate::request::{Entity, ListItem, Request, Response};
 use crate::schema::column::{INDEXED_ITEMS_MAX, OVERFLOW};
-use crate::schema::index;
+use crate::schema::{Document, included, index};
 use crate::{level, listing};
 
 /// Most entries in one request.
@@ -148,6 +148,8 @@ async fn page<R: Reader>(reader: &mut R, query: &Query, state: &IndexState) -> R
     let limit = query.limit.max(1) as usize;
     let mut candidates = Candidates::new(plan.resume.clone(), plan.access.backward, limit, R::PAGE_BYTES);
     let mut entries = Entries::new(&plan, plan.entries());
+    // During a rebuild, an entry may hold the fields of an earlier definition.
+    let trusts_entries = query.index_only.is_some() && !plan.access.is_unbuilt;
     let mut seen = BTreeSet::new();
     let (mut taken, mut skipped, mut largest, mut unsorted) = (0, 0, 0, 0);
     // All matches before this cut have been found.
@@ -164,19 +166,30 @@ async fn page<R: Reader>(reader: &mut R, query: &Query, state: &IndexState) -> R
             .map_or(FIRST_READS, |fit| fit.clamp(1, READS_MAX));
         let batch = entries.take(reader, wanted, reads).await?;
         taken += batch.len();
-        let (mut keys, mut unmatched) = (Vec::new(), BTreeSet::new());
+        let (mut items, mut keys, mut unmatched) = (Vec::new(), Vec::new(), BTreeSet::new());
         for entry in &batch {
             if let Some(key) = plan.candidate(&entry.key).filter(|&key| seen.insert(key.to_owned())) {
-                keys.push(key.to_owned());
+                match trusts_entries.then(|| entry_item(key, entry)).flatten() {
+                    Some(item) => items.push(item),
+                    None => keys.push(key.to_owned()),
+                }
                 unmatched.extend(is_live(entry).then_some(key));
             }
         }
-        unsorted += keys.len();
-        for (key, entity) in reader.get_all(&query.service, keys).await.map_err(Failure::Read)? {
+        unsorted += items.len() + keys.len();
+        for (key, mut entity) in reader.get_all(&query.service, keys).await.map_err(Failure::Read)? {
             largest = largest.max(entity.document.len());
-            if let Some(rank) = plan.rank(&key, &entity.document) {
-                unmatched.remove(key.as_str());
-                candidates.add(rank, list_item(key, entity));
+            if query.index_only.is_some() {
+                let whole = Document::parse(&entity.document).unwrap_or_else(|_| Document::empty());
+                let part = included::project(plan.access.included.iter().map(String::as_str), &whole).encode();
+                (entity.document, entity.expires_ms) = (part, None);
+            }
+            items.push(list_item(key, entity));
+        }
+        for item in items {
+            if let Some(rank) = plan.rank(&item.key, &item.document) {
+                unmatched.remove(item.key.as_str());
+                candidates.add(rank, item);
             }
         }
         skipped += unmatched.len() as u64;
@@ -305,6 +318,19 @@ impl<'p> Entries<'p> {
 /// See [`Request::Scan`].
 fn is_live(entry: &ListItem) -> bool {
     entry.bytes > 0
+}
+
+/// The entity as its entry has it, if the entry holds fields.
+fn entry_item(key: &str, entry: &ListItem) -> Option<ListItem> {
+    let (version, fields) = included::decode_entry(&entry.document)?;
+    Some(ListItem {
+        key: key.to_owned(),
+        version,
+        updated_ms: entry.updated_ms,
+        bytes: fields.len() as u32,
+        document: entry.document.slice_ref(fields),
+        expires_ms: None,
+    })
 }
 
 fn list_item(key: String, entity: Entity) -> ListItem {

@@ -50,6 +50,8 @@ pub struct Query {
     pub resume: Option<String>,
     /// Whether to answer from an index that is still being built.
     pub allow_partial: bool,
+    /// See [`Query::index_only`].
+    pub index_only: Option<Vec<String>>,
 }
 
 impl Query {
@@ -80,6 +82,14 @@ impl Query {
     #[must_use]
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit;
+        self
+    }
+
+    /// Answers from an index that includes these fields, and those of the conditions and the order. Each item has only the fields
+    /// that the index includes. They lag behind the entity as the index does, and its version may be an earlier one.
+    #[must_use]
+    pub fn index_only(mut self, fields: &[&str]) -> Self {
+        self.index_only = Some(fields.iter().map(|&field| field.to_owned()).collect());
         self
     }
 

@@ -10,10 +10,11 @@ use super::filter::Filter;
 use super::{CONDITIONS_MAX, Failure, IndexState, Query};
 use crate::id::base32;
 use crate::key::{ENTITY_KEY_BYTES_MAX, Position};
+use crate::path::Path;
 use crate::predicate::Operator;
 use crate::schema::column::{COLUMNS_MAX, Column, INSTANT, encode, stored};
 use crate::schema::{Document, Field, FieldType, Schema, index};
-use crate::{level, listing};
+use crate::{grammar, level, listing};
 
 /// Truncation leaves at least this many bytes of a value in its entry.
 const STEM_BYTES: usize = index::VALUE_BYTES_MAX - 4;
@@ -44,6 +45,8 @@ pub(super) struct Access {
     pub(super) backward: bool,
     pub(super) is_unbuilt: bool,
     pub(super) has_list: bool,
+    /// The fields that its entries hold.
+    pub(super) included: Vec<String>,
     is_compound: bool,
     /// The encoded values of the leading columns that conditions fix, and their number.
     prefix: String,
@@ -86,6 +89,9 @@ impl Plan {
         if choices.is_empty() {
             return Err(Failure::Invalid(plan.no_index(&query.service, schema.as_ref())));
         }
+        if let Some(fields) = &query.index_only {
+            plan.keep_covering(fields, &mut choices).map_err(Failure::Invalid)?;
+        }
         choices.sort_by_key(|access| Reverse(access.score()));
         // Later pages stay with the index of the first, even if a better one has been built since.
         for access in choices {
@@ -105,6 +111,33 @@ impl Plan {
             }
         }
         Err(Failure::Continuation(query.resume.clone().unwrap_or_default()))
+    }
+
+    /// Keeps the indexes that include all that the query needs.
+    fn keep_covering(&self, fields: &[String], choices: &mut Vec<Access>) -> Result<(), String> {
+        if !choices.iter().any(Access::is_index) {
+            return Err("an index-only query needs a condition or an order that selects an index".to_owned());
+        }
+        let path = |name: &String| grammar::loose_path(name).unwrap_or_else(|_| Path::field(name));
+        let mut paths = Vec::from_iter(fields.iter().filter(|name| !name.is_empty()).map(path));
+        paths.extend(self.filters.iter().map(|filter| filter.predicate.path.clone()));
+        if let Order::Columns(columns) = &self.order {
+            paths.extend(columns.iter().map(|column| column.path.clone()));
+        }
+        let needed = BTreeSet::from_iter(paths.iter().map(|path| path.root().0.to_owned()));
+        let lacking =
+            |access: &Access| Vec::from_iter(needed.iter().filter(|name| !access.included.contains(name)).cloned());
+        if let Some(closest) = choices.iter().min_by_key(|access| lacking(access).len())
+            && !lacking(closest).is_empty()
+        {
+            return Err(format!(
+                "{} does not include `{:.200}`: an index-only query needs an `[index.NAME]` whose `include` has all its fields",
+                closest.service,
+                lacking(closest).join("`, `")
+            ));
+        }
+        choices.retain(|access| lacking(access).is_empty());
+        Ok(())
     }
 
     pub(super) fn index(&self) -> Option<String> {
@@ -127,6 +160,7 @@ impl Plan {
             is_unbuilt: state.unbuilt.contains(&name),
             service: name,
             has_list: columns.iter().any(Column::is_list),
+            included: field.included().map(str::to_owned).collect(),
             is_compound: matches!(field.kind, FieldType::Index(_)),
             ..Access::default()
         };

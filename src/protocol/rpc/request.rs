@@ -497,7 +497,8 @@ pub enum Request {
         /// The sender's version that sent it, or a lower one.
         version: u64,
     },
-    /// Like `List` without documents, for a query. In an index it also returns entries that were just deleted, with a size of 0.
+    /// Like `List` without documents, for a query. In an index it also returns entries that were just deleted, with a size of 0,
+    /// and the documents of entries that include fields.
     Scan {
         /// First position of the range.
         from: Position,

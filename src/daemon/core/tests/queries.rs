@@ -9,7 +9,7 @@ use super::*;
 use isx_protocol::error::WireError;
 use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::query::{self, Failure, IndexCache, Query, QueryPage, Reader, SORTED_MAX};
-use isx_protocol::request::Entity;
+use isx_protocol::request::{Entity, ListItem};
 use isx_protocol::schema::{Document, Schema, index};
 use isx_protocol::target::Target;
 use isx_state::budget::Budgeted;
@@ -22,6 +22,7 @@ struct Leaders<'c> {
     is_late: bool,
     cache: Option<(&'c IndexCache, Duration)>,
     directory_reads: usize,
+    entity_reads: usize,
 }
 
 impl Leaders<'_> {
@@ -68,6 +69,7 @@ impl Reader for Leaders<'_> {
         service: &str,
         keys: Vec<String>,
     ) -> impl Future<Output = Result<Vec<(String, Entity)>, WireError>> + Send {
+        self.entity_reads += keys.len();
         let get = |key: String| match self.answer(&Request::Get {
             service: service.into(),
             key: key.clone(),
@@ -103,6 +105,7 @@ impl Cluster {
             is_late: false,
             cache: None,
             directory_reads: 0,
+            entity_reads: 0,
         }
     }
 
@@ -138,6 +141,10 @@ index.a.fields = ["text", "-count", "time"]
 index.b.fields = ["inner.flag", "-text", "price"]
 index.c.fields = ["tags", "-time"]
 index.d.fields = ["count", "-price", "-inner.flag"]
+"#;
+const INCLUDES: &str = r#"index.a.include = ["price", "tags", "inner"]
+index.c.include = ["text", "count"]
+index.d.include = []
 "#;
 const PATHS: [&str; 5] = ["text", "count", "price", "time", "inner.flag"];
 
@@ -248,6 +255,14 @@ fn check_one_query(cluster: &Cluster, entities: &BTreeMap<String, Model>, rng: &
     };
     let mut found = cluster.keys_of(query.clone()).unwrap();
     assert!(found.is_sorted_by_key(rank), "{query:?}: {found:?}");
+    match cluster.keys_of(query.clone().index_only(&[])) {
+        Ok(mut keys) => {
+            assert!(keys.is_sorted_by_key(rank), "{query:?}: {keys:?}");
+            keys.sort();
+            assert_eq!(Vec::from_iter(&keys), expected, "index only: {query:?}");
+        }
+        Err(failure) => assert!(format!("{failure:?}").contains("does not include"), "{failure:?}"),
+    }
     found.sort();
     assert_eq!(found.iter().collect::<Vec<_>>(), expected, "{query:?}");
     found.reverse();
@@ -309,7 +324,7 @@ fn queries_return_what_a_scan_returns() {
     for round in 0..4 {
         write_some(&mut cluster, &mut entities, &mut rng);
         match round {
-            0 => cluster.apply_schemas(&[SCHEMA]),
+            0 => cluster.apply_schemas(&[&format!("{SCHEMA}{INCLUDES}")]),
             1 => {
                 for (name, at) in [
                     ("text", "xx"),
@@ -433,6 +448,44 @@ fn an_entity_is_ranked_by_its_document_while_its_new_entry_is_on_its_way() {
 }
 
 #[test]
+fn an_index_only_query_reads_only_entities_whose_fields_are_too_large() {
+    let schema = format!("{ADS}fields.name.type = 'string'\nfields.note.type = 'string'\n");
+    let mut cluster = with_campaigns(&schema, 0, 0);
+    let named = |spend, name: &str| json!({"advertiser": "a", "status": "active", "spend": spend, "name": name});
+    let put = |cluster: &mut Cluster, key: &str, mut document: Value| {
+        document["note"] = json!("not included");
+        cluster.write_all("campaign", [(key.to_owned(), document)]);
+    };
+    let read = |cluster: &Cluster| {
+        let mut leaders = cluster.leaders();
+        let items = leaders.run(&top().index_only(&["name"])).unwrap().items;
+        let parse = |item: &ListItem| (item.version, serde_json::from_slice::<Value>(&item.document).unwrap());
+        (Vec::from_iter(items.iter().map(parse)), leaders.entity_reads)
+    };
+    put(&mut cluster, "old", named(2, "x"));
+    cluster.apply_schemas(&[&format!("{schema}index.top.include = ['name']")]);
+    cluster.until_rebuilt();
+    put(&mut cluster, "new", named(1, "y"));
+    assert_eq!(read(&cluster), (vec![(1, named(2, "x")), (1, named(1, "y"))], 0));
+    let long = "z".repeat(1_024);
+    for (version, name, reads) in [(2, "\"}", 0), (3, &long, 1), (4, "z", 0)] {
+        put(&mut cluster, "new", named(1, name));
+        assert_eq!(
+            read(&cluster),
+            (vec![(1, named(2, "x")), (version, named(1, name))], reads)
+        );
+    }
+    for query in [
+        top().index_only(&["note"]),
+        top().filter("note=a").index_only(&[]),
+        top().sort("note").index_only(&[]),
+    ] {
+        let failure = format!("{:?}", cluster.keys_of(query).unwrap_err());
+        assert!(failure.contains("campaign.by-top does not include `note`"), "{failure}");
+    }
+}
+
+#[test]
 fn bad_queries_name_the_place() {
     let cluster = with_campaigns(ADS, SORTED_MAX as u64 + 1, 1);
     let mut foreign = top().sort("spend");
@@ -446,6 +499,7 @@ fn bad_queries_name_the_place() {
         (top().filter("status contains a"), "`status` is not a list"),
         (top().sort("-spent"), "sort: campaign has no field `spent`"),
         (matching("advertiser=a").sort("spend"), "more than 10000 entities"),
+        (Query::new("campaign").index_only(&[]), "needs a condition or an order"),
         (foreign, "Continuation"),
     ] {
         let failure = format!("{:?}", cluster.keys_of(query).unwrap_err());

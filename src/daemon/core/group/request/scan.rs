@@ -5,7 +5,7 @@ use bytes::Bytes;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::key::{KeyOrder, KeyRange, Position};
 use isx_protocol::request::{LIST_BYTES_MAX, ListItem, Response};
-use isx_protocol::schema::index;
+use isx_protocol::schema::{included, index};
 
 use super::serve::Reader;
 use isx_state::entity::document::head::Head;
@@ -40,10 +40,12 @@ impl Reader<'_> {
             let text = format!("{} is hashed, so it cannot be read in key order", range.service());
             return Ok(Response::Error(WireError::new(Code::OtherKeyOrder, text)));
         }
+        let is_index = index::parts(range.service()).is_some();
         let mut nominated = BTreeSet::new();
         self.page(from, to, limit, backward, |key, head| {
             let is_new = nominated.insert(index::entity_of(key).unwrap_or(key).to_owned());
-            (head.exists || is_new).then(|| item(key, head, false))
+            let has_fields = is_index && included::decode_entry(&head.document).is_some();
+            (head.exists || is_new).then(|| item(key, head, has_fields))
         })
     }
 
