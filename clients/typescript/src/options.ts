@@ -78,6 +78,8 @@ export interface Query extends ReadOptions {
   prefix?: string;
   fromKey?: string;
   toKey?: string;
+  /** Answer from the fields that an index includes. They may lag, and the documents have no other fields. */
+  indexOnly?: boolean;
   limit?: number;
   cursor?: string | null;
 }

@@ -39,8 +39,8 @@ export function withQuery(path: string, parameters: JsonObject): string {
 }
 
 export function queryParameters(query: Query): JsonObject {
-  checkNames(query, ["where", "sort", "prefix", "fromKey", "toKey", "fields", "limit", "cursor"]);
-  const { where = [], sort, prefix, fromKey, toKey, fields, limit, cursor } = query;
+  checkNames(query, ["where", "sort", "prefix", "fromKey", "toKey", "fields", "indexOnly", "limit", "cursor"]);
+  const { where = [], sort, prefix, fromKey, toKey, fields, indexOnly, limit, cursor } = query;
   const conditions: Condition[] = Array.isArray(where)
     ? where
     : Object.entries(where).map(([path, value]) => [path, "=", value]);
@@ -51,6 +51,7 @@ export function queryParameters(query: Query): JsonObject {
     from: fromKey,
     to: toKey,
     fields: fields?.toString(),
+    indexOnly: indexOnly || undefined,
     limit,
     continue: cursor,
   };

@@ -11,9 +11,9 @@ use super::Node;
 use super::body::{Body, Held};
 use super::call::{Call, json};
 use super::entity::unexpected;
-use super::find;
 use super::problem::Problem;
 use super::target::{Target, encode};
+use super::{find, options};
 use isx_protocol::listing::{Listing, bind, scope};
 use isx_protocol::query::Query;
 use isx_protocol::request::{LIST_ITEMS_MAX, ListItem, Response};
@@ -39,8 +39,17 @@ pub(super) struct Page {
 fn parameters(service: &str, target: &Target) -> Result<(Query, Option<String>), Problem> {
     let (conditions, others) = target.query.iter().cloned().partition(|(name, _)| name == "where");
     let others = Target { query: others };
-    let [prefix, from, to, limit, next, _, sort, fields] =
-        others.parameters(["prefix", "from", "to", "limit", "continue", "where", "sort", "fields"])?;
+    let [prefix, from, to, limit, next, _, sort, fields, index_only] = others.parameters([
+        "prefix",
+        "from",
+        "to",
+        "limit",
+        "continue",
+        "where",
+        "sort",
+        "fields",
+        "indexOnly",
+    ])?;
     let mut query = Query::new(service).sort(sort.unwrap_or_default());
     query.conditions = conditions.into_iter().map(|(_, condition)| condition).collect();
     query.prefix = prefix.unwrap_or_default().to_owned();
@@ -51,6 +60,9 @@ fn parameters(service: &str, target: &Target) -> Result<(Query, Option<String>),
         let number = text.parse().ok().filter(|number| (1..=LIST_ITEMS_MAX).contains(number));
         let wrong = || format!("limit is 1 to {LIST_ITEMS_MAX}, and not `{text}`");
         query.limit = number.ok_or_else(|| Problem::request(StatusCode::BAD_REQUEST, wrong()))?;
+    }
+    if options::parse("indexOnly", index_only, "true or false")? == Some(true) {
+        query = query.index_only(&Vec::from_iter(fields.unwrap_or_default().split(',')));
     }
     Ok((query, fields.map(str::to_owned)))
 }
@@ -111,11 +123,12 @@ pub(super) async fn list(
 ) -> Result<HttpResponse<Body>, Problem> {
     let (query, fields) = parameters(service, target)?;
     let fields: Option<BTreeSet<&str>> = fields.as_ref().map(|fields| fields.split(',').collect());
-    let Page { items, next, held } = if query.conditions.is_empty() && query.sort.is_empty() {
-        page(call, &query).await?
-    } else {
-        find::page(call, &query).await?
-    };
+    let Page { items, next, held } =
+        if query.conditions.is_empty() && query.sort.is_empty() && query.index_only.is_none() {
+            page(call, &query).await?
+        } else {
+            find::page(call, &query).await?
+        };
     let has_lines = call.accepts(LINES);
     let mut text = BytesMut::new();
     for mut item in items {

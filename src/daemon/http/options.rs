@@ -44,7 +44,7 @@ fn parameters(target: &Target) -> Result<[Option<&str>; 3], Problem> {
     }
 }
 
-fn parse<T: FromStr>(name: &str, value: Option<&str>, expected: &str) -> Result<Option<T>, Problem> {
+pub(super) fn parse<T: FromStr>(name: &str, value: Option<&str>, expected: &str) -> Result<Option<T>, Problem> {
     let invalid = |value| Problem::bad_request(format!("{name} is {expected}, and not `{value}`"));
     value.map(|value| value.parse().map_err(|_| invalid(value))).transpose()
 }

@@ -69,6 +69,8 @@ class Query(TypedDict, total=False):
     from_key: str
     to_key: str
     fields: Sequence[str]
+    index_only: bool
+    """Answer from the fields that an index includes. They may lag, and the documents have no other fields."""
     limit: int | None
     cursor: str | None
 

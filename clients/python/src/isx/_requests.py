@@ -52,6 +52,7 @@ def query_parameters(query: Query) -> Object:
         "from": query.get("from_key"),
         "to": query.get("to_key"),
         "fields": comma_list(query.get("fields")),
+        "indexOnly": "true" if query.get("index_only") else None,
         "limit": query.get("limit"),
         "continue": query.get("cursor"),
     }

@@ -188,7 +188,7 @@ struct Source<'s> {
 
 impl<'s> Source<'s> {
     fn is_query(&self) -> bool {
-        !self.query.conditions.is_empty() || !self.query.sort.is_empty()
+        !self.query.conditions.is_empty() || !self.query.sort.is_empty() || self.query.index_only.is_some()
     }
 
     async fn index(&self) -> Result<String, CtlError> {

@@ -212,6 +212,9 @@ pub enum EntityCommand {
         /// Document fields to show as columns
         #[arg(long, value_delimiter = ',', value_name = "A,B")]
         fields: Vec<String>,
+        /// Answer from the fields that an index includes, without reading the entities; they may lag
+        #[arg(long)]
+        index_only: bool,
     },
     /// Import entities from JSON, CSV, TSV or xlsx, or from exports of MongoDB and DynamoDB
     #[command(
@@ -454,8 +457,14 @@ pub(crate) async fn run(env: &Environment, service: &str, command: EntityCommand
             limit,
             resume,
             fields,
+            index_only,
         } => {
             let mut query = Query::new(service).limit(limit);
+            if index_only {
+                query = query.index_only(&Vec::from_iter(
+                    fields.iter().map(|field| field.trim_start_matches('.')),
+                ));
+            }
             (query.conditions, query.resume) = (by, resume);
             (query.prefix, query.from, query.to) = (prefix, from, to);
             list::run(env, query, &fields).await

@@ -209,6 +209,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (is_list, "query", "where", conditions, "PATH OP VALUE, such as `spend >= 5`; one condition or the sort needs an index"),
         (is_list, "query", "sort", text, "Fields separated by commas; a leading `-` sorts in descending order"),
         (is_list || name == "get", "query", "fields", text, "Only these fields of each document, separated by commas"),
+        (is_list, "query", "indexOnly", &json!({"type": "boolean"}), "Answer from the fields that an index includes, which may lag"),
         (is_list, "query", "limit", limit, "Entities in one answer at most"),
         (name == "inbox", "query", "limit", messages, "Messages in the answer at most"),
         (has_pages, "query", "continue", text, "Where the answer before ended"),
