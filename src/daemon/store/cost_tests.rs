@@ -86,6 +86,25 @@ fn memory_that_notes_leave_holds_rows() {
 }
 
 #[test]
+fn a_checkpoint_leaves_out_removals_that_hide_nothing() {
+    let (mut opened, value) = (SimDisk::modelled().open(CHECK).unwrap(), Bytes::from_static(b"v"));
+    checkpoint(&mut opened, (0..1_000).step_by(10).map(|n| (n, value.clone())));
+    for n in 0..1_000 {
+        opened.store.put(row_of(SHARD, n), Some(value.clone()));
+        opened.store.put(row_of(SHARD, n), None);
+    }
+    checkpoint(&mut opened, std::iter::empty());
+    let mut removals = 0;
+    let mut count = |_: &Bytes, value: Option<&Bytes>| {
+        assert_eq!(value, None);
+        removals += 1;
+        std::ops::ControlFlow::Continue(())
+    };
+    opened.store.scan_with_removed(b"", b"\xff", &mut count).unwrap();
+    assert!((100..200).contains(&removals), "{removals}");
+}
+
+#[test]
 fn the_cache_forgets_what_is_taken_back() {
     let mut opened = SimDisk::modelled().open(CHECK).unwrap();
     checkpoint(&mut opened, [(1, "kept".into())].into_iter());

@@ -241,7 +241,9 @@ impl Store {
         assert_eq!(self.check(), Ok(()));
         let rows = std::mem::replace(&mut self.active, Memtable::new(self.sizes.memtable)).freeze();
         self.frozen = Some(rows.clone());
-        CheckpointJob::new(rows, self.stored(replicas))
+        let mut job = CheckpointJob::new(rows, self.stored(replicas));
+        job.below = self.broken.is_none().then(|| self.view.clone());
+        job
     }
 
     /// The job is on the disk: the frozen memtable may go.

@@ -143,6 +143,23 @@ impl StateView {
         Ok(None)
     }
 
+    /// Whether a get of this key could return anything but "no row". It reads only filters.
+    pub(crate) fn may_hold(&self, key: &[u8], hash: u64) -> bool {
+        let Some(part) = self.parts.iter().rev().find(|part| part.start.as_ref() <= key) else {
+            return false;
+        };
+        part.gates
+            .iter()
+            .zip(&part.layers)
+            .any(|(gate, Layer { run, filter, .. })| {
+                let passes = || {
+                    let stretch = filter.as_ref().and_then(|filter| filter.covering(key));
+                    stretch.is_none_or(|stretch| stretch.may_hold(hash))
+                };
+                gate.bloom.may_hold(hash) && run.has_rows() && passes() || gate.hides && run.lost.contains(key)
+            })
+    }
+
     /// The row that a note leads to, if it is this key's in this run.
     fn get_noted(&self, note: RowNote, run: u64, key: &[u8]) -> Option<Option<Bytes>> {
         self.blocks.noted(note, |mut rows| {

@@ -26,13 +26,19 @@ use isx_state::stored::{LogSeq, StagedCopy};
 
 /// A frozen memtable on its way to the disk.
 pub struct CheckpointJob {
+    /// The file with all earlier checkpoints. An install that it lacks shares no key with `rows`, or replaces them.
+    pub(crate) below: Option<Arc<super::view::StateView>>,
     rows: Arc<Memtable>,
     replicas: Vec<StoredReplica>,
 }
 
 impl CheckpointJob {
     pub(crate) fn new(rows: Arc<Memtable>, replicas: Vec<StoredReplica>) -> Self {
-        Self { rows, replicas }
+        Self {
+            rows,
+            replicas,
+            below: None,
+        }
     }
 }
 
@@ -157,6 +163,12 @@ impl StateWriter {
         self.fence(fence::level_of(&job.replicas, Some(&job.rows)))?;
         let mut run = None;
         let piece = self.sizes.piece;
+        // Most rows of messages and calls come and go between two checkpoints. Their removals would slow down later reads.
+        let may_hide = |key: &[u8]| {
+            job.below
+                .as_ref()
+                .is_none_or(|file| file.may_hold(key, super::filter::hash(key)))
+        };
         let mut rows = job.rows.rows().peekable();
         while rows.peek().is_some() {
             let run = run.get_or_insert_with(|| self.begin_run());
@@ -168,7 +180,7 @@ impl StateWriter {
                     && let Some((key, value)) = rows.next()
                 {
                     bytes += key.len() + value.map_or(0, <[u8]>::len);
-                    if value.is_some() || keeps_removals {
+                    if value.is_some() || keeps_removals && may_hide(key) {
                         run.push(key, value);
                     }
                 }
