@@ -6,6 +6,7 @@
 //! mistake must not stay.
 use std::cell::Cell;
 use std::fmt;
+use std::sync::LazyLock;
 
 use serde::Serialize;
 use serde::ser::{self, Serializer};
@@ -251,15 +252,21 @@ rules! {
 
 /// The line for a field of a type, or of a type's variant.
 pub fn rule(of: &str, variant: &str, field: &str) -> Option<&'static Rule> {
-    // Each text of each request is looked up, so the name is put together on the stack. No rule has a longer one.
-    let (mut name, mut length) = ([0; 96], 0);
-    for part in [of, if variant.is_empty() { "" } else { "::" }, variant] {
-        name.get_mut(length..length + part.len())?
-            .copy_from_slice(part.as_bytes());
-        length += part.len();
-    }
-    let at = RULES.binary_search_by(|rule| (rule.of.as_bytes(), rule.field).cmp(&(&name[..length], field)));
-    at.ok().map(|at| &RULES[at])
+    // Each text of each request is looked up, and few rules have names of the same lengths.
+    static BY_LENGTHS: LazyLock<[Vec<&Rule>; 256]> = LazyLock::new(|| {
+        let is_in = |rule: &Rule, at| bucket(rule.of.len(), rule.field) == at;
+        std::array::from_fn(|at| RULES.iter().filter(|rule| is_in(rule, at)).collect())
+    });
+    let separator = if variant.is_empty() { "" } else { "::" };
+    let is_it = |rule: &&Rule| {
+        rule.field == field && rule.of.strip_prefix(of).and_then(|rest| rest.strip_prefix(separator)) == Some(variant)
+    };
+    let candidates = &BY_LENGTHS[bucket(of.len() + separator.len() + variant.len(), field)];
+    candidates.iter().copied().find(is_it)
+}
+
+fn bucket(type_length: usize, field: &str) -> usize {
+    (type_length * 13 + field.len()) % 256
 }
 
 impl Alphabet {

@@ -221,8 +221,13 @@ impl<'a> Scanner<'a> {
     fn skip_string(&mut self) -> Result<(), String> {
         self.at += 1;
         loop {
+            let is_special = |&byte: &u8| (byte == b'"') | (byte == b'\\') | (byte < 0x20);
+            // Without an early exit, the compiler tests a whole chunk at once.
+            let is_plain = |chunk: &&[u8; 16]| !chunk.iter().fold(false, |found, byte| found | is_special(byte));
+            let (chunks, _) = self.text.as_bytes()[self.at..].as_chunks();
+            self.at += 16 * chunks.iter().take_while(is_plain).count();
             let rest = &self.text.as_bytes()[self.at..];
-            let plain = rest.iter().position(|&byte| matches!(byte, b'"' | b'\\' | 0..0x20));
+            let plain = rest.iter().position(is_special);
             self.at += plain.unwrap_or(rest.len());
             match self.next() {
                 Some(b'"') => {

@@ -25,12 +25,17 @@ const INFIX: &str = ".by-";
 
 /// The service that holds the index over a field.
 pub fn service_of(service: &str, field: &str) -> String {
-    format!("{service}{INFIX}{field}")
+    [service, INFIX, field].concat()
 }
 
 /// The service and the field that an index is over, if this is the name of one.
 pub fn parts(index: &str) -> Option<(&str, &str)> {
-    let (service, field) = index.split_once(INFIX)?;
+    // Every write and message asks, and preparing a substring search takes longer than this.
+    let at = index
+        .as_bytes()
+        .windows(INFIX.len())
+        .position(|part| part == INFIX.as_bytes())?;
+    let (service, field) = (&index[..at], &index[at + INFIX.len()..]);
     (!service.is_empty() && !field.is_empty()).then_some((service, field))
 }
 
