@@ -108,6 +108,8 @@ pub const SESSION_GENERATIONS: u32 = 3;
 pub const INDEX_UPDATES: u32 = 3;
 /// An index can include fields of its entities.
 pub const INCLUDED_FIELDS: u32 = 3;
+/// A call that finds its inbox empty needs no row to mark it.
+pub const UNMARKED_CALLS: u32 = 3;
 
 /// The format of backups that this build writes. It reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 1;

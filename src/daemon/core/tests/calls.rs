@@ -85,6 +85,29 @@ fn a_cancelled_call_commits_nothing_wherever_it_is() {
 }
 
 #[test]
+fn a_call_into_an_empty_inbox_is_found_without_a_mark() {
+    let mut app = app();
+    let state = |app: &mut App, request| app.query("a", InboxQuery::Reply { request, wait_ms: 0 });
+    let queued_rows = |app: &App| {
+        let rows = app.cluster.nodes[&NodeId(1)].1.0.keys().filter_map(split_row_key);
+        rows.filter(|(_, kind, _)| *kind == RowKind::Queued as u8).count()
+    };
+    // The second one parks at the front, and the third outside the queue.
+    for (handler, fails, rows) in [("add", false, 1), ("add", true, 1), ("loose", true, 2)] {
+        let request = app.call("a", handler);
+        if fails {
+            app.fail_next();
+        }
+        assert_eq!(queued_rows(&app), rows);
+        assert_eq!(state(&mut app, request), InboxResponse::Call(CallState::Queued));
+        assert_eq!(state(&mut app, RequestId(7)), InboxResponse::Call(CallState::Unknown));
+        app.check_backup();
+        assert_eq!(app.cancel("a", request), refused(CANCELLED));
+        assert_eq!(queued_rows(&app), 0);
+    }
+}
+
+#[test]
 fn a_deadline_ends_a_call_also_after_a_split_and_leaves_no_row() {
     let mut app = app();
     let (late, timely) = (app.call_within("b", 5_000), app.call_within("b", 60_000));

@@ -11,7 +11,7 @@ use crate::shard::ShardState;
 use isx_protocol::client_record::has_marked_client;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
-use isx_protocol::inbox::{InboxResponse, InboxWrite};
+use isx_protocol::inbox::{CallState, InboxResponse, InboxWrite};
 use isx_protocol::key::Position;
 use isx_protocol::level;
 use isx_protocol::request::{Change, Response, Write};
@@ -78,6 +78,11 @@ impl Applier<'_, '_, '_> {
         if !has_chosen_id && !self.entry.is_legacy() {
             self.shard.note_client(write.id);
         }
+        // These make no version, so a replay could not tell that a half which was split off later has them already.
+        if matches!(write.change, Change::Reindex { .. } | Change::Activity { .. }) && self.host.others.hold(&position)
+        {
+            return Ok(outcome_unknown(write.id));
+        }
         let rules = self.judge()?;
         let is_answered = |id| self.shard.clients.has_answer(id);
         delta.spans.begin_write(trace, write, wall_ms);
@@ -91,7 +96,12 @@ impl Applier<'_, '_, '_> {
             &mut delta,
         )?;
         delta.spans.end(outcome.is_ok());
+        let is_call = matches!(&write.change, Change::Inbox(change) if change.as_call().is_some());
+        let has_queued = is_call && outcome.is_ok() && !delta.inboxes.headers.is_empty();
         self.record(delta);
+        if has_queued {
+            return Ok(InboxResponse::Call(CallState::Queued).into());
+        }
         machine::respond(write, outcome, context, self.rows)
     }
 }

@@ -5,6 +5,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::{CallState, Origin, check_data_size};
 use isx_protocol::key::Position;
+use isx_protocol::level;
 use isx_protocol::outcome::NO_EFFECT;
 use isx_protocol::request::{Change, Write};
 use isx_protocol::reservation::Settlement;
@@ -293,8 +294,11 @@ pub(super) fn call(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<(), Stop> {
+    let mut inbox = Inbox::load(&subject.position, state)?;
     // A call can wait for longer than the entity remembers its request.
-    if view::call_state(subject, request, context.shard_time_ms, state)? != CallState::Unknown {
+    if inbox.mark(request, state)?.is_some()
+        || view::outcome(subject, request, context.shard_time_ms, state)? != CallState::Unknown
+    {
         return Ok(());
     }
     let service = subject.position.parts().0;
@@ -313,9 +317,12 @@ pub(super) fn call(
             );
         }
     };
-    let mut inbox = Inbox::load(&subject.position, state)?;
     check(handler, data, subject, &inbox)?;
-    let kind = deadline_ms.map_or(Kind::Handled { returns: true }, |_| Kind::CallWithDeadline);
+    let kind = match deadline_ms {
+        Some(_) => Kind::CallWithDeadline,
+        None if inbox.header.next == 0 && rules.level() >= level::UNMARKED_CALLS => Kind::FirstCall,
+        None => Kind::Handled { returns: true },
+    };
     if let Some(deadline_ms) = deadline_ms {
         let due_ms = context.shard_time_ms.saturating_add(deadline_ms);
         timer::set(&subject.position, timer::of_call(request), Some(due_ms), state, delta);

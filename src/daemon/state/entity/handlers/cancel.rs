@@ -7,7 +7,7 @@ use isx_protocol::inbox::Origin;
 use isx_protocol::key::Position;
 
 use super::results::Handling;
-use super::{CALL, Header, Inbox, Kind, Queued, row, view};
+use super::{Header, Inbox, Kind, Queued, view};
 use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::effects::Rules;
@@ -26,7 +26,7 @@ pub(crate) fn apply(
     delta: &mut Delta,
 ) -> Result<(), StateError> {
     let mut inbox = Inbox::load(&subject.position, state)?;
-    let mark = state.get(&row(&inbox.entity, CALL, &request.0.to_be_bytes()))?;
+    let mark = inbox.mark(request, state)?;
     // With a later place, the log is being applied again over newer rows.
     let Some(mark) = mark.filter(|_| inbox.header.place <= context.change_at) else {
         return Ok(());

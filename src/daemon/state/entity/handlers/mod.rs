@@ -4,7 +4,7 @@
 //! work: Inbox          the header, while the inbox is not empty
 //! Queued m number      a message; the numbers are contiguous, and start again when the inbox was empty
 //! Queued p id          a parked message that others may pass
-//! Queued c request     marks a call that is in the inbox; from level 3 on with the number that it was queued under
+//! Queued c request     marks a call in the inbox, except a `FirstCall`; from level 3 on with the number that it was queued under
 //! Queued s sender      how many messages of that sender are in the queue
 //! Request bucket id r  the outcome of a call; it expires with the bucket
 //! ```
@@ -32,6 +32,8 @@ pub const MESSAGE: u8 = b'm';
 pub const PARKED: u8 = b'p';
 pub(crate) const CALL: u8 = b'c';
 pub(crate) const SENDER: u8 = b's';
+/// The mark of message 0.
+const FIRST_MARK: &[u8] = &[0; 8];
 
 /// What a leader needs to know of an inbox without reading its messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +74,8 @@ pub enum Kind {
     CallWithDeadline,
     /// The place of a call that has ended before its turn. It keeps the numbers of the queue contiguous.
     Cancelled,
+    /// A client's call that found the inbox empty. It has no mark, because it is always message 0 and the front.
+    FirstCall,
 }
 
 /// The messages of one sender that are in the queue.
@@ -246,9 +250,33 @@ impl Inbox {
             .map(Some)
     }
 
+    /// The mark of a call that is in the inbox.
+    fn mark(&self, request: RequestId, state: &dyn State) -> Result<Option<Bytes>, StateError> {
+        if self.header.len() == 0 {
+            return Ok(None);
+        }
+        let is_it = |front: Queued| front.kind == Kind::FirstCall && front.message.origin == Origin::Call(request);
+        match state.get(&row(&self.entity, CALL, &request.0.to_be_bytes()))? {
+            None if self.header.first == 0 && self.get(0, state)?.is_some_and(is_it) => Ok(Some(FIRST_MARK.into())),
+            mark => Ok(mark),
+        }
+    }
+
+    /// Marks a call that is about to leave the front and stay in the inbox.
+    fn add_mark(&self, front: &mut Queued, state: &mut dyn State) {
+        if let (Kind::FirstCall, Origin::Call(request)) = (&front.kind, &front.message.origin) {
+            state.put(
+                row(&self.entity, CALL, &request.0.to_be_bytes()),
+                Some(FIRST_MARK.into()),
+            );
+            front.kind = Kind::Handled { returns: true };
+        }
+    }
+
     /// Adds a message to the end.
     fn push(&mut self, queued: &Queued, level: u32, state: &mut dyn State) -> Result<(), StateError> {
         match queued.message.origin {
+            Origin::Call(_) if queued.kind == Kind::FirstCall => {}
             Origin::Call(request) => {
                 let mark = match level >= level::CALL_CONTROL {
                     true => Bytes::copy_from_slice(&self.header.next.to_be_bytes()),

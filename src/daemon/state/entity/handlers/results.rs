@@ -254,7 +254,7 @@ impl Handling<'_> {
             .extend(queued.handler().map(|name| (name.to_owned(), Run::Refused)));
         self.end_call(queued, CallState::Refused(reason.to_owned()));
         let returned = match &queued.kind {
-            Kind::Callback | Kind::CallWithDeadline | Kind::Cancelled => return Ok(()),
+            Kind::Callback | Kind::CallWithDeadline | Kind::FirstCall | Kind::Cancelled => return Ok(()),
             Kind::Handled { returns } => {
                 (*returns || always_returns).then(|| Body::named(&message.handler, message.data.clone()))
             }
@@ -310,7 +310,9 @@ impl Handling<'_> {
             self.subject.position.clone(),
             self.context.shard_time_ms / machine::BUCKET_MS,
         );
-        self.state.put(row(&entity, CALL, &request.0.to_be_bytes()), None);
+        if queued.kind != Kind::FirstCall {
+            self.state.put(row(&entity, CALL, &request.0.to_be_bytes()), None);
+        }
         if queued.kind == Kind::CallWithDeadline {
             timer::set(&entity, timer::of_call(request), None, self.state, self.delta);
         }
@@ -351,6 +353,7 @@ impl Handling<'_> {
             self.refuse(&front, Code::NotAccepted, &reason)?;
         } else if front.message.is_parked && handler.pass_parked {
             inbox.pop(&front, self.state)?;
+            inbox.add_mark(&mut front, self.state);
             inbox.set_aside(&front, 1, self.state);
         } else if let Some(summary) = inbox.header.front.as_mut().filter(|summary| !summary.is_parked) {
             summary.backoff = Some((wall_ms, handler.backoff_after(summary.failures)));

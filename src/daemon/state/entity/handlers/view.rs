@@ -9,7 +9,7 @@ use isx_protocol::key::{Position, RowKind, split_row_key, work_start};
 use isx_protocol::request::LIST_BYTES_MAX;
 
 use super::results::{needs_worker, settings};
-use super::{Backlog, CALL, Header, Inbox, PARKED, Queued, backlog_row, row};
+use super::{Backlog, Header, Inbox, PARKED, Queued, backlog_row, row};
 use crate::entity::document::subject::Subject;
 use crate::entity::messages::message::read_row;
 use crate::entity::write::effects::Rules;
@@ -73,18 +73,13 @@ pub fn task(entity: &Position, pull: &Pull, rules: &dyn Rules, state: &dyn State
     }))
 }
 
-pub(super) fn call_state(
+/// The outcome of a call that is not in the inbox.
+pub(super) fn outcome(
     subject: &Subject,
     request: RequestId,
     now_ms: u64,
     state: &dyn State,
 ) -> Result<CallState, StateError> {
-    if state
-        .get(&row(&subject.position, CALL, &request.0.to_be_bytes()))?
-        .is_some()
-    {
-        return Ok(CallState::Queued);
-    }
     for bucket in machine::buckets(&subject.head, now_ms) {
         if let Some(outcome) = read_row(&machine::reply_row(&subject.position, bucket, request), state)? {
             return Ok(outcome);
@@ -95,10 +90,10 @@ pub(super) fn call_state(
 
 /// What became of a call. `now_ms` is the shard's clock for the entity.
 pub fn call(entity: &Position, request: RequestId, now_ms: u64, state: &dyn State) -> Result<CallState, StateError> {
-    if state.get(&row(entity, CALL, &request.0.to_be_bytes()))?.is_some() {
+    if Inbox::load(entity, state)?.mark(request, state)?.is_some() {
         return Ok(CallState::Queued);
     }
-    call_state(
+    outcome(
         &Subject::load_to_read(entity.clone(), Default::default(), state)?,
         request,
         now_ms,
