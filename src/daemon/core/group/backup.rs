@@ -156,8 +156,9 @@ impl ShardGroup {
                 if self.checkpoint.is_full(self.config.memory) || !replica.may_make(records.len() as u64) {
                     return Err(later(Code::Busy, format!("{shard} is still writing earlier records")));
                 }
-                let rows = load::rows(replica, *first, *revision_offset, records)
+                let load::Translated { rows, level } = load::rows(replica, *first, *revision_offset, records)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
+                self.require_cluster_level("this backup", level)?;
                 Command::Load { first: *first, rows }
             }
             (

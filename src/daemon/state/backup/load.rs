@@ -2,12 +2,11 @@
 use bytes::Bytes;
 
 use isx_protocol::codec::encode;
-use isx_protocol::error::Code;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::{generation, level};
 
 use super::json;
-use super::record::{Data, Record};
+use super::record::Record;
 use crate::entity::document::subject::residue;
 use crate::entity::messages::message::{Tally, body_uses_row, read_row, shared_body, tally_row};
 use crate::entity::write::machine::decode_current;
@@ -23,26 +22,27 @@ pub fn loaded(shard: &ShardState) -> Option<u64> {
         .then(|| shard.history - generation::origin(shard.history))
 }
 
+pub struct Translated {
+    pub rows: Vec<(Bytes, Bytes)>,
+    /// The feature level that a cluster needs to store them.
+    pub level: u32,
+}
+
 /// Translates records that follow `first` others. Only the leader does this, so the log does not depend on the backup format.
-pub fn rows(
-    shard: &ShardState,
-    first: u64,
-    revision_offset: u64,
-    records: &[u8],
-) -> Result<Vec<(Bytes, Bytes)>, String> {
+pub fn rows(shard: &ShardState, first: u64, revision_offset: u64, records: &[u8]) -> Result<Translated, String> {
     let (range, mut place) = (
         &shard.shard.range,
         generation::origin(shard.history).saturating_add(first),
     );
+    let mut needed = level::BACKUPS;
     let row = |line| {
         place = place.saturating_add(1);
         let record = Record::parse(line, range)?;
-        if matches!(record.data, Data::IndexUpdate { .. }) && shard.level() < level::INDEX_UPDATES {
-            return Err(level::refusal(Code::BadRequest, "this backup", level::INDEX_UPDATES).text);
-        }
+        needed = record.level().max(needed);
         Ok(record.into_row(range, place, revision_offset))
     };
-    json::lines(records).map(row).collect()
+    let rows = json::lines(records).map(row).collect::<Result<_, String>>()?;
+    Ok(Translated { rows, level: needed })
 }
 
 /// Writes a row that the shard does not have yet. Rows may come in any order.

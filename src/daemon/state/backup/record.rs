@@ -12,6 +12,7 @@ use isx_protocol::codec::encode;
 use isx_protocol::id::RequestId;
 use isx_protocol::inbox::CallState;
 use isx_protocol::key::{self, KeyRange, Position, RowKind, message_rest, row_key};
+use isx_protocol::level;
 use isx_protocol::outcome::MessageState;
 use isx_protocol::reservation::Reservation;
 use isx_protocol::schema::index::ENTRY_KEY_BYTES_MAX;
@@ -20,7 +21,7 @@ use isx_protocol::trace::TraceParent;
 
 use super::json;
 use crate::entity::document::head::{Expiry, Head, Remembered, SchemaMark};
-use crate::entity::handlers::{self as queue, Backlog, Header, Queued};
+use crate::entity::handlers::{self as queue, Backlog, Header, Kind, Queued};
 use crate::entity::messages::broadcast::{self, Broadcast};
 use crate::entity::messages::index_updates::{self, PairRow, Pending};
 use crate::entity::messages::message::{self, Filed, Parked, Partner, Source};
@@ -299,6 +300,20 @@ impl Record {
             Ok(record)
         } else {
             Err(format!("a record of {name} has a value out of range"))
+        }
+    }
+
+    /// The feature level at which all nodes can read its row.
+    pub(super) fn level(&self) -> u32 {
+        match &self.data {
+            Data::IndexUpdate { .. } => level::INDEX_UPDATES,
+            Data::CallDeadline { .. } => level::CALL_CONTROL,
+            Data::InboxMessage { queued, .. } => match queued.kind {
+                Kind::FirstCall => level::UNMARKED_CALLS,
+                Kind::CallWithDeadline | Kind::Cancelled => level::CALL_CONTROL,
+                Kind::Handled { .. } | Kind::Callback | Kind::Declarative(_) => level::BACKUPS,
+            },
+            _ => level::BACKUPS,
         }
     }
 
