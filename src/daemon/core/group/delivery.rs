@@ -12,9 +12,9 @@ use isx_protocol::id::{NodeId, RequestId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;
 use isx_protocol::request::Response;
+use isx_protocol::schema::index;
 use isx_state::command::Command;
 use isx_state::entity::messages::inbox::{adds_data, adds_work};
-use isx_state::entity::messages::index_updates::is_entry;
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
 
@@ -70,14 +70,23 @@ impl ShardGroup {
         self.messages.send(shard, placed, state, &mut turn!(self, effects))
     }
 
-    /// An index can be dropped while the answer to its last update is lost. A map that has the shard's schema has its indexes too.
+    /// An index can be dropped while the answer to its last update is lost. The map alone could be too old to have a new index of that name.
     fn is_dropped_index(&self, shard: ShardId, receiver: &Position) -> bool {
-        let (map, index) = (&self.cluster.map, receiver.parts().0);
-        let is_current = |replica: &Replica| map.schema_revision() >= replica.schema.revision;
-        is_entry(receiver)
-            && map.dropped.contains_key(index)
-            && !map.services.contains_key(index)
-            && self.shards.replicas.get(&shard).is_some_and(is_current)
+        let (map, name) = (&self.cluster.map, receiver.parts().0);
+        let is_dropped = |_: &_| map.dropped.contains_key(name) && !map.services.contains_key(name);
+        let Some(((owner, field), replica)) = index::parts(name)
+            .filter(is_dropped)
+            .zip(self.shards.replicas.get(&shard))
+        else {
+            return false;
+        };
+        replica.schema.texts.first().is_some_and(|own| {
+            let is_map_current = map
+                .schemas
+                .get(owner)
+                .is_some_and(|known| known.revision >= own.revision);
+            is_map_current && own.parse().is_ok_and(|schema| schema.index(field).is_none())
+        })
     }
 
     /// A batch for entities of a shard that this node is believed to lead.
