@@ -644,7 +644,9 @@ impl Work {
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }
                 // The outbox has as much in it as it may have: what is there goes first.
-                Err(ClientError::Refused(error)) if error.code == Code::OutboxFull && Instant::now() < deadline => {
+                Err(ClientError::Refused(error))
+                    if matches!(error.code, Code::OutboxFull | Code::ShardOutboxFull) && Instant::now() < deadline =>
+                {
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }
                 // Whatever became of it: the same again has the same effect.

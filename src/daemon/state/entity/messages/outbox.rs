@@ -52,12 +52,7 @@ pub(crate) fn check_bounds(draft: &Draft<'_>, level: u32, state: &dyn State) -> 
         let text = format!("{from} would send at the end of {MESSAGE_DEPTH_MAX} messages that caused one another");
         return refuse(Code::TooDeep, text);
     }
-    let has_messages = !draft.broadcasts.is_empty() || draft.sends.iter().any(|sent| !takes_updates(&sent.to, level));
-    let tally = match has_messages || draft.sends.is_empty() {
-        true => bounded_tally(from, level, state)?,
-        // Only the shard's bound limits updates of index entries.
-        false => Tally::default(),
-    };
+    let tally = bounded_tally(from, level, state)?;
     let (allowed, allowed_bytes) = match draft.depth {
         0 if !draft.is_handler => (OUTBOX_ENTITY_MAX, OUTBOX_ENTITY_BYTES_MAX),
         _ => (2 * OUTBOX_ENTITY_MAX, 2 * OUTBOX_ENTITY_BYTES_MAX),

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::index_updates::PairRow;
 use super::message::*;
 use crate::budget::Budgeted;
 use crate::rows::{State, StateError};
@@ -51,7 +52,10 @@ pub fn traces(entity: &Position, versions: &[Version], state: &dyn State) -> Res
     let mut partners: BTreeMap<Position, Option<Partner>> = BTreeMap::new();
     let mut partner_of = |to: &Position| -> Result<Option<(u64, u64)>, StateError> {
         if !partners.contains_key(to) {
-            partners.insert(to.clone(), read_row(&partner_row(entity, to), state)?);
+            partners.insert(
+                to.clone(),
+                PairRow::read(&partner_row(entity, to), state)?.map(|pair| pair.partner),
+            );
         }
         let partner = partners.get(to).and_then(Option::as_ref);
         Ok(partner.map(|partner| (partner.session, partner.acked)))
