@@ -142,6 +142,28 @@ impl Indexed {
         }
     }
 
+    fn reclaim_a(&mut self) {
+        let order = Order::SetRetention {
+            service: "campaign".into(),
+            after_ms: Some(60_000),
+        };
+        assert_eq!(
+            self.0.ask(
+                1,
+                Request::Order {
+                    order,
+                    id: RequestId(8)
+                }
+            ),
+            Response::Asked
+        );
+        self.0.run(40);
+        self.0.now = self.0.now + Span::secs(1_000);
+        let row = row_key(&entry("a"), RowKind::Head, &[]);
+        self.0
+            .wait_for(|cluster| !cluster.nodes[&NodeId(1)].1.0.contains_key(&row));
+    }
+
     /// Puts the entry of `a` again, as a leader would whose clock is a day ahead.
     fn put_from_the_future(&mut self) {
         let mut parcel = self.parcels().remove(0);
@@ -164,6 +186,35 @@ fn a_changed_value_takes_two_parcels_and_no_session() {
     let head = &indexed.0.nodes[&NodeId(2)].1.0[&row_key(&entry("a"), RowKind::Head, &[])];
     assert_eq!(decode_head(b"", head).unwrap().past, []);
     indexed.assert_stays("b");
+}
+
+#[test]
+fn a_busy_shard_gathers_its_updates() {
+    let mut indexed = Indexed::new();
+    for n in 0..100 {
+        let put = Change::Put(json!({"state": n.to_string()}).to_string().into());
+        let request = Request::Write(Write {
+            id: indexed.0.fresh_id(n),
+            ..Write::new("campaign", "c", put)
+        });
+        let (session, principal) = (SessionId(1), Principal::isx());
+        let asked = Input::Asked {
+            session,
+            tag: n as u64,
+            timeout_ms: 5_000,
+            principal,
+            request,
+            bytes: 0,
+        };
+        indexed.0.inbox.push_back((NodeId(1), asked));
+        indexed.0.deliver();
+    }
+    assert_eq!(indexed.0.answers.drain(..).count(), 100);
+    assert_eq!(indexed.parcels().len(), 16);
+    let batches = indexed.0.batches.len();
+    indexed.0.run(1);
+    assert_eq!(indexed.0.batches.len(), batches + 1);
+    assert_eq!(indexed.0.entries(INDEX), ["99 c"]);
 }
 
 #[test]
@@ -204,32 +255,25 @@ fn an_update_overtakes_a_version_from_the_future() {
 #[test]
 fn a_reclaimed_entry_does_not_come_back() {
     let mut indexed = Indexed::new();
-    let order = Order::SetRetention {
-        service: "campaign".into(),
-        after_ms: Some(60_000),
-    };
-    assert_eq!(
-        indexed.0.ask(
-            1,
-            Request::Order {
-                order,
-                id: RequestId(8)
-            }
-        ),
-        Response::Asked
-    );
     indexed.set(&["a"]);
     indexed.put_from_the_future();
     indexed.set(&["b"]);
-    indexed.0.now = indexed.0.now + Span::secs(1_000);
-    let row = row_key(&entry("a"), RowKind::Head, &[]);
-    indexed
-        .0
-        .wait_for(|cluster| !cluster.nodes[&NodeId(1)].1.0.contains_key(&row));
+    indexed.reclaim_a();
     indexed.assert_stays("b");
     // The shard's floor is now ahead of the clock.
     indexed.set(&["c"]);
     indexed.assert_stays("c");
+}
+
+#[test]
+fn a_message_does_not_revive_an_entry_that_an_update_has_deleted() {
+    let mut indexed = Indexed::on(Cluster::at_level_2());
+    indexed.set(&["a"]);
+    indexed.assert_stays("a");
+    indexed.0.upgrade();
+    indexed.set(&["b"]);
+    indexed.reclaim_a();
+    indexed.assert_stays("b");
 }
 
 #[test]
@@ -253,6 +297,12 @@ fn a_pending_update_is_listed_and_backed_up_and_outlasts_its_leader() {
     indexed.0.hold_shard(indexed.index_shard(), 60_000);
     indexed.set(&["a", "b", "a"]);
     assert_eq!(indexed.0.rows_of_pairs(), [RowKind::Partner; 2]);
+    let messages = &indexed.0.nodes[&NodeId(1)].0.group.messages;
+    assert_eq!(
+        messages.outstanding(indexed.0.holder("c").id).0,
+        2,
+        "replaced updates count for no limit"
+    );
     let range = KeyRange::all_of("campaign");
     let (from, to, filter) = (range.start.clone(), range.end.clone(), ActivityFilter::Pending);
     let listed = indexed.0.ask(

@@ -9,6 +9,7 @@
 //! * [`timers`]: what is due in shards that this node leads.
 mod batch;
 pub(crate) mod deliver;
+mod pacing;
 mod pair;
 mod read;
 mod sender;

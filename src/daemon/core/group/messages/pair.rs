@@ -14,6 +14,14 @@ pub(super) fn is_for_index((_, to): &Pair) -> bool {
     is_entry(to)
 }
 
+/// What a pair adds to its shard's outstanding messages. One update of an index entry stands for all earlier ones.
+pub(super) fn backlog(pair: &Pair, partner: &Partner) -> u64 {
+    match partner.outstanding() {
+        2.. if is_for_index(pair) => 1,
+        count => count,
+    }
+}
+
 /// How one pair stands.
 #[derive(Debug, Default)]
 pub(super) struct Standing {

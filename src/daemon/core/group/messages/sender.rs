@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::batch::{Batches, Origin};
-use super::pair::{Pair, Stage, Standing, is_for_index};
+use super::pacing::Pacer;
+use super::pair::{Pair, Stage, Standing, backlog, is_for_index};
 use super::tickets::{Bound, TicketCache, Unconfirmed};
 use super::timers::Timers;
 use crate::replica::{Read, Replica};
@@ -29,6 +30,7 @@ pub(super) struct Sender {
     close_after: Span,
     pairs: BTreeMap<Pair, Standing>,
     ready: VecDeque<Pair>,
+    pacer: Pacer,
     /// When pairs that rest are to be looked at again.
     alarms: BTreeSet<(Time, Pair)>,
     /// Where the list still has to be made from the rows.
@@ -58,6 +60,7 @@ impl Sender {
             close_after,
             pairs: BTreeMap::new(),
             ready: VecDeque::new(),
+            pacer: Pacer::default(),
             alarms: BTreeSet::new(),
             unread: vec![work],
             outstanding: 0,
@@ -86,7 +89,7 @@ impl Sender {
     }
 
     pub(super) fn has_alarms(&self) -> bool {
-        !self.alarms.is_empty()
+        !self.alarms.is_empty() || !self.pacer.gathered.is_empty()
     }
 
     /// Messages not known to be applied.
@@ -127,7 +130,7 @@ impl Sender {
         let pair = (news.from, news.to);
         let Some(partner) = news.partner else {
             if let Some(standing) = self.pairs.remove(&pair) {
-                self.outstanding -= standing.partner.outstanding();
+                self.outstanding -= backlog(&pair, &standing.partner);
                 if let Some(alarm) = standing.alarm {
                     self.alarms.remove(&(alarm, pair));
                 }
@@ -146,7 +149,7 @@ impl Sender {
             bound,
             ..Standing::new(partner.session)
         });
-        self.outstanding = self.outstanding + partner.outstanding() - standing.partner.outstanding();
+        self.outstanding = self.outstanding + backlog(&pair, &partner) - backlog(&pair, &standing.partner);
         standing.learn(partner, news.again, now);
         self.consider(pair, now);
     }
@@ -156,7 +159,10 @@ impl Sender {
         self.pairs.retain(|(from, _), _| range.contains(from));
         self.alarms.retain(|(_, (from, _))| range.contains(from));
         self.timers.keep(range);
-        self.outstanding = self.pairs().map(|standing| standing.partner.outstanding()).sum();
+        self.outstanding = self
+            .by_pair()
+            .map(|(pair, standing)| backlog(pair, &standing.partner))
+            .sum();
         self.kept.retain(|entity, _| range.contains(entity));
         self.kept_bytes = self.kept.values().sum();
         let [(_, work_end), _] = range.row_ranges();
@@ -177,7 +183,10 @@ impl Sender {
             return Ok(());
         }
         let (outstanding, kept) = (self.outstanding, self.kept_bytes);
-        let found: u64 = self.pairs().map(|standing| standing.partner.outstanding()).sum();
+        let found: u64 = self
+            .by_pair()
+            .map(|(pair, standing)| backlog(pair, &standing.partner))
+            .sum();
         broken!(
             found != outstanding,
             "{found} are outstanding, and {outstanding} counted"
@@ -196,7 +205,9 @@ impl Sender {
                 Stage::Resting => standing
                     .alarm
                     .is_none_or(|at| self.alarms.contains(&(at, pair.clone()))),
-                Stage::Ready => self.ready.contains(pair) || batches.is_blocked(shard, pair),
+                Stage::Ready => {
+                    self.ready.contains(pair) || self.pacer.gathered.contains(pair) || batches.is_blocked(shard, pair)
+                }
                 Stage::Sent(batch) => batches.is_under_way(batch),
                 Stage::Confirming => self.tickets.iter().chain(&self.confirming).any(is_confirmed),
             };
@@ -219,7 +230,10 @@ impl Sender {
         let has_more = standing.has_more();
         if has_more && standing.attempts == 0 {
             standing.stage = Stage::Ready;
-            self.ready.push_back(pair);
+            match is_for_index(&pair) {
+                true => self.ready.extend(self.pacer.add(pair, now)),
+                false => self.ready.push_back(pair),
+            }
             return;
         }
         let after = if has_more {
@@ -259,6 +273,7 @@ impl Sender {
 
     /// Pairs whose alarm is due are ready, or are to be closed. True if there is something to be done at once.
     pub(super) fn wake(&mut self, now: Time) -> bool {
+        self.ready.extend(self.pacer.tick(now));
         while let Some((at, pair)) = self.alarms.first().cloned() {
             if at > now {
                 break;
