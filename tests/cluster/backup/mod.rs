@@ -32,6 +32,15 @@ fn the_pinned_backup_of_format_1_restores_whole() {
 }
 
 #[test]
+fn the_pinned_backup_with_open_sessions_applies_each_message_once() {
+    on(
+        &Sandbox::empty(),
+        "a",
+        r#"new_cluster a 1; . "$REPO/tests/compat/backups/format-1-sessions.sh"; check"#,
+    );
+}
+
+#[test]
 fn the_pinned_backup_with_inboxes_and_timers_restores_whole() {
     on(
         &Sandbox::empty(),
