@@ -391,6 +391,7 @@ fn with_late_parcels(usual: Options) -> Options {
         Kind::Backups,
         Kind::OtherBackups,
         Kind::Forsaken,
+        Kind::Indexes,
     ];
     // The kinds vary by the remainders of the seed, so the choice must not.
     let run = kinds[fastrand::Rng::with_seed(usual.seed).usize(..kinds.len())].run(usual);

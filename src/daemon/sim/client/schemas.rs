@@ -42,7 +42,13 @@ pub(super) fn version(first: &str, number: u64) -> String {
     } else {
         first.replace(r#""active", index = true"#, r#""active""#)
     };
-    changed + "[index.top]\nfields = ['status', '-n']\n"
+    // Only messages change this field.
+    let include = if first.contains("heard =") {
+        "include = ['heard']\n"
+    } else {
+        ""
+    };
+    changed + "[index.top]\nfields = ['status', '-n']\n" + include
 }
 
 const CAMPAIGN: &str = r#"
