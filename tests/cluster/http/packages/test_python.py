@@ -86,6 +86,8 @@ def test_children_pools_and_queries(client):
     campaigns.commit("c", Commit().reset("budget"))
     assert "profile/p" in [partner["with"] for partner in campaigns.messages("c")["partners"]]
     until(lambda: [found.key for found in campaigns.list(where={"channel": channel})] == ["c"])
+    with pytest.raises(isx.IsxError, match="does not include `channel`"):
+        campaigns.page(where={"channel": channel}, index_only=True)
 
 
 def test_more_than_one_page(client):

@@ -117,6 +117,7 @@ await profile.commit(child.key, new Commit().cancel(held), wait);
 assert.equal((await profile.reservations(child.key)).items[0].state, "cancelled");
 assert.equal((await campaign.messages(key)).partners.length, 1);
 assert((await campaign.history(key)).versions.length >= 2);
+await assert.rejects(campaign.page({ where: { channel: "tv" }, indexOnly: true }), /does not include `channel`/);
 
 const keys = Array.from({ length: 1100 }, (_, n) => `ts-${1000 + n}`);
 for (const part of [keys.slice(0, 1000), keys.slice(1000)])
