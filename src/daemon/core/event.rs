@@ -224,6 +224,13 @@ pub enum Event {
     },
     /// A leader here has applied a traced write or message.
     Traced(Box<TraceSpan>),
+    /// An entity has something pending for an index entry. Only the simulator is told.
+    IndexPending {
+        /// The entity.
+        from: Position,
+        /// The number of the pair's row, which the entity counts among its sessions.
+        session: u64,
+    },
 }
 
 impl Event {
@@ -290,6 +297,7 @@ impl fmt::Display for Event {
                 )
             }
             Event::Traced(span) => write!(f, "{} {:?}", span.name, span.attributes),
+            Event::IndexPending { from, session } => write!(f, "index update {session} of {from} is pending"),
             Event::Unsealed { shard } => write!(f, "{shard} serves again"),
             Event::Merged { left, right } => write!(f, "{} took over {right}: {} {}", left.id, left.epoch, left.range),
             Event::Destroyed { shard, replica, why } => write!(f, "{shard} {replica} destroyed: {why}"),

@@ -28,6 +28,8 @@ pub struct Mail {
     /// What entities must hold in the end: by entity and field.
     fields: BTreeMap<(Position, String), u64>,
     undelivered: u64,
+    /// The last session number that each entity has used for an index update.
+    index_sessions: BTreeMap<Position, u64>,
 }
 
 #[derive(Debug)]
@@ -40,6 +42,10 @@ struct Message {
 impl Mail {
     /// A replica has applied something. It may do so again after a crash, and others do the same.
     pub fn see(&mut self, event: &Event) -> Result<(), Violation> {
+        if let Event::IndexPending { from, session } = event {
+            let last = self.index_sessions.entry(from.clone()).or_default();
+            *last = (*session).max(*last);
+        }
         let Event::Message {
             delivered,
             refused,
@@ -150,7 +156,7 @@ impl Mail {
 
     /// How many sessions each sender has opened.
     pub fn sessions(&self) -> BTreeMap<Position, u64> {
-        let mut sessions = BTreeMap::new();
+        let mut sessions = self.index_sessions.clone();
         for ((from, _), &(session, _)) in &self.last {
             let known = sessions.entry(from.clone()).or_default();
             *known = session.max(*known);

@@ -5,8 +5,8 @@ use crate::turn::Turn;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::Position;
 use isx_protocol::parcel::{Content, Parcel, Receipt};
-use isx_state::entity::messages::inbox;
 use isx_state::entity::messages::message::{PairNews, ParkNews};
+use isx_state::entity::messages::{inbox, index_updates};
 use isx_state::rows::{State, StateError};
 
 /// Parcels that have arrived, as the receiving shard's leader finds them.
@@ -107,6 +107,9 @@ pub(super) fn tell_sent(at: (ShardId, u64), pairs: &[PairNews], parked: Vec<Park
                 number: partner.next - 1,
                 letter: letter.letter(),
             });
+        } else if let Some(partner) = news.partner.as_ref().filter(|_| index_updates::is_entry(&news.to)) {
+            let (from, session) = (news.from.name(), partner.session);
+            turn.tell(Event::IndexPending { from, session });
         }
     }
     for mut news in parked {
