@@ -197,7 +197,14 @@ fn a_busy_shard_gathers_its_updates() {
             id: indexed.0.fresh_id(n),
             ..Write::new("campaign", "c", put)
         });
-        let (session, principal) = (SessionId(1), Principal::isx());
+        let (session, principal) = (
+            SessionId(1),
+            Principal {
+                from: None,
+                name: "test".into(),
+                role: Role::Writer,
+            },
+        );
         let asked = Input::Asked {
             session,
             tag: n as u64,
@@ -208,8 +215,12 @@ fn a_busy_shard_gathers_its_updates() {
         };
         indexed.0.inbox.push_back((NodeId(1), asked));
         indexed.0.deliver();
+        // With an equal clock, a delete would need a second round to outrank its put.
+        indexed.0.wall_offset_ms += 1;
     }
-    assert_eq!(indexed.0.answers.drain(..).count(), 100);
+    for (_, response) in indexed.0.answers.drain(..) {
+        assert!(matches!(response, Response::Written(_)), "{response:?}");
+    }
     assert_eq!(indexed.parcels().len(), 16);
     let batches = indexed.0.batches.len();
     indexed.0.run(1);
