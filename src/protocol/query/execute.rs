@@ -322,11 +322,15 @@ fn is_live(entry: &ListItem) -> bool {
 
 /// The entity as its entry has it, if the entry holds fields.
 fn entry_item(key: &str, entry: &ListItem) -> Option<ListItem> {
-    let (version, fields) = included::decode_entry(&entry.document)?;
+    let included::Included {
+        version,
+        updated_ms,
+        fields,
+    } = included::decode_entry(&entry.document)?;
     Some(ListItem {
         key: key.to_owned(),
         version,
-        updated_ms: entry.updated_ms,
+        updated_ms,
         bytes: fields.len() as u32,
         document: entry.document.slice_ref(fields),
         expires_ms: None,

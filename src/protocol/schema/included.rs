@@ -1,4 +1,4 @@
-//! The document of an index entry, with the fields that its index includes: `{"version":7,"fields":{"name":"Spring"}}`.
+//! The document of an index entry, with the fields that its index includes: `{"version":7,"updatedMs":9,"fields":{"name":"Spring"}}`.
 use bytes::Bytes;
 
 use super::{Document, Field, FieldType};
@@ -38,21 +38,42 @@ pub(crate) fn project<'n, 'd>(names: impl Iterator<Item = &'n str>, document: &'
     part
 }
 
-/// `version` is the entity's.
-pub fn encode_entry(version: u64, fields: Option<&[u8]>) -> Bytes {
-    let (name, fields) = fields.map_or(("", &[][..]), |fields| (FIELDS, fields));
-    let version = version.to_string();
-    [VERSION.as_bytes(), version.as_bytes(), name.as_bytes(), fields, b"}"]
-        .concat()
-        .into()
+/// What an entry holds of its entity.
+pub struct Included<'e> {
+    pub version: u64,
+    pub updated_ms: u64,
+    pub fields: &'e [u8],
 }
 
-/// The entity's version and fields, if the entry holds any.
-pub fn decode_entry(entry: &[u8]) -> Option<(u64, &[u8])> {
-    let rest = str::from_utf8(entry).ok()?.strip_prefix(VERSION)?.strip_suffix('}')?;
-    let (version, rest) = rest.split_at(rest.find(',')?);
-    Some((version.parse().ok()?, rest.strip_prefix(FIELDS)?.as_bytes()))
+/// The version and the time are the entity's. An entry without fields holds only the version.
+pub fn encode_entry((version, updated_ms): (u64, u64), fields: Option<&[u8]>) -> Bytes {
+    match fields {
+        None => format!("{VERSION}{version}}}").into(),
+        Some(fields) => {
+            let start = format!("{VERSION}{version}{UPDATED}{updated_ms}{FIELDS}");
+            [start.as_bytes(), fields, b"}"].concat().into()
+        }
+    }
+}
+
+/// Returns `None` if the entry holds no fields.
+pub fn decode_entry(entry: &[u8]) -> Option<Included<'_>> {
+    let rest = str::from_utf8(entry).ok()?.strip_suffix('}')?;
+    let (version, rest) = split_number(rest.strip_prefix(VERSION)?)?;
+    let (updated_ms, rest) = split_number(rest.strip_prefix(UPDATED)?)?;
+    let fields = rest.strip_prefix(FIELDS)?.as_bytes();
+    Some(Included {
+        version,
+        updated_ms,
+        fields,
+    })
+}
+
+fn split_number(text: &str) -> Option<(u64, &str)> {
+    let (number, rest) = text.split_at(text.find(',')?);
+    Some((number.parse().ok()?, rest))
 }
 
 const VERSION: &str = r#"{"version":"#;
+const UPDATED: &str = r#","updatedMs":"#;
 const FIELDS: &str = r#","fields":"#;

@@ -527,7 +527,7 @@ impl Work {
     async fn has(&self, entry: &str, document: &[u8]) -> Result<bool, CtlError> {
         let fields = (self.field.as_ref()).and_then(|field| field.entry_fields(&Document::parse(document).ok()?));
         let holds =
-            |found: ListItem| included::decode_entry(&found.document).map(|(_, held)| held) == fields.as_deref();
+            |found: ListItem| included::decode_entry(&found.document).map(|held| held.fields) == fields.as_deref();
         Ok(self.read(entry).await?.is_some_and(holds))
     }
 

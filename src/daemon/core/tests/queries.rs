@@ -459,6 +459,13 @@ fn an_index_only_query_reads_only_entities_whose_fields_are_too_large() {
     let read = |cluster: &Cluster| {
         let mut leaders = cluster.leaders();
         let items = leaders.run(&top().index_only(&["name"])).unwrap().items;
+        let entities = cluster.leaders().run(&top()).unwrap().items;
+        assert!(
+            items
+                .iter()
+                .map(|item| item.updated_ms)
+                .eq(entities.iter().map(|item| item.updated_ms))
+        );
         let parse = |item: &ListItem| (item.version, serde_json::from_slice::<Value>(&item.document).unwrap());
         (Vec::from_iter(items.iter().map(parse)), leaders.entity_reads)
     };

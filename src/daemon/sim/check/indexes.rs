@@ -31,7 +31,7 @@ pub(crate) fn index_entries(schemas: &[(String, String)], machines: &[Machine]) 
                 );
             }
             let name = index::service_of(service, &field.name);
-            let fields = |entry: Bytes| included::decode_entry(&entry).map(|(_, fields)| entry.slice_ref(fields));
+            let fields = |entry: Bytes| included::decode_entry(&entry).map(|held| entry.slice_ref(held.fields));
             let found = BTreeSet::from_iter(
                 documents_in(&name, machines)?
                     .into_iter()

@@ -1,7 +1,6 @@
 //! Applies `Change::Reindex`: an entity sends again what others derive from its document, and withdraws what is outdated.
 use std::collections::BTreeSet;
 
-use super::index::put_entry;
 use super::schema::{RELINK, unlink};
 use crate::entity::timers::schedule;
 use crate::entity::write::draft::{Draft, Stop, refuse};
@@ -13,7 +12,7 @@ use isx_protocol::level;
 use isx_protocol::schema::bundle::Ruleset;
 use isx_protocol::schema::column::instant_entry_of;
 use isx_protocol::schema::rebuild::{LINKS, TIMERS};
-use isx_protocol::schema::{Document, Schema, index};
+use isx_protocol::schema::{Document, Schema, included, index};
 
 /// The keys in `target` that an entity maintains: its entries in an index, or its parent in a service.
 pub fn keys(schema: &Schema, target: &str, key: &str, document: &[u8], level: u32) -> BTreeSet<String> {
@@ -38,6 +37,7 @@ pub(crate) fn resend(
     field: &str,
     indexed: bool,
     stale: &[String],
+    updated_ms: u64,
     draft: &mut Draft<'_>,
 ) -> Result<(), Stop> {
     if field == TIMERS && rules.level() >= level::LASTING_TIMERS {
@@ -79,7 +79,8 @@ pub(crate) fn resend(
     if stale.is_empty() || own.len() == 1 {
         let fields = schema.and_then(|schema| schema.index(field)?.entry_fields(&Document::parse(draft.before?).ok()?));
         for entry in &own {
-            put_entry(Position::new(&index, entry), draft.version, fields.as_deref(), draft);
+            let document = included::encode_entry((draft.version, updated_ms), fields.as_deref());
+            draft.send(Position::new(&index, entry), Body::Put { document });
         }
     }
     Ok(())

@@ -32,14 +32,10 @@ pub(crate) fn follow(
         for value in new.iter().filter(|&value| !is_current || !old.contains(value)) {
             let version = next_version(draft.version, draft.context.change_at, draft.floors);
             let entry = Position::new(&service, &index::entry_key(value, key_of(draft)));
-            put_entry(entry, version, fields.as_deref(), draft);
+            let document = included::encode_entry((version, draft.context.wall_ms), fields.as_deref());
+            draft.send(entry, Body::Put { document });
         }
     }
-}
-
-pub(super) fn put_entry(entry: Position, version: u64, fields: Option<&[u8]>, draft: &mut Draft<'_>) {
-    let document = included::encode_entry(version, fields);
-    draft.send(entry, Body::Put { document });
 }
 
 fn key_of<'a>(draft: &Draft<'a>) -> &'a str {

@@ -327,7 +327,7 @@ fn decide(
             return outbox::operate(draft, with, *action, by, rules.level(), state);
         }
         Change::Reindex { field, indexed, stale } => {
-            crate::entity::schemas::derived::resend(rules, field, *indexed, stale, draft)?;
+            crate::entity::schemas::derived::resend(rules, field, *indexed, stale, before.updated_ms, draft)?;
             return outbox::check(rules, draft, state);
         }
         Change::Tentative(wanted) => {
