@@ -1,6 +1,7 @@
 //! Cancelled calls, deadlines, the causes of waiting calls, and stateless handlers.
 use super::handlers::{App, code, done, inner, send};
 use super::*;
+use isx_protocol::backup::DirectoryStep;
 use isx_protocol::inbox::*;
 use isx_protocol::key::RowKind;
 use serde_json::json;
@@ -195,8 +196,24 @@ fn level_2_refuses_what_it_cannot_store() {
         "handler.add.stateless = true",
         "handler.add.parked = 'refuse'",
         "drop_refused = []",
+        "fields.n.type = 'integer'\nindex.top = { fields = ['n'], include = [] }",
     ] {
         let answer = app.try_schema(&format!("service = 'campaign'\n{setting}"), 1);
         assert_eq!(code(answer), Some(Code::ProtocolVersion), "{setting}");
+        let directory = app.cluster.directory();
+        let mut schemas = directory.schema_records(None);
+        schemas[0].schema.text = format!("service = 'campaign'\n{setting}");
+        let restored = DirectoryStep::SetSchemas {
+            restore: 1,
+            schemas,
+            unbuilt: Vec::new(),
+            recheck: false,
+        };
+        let refusal = directory.draft_backup_step(Box::new(restored)).err();
+        assert_eq!(
+            refusal.map(|error| error.code),
+            Some(Code::ProtocolVersion),
+            "{setting}"
+        );
     }
 }

@@ -304,7 +304,7 @@ impl Record {
     }
 
     /// The feature level at which all nodes can read its row.
-    pub(super) fn level(&self) -> u32 {
+    pub fn level(&self) -> u32 {
         match &self.data {
             Data::IndexUpdate { .. } => level::INDEX_UPDATES,
             Data::CallDeadline { .. } => level::CALL_CONTROL,

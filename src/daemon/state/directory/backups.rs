@@ -130,6 +130,11 @@ impl Directory {
                         .schema
                         .parse()
                         .map_err(|error| WireError::new(Code::BadSchema, error.to_string()))?;
+                    let needed = record.schema.level();
+                    if self.level() < needed {
+                        let feature = format!("the schema of {}", record.schema.service);
+                        return Err(level::refusal(Code::ProtocolVersion, &feature, needed));
+                    }
                 }
             }
             _ => {}
