@@ -15,6 +15,7 @@ use isx_protocol::request::Response;
 use isx_protocol::schema::index;
 use isx_state::command::Command;
 use isx_state::entity::messages::inbox::{adds_data, adds_work};
+use isx_state::entity::write::effects::Rules;
 use isx_state::limits::PENDING_REQUESTS_MAX;
 use isx_state::rows::{State, StateError};
 
@@ -71,22 +72,19 @@ impl ShardGroup {
     }
 
     /// An index can be dropped while the answer to its last update is lost. The map alone could be too old to have a new index of that name.
-    fn is_dropped_index(&self, shard: ShardId, receiver: &Position) -> bool {
+    fn is_dropped_index(&mut self, shard: ShardId, receiver: &Position) -> bool {
         let (map, name) = (&self.cluster.map, receiver.parts().0);
         let is_dropped = |_: &_| map.dropped.contains_key(name) && !map.services.contains_key(name);
         let Some(((owner, field), replica)) = index::parts(name)
             .filter(is_dropped)
-            .zip(self.shards.replicas.get(&shard))
+            .zip(self.shards.replicas.get_mut(&shard))
         else {
             return false;
         };
-        replica.schema.texts.first().is_some_and(|own| {
-            let is_map_current = map
-                .schemas
-                .get(owner)
-                .is_some_and(|known| known.revision >= own.revision);
-            is_map_current && own.parse().is_ok_and(|schema| schema.index(field).is_none())
-        })
+        let schemas = map.schemas.get(owner).zip(replica.schema.texts.first());
+        let is_map_current = schemas.is_some_and(|(known, own)| known.revision >= own.revision);
+        let rules = self.schemas.rules.judge(replica, self.config.tells_messages);
+        is_map_current && rules.is_ok_and(|rules| rules.schema().is_some_and(|schema| schema.index(field).is_none()))
     }
 
     /// A batch for entities of a shard that this node is believed to lead.
