@@ -523,11 +523,9 @@ impl Work {
         values.iter().map(|value| index::entry_key(value, key)).collect()
     }
 
-    /// Whether the entry exists, and holds the fields that the index includes of this document.
-    async fn has(&self, entry: &str, document: &[u8]) -> Result<bool, CtlError> {
-        let fields = (self.field.as_ref()).and_then(|field| field.entry_fields(&Document::parse(document).ok()?));
-        let holds =
-            |found: ListItem| included::decode_entry(&found.document).map(|held| held.fields) == fields.as_deref();
+    /// Whether the entry exists, and holds these included fields.
+    async fn has(&self, entry: &str, fields: Option<&[u8]>) -> Result<bool, CtlError> {
+        let holds = |found: ListItem| included::decode_entry(&found.document).map(|held| held.fields) == fields;
         Ok(self.read(entry).await?.is_some_and(holds))
     }
 
@@ -549,15 +547,16 @@ impl Work {
         let (mut document, mut version) = (item.document, item.version);
         for _ in 0..LOOKS_MAX {
             let (mut seen, mut lacks_one) = (Seen::Right, false);
+            let fields = (self.field.as_ref()).and_then(|field| field.entry_fields(&Document::parse(&document).ok()?));
             for entry in &self.entries_of(&item.key, &document) {
-                if lacks_one || self.has(entry, &document).await? {
+                if lacks_one || self.has(entry, fields.as_deref()).await? {
                     continue;
                 }
                 if self.is_on_the_way(&item.key, entry).await? {
                     seen = Seen::OnTheWay;
                 } else {
                     // Nothing is on its way. If it is still not there, and the entity was the same all the time, it is missing.
-                    lacks_one = !self.has(entry, &document).await?;
+                    lacks_one = !self.has(entry, fields.as_deref()).await?;
                 }
             }
             if !lacks_one {
