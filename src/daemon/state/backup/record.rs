@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::row_kinds::{self, Backup};
-use isx_protocol::activity::{Body, Rejection, Sent};
+use isx_protocol::activity::{Body, BodyOf, Rejection, Sent};
 use isx_protocol::change::{How, Version};
 use isx_protocol::codec::encode;
 use isx_protocol::id::RequestId;
@@ -305,14 +305,29 @@ impl Record {
 
     /// The feature level at which all nodes can read its row.
     pub fn level(&self) -> u32 {
+        let of_body = |body: &Body| match body {
+            Body::Timer { .. } => level::PARKED_REFUSALS,
+            Body::Refused {
+                returned: Some(returned),
+                ..
+            } if matches!(**returned, BodyOf::Timer { .. }) => level::PARKED_REFUSALS,
+            _ => level::BACKUPS,
+        };
         match &self.data {
             Data::IndexUpdate { .. } => level::INDEX_UPDATES,
             Data::CallDeadline { .. } => level::CALL_CONTROL,
-            Data::InboxMessage { queued, .. } => match queued.kind {
+            Data::InboxMessage { queued, .. } => match &queued.kind {
                 Kind::FirstCall => level::UNMARKED_CALLS,
                 Kind::CallWithDeadline | Kind::Cancelled => level::CALL_CONTROL,
-                Kind::Handled { .. } | Kind::Callback | Kind::Declarative(_) => level::BACKUPS,
+                Kind::Declarative(letter) => of_body(&letter.body),
+                Kind::Handled { .. } | Kind::Callback => level::BACKUPS,
             },
+            Data::Parked { message, .. } => of_body(&message.body),
+            Data::Message {
+                body: MessageBody::Inline(body),
+                ..
+            }
+            | Data::SharedBody { body, .. } => of_body(body),
             _ => level::BACKUPS,
         }
     }
