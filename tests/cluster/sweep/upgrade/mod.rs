@@ -1,4 +1,5 @@
 //! Upgrades from the real programs of earlier releases: `cargo xtask sweep upgrade`.
+mod backups;
 mod conversion;
 mod counters;
 mod hosts;

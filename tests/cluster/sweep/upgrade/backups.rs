@@ -1,0 +1,29 @@
+//! A cluster that can still return to an earlier release restores nothing that this release could not read.
+use crate::backup::on;
+use crate::support::{Release, Sandbox};
+
+#[test]
+#[ignore = "sweep"]
+fn a_pending_index_update_is_restored_only_at_level_3() {
+    let (home, old_programs) = (Sandbox::empty(), Release::named("6edffc8").path(""));
+    on(
+        &home,
+        "new",
+        r#"trap 'isxctl dev down' EXIT; new_cluster new 1
+           isxctl service create item --replicas 1 --schema - <<< 'service = "item"
+               fields.n = { type = "integer", index = true }'
+           isxctl shard list --service item.by-n -o name | xargs -n1 isxctl shard freeze --for 1h --yes
+           isxctl entity item put a --data '{"n":1}'; isxctl backup create --to backups"#,
+    );
+    let script = format!(
+        r#"trap 'isxctl dev down' EXIT; PATH={old_programs:?}:$PATH new_cluster old 1; isxctl dev down; new_cluster old 1
+           refused() {{ fails 14 'this backup needs feature level 3' isxctl restore run --from backups --yes; }}
+           refused; [ "$(isxctl service list -o name | xargs)" = 'campaign profile' ]
+           # Without a service to ask for the level, isxctl leaves the refusal to the shards.
+           for service in campaign profile; do isxctl service drop $service --confirm $service; done
+           refused
+           isxctl upgrade finalize --confirm dev --timeout 60s; isxctl restore run --from backups --yes
+           await 'isxctl entity item list --where n=1 -o name | grep -x a'"#
+    );
+    on(&home, "old", &script);
+}
