@@ -5,9 +5,9 @@ count() { isx entity $1 export -q "${@:2}" | wc -l; }
 send() {
     isx campaign commit $1 -q -f - > /dev/null <<< "{\"put\":{},\"send\":[{\"to\":[$(list $2 "\"$3\"")],\"action\":\"$4\",\"data\":$5}]}"
 }
-# `receivers freeze|thaw` stops or continues the delivery of messages to `profile`.
+# `receivers freeze|thaw [SERVICE]` stops or continues the delivery of messages to `profile`, or to that service.
 receivers() {
-    for shard in $(isx shard list --service profile -o name); do
+    for shard in $(isx shard list --service ${2:-profile} -o name); do
         isx shard $1 $shard --yes $([ $1 = thaw ] || echo --for 1h)
     done
 }
@@ -35,6 +35,20 @@ outbox_bytes() {
     receivers thaw
     await delivered
     for n in $(seq 68); do web profile/large-$n | cmp - <(object $((n < 68 ? 1000000 : last))); done
+}
+index_updates() {
+    isx rebalance auto off --yes
+    define tagged <<< 'fields.tags = { type = "list", items.type = "string", index = true }'
+    receivers freeze tagged.by-tags
+    echo "{\"tags\":[$(list 1000 '"t&"')]}" > tags
+    for n in $(seq 1000); do web tagged/k$n -X PUT --json @tags > /dev/null; done
+    fails 1 ISX-1603 isx entity tagged put late -f tags
+    isx entity tagged delete k1 --yes
+    receivers thaw tagged.by-tags
+    await delivered
+    isx entity tagged put late -f tags
+    await delivered
+    same $(isx entity tagged list --where 'tags contains t1000' --limit 2000 -o name | wc -l) 1000
 }
 # The parent's long key is in each message and each row. Its own text brings the change to the exact size.
 change_bytes() {

@@ -75,6 +75,7 @@ macro_rules! scenarios {
 scenarios! {
     an_entity_has_10_000_messages_outstanding = 3 "outbox_messages";
     an_entity_has_64_mib_of_messages_outstanding = 3 "outbox_bytes";
+    a_shard_has_a_million_index_updates_outstanding = 1 "index_updates";
     one_change_writes_16_mib = 3 "change_bytes";
     an_inbox_holds_10_000_messages = 3 "inbox_messages";
     an_inbox_holds_64_mib = 1 "inbox_bytes";
