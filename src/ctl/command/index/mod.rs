@@ -330,8 +330,14 @@ async fn compare_with(
             )),
         });
     }
-    if is_whole {
+    if is_whole && (work.level < isx_protocol::level::QUERIES || tally.mended + tally.on_the_way == 0) {
         schema::note_built(client, name).await?;
+    } else if is_whole && client.is_unbuilt(name).await? {
+        // Entries are still missing. The cluster marks the index as built when they have arrived.
+        schema::until_rebuilt(client, service, env.global.timeout).await?;
+        if client.is_unbuilt(name).await? {
+            env.say(&format!("the cluster is still building {name}"));
+        }
     }
     let is_empty = wish == Wish::Drop && tally.rows == 0 && tally.on_the_way == 0;
     if is_empty && !dry_run {
