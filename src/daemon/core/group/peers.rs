@@ -7,7 +7,7 @@ use crate::turn::turn;
 use crate::waiting::Waiter;
 use isx_protocol::calls::Kind;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::NodeId;
+use isx_protocol::id::{DIRECTORY_SHARD, NodeId};
 use isx_protocol::message::Principal;
 use isx_protocol::request::{Request, Response, RouteHint};
 use isx_state::apply::outcome_unknown;
@@ -88,7 +88,13 @@ impl ShardGroup {
         }
         let waiting = self.waits(Waiter::Peer { node: from, id }, timeout_ms);
         if !self.knows_members() {
-            return self.reply(waiting, Response::Error(self.too_early()), None, None, effects);
+            return self.reply(
+                waiting,
+                Response::Error(self.too_early("who is a member")),
+                None,
+                None,
+                effects,
+            );
         }
         self.asked(waiting, principal, request, hops, state, effects);
     }
@@ -125,11 +131,15 @@ impl ShardGroup {
         self.cluster.map.version > 0 || self.cluster.directory.is_some()
     }
 
-    fn too_early(&self) -> WireError {
-        let text = format!(
-            "{} has just started and does not know yet who is a member; nothing was done",
-            self.config.node
-        );
+    /// Whether a service that the map lacks can be called missing. After a start, the map is empty or as old as the last checkpoint.
+    pub(super) fn knows_services(&self) -> bool {
+        let directory = self.shards.replicas.get(&DIRECTORY_SHARD);
+        self.cluster.map.version > 0 && directory.is_none_or(|replica| !replica.is_replaying())
+    }
+
+    pub(super) fn too_early(&self, unknown: &str) -> WireError {
+        let node = self.config.node;
+        let text = format!("{node} has just started and does not know yet {unknown}; nothing was done");
         let mut error = WireError::new(Code::NotServing, text);
         error.retry_after_ms = TOO_EARLY_RETRY_MS;
         error

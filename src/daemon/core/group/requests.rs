@@ -79,6 +79,10 @@ impl ShardGroup {
                 .and_then(|()| admit::check_schedules(&request, level, self.clock.wall_ms))
         {
             self.counters.add("refused", 1);
+            let error = match error.code {
+                Code::NoService if !self.knows_services() => self.too_early("which services exist"),
+                _ => error,
+            };
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         if hops == 0
@@ -132,7 +136,10 @@ impl ShardGroup {
             InboxWrite::Skip { by, .. } | InboxWrite::Clear { by } => principal.name.clone_into(by),
             InboxWrite::Results { results, .. } | InboxWrite::EarlyResults { results, .. } => {
                 inbox::screen(results, &mut |commit| {
-                    admit::check_receivers(commit, &self.cluster.map, &self.config)?;
+                    // Otherwise an unknown receiver is no fault of the handler, and the whole request is refused.
+                    if self.knows_services() {
+                        admit::check_receivers(commit, &self.cluster.map, &self.config)?;
+                    }
                     admit::check_timers(commit, level, self.clock.wall_ms)?;
                     self.cluster
                         .access

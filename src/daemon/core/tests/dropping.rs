@@ -27,7 +27,7 @@ impl Cluster {
         shards.filter(|shard| shard.range.service() == name).cloned().collect()
     }
 
-    fn create(&mut self, id: u128, cuts: &[&str]) {
+    pub(super) fn create(&mut self, id: u128, cuts: &[&str]) {
         let request = Request::CreateService {
             name: "click".into(),
             replicas: 3,

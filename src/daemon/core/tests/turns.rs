@@ -1,6 +1,8 @@
 //! A node that has much to apply does so in turns: in between it hears its peers and answers them, from the first moment of its life on.
 use super::*;
 use crate::replica::Replica;
+use isx_protocol::commit::Commit;
+use isx_protocol::inbox::{HandlerResult, InboxWrite, Outcome};
 use isx_state::limits::{APPLY_BYTES_MAX, TURN_BYTES_MAX};
 
 const DOCUMENTS: u128 = 200;
@@ -157,4 +159,63 @@ fn a_child_is_not_overdue_while_its_parent_is_replayed() {
     cluster.run(60);
     let mut replicas = cluster.nodes.values().flat_map(|(node, _)| node.replicas());
     assert!(replicas.all(|replica| !replica.is_quarantined()));
+}
+
+#[test]
+fn a_node_that_has_just_started_denies_no_service() {
+    let mut cluster = Cluster::with(6, true);
+    cluster.holds_checkpoints = true;
+    cluster.run(200);
+    cluster.create(1, &[]);
+    let commit = Commit::from_json(br#"{"send": [{"to": "click/b", "action": "put", "data": {}}]}"#).unwrap();
+    let outcome = Outcome::Done { commit, reply: None };
+    let results = vec![HandlerResult {
+        id: RequestId(1),
+        failures: 0,
+        outcome,
+    }];
+    let writes = [
+        Write::new("click", "a", Change::Delete),
+        Write::new("campaign", "a", InboxWrite::Results { version: 0, results }.into()),
+    ];
+    let mut versions = Vec::new();
+    for id in (1..=6).map(NodeId) {
+        let ((mut node, mut rows), clock) = (restarted(&mut cluster, id), cluster.clock());
+        node.set_turn_bytes(1);
+        for write in writes.iter().cycle().take(100) {
+            // It learns of the service from its own replicas, or by replaying the directory's log.
+            if node.map().find(&Position::new("click", "")).is_some() {
+                break;
+            }
+            versions.push(node.map().version);
+            let principal = Principal {
+                from: None,
+                name: "test".into(),
+                role: Role::Admin,
+            };
+            let (request, mut effects) = (Request::Write(write.clone()), Effects::new());
+            let asked = Input::Asked {
+                session: SessionId(1),
+                tag: 1,
+                timeout_ms: 5_000,
+                principal,
+                request,
+                bytes: 0,
+            };
+            node.step(clock, asked, &mut rows, &mut effects);
+            node.settle(clock, &mut rows, &mut effects);
+            let code = effects.into_iter().find_map(|effect| match effect {
+                Effect::Reply {
+                    response: Response::Error(error),
+                    ..
+                } => Some(error.code),
+                _ => None,
+            });
+            assert_eq!(code, Some(Code::NotServing), "{id} after the maps {versions:?}");
+        }
+    }
+    assert!(
+        versions.contains(&0) && versions.iter().any(|version| *version > 0),
+        "{versions:?}"
+    );
 }

@@ -286,8 +286,10 @@ fn check_write(write: &mut Write, services: Services<'_>) -> Result<(), WireErro
         | Change::Patch(_)
         | Change::PutUntil { .. }
         | Change::PutFor { .. }
-        | Change::Inbox(_)
         | Change::Delete => Ok(()),
+        Change::Inbox(change) => change
+            .commits()
+            .try_for_each(|commit| check_receivers(commit, services.map, services.config)),
         Change::Tentative(wanted) => {
             let holder = wanted.holder().parts().0;
             key::check_service(holder).map_err(bad_key)?;
