@@ -36,16 +36,20 @@ outbox_bytes() {
     await delivered
     for n in $(seq 68); do web profile/large-$n | cmp - <(object $((n < 68 ? 1000000 : last))); done
 }
-index_updates() {
+frozen_index() {
     isx rebalance auto off --yes
     define tagged <<< 'fields.tags = { type = "list", items.type = "string", index = true }'
     receivers freeze tagged.by-tags
     echo "{\"tags\":[$(list 1000 '"t&"')]}" > tags
-    for n in $(seq 1000); do web tagged/k$n -X PUT --json @tags > /dev/null; done
+}
+put_tagged() { web "tagged/k[$1]" -X PUT --json @tags > /dev/null; }
+full_of_updates() {
     fails 1 ISX-1603 isx entity tagged put late -f tags
     isx entity tagged delete k1 --yes
+}
+thawed_index() {
     receivers thaw tagged.by-tags
-    await delivered
+    WAIT=200 await delivered
     isx entity tagged put late -f tags
     await delivered
     same $(isx entity tagged list --where 'tags contains t1000' --limit 2000 -o name | wc -l) 1000

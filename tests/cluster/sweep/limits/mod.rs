@@ -75,13 +75,28 @@ macro_rules! scenarios {
 scenarios! {
     an_entity_has_10_000_messages_outstanding = 3 "outbox_messages";
     an_entity_has_64_mib_of_messages_outstanding = 3 "outbox_bytes";
-    a_shard_has_a_million_index_updates_outstanding = 1 "index_updates";
     one_change_writes_16_mib = 3 "change_bytes";
     an_inbox_holds_10_000_messages = 3 "inbox_messages";
     an_inbox_holds_64_mib = 1 "inbox_bytes";
     a_node_leases_50_000_entities = 1 "leases";
     a_query_sorts_10_000_entities = 1 "sorted_entities";
     all_scopes_have_256_kib = 3 "scope_bytes";
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_shard_has_a_million_index_updates_outstanding() {
+    let home = cluster(1);
+    // Each step has its own time limit.
+    for step in [
+        "frozen_index",
+        "put_tagged 1-500",
+        "put_tagged 501-1000",
+        "full_of_updates",
+        "thawed_index",
+    ] {
+        run(&home, step);
+    }
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Parcels of many pairs on their way to one shard together, and what became of them.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::pair::Pair;
 use crate::turn::Turn;
@@ -24,7 +24,9 @@ pub(super) struct Batches {
     /// Batches with messages under way, by receiving shard.
     under_way: BTreeMap<ShardId, usize>,
     /// Pairs that wait until a batch for this shard is back.
-    blocked: BTreeMap<ShardId, Vec<(ShardId, Pair)>>,
+    blocked: BTreeMap<ShardId, VecDeque<(ShardId, Pair)>>,
+    /// The shards whose pairs were not all unblocked at once.
+    backlogged: BTreeSet<ShardId>,
 }
 
 /// A batch for this node itself: its number, the receiving shard, what it brings.
@@ -88,7 +90,28 @@ impl Batches {
 
     /// A pair waits until a batch for `target` is back.
     pub(super) fn wait(&mut self, target: ShardId, shard: ShardId, pair: Pair) {
-        self.blocked.entry(target).or_default().push((shard, pair));
+        self.blocked.entry(target).or_default().push_back((shard, pair));
+    }
+
+    /// Takes the pairs that have waited longest. Taking all would make each batch cost as much as the whole backlog.
+    fn unblock(&mut self, target: ShardId) -> Vec<(ShardId, Pair)> {
+        if let Some(pairs) = self
+            .blocked
+            .get_mut(&target)
+            .filter(|pairs| pairs.len() > UNBLOCKED_PAIRS_MAX)
+        {
+            self.backlogged.insert(target);
+            return pairs.drain(..UNBLOCKED_PAIRS_MAX).collect();
+        }
+        self.backlogged.remove(&target);
+        self.blocked.remove(&target).unwrap_or_default().into()
+    }
+
+    /// Continues the backlogs that no batch will continue, as when their receivers have moved to another shard.
+    pub(super) fn unblock_idle(&mut self) -> Vec<(ShardId, Pair)> {
+        let mut idle = self.backlogged.clone();
+        idle.retain(|target| !self.under_way.contains_key(target));
+        idle.into_iter().flat_map(|target| self.unblock(target)).collect()
     }
 
     /// Puts a parcel into the batch for a shard that `node` leads, and sends the batch when it is full. Gives its number.
@@ -197,7 +220,8 @@ impl Batches {
             under_way != *counted,
             "{under_way:?} are under way, and {counted:?} counted"
         );
-        let mut blocked = self.blocked.keys();
+        // The next tick continues a backlog.
+        let mut blocked = self.blocked.keys().filter(|target| !self.backlogged.contains(target));
         let forgotten = blocked.find(|&target| !counted.contains_key(target));
         broken!(
             forgotten.is_some(),
@@ -244,16 +268,60 @@ impl Batches {
                 self.under_way.remove(&batch.target);
             }
         }
-        back.unblocked = self.blocked.remove(&batch.target).unwrap_or_default();
+        back.unblocked = self.unblock(batch.target);
         back
     }
 }
 
 /// Batches under way from this node to one receiving shard.
 const BATCHES_UNDER_WAY_MAX: usize = 4;
+/// About one full batch of small parcels.
+const UNBLOCKED_PAIRS_MAX: usize = 4_096;
 /// A batch is full behind this. Unit: bytes.
 const BATCH_BYTES_MAX: usize = 512 << 10;
 // At its receivers it is one entry, with the largest letter behind all that still fitted.
 const _: () = assert!(BATCH_BYTES_MAX + DOCUMENT_BYTES_MAX + (64 << 10) <= ENTRY_BYTES_MAX);
 /// What has not come back by then is sent again.
 pub(crate) const BATCH_TIMEOUT: Span = Span::millis(2_000);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isx_protocol::key::Position;
+
+    #[test]
+    fn a_backlog_is_unblocked_in_bounded_steps_and_in_order() {
+        let (mut batches, target) = (Batches::new(0), ShardId(1));
+        let (parcels, to, until) = (Vec::new(), NodeId(1), Time(0));
+        batches.sent.insert(
+            1,
+            Batch {
+                parcels,
+                left: 0,
+                to,
+                target,
+                counts: true,
+                until,
+            },
+        );
+        batches.under_way.insert(target, 1);
+        let pair = |n: usize| {
+            (
+                ShardId(2),
+                (Position::new("a", &n.to_string()), Position::new("b", "b")),
+            )
+        };
+        let pairs = Vec::from_iter((0..=2 * UNBLOCKED_PAIRS_MAX).map(pair));
+        for (shard, pair) in pairs.clone() {
+            batches.wait(target, shard, pair);
+        }
+        assert_eq!(batches.unblock_idle(), []);
+        let mut unblocked = batches.back(1, Vec::new(), false).unblocked;
+        for expected in pairs.chunks(UNBLOCKED_PAIRS_MAX) {
+            assert_eq!(unblocked, expected);
+            batches.check().unwrap();
+            unblocked = batches.unblock_idle();
+        }
+        assert!(unblocked.is_empty() && batches.backlogged.is_empty());
+    }
+}

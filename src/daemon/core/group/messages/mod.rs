@@ -425,7 +425,11 @@ impl Messages {
                 self.active.insert(from.shard);
             }
         }
-        for (shard, pair) in back.unblocked {
+        self.unblock(back.unblocked);
+    }
+
+    fn unblock(&mut self, pairs: Vec<(ShardId, Pair)>) {
+        for (shard, pair) in pairs {
             if let Some(sender) = self.senders.get_mut(&shard)
                 && sender.unblock(pair)
             {
@@ -463,6 +467,8 @@ impl Messages {
                 shards.propose(shard, Command::Deliver(parcels), waiting);
             }
         }
+        let idle = self.batches.unblock_idle();
+        self.unblock(idle);
         for shard in std::mem::take(&mut self.alarmed) {
             let Some(sender) = self.senders.get_mut(&shard) else {
                 continue;
