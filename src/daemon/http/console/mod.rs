@@ -56,6 +56,8 @@ const ASKED_AT_ONCE: usize = 64;
 const PARKED_MAX: u32 = 100;
 /// Questions that look for them.
 const PARKED_QUESTIONS_MAX: usize = 64;
+/// A busy shard can answer with empty pages before its first parked pair.
+const PARKED_PAGES_MAX: usize = 32;
 
 /// What the consoles of one node share.
 #[derive(Default)]
@@ -202,18 +204,25 @@ pub(super) async fn map(node: &impl Node) -> Result<MapView, Problem> {
 /// Adds the first parked pairs of the first shards. The page says how many more there are.
 async fn find_parked(node: &impl Node, ranges: Vec<KeyRange>, found: &mut Vec<ActivityItem>) {
     for range in ranges.into_iter().take(PARKED_QUESTIONS_MAX) {
-        let limit @ 1.. = PARKED_MAX.saturating_sub(found.len() as u32) else {
-            return;
-        };
-        let request = Request::ListActivities {
-            from: range.start,
-            to: range.end,
-            after: None,
-            filter: ActivityFilter::Parked,
-            limit,
-        };
-        if let Response::ActivitiesListed { items, .. } = ask(node, request).await {
-            found.extend(items);
+        let mut after = None;
+        for _ in 0..PARKED_PAGES_MAX {
+            let limit @ 1.. = PARKED_MAX.saturating_sub(found.len() as u32) else {
+                return;
+            };
+            let request = Request::ListActivities {
+                from: range.start.clone(),
+                to: range.end.clone(),
+                after: after.take(),
+                filter: ActivityFilter::Parked,
+                limit,
+            };
+            if let Response::ActivitiesListed { items, after: more, .. } = ask(node, request).await {
+                found.extend(items);
+                after = more;
+            }
+            if after.is_none() {
+                break;
+            }
         }
     }
 }

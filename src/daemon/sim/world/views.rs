@@ -267,17 +267,24 @@ impl World {
                 (view.sessions, view.outstanding, view.pairs),
                 (sessions, 0, Vec::new()),
             )?;
-            let request = Request::ListActivities {
-                to: sender.successor(),
-                from: sender,
-                after: None,
-                filter: ActivityFilter::All,
-                limit: 100,
-            };
-            let Response::ActivitiesListed { items, .. } = self.look(&request)? else {
-                return Err(self.unfit(&request));
-            };
-            shows(&request, items, Vec::new())?;
+            let mut after = None;
+            loop {
+                let request = Request::ListActivities {
+                    to: sender.successor(),
+                    from: sender.clone(),
+                    after,
+                    filter: ActivityFilter::All,
+                    limit: 100,
+                };
+                let Response::ActivitiesListed { items, after: more, .. } = self.look(&request)? else {
+                    return Err(self.unfit(&request));
+                };
+                shows(&request, items, Vec::new())?;
+                if more.is_none() {
+                    break;
+                }
+                after = more;
+            }
         }
         Ok(())
     }

@@ -1,15 +1,22 @@
 //! Rows in memory, for tests.
 pub mod worst_cases;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use crate::rows::{State, StateError, Undo};
+use crate::rows::{RowVisitor, State, StateError, Undo};
 
 #[derive(Default)]
-pub struct Rows(pub BTreeMap<Bytes, Bytes>, Undo<Bytes>);
+pub struct Rows(pub BTreeMap<Bytes, Bytes>, Undo<Bytes>, BTreeSet<Bytes>);
+
+impl Rows {
+    /// Makes scans meet a removed row, as they do in a store until its runs are merged.
+    pub fn add_tombstone(&mut self, key: Bytes) {
+        self.2.insert(key);
+    }
+}
 
 impl State for Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
@@ -26,6 +33,22 @@ impl State for Rows {
                 break;
             }
         }
+        Ok(())
+    }
+    fn scan_with_removed(&self, start: &[u8], end: &[u8], visit: &mut RowVisitor<'_>) -> Result<(), StateError> {
+        let range = (Bound::Included(start), Bound::Excluded(end));
+        let mut removed = self.2.range::<[u8], _>(range).map(|key| (key, None)).peekable();
+        let mut live = self
+            .0
+            .range::<[u8], _>(range)
+            .map(|(key, value)| (key, Some(value)))
+            .peekable();
+        let next = || {
+            removed
+                .next_if(|row| live.peek().is_none_or(|live| row < live))
+                .or_else(|| live.next())
+        };
+        _ = std::iter::from_fn(next).try_for_each(|(key, value)| visit(key, value));
         Ok(())
     }
     fn keep(&mut self, _: crate::slice::Slice) {}

@@ -254,38 +254,35 @@ fn sending(
     loop {
         let mut go_on = None;
         let mut is_full = false;
-        state.scan(&start, end, &mut |row, value| {
-            is_full = state.is_spent();
+        // Removed rows count too, because a delivered backlog leaves as many of them as it had pairs.
+        state.scan_with_removed(&start, end, &mut |row, value| {
             let Some((from, kind, rest)) = split_row_key(row) else {
                 return ControlFlow::Continue(());
             };
-            if kind > RowKind::Partner as u8 {
-                // Timers and messages: an entity may have very many, and its pairs came before them.
+            is_full = state.is_spent();
+            // Timers and messages: an entity may have very many, and its pairs came before them. Removed ones are cheaper to read
+            // than to skip, but a page that begins among them must get past them.
+            if kind > RowKind::Partner as u8 && (value.is_some() || last.is_none()) {
                 go_on = Some(work_start(&from.successor()));
-                // One that only has those counts as passed, too: or the next answer would begin here again.
-                if last.as_ref().is_none_or(|(known, _)| *known != from) {
-                    last = Some((from, Position::default()));
-                }
-                return ControlFlow::Break(());
             }
             if kind == RowKind::Partner as u8
                 && let Some((to, _)) = split_partner_rest(&rest)
             {
-                match PairRow::decode(value).map(|pair| pair.partner) {
-                    Ok(partner) if wanted(&partner) => found.push((from.clone(), to.clone(), partner)),
-                    Ok(_) => {}
-                    Err(error) => {
-                        bad = Some(error);
-                        return ControlFlow::Break(());
-                    }
+                match value.map(|value| PairRow::decode(value)) {
+                    Some(Ok(pair)) if wanted(&pair.partner) => found.push((from.clone(), to.clone(), pair.partner)),
+                    Some(Err(error)) => bad = Some(error),
+                    _ => {}
                 }
                 last = Some((from, to));
                 is_full |= found.len() >= limit;
-                if is_full {
-                    return ControlFlow::Break(());
-                }
+            } else if last.as_ref().is_none_or(|(known, _)| *known != from) {
+                // The next page would begin before this entity's first pair.
+                last = Some((from, Position::default()));
             }
-            ControlFlow::Continue(())
+            match is_full || go_on.is_some() || bad.is_some() {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
         })?;
         if let Some(error) = bad {
             return Err(error);
@@ -373,5 +370,44 @@ mod tests {
         };
         assert_eq!(listed(100), pairs.map(entity));
         assert_eq!(listed(1), pairs.map(entity));
+    }
+
+    #[test]
+    fn each_page_is_bounded_and_lists_each_pair_once() {
+        let entity = |n: usize| Position::new("campaign", &format!("c-{n:06}"));
+        let (count, to) = (3 * LOOK_ROWS_MAX, Position::new("profile", "p"));
+        let end = work_start(&Position::end_of("campaign"));
+        for (kind, is_removed, entities) in [
+            (RowKind::Inbox, false, count),
+            (RowKind::Tally, true, count),
+            (RowKind::Partner, true, count),
+            (RowKind::Partner, true, 1),
+            (RowKind::Outbox, true, count),
+            (RowKind::Outbox, true, 1),
+        ] {
+            let mut rows = isx_state::testing::Rows::default();
+            for row in (0..count).map(|n| work_key(&entity(n % entities), kind, &partner_rest(&entity(n)))) {
+                match is_removed {
+                    true => rows.add_tombstone(row),
+                    false => rows.put(row, Some(Bytes::new())),
+                }
+            }
+            let senders = [0, LOOK_ROWS_MAX - 1, LOOK_ROWS_MAX, count].map(entity);
+            for sender in &senders {
+                rows.put(partner_row(sender, &to), Some(codec::encode(&Partner::default())));
+            }
+            let (mut listed, mut pages, mut start) = (Vec::new(), 0, Some(work_start(&entity(0))));
+            while let Some(from) = start {
+                let budget = Budgeted::new(&rows);
+                let (found, more) = sending(from.clone(), &end, 100, &|_| true, &budget).unwrap();
+                assert!(budget.looked_at().0 <= LOOK_ROWS_MAX + 1, "{kind:?}");
+                pages += 1;
+                listed.extend(found.into_iter().map(|(sender, ..)| sender));
+                start = more.map(|(sender, to)| [&partner_row(&sender, &to)[..], &[0]].concat().into());
+                assert!(start.as_ref().is_none_or(|start| *start > from), "{kind:?}");
+            }
+            assert_eq!(listed, senders, "{kind:?}");
+            assert!(pages > 1, "{kind:?}");
+        }
     }
 }

@@ -53,11 +53,19 @@ pub fn page(query: &Query<'_>, rules: &dyn Rules, state: &Budgeted<'_>) -> Resul
     }
     while start < end {
         let (mut timers, mut step, mut is_end) = (Vec::new(), None, true);
-        state.scan(&start, &end, &mut |row, _| {
+        state.scan_with_removed(&start, &end, &mut |row, value| {
             let Some((entity, kind, _)) = split_row_key(row) else {
                 return ControlFlow::Continue(());
             };
-            if kind == RowKind::Timer as u8 {
+            if value.is_none() {
+                // Removed rows use up the budget too, so the timers found so far are read first.
+                is_end = timers.is_empty();
+                if is_end && state.is_spent() && work_start(&entity) > start {
+                    // The next page starts before this entity, and so includes its pools.
+                    let first = work_start(&entity);
+                    (step, is_end) = (Some((first.clone(), entity, first)), false);
+                }
+            } else if kind == RowKind::Timer as u8 {
                 timers.push((entity, row.clone()));
                 is_end = timers.len() < query.limit && !state.is_spent();
             } else {

@@ -14,13 +14,14 @@ use crate::entity::timers::timer::Timer;
 use crate::entity::write::draft::{Draft, Stop};
 use crate::entity::write::effects::{NoRules, Rules};
 use crate::entity::write::machine::{self, Context, Delta};
+use crate::limits::LOOK_ROWS_MAX;
 use crate::rows::State;
 use crate::testing::Rows;
 use isx_protocol::activity::{Body, OperationState};
 use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::id::{RequestId, ShardId};
-use isx_protocol::key::{KeyRange, Position, RowKind, row_key, split_partner_rest, split_row_key};
+use isx_protocol::key::{KeyRange, Position, RowKind, row_key, split_partner_rest, split_row_key, work_key};
 use isx_protocol::parcel::{Content, Parcel, Receipt};
 use isx_protocol::request::{Change, Condition, Entity, Write, Written};
 use isx_protocol::shard_clock::ShardClock;
@@ -238,7 +239,8 @@ impl World {
         (reserved, open)
     }
 
-    fn ledger(&self, from: &Position, to: &Position, limit: usize) -> LedgerPage {
+    fn ledger(&self, from: &Position, to: &Position, limit: usize) -> (LedgerPage, usize) {
+        let mut pages = 0;
         let range = KeyRange::all_of("campaign");
         let (mut all, mut from, mut resume) = (LedgerPage::default(), from.clone(), Bytes::new());
         loop {
@@ -253,11 +255,12 @@ impl World {
             };
             let page = pool::page(&query, &Budget, &Budgeted::new(&self.rows)).expect("rows");
             assert!(page.items.len() <= limit);
+            pages += 1;
             all.items.extend(page.items);
             all.pools.extend(page.pools);
             match page.next {
                 Some(next) => (from, resume) = next,
-                None => return all,
+                None => return (all, pages),
             }
         }
     }
@@ -433,9 +436,26 @@ fn there_is_a_bound_on_what_is_open() {
     world.cancel("p", 1).expect("a decision");
     world.pass_all();
     world.reserve("p", 1, 1_000).expect("one less is open");
-    let all = world.ledger(&Position::new("campaign", ""), &Position::end_of("campaign"), 7);
+    let (all, _) = world.ledger(&Position::new("campaign", ""), &Position::end_of("campaign"), 7);
     assert_eq!(all.items.len(), OPEN_OPERATIONS_MAX as usize - 1);
     assert_eq!(all.pools.len(), 1);
+}
+
+#[test]
+fn the_ledger_pages_through_removed_rows() {
+    for before in LOOK_ROWS_MAX - 3..LOOK_ROWS_MAX + 3 {
+        let mut world = World::with_budget(100);
+        world.reserve("p", 1, 1_000).unwrap();
+        world.reserve("p", 2, 1_000).unwrap();
+        world.pass_all();
+        let others = (0..before).flat_map(|n| [format!("b{n}"), format!("d{n}")]);
+        for key in others.chain(["c".to_owned()]) {
+            world.rows.add_tombstone(work_key(&entity(&key), RowKind::Timer, &[]));
+        }
+        let (all, pages) = world.ledger(&entity(""), &Position::end_of("campaign"), 100);
+        assert_eq!((all.pools.len(), all.items.len()), (1, 2), "{before}");
+        assert!((2..=3).contains(&pages), "{before}: {pages} pages");
+    }
 }
 
 #[test]
