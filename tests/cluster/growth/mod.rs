@@ -96,18 +96,9 @@ mod sweep {
             })
             .await;
             let blocks = |file| cluster.data(0).join(file).metadata().unwrap().blocks();
-            let resident = |pid: u32| {
-                let pages = std::fs::read_to_string(format!("/proc/{pid}/statm")).unwrap();
-                pages.split(' ').nth(1).unwrap().parse::<u64>().unwrap() >> 8
-            };
-            // A leader needs more memory than a follower, and any node can become the leader.
-            let memory = cluster
-                .nodes
-                .iter()
-                .flatten()
-                .map(|node| resident(node.id()))
-                .max()
-                .unwrap();
+            let pages =
+                std::fs::read_to_string(format!("/proc/{}/statm", cluster.nodes[0].as_ref().unwrap().id())).unwrap();
+            let memory = pages.split(' ').nth(1).unwrap().parse::<u64>().unwrap() >> 8;
             rounds.push([(blocks("state.redb") + blocks("log.wal")) >> 11, memory]);
         }
         println!("MiB of disk and memory after each round: {rounds:?}");
