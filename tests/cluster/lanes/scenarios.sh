@@ -151,7 +151,8 @@ spreads_under_load() {
     isxctl service create load --replicas 1 --timeout 60s > /dev/null
     isxctl bench --service load --rate 50 --duration 20s > /dev/null
     [ "$(lanes_of load)" = 0 ]
-    isxctl bench --service load --clients 256 --value-size 4KiB --keys 2000 --duration 1h > /dev/null 2>&1 &
+    # Many small puts saturate the lane. Large ones would saturate the client and the disk first.
+    isxctl bench --service load --clients 1024 --keys 20000 --duration 1h > /dev/null 2>&1 &
     trap "kill $!" EXIT
     await '[ "$(lanes_of load)" = "0 1" ]'
 }
