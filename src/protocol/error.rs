@@ -123,7 +123,7 @@ codes! {
         "A replica must be reachable and have nearly the whole log before it can vote. The message names the replica and its progress.";
     /// Not every replica has applied the seal.
     NotFrozenYet = 1011, Retry, ThisAttempt, "not all replicas of the shard are known to stand still" => "not all replicas have confirmed the freeze",
-        "A merge waits until every replica of the right shard has applied the freeze. The message names the missing nodes. If one stays down, cancel the merge.";
+        "A merge waits until every replica of the right shard has applied the freeze, and every replica of the left shard has its data. The message names the missing nodes. If one stays down, cancel the merge.";
     /// Not let in yet.
     NodePending = 1012, Retry, ThisAttempt, "the node waits to be let in" => "the node is awaiting approval",
         "The join token requires an operator's approval, and the host has no certificate until then. Run `isxctl node approve` or `isxctl node reject`. After approval, `isxd join` continues automatically.";
