@@ -53,7 +53,7 @@ const REAL: Area = Area {
 
 #[rustfmt::skip]
 pub const AREAS: [Area; 12] = [
-    Area { name: "sim", parts: Some(sim), ..SIMULATED },
+    Area { name: "sim", parts: Some(sim), fixed_profile: Some("search"), ..SIMULATED },
     Area { name: "windows", parts: Some(|_| tests(SIM, "sweep::windows", &[])), ..SIMULATED },
     Area { name: "fleet", parts: Some(|_| tests(FLEET, "fleet::sweep::", &[])), reader: Reader::Fleet, fixed_profile: Some("fast"), ..SIMULATED },
     Area { name: "model", parts: Some(model), packages: &[], reader: Reader::Model, fixed_profile: Some("-") },
@@ -69,6 +69,8 @@ pub const AREAS: [Area; 12] = [
 
 /// Every simulator sweep that no other part or command runs, so that a new module cannot be left out.
 const SIM_TESTS: &str = "sweep:: --skip sweep::search --skip sweep::windows --skip sweep::outcomes --skip sweep::only_diverged --skip fleet::";
+/// Only `sim` runs long enough to repay the build of this profile.
+const SEARCH: &str = "--profile search --package isx-sim --test sim";
 /// The checks of a debug build read all shards in each round. `--workspace` shares the build with `--profile fast` of other areas.
 const FLEET: &str = "--profile fast --workspace --test sim";
 const UPGRADE_TESTS: &str = "sweep::upgrade::";
@@ -137,9 +139,9 @@ fn sim(settings: Settings) -> Result<Vec<Part>> {
     let sizes = [("ISX_FLIPS", "50000"), ("ISX_POWER_CUTS", "5000")];
     store.envs(sizes.into_iter().filter(|(name, _)| std::env::var_os(name).is_none()));
     let mut parts = vec![Part::new("isx-store", move || must_pass(&mut store))];
-    parts.extend(tests(SIM, SIM_TESTS, &[])?);
+    parts.extend(tests(SEARCH, SIM_TESTS, &[])?);
     let minutes = settings.minutes.unwrap_or(0).to_string();
-    let searches = tests(SIM, "sweep::search", &[("ISX_SWEEP_MINUTES", &minutes)])?;
+    let searches = tests(SEARCH, "sweep::search", &[("ISX_SWEEP_MINUTES", &minutes)])?;
     parts.extend(searches.into_iter().map(|part| part.timed(true)));
     Ok(parts)
 }
