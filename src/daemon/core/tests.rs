@@ -122,8 +122,8 @@ struct Cluster {
     /// The batches that nodes have sent each other, with their ids.
     batches: Vec<(u64, Vec<Parcel>)>,
     loses_receipts: bool,
-    /// The Raft messages that this node sends for this shard are lost.
-    muted: Option<(NodeId, ShardId)>,
+    /// This node receives no Raft messages of this shard.
+    isolated: Option<(NodeId, ShardId)>,
     /// How far all wall clocks are ahead.
     wall_offset_ms: u64,
 }
@@ -269,7 +269,7 @@ impl Cluster {
             sent: BTreeMap::new(),
             batches: Vec::new(),
             loses_receipts: false,
-            muted: None,
+            isolated: None,
             wall_offset_ms: 0,
         };
         for founder in &founders {
@@ -336,7 +336,7 @@ impl Cluster {
                         match &message {
                             Message::Deliver { id, parcels, .. } => self.batches.push((*id, parcels.clone())),
                             Message::Delivered { .. } if self.loses_receipts => continue,
-                            Message::Raft(raft) if self.muted == Some((to, raft.shard)) => continue,
+                            Message::Raft(raft) if self.isolated == Some((peer, raft.shard)) => continue,
                             _ => {}
                         }
                         let messages = vec![message];

@@ -284,7 +284,7 @@ impl ShardGroup {
         match request {
             Request::MergeShards { left_epoch, right, .. } => {
                 let (shards, peers, config) = (&self.shards, &self.cluster.peers, &self.config);
-                let checked = merge::check_proposal(replica, *left_epoch, right, shards, peers, config);
+                let checked = merge::check_proposal(&replica.shard, *left_epoch, right, shards, peers, config);
                 checked.err().filter(|error| error.code == Code::NotFrozenYet)
             }
             // A watch has nothing to wait for while nothing is written.
@@ -448,7 +448,7 @@ impl ShardGroup {
                 left_epoch, right, id, ..
             } => {
                 let (shards, peers, config) = (&self.shards, &self.cluster.peers, &self.config);
-                let checked = merge::check_proposal(replica, left_epoch, &right, shards, peers, config);
+                let checked = merge::check_proposal(shard, left_epoch, &right, shards, peers, config);
                 (checked, Command::Merge { left_epoch, right, id })
             }
             Request::ThawShard { proof, id, .. } => (unseal::check(shard, &proof), Command::Unseal { proof, id }),

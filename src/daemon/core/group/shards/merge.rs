@@ -27,14 +27,14 @@ pub(crate) const ABSORBED: &str = "its left neighbour took over";
 
 /// Whether the left shard's leader may propose the merge. `NotFrozenYet` gets better by waiting.
 pub(crate) fn check_proposal(
-    left: &Replica,
+    left: &ShardDescriptor,
     left_epoch: Epoch,
     right: &ShardDescriptor,
     shards: &Shards,
     peers: &Peers,
     config: &NodeConfig,
 ) -> Result<(), WireError> {
-    check(&left.shard, left_epoch, right)?;
+    check(left, left_epoch, right)?;
     let nodes = right.replicas.iter().map(|replica| replica.node);
     let has_applied = |node: &NodeId| {
         if *node == config.node {
@@ -49,37 +49,16 @@ pub(crate) fn check_proposal(
         .map(|node| node.to_string())
         .collect();
     if missing.is_empty() {
-        return check_initialized(left);
+        return Ok(());
     }
     let text = format!(
         "{} is not yet known to stand still on {}; nothing was changed",
         right.id,
         missing.join(", ")
     );
-    Err(not_ready(text))
-}
-
-/// Requires an acknowledged entry from every replica of the left shard, which proves that it is initialized.
-///
-/// A node keeps an absorbed replica only for an initialized left neighbour ([`Shards::may_be_absorbed`]). A replica whose first
-/// snapshot is still in transit could otherwise reach the merge entry after the right replica has been destroyed.
-fn check_initialized(left: &Replica) -> Result<(), WireError> {
-    let unconfirmed = left.matched().into_iter().filter(|&(_, index)| index == 0);
-    let nodes: Vec<String> = unconfirmed.map(|(node, _)| node.to_string()).collect();
-    if nodes.is_empty() {
-        return Ok(());
-    }
-    Err(not_ready(format!(
-        "{} is not yet known to have its data on {}; nothing was changed",
-        left.shard.id,
-        nodes.join(", ")
-    )))
-}
-
-fn not_ready(text: String) -> WireError {
     let mut error = WireError::new(Code::NotFrozenYet, text);
     error.retry_after_ms = 20;
-    error
+    Err(error)
 }
 
 impl Shards {

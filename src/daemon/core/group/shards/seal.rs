@@ -5,7 +5,7 @@
 use super::Shards;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
-use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
+use isx_protocol::shard_map::{Sealed, ShardDescriptor, ShardMap};
 use isx_state::directory::dropping::epoch_of;
 use isx_state::shape::merge;
 use isx_state::shape::refusals::{bad_merge, stale_epoch};
@@ -55,11 +55,21 @@ impl Shards {
             .sealed
             .iter()
             .filter_map(|shard| self.replicas.get(shard))
-            .filter(|replica| replica.shard.sealed.is_some() && !replica.is_installing())
+            .filter(|replica| replica.shard.sealed.is_some_and(|seal| self.has_absorber(seal)))
+            .filter(|replica| !replica.is_installing())
             // Damaged rows are better replaced before they become a part of more.
             .filter(|replica| !replica.is_written_off())
             .map(|replica| (replica.shard.id, replica.shard.epoch))
             .collect()
+    }
+
+    /// Whether this node has an initialized replica of the shard that a seal merges into. The seal of a drop needs none.
+    ///
+    /// An absorbed replica is kept only for an initialized left neighbour ([`Shards::may_be_absorbed`]). One whose first snapshot
+    /// is still in transit could reach the merge entry after the absorbed replica has been destroyed.
+    fn has_absorber(&self, seal: Sealed) -> bool {
+        let left = self.replicas.get(&seal.into);
+        seal.into == DIRECTORY_SHARD || left.is_some_and(|left| left.is_initialized() && !left.is_installing())
     }
 
     /// Whether a sealed shard's snapshot brings nothing that this node's copy does not have in its log: such a copy may
