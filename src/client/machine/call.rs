@@ -187,7 +187,11 @@ impl Call {
             return Effect::Done(Outcome::Refused(error));
         }
         self.last = Some(format!("{node} says: {error}"));
-        self.answered.clone_from(&self.last);
+        // A retry that expired on the node must not hide why it was needed.
+        let has_expired = error.code == Code::OutcomeUnknown || now.monotonic + BACKOFF_MIN >= self.deadline;
+        if self.answered.is_none() || !has_expired {
+            self.answered.clone_from(&self.last);
+        }
         self.code = Some(error.code);
         let retry_after = Duration::from_millis(error.retry_after_ms.into());
         if is_final {

@@ -227,6 +227,21 @@ fn a_retry_that_meets_the_deadline_keeps_the_earlier_reason() {
 }
 
 #[test]
+fn a_retry_that_expires_on_the_node_keeps_the_earlier_reason() {
+    for (code, left_ms) in [(Code::OutcomeUnknown, 30), (Code::Busy, 1)] {
+        let mut rig = Rig::started();
+        rig.step(error(0, Code::NotFrozenYet));
+        rig.wake_at(DEADLINE - Duration::from_millis(left_ms));
+        rig.step(error(1, code));
+        let Effect::Done(Outcome::Unknown { last } | Outcome::TimedOut { last, .. }) = rig.wake_at(DEADLINE) else {
+            panic!("the call has not timed out");
+        };
+        let [expiry, reason] = [code, Code::NotFrozenYet].map(|code| WireError::new(code, "no"));
+        assert_eq!(last, format!("n1 says: {expiry}; before that, n1 says: {reason}"));
+    }
+}
+
+#[test]
 fn a_lost_connection_does_not_hide_what_the_node_had_said() {
     let mut rig = Rig::started();
     rig.step(error(0, Code::Busy));
