@@ -52,7 +52,7 @@ pub(crate) fn check_proposal(
         return Ok(());
     }
     let text = format!(
-        "{} is not yet known to stand still on {}; nothing was changed",
+        "{} is not yet known to stand still on {}, or the left shard is still being copied there; nothing was changed",
         right.id,
         missing.join(", ")
     );
