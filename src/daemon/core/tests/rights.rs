@@ -324,6 +324,38 @@ fn a_map_proves_nothing_unless_its_sender_holds_the_directory() {
     assert_eq!(lost(&cluster), [], "destroyed");
 }
 
+#[test]
+fn a_node_removed_from_the_directory_accepts_the_next_map() {
+    let mut cluster = Cluster::with(5, false);
+    cluster.run(200);
+    let leader = cluster.leader_node(DIRECTORY_SHARD);
+    let directory = |cluster: &Cluster| cluster.map_of(leader.0).shard(DIRECTORY_SHARD).unwrap().clone();
+    let mut replicas = directory(&cluster).replicas.into_iter();
+    let ReplicaDescriptor { node, id: replica, .. } = replicas.find(|replica| replica.node != leader).unwrap();
+    for (id, change) in (1..).zip([ReplicaChange::Demote { replica }, ReplicaChange::Remove { replica }]) {
+        let answer = cluster.insist(Request::ChangeReplicas {
+            shard: DIRECTORY_SHARD,
+            epoch: directory(&cluster).epoch,
+            changes: vec![change],
+            id: RequestId(id),
+        });
+        assert!(matches!(answer, Response::Shard(_)), "{answer:?}");
+    }
+    let create = Request::CreateService {
+        name: "click".into(),
+        replicas: 3,
+        cuts: Vec::new(),
+        dry_run: false,
+        id: RequestId(3),
+    };
+    assert_eq!(cluster.ask(leader.0, create), Response::Asked);
+
+    cluster.hears(node.0, leader.0, Message::Map(cluster.map_of(leader.0).view()));
+    let removed = &cluster.nodes[&node].0.group.shards.replicas[&DIRECTORY_SHARD];
+    assert_eq!((removed.leader(), removed.shard.replica(replica)), (Some(leader), None));
+    assert!(cluster.map_of(node.0).services.contains_key("click"));
+}
+
 /// The directory went to a node that this one does not know as a holder. An earlier holder says so when it is asked; where a
 /// majority of them is gone, the new one is believed after a while.
 #[test]

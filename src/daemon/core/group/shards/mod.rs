@@ -123,7 +123,9 @@ impl Shards {
     pub(crate) fn follow_directory(&self) -> bool {
         let keeps_up = |replica: &Replica| {
             let is_whole = replica.is_initialized() && !replica.is_quarantined() && replica.blocked().is_none();
-            is_whole && replica.leader().is_some()
+            // A removed replica remembers its leader until it is destroyed, but receives no more entries.
+            let is_member = replica.shard.replica(replica.id).is_some();
+            is_whole && is_member && replica.leader().is_some()
         };
         self.replicas.get(&DIRECTORY_SHARD).is_some_and(keeps_up)
     }
