@@ -36,7 +36,7 @@ fn a_merge_waits_for_a_node_that_lacks_the_left_shards_data() {
         panic!("merged without n3")
     };
     assert_eq!(error.code, Code::NotFrozenYet);
-    assert!(error.text.ends_with(" on n3"), "{error}");
+    assert!(error.text.contains(" on n3, or the left shard "), "{error}");
 
     cluster.isolated = None;
     let answer = cluster.ask(1, merge);
