@@ -11,7 +11,7 @@ use isx_core::replica::Replica;
 use isx_core::state::Recovered;
 use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::level::BACKUP_FORMAT;
+use isx_protocol::level::FULL_BACKUP_FORMAT;
 
 use super::{InspectError, Inspection, Lane};
 
@@ -65,7 +65,7 @@ impl Inspection {
             format!("{shard} has a log but no rows; if the node had just been created, give its configuration file")
         };
         let mut salvage = Salvage {
-            format: BACKUP_FORMAT,
+            format: FULL_BACKUP_FORMAT,
             cluster: self.lanes[0].identity.cluster.to_string(),
             node: self.lanes[0].identity.node,
             catalog: self.lanes[0].node.backup_catalog(),

@@ -6,6 +6,7 @@ use super::{Histogram, OUTCOMES, Requests, handlers, process};
 use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
 use isx_protocol::hello::PROTOCOL_NEWEST;
 use isx_protocol::inbox::HandlerStats;
+use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::lanes::LaneStatus;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
@@ -92,6 +93,15 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     );
     if let Some(&(_, cut_ms)) = last_backup {
         text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
+    }
+    let name = "isx_backup_lag_seconds";
+    text.family(
+        name,
+        "gauge",
+        "Age of the latest time that the continuous backup can restore, on the nodes that hold the directory.",
+    );
+    if let Some(&(_, time_ms)) = status.counters.iter().find(|(name, _)| name == RESTORABLE_COUNTER) {
+        text.sample(name, &[], status.wall_ms.saturating_sub(time_ms) / 1_000);
     }
     services(&mut text, sources);
     messages(&mut text, status);
@@ -346,6 +356,7 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && event != "messages_per_s"
             && event != LAST_BACKUP_COUNTER
             && event != BACKUP_EXPECTED_COUNTER
+            && event != RESTORABLE_COUNTER
             && !NodeLevels::owns_counter(event)
     };
     for (event, count) in status.counts().filter(|(event, _)| counts(event)) {

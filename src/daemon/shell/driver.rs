@@ -607,13 +607,13 @@ impl Driver {
                     header,
                     range,
                     attempt,
-                } => match self.store.snapshot(&range) {
+                } => match self.store.snapshot_of(&header.raft.snapshot_ranges(&range)) {
                     Ok(rows) => {
-                        let header = *header;
+                        let (ranges, header) = (header.raft.snapshot_ranges(&range), *header);
                         let what = ToSend {
                             to,
                             header,
-                            range,
+                            ranges,
                             attempt,
                             rows,
                         };

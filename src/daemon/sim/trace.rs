@@ -227,8 +227,10 @@ impl fmt::Display for BriefMessage<'_> {
             Message::ForwardReply { id, response, .. } => {
                 write!(f, "forward {id} answered: {}", BriefResponse(response))
             }
-            Message::Deliver { id, shard, parcels } => write!(f, "deliver #{id} to {shard}: {} parcels", parcels.len()),
-            Message::Delivered { id, receipts, failed } => {
+            Message::Deliver { id, shard, parcels } | Message::StampedDeliver(_, id, shard, parcels) => {
+                write!(f, "deliver #{id} to {shard}: {} parcels", parcels.len())
+            }
+            Message::Delivered { id, receipts, failed } | Message::StampedDelivered(_, id, receipts, failed) => {
                 let failed = if *failed { ", the rest failed" } else { "" };
                 write!(f, "delivered #{id}: {} receipts{failed}", receipts.len())
             }

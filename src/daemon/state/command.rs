@@ -8,6 +8,7 @@ use crate::entity::messages::message::Acknowledgement;
 use crate::entity::timers::timer::Timer;
 use isx_protocol::codec::{self, CodecError};
 use isx_protocol::id::{Epoch, NodeId, ReplicaId, RequestId, ShardId};
+use isx_protocol::journal::Stamp;
 use isx_protocol::key::Position;
 use isx_protocol::parcel::Parcel;
 use isx_protocol::request::{ReplicaChange, Write};
@@ -155,6 +156,9 @@ pub enum Command {
     },
     /// Timers of the wall clock whose time has come.
     Tick(Vec<crate::entity::timers::schedule::Tick>),
+    /// Starts or trims the shard's journal.
+    #[doc(hidden)]
+    Journal(crate::journal::JournalCommand),
 }
 
 impl Payload {
@@ -163,9 +167,19 @@ impl Payload {
         codec::encode(self)
     }
 
+    /// The same, followed by the leader's stamp if it has one.
+    #[doc(hidden)]
+    pub fn encode_stamped(&self, stamp: Option<Stamp>) -> Bytes {
+        stamp.map_or_else(|| self.encode(), |stamp| codec::encode(&(self, stamp)))
+    }
+
     /// From an entry's data.
     pub fn decode(data: &[u8]) -> Result<Self, CodecError> {
-        codec::decode(data)
+        Self::decode_stamped(data).map(|(payload, _)| payload)
+    }
+
+    pub(crate) fn decode_stamped(data: &[u8]) -> Result<(Self, Option<Stamp>), CodecError> {
+        codec::decode_with_suffix(data)
     }
 }
 
@@ -180,6 +194,7 @@ impl Command {
             | Command::Acknowledge(_)
             | Command::Tick(_)
             | Command::Due(_)
+            | Command::Journal(_)
             | Command::Legacy
             | Command::Level(_)
             | Command::Load { .. }
@@ -263,6 +278,7 @@ impl Command {
             | Command::Load { .. }
             | Command::Reclaim { .. }
             | Command::Tick(_)
+            | Command::Journal(_)
             | Command::Due(_) => false,
         }
     }
@@ -276,9 +292,11 @@ impl Command {
             }
             Command::Split { .. } => 600,
             Command::Load { rows, .. } => rows.iter().map(|(row, value)| row.len() + value.len() + 6).sum(),
-            Command::Open(..) | Command::Close { .. } | Command::Reclaim { .. } | Command::Tick(_) => {
-                codec::length(self)
-            }
+            Command::Open(..)
+            | Command::Close { .. }
+            | Command::Reclaim { .. }
+            | Command::Tick(_)
+            | Command::Journal(_) => codec::length(self),
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

@@ -52,6 +52,7 @@ knobs! {
     whole_map_shards_max: usize = WHOLE_MAP_SHARDS_MAX, 2, WHOLE_MAP_SHARDS_MAX;
     cached_shards_max: usize = CACHED_SHARDS_MAX, 4, CACHED_SHARDS_MAX;
     node_changes_max: usize = NODE_CHANGES_MAX, 2, NODE_CHANGES_MAX;
+    journal_page_bytes: usize = JOURNAL_PAGE_BYTES, 1_500, JOURNAL_PAGE_BYTES;
 }
 
 const _: () = assert!(2 * NAMES.len() <= u64::BITS as usize);

@@ -28,8 +28,11 @@ pub struct Slice {
 
 /// Where the rows of a shard lie from one of them on, in key order.
 pub fn ranges_from(range: &KeyRange, from: &Bytes) -> Vec<(Bytes, Bytes)> {
-    let mut ranges: Vec<(Bytes, Bytes)> = range
-        .row_ranges()
+    clip(range.row_ranges().into(), from)
+}
+
+pub(crate) fn clip(ranges: Vec<(Bytes, Bytes)>, from: &Bytes) -> Vec<(Bytes, Bytes)> {
+    let mut ranges: Vec<(Bytes, Bytes)> = ranges
         .into_iter()
         .map(|(start, end)| (start.max(from.clone()), end))
         .filter(|(start, end)| start < end)

@@ -36,6 +36,7 @@ use super::snapshot::slice::KeptSlice;
 use super::snapshot::staging::Staging;
 use super::snapshot::{Layers, SnapshotRows};
 use isx_protocol::id::ShardId;
+use isx_protocol::journal;
 use isx_protocol::key::KeyRange;
 use isx_state::rows::{RowVisitor, State, StateError, Undo};
 use isx_state::slice::{SLICES_AT_ONCE, Slice};
@@ -261,7 +262,10 @@ impl Store {
         let range = install.meta.shard.range.clone();
         let mut clear = install.clear;
         clear.push(range.clone());
-        let rows: Vec<(Bytes, Bytes)> = clear.iter().flat_map(KeyRange::row_ranges_sorted).collect();
+        let rows: Vec<(Bytes, Bytes)> = clear
+            .iter()
+            .flat_map(|range| journal::row_ranges(range, true))
+            .collect();
         for (start, end) in &rows {
             self.active.forget(start, end);
             self.reader.cache().forget(start.clone(), end.clone());
@@ -299,11 +303,17 @@ impl Store {
     /// Costs a copy of the range's part of the active memtable (without the bytes of keys and values) at once; the rest
     /// is read as the iterator goes. It keeps the state file from reusing pages while it lives.
     pub fn snapshot(&self, range: &KeyRange) -> Result<SnapshotRows, StateError> {
+        self.snapshot_of(&range.row_ranges_sorted())
+    }
+
+    /// The same for the row ranges of a snapshot's manifest, which can include the shard's journal.
+    #[doc(hidden)]
+    pub fn snapshot_of(&self, ranges: &[(Bytes, Bytes)]) -> Result<SnapshotRows, StateError> {
         self.readable()?;
         let mut rows = SnapshotRows::new(self.readers.clone());
-        for (start, end) in range.row_ranges_sorted() {
-            let active = self.active.shared(Bound::Included(&start), &end).collect();
-            self.add_part(&mut rows, active, &start, &end);
+        for (start, end) in ranges {
+            let active = self.active.shared(Bound::Included(start), end).collect();
+            self.add_part(&mut rows, active, start, end);
         }
         Ok(rows)
     }
@@ -441,6 +451,9 @@ impl State for Store {
             let waited_us = &self.reader.counts.waited_us;
             waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
         }
+        if key.first() == Some(&journal::KEY_SPACE) {
+            return Ok(value);
+        }
         let mut cache = self.reader.cache();
         cache.allow(self.cache_bytes());
         // An entry reads most rows in order to replace them.
@@ -508,7 +521,9 @@ impl State for Store {
         let length = value.as_ref().map_or(0, Bytes::len);
         let hash = hash(&key);
         let before = self.active.put(&key, value.as_deref(), hash);
-        self.reader.cache().changed(&key, value.as_deref(), hash);
+        // A journal row is read once, soon after this, and must not evict the rows of entities.
+        let cached = value.as_deref().filter(|_| key.first() != Some(&journal::KEY_SPACE));
+        self.reader.cache().changed(&key, cached, hash);
         self.undo.note(key, length, before);
     }
 

@@ -5,6 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError};
+use crate::journal::{self, Journal};
 use crate::level;
 use crate::message::SnapshotManifest;
 use crate::reclaim::{Floors, Residue};
@@ -21,6 +22,8 @@ pub struct ShardExtension {
     pub floors: Floors,
     #[doc(hidden)]
     pub residue: Residue,
+    #[doc(hidden)]
+    pub journal: Option<Box<Journal>>,
 }
 
 impl Default for ShardExtension {
@@ -30,6 +33,7 @@ impl Default for ShardExtension {
             needs_recount: false,
             floors: Floors::default(),
             residue: Residue::default(),
+            journal: None,
         }
     }
 }
@@ -41,6 +45,7 @@ enum Attribute {
     NeedsRecount,
     Floors(Floors),
     Residue(Residue),
+    Journal(Box<Journal>),
 }
 
 impl ShardExtension {
@@ -53,6 +58,7 @@ impl ShardExtension {
         attributes.extend(self.needs_recount.then_some(Attribute::NeedsRecount));
         attributes.extend((!self.floors.is_zero()).then_some(Attribute::Floors(self.floors)));
         attributes.extend((self.residue != Residue::default()).then_some(Attribute::Residue(self.residue)));
+        attributes.extend(self.journal.clone().map(Attribute::Journal));
         codec::encode(&(value, attributes))
     }
 
@@ -69,6 +75,7 @@ impl ShardExtension {
                 Attribute::NeedsRecount => extension.needs_recount = true,
                 Attribute::Floors(floors) => extension.floors = floors,
                 Attribute::Residue(residue) => extension.residue = residue,
+                Attribute::Journal(journal) => extension.journal = Some(journal),
             }
         }
         Ok((value, extension))
@@ -79,6 +86,12 @@ impl SnapshotManifest {
     /// Encodes the manifest with the shard's extension.
     pub fn encode(&self) -> Bytes {
         self.clients.extension.encode_after(self)
+    }
+
+    /// Where the snapshot's rows lie, in key order.
+    #[doc(hidden)]
+    pub fn row_ranges(&self) -> Vec<(Bytes, Bytes)> {
+        journal::row_ranges(&self.shard.range, self.clients.extension.journal.is_some())
     }
 
     /// Decodes a manifest of any level.

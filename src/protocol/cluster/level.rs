@@ -110,9 +110,14 @@ pub const INDEX_UPDATES: u32 = 3;
 pub const INCLUDED_FIELDS: u32 = 3;
 /// A call that finds its inbox empty needs no row to mark it.
 pub const UNMARKED_CALLS: u32 = 3;
+/// Shards keep journals for continuous backup, and entries and parcels carry stamps.
+pub const JOURNALS: u32 = 3;
 
-/// The format of backups that this build writes. It reads all earlier ones.
-pub const BACKUP_FORMAT: u32 = 1;
+/// The newest format of backups, which adds the rounds of continuous backup. This build reads all earlier ones.
+pub const BACKUP_FORMAT: u32 = 2;
+/// The format of full backups, which has not changed since release 0.2.0.
+#[doc(hidden)]
+pub const FULL_BACKUP_FORMAT: u32 = 1;
 /// The newest format of `state.redb`.
 pub const STATE_FORMAT: u32 = state_format(NEWEST);
 /// The format of `log.wal`.
@@ -162,6 +167,11 @@ impl Request {
                 step: ShardStep::HoldAll { .. } | ShardStep::CutAll { .. },
                 ..
             } => BATCHED_CUTS,
+            Request::BackupShard {
+                step: ShardStep::Journal(_),
+                ..
+            } => JOURNALS,
+            Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Follow(_)) => JOURNALS,
             Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
             Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
                 Order::Finalize { .. } => BASE + 1,

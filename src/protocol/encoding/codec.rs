@@ -103,6 +103,17 @@ pub fn decode_within<T: DeserializeOwned>(content: &[u8], items: usize) -> Resul
     read(Decoder::within(content, items))
 }
 
+/// A value, and a second one if bytes follow it.
+#[doc(hidden)]
+pub fn decode_with_suffix<T: DeserializeOwned, S: DeserializeOwned>(
+    content: &[u8],
+) -> Result<(T, Option<S>), CodecError> {
+    let mut decoder = Decoder::new(content);
+    let value = T::deserialize(&mut decoder)?;
+    let suffix = (!decoder.rest().is_empty()).then(|| read(decoder));
+    Ok((value, suffix.transpose()?))
+}
+
 fn read<T: DeserializeOwned>(mut decoder: Decoder<'_>) -> Result<T, CodecError> {
     let value = T::deserialize(&mut decoder)?;
     match decoder.rest() {

@@ -132,6 +132,10 @@ rules! {
     "DirectoryStep::SetSchemas" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Edit" "value": 1, DOCUMENT_BYTES_MAX, Any;
     "EventFilter" "about": 1, POSITION_BYTES_MAX, Line;
+    "FollowStep::Begin" "collector": 1, VALUE_BYTES_MAX, Word;
+    "FollowStep::Claim" "collector": 1, VALUE_BYTES_MAX, Word;
+    "FollowStep::Report" "collector": 1, VALUE_BYTES_MAX, Word;
+    "FollowStep::Report" "error": 0, crate::backup::REPORT_BYTES_MAX, Line;
     "Goal::scatter" "service": 1, POSITION_BYTES_MAX, Service;
     "Goal::split" "at": 0, index::ENTRY_KEY_BYTES_MAX, Key;
     "Grant" "prefix": 0, key::ENTITY_KEY_BYTES_MAX, Key;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Epoch, NodeId, ShardId};
+use crate::journal::{FollowStep, Follower, JournalStep, Pages, Read};
 use crate::key::{KeyRange, Position};
 use crate::principal::Role;
 use crate::reclaim::Floors;
@@ -69,6 +70,8 @@ pub enum ShardStep {
         cut: u64,
         shards: Vec<(Position, Epoch, HoldToken)>,
     },
+    /// A step of continuous backup.
+    Journal(Box<JournalStep>),
 }
 
 /// A step at the directory. `restore` is the number in [`RestoreState`].
@@ -112,6 +115,8 @@ pub enum DirectoryStep {
     },
     /// Sets the age at which a backup is overdue. 0 turns that finding off, and forgets the failures.
     SetMaxAge { max_age_ms: u64 },
+    /// A step of continuous backup.
+    Follow(FollowStep),
 }
 
 /// A command whose failure is a finding.
@@ -206,6 +211,17 @@ pub enum BackupResponse {
     AllHeld(Vec<Option<HoldToken>>),
     /// The same for a `CutAll`.
     AllCut(Vec<Option<ShardState>>),
+    Journals(Pages),
+    /// After a journal's `Start` or `End`: the shard's range, and how many journal rows it still has.
+    Journaled {
+        range: KeyRange,
+        rows: u64,
+    },
+    /// The directory's `version` changes with its catalog.
+    Follower {
+        follower: Follower,
+        version: u64,
+    },
 }
 
 impl From<BackupResponse> for Response {
@@ -215,13 +231,24 @@ impl From<BackupResponse> for Response {
 }
 
 impl ShardStep {
+    pub fn ends_journal(&self) -> bool {
+        matches!(self, Self::Journal(step) if matches!(**step, JournalStep::End { .. }))
+    }
+
+    pub fn journal_read(&self) -> Option<&Read> {
+        match self {
+            Self::Journal(step) if let JournalStep::Read(read) = &**step => Some(read),
+            _ => None,
+        }
+    }
+
     /// A viewer can read everything that a backup holds, so it may take one.
     pub(crate) fn role(&self) -> Role {
         match self {
             Self::Probe | Self::Hold { .. } | Self::Cut { .. } | Self::HoldAll { .. } | Self::CutAll { .. } => {
                 Role::Viewer
             }
-            Self::Load { .. } | Self::Open { .. } => Role::Admin,
+            Self::Load { .. } | Self::Open { .. } | Self::Journal(_) => Role::Admin,
         }
     }
 }
@@ -253,6 +280,10 @@ impl DirectoryStep {
             Self::Report { command, .. } => format!("{command} failed"),
             Self::SetMaxAge { max_age_ms: 0 } => "max-age is off".to_owned(),
             Self::SetMaxAge { max_age_ms } => format!("max-age is {}", crate::units::span_text(*max_age_ms)),
+            Self::Follow(FollowStep::Claim { .. }) => "start a collector".to_owned(),
+            Self::Follow(FollowStep::Begin { .. }) => "begin a continuous backup".to_owned(),
+            Self::Follow(FollowStep::Stop) => "turn continuous backup off".to_owned(),
+            Self::Follow(_) => "follow the cluster".to_owned(),
             Self::Begin { backup, .. } => format!("restore backup {backup}"),
             Self::AddService { service, .. } => format!("restore service {}", service.name),
             Self::SetSchemas { schemas, .. } => format!("restore {} schemas", schemas.len()),

@@ -218,7 +218,9 @@ impl Request {
             Request::List { .. } | Request::Samples { .. } | Request::TransferLeader { .. }
         );
         let rebuilds = matches!(self, Request::Write(write) if matches!(write.change, Change::Reindex { .. }));
-        self.role() == Role::Node || looks || rebuilds
+        // A node ends the journals that would fill its disk.
+        let ends_journal = matches!(self, Request::BackupShard { step, .. } if step.ends_journal());
+        self.role() == Role::Node || looks || rebuilds || ends_journal
     }
 }
 

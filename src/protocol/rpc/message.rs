@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::client_record::ClientRecords;
 use crate::id::{Epoch, KeyHash, NodeId, ReplicaId, ShardId};
+use crate::journal::Stamp;
+use crate::key::KeyRange;
 use crate::op::Pace;
 use crate::parcel::{Parcel, Receipt};
 use crate::request::{Request, Response};
@@ -151,6 +153,35 @@ pub enum Message {
     /// From a node of a large cluster's directory: a few of the nodes whose workers pull for each handler.
     #[doc(hidden)]
     WorkersAt(Vec<(crate::inbox::HandlerName, Vec<NodeId>)>),
+    /// A `Deliver` with the sender's logical clock.
+    #[doc(hidden)]
+    StampedDeliver(Stamp, u64, ShardId, Vec<Parcel>),
+    /// A `Delivered` with the sender's logical clock.
+    #[doc(hidden)]
+    StampedDelivered(Stamp, u64, Vec<(u32, Receipt)>, bool),
+}
+
+#[cfg(feature = "peer")]
+impl RaftMessage {
+    /// Where the rows of this snapshot of `range` lie, in key order.
+    #[doc(hidden)]
+    pub fn snapshot_ranges(&self, range: &KeyRange) -> Vec<(Bytes, Bytes)> {
+        let manifest = SnapshotManifest::decode(&self.message.get_snapshot().data);
+        manifest.map_or_else(|_| range.row_ranges_sorted(), |manifest| manifest.row_ranges())
+    }
+}
+
+#[cfg(feature = "peer")]
+impl Message {
+    /// Adds a clock to parcels and receipts. Other messages stay as they are.
+    #[doc(hidden)]
+    pub fn stamped(self, clock: Stamp) -> Self {
+        match self {
+            Self::Deliver { id, shard, parcels } => Self::StampedDeliver(clock, id, shard, parcels),
+            Self::Delivered { id, receipts, failed } => Self::StampedDelivered(clock, id, receipts, failed),
+            other => other,
+        }
+    }
 }
 
 /// How a node gets a new certificate for the key that it has, and shows it.

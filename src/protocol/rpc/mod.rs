@@ -5,6 +5,7 @@ pub mod client_record;
 pub mod endpoint;
 pub mod hello;
 pub mod inbox;
+pub mod journal;
 pub mod liveness;
 pub mod message;
 pub mod request;

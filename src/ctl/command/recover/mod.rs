@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 
 use isx_protocol::key::Position;
-use isx_protocol::level::BACKUP_FORMAT;
+use isx_protocol::level::FULL_BACKUP_FORMAT;
 use isx_protocol::schema::index;
 use isx_state::backup::audit::{Audit, Repairs};
 use isx_state::backup::manifest::Manifest;
@@ -170,7 +170,7 @@ impl Sources {
             ));
         };
         Ok(Manifest {
-            format: BACKUP_FORMAT,
+            format: FULL_BACKUP_FORMAT,
             id: new_id(
                 cut_ms + 1,
                 crc32c::crc32c(&json::line(&(&self.survivors, backup))),

@@ -107,6 +107,7 @@ impl ShardGroup {
             return Err(transaction.abort(error, replica, state));
         }
         self.checkpoint.made(transaction.commit(state) as u64);
+        self.journals.clock.raise(replica.stamp());
         Ok(answers)
     }
 

@@ -16,6 +16,7 @@ use crate::waiting::Waiting;
 use isx_state::backup::interrupted;
 use isx_state::backup::load;
 use isx_state::command::Command;
+use isx_state::rows::State;
 use isx_state::time::{Span, Time};
 
 #[derive(Default)]
@@ -91,6 +92,24 @@ impl ShardGroup {
         waiting: Waiting,
         request: Request,
     ) -> Result<Option<Response>, WireError> {
+        if let Request::BackupShard {
+            epoch,
+            step: ShardStep::Journal(step),
+            ..
+        } = &request
+            && shard != DIRECTORY_SHARD
+        {
+            self.require_cluster_level("continuous backup", level::JOURNALS)?;
+            if let Some(command) = self.journal_command((shard, *epoch), step)? {
+                self.shards.propose(shard, Command::Journal(command), waiting);
+                return Ok(None);
+            }
+            if self.has_lease(shard) {
+                let by = String::new();
+                self.backups.confirmed.push((shard, Read { waiting, request, by }));
+                return Ok(None);
+            }
+        }
         let (now, replica) = (
             self.clock.now,
             self.shards.replicas.get_mut(&shard).ok_or_else(not_leader)?,
@@ -105,7 +124,7 @@ impl ShardGroup {
             ));
         }
         let command = match (step, load::loaded(replica)) {
-            (ShardStep::Probe | ShardStep::Cut { .. }, _) => {
+            (ShardStep::Probe | ShardStep::Cut { .. } | ShardStep::Journal(_), _) => {
                 replica.read(
                     now,
                     false,
@@ -187,10 +206,10 @@ impl ShardGroup {
     }
 
     /// Answers probes and cuts. Nothing may be applied between this and the driver's taking of the views.
-    pub(crate) fn take_cuts(&mut self, effects: &mut Effects) {
+    pub(crate) fn take_cuts(&mut self, state: &dyn State, effects: &mut Effects) {
         for (shard, read) in std::mem::take(&mut self.backups.confirmed) {
             let response = self
-                .take_cut(shard, &read.request, effects)
+                .take_cut(shard, &read.request, state, effects)
                 .unwrap_or_else(Response::Error);
             let hint = self
                 .shards
@@ -201,7 +220,13 @@ impl ShardGroup {
         }
     }
 
-    fn take_cut(&mut self, shard: ShardId, request: &Request, effects: &mut Effects) -> Result<Response, WireError> {
+    fn take_cut(
+        &mut self,
+        shard: ShardId,
+        request: &Request,
+        state: &dyn State,
+        effects: &mut Effects,
+    ) -> Result<Response, WireError> {
         let replica = self
             .shards
             .replicas
@@ -230,7 +255,12 @@ impl ShardGroup {
                 }
                 Ok(BackupResponse::Shard(state).into())
             }
-            Request::BackupShard { ref at, .. } if replica.shard.range.contains(at) => Ok(state_of(replica)),
+            Request::BackupShard { ref at, ref step, .. } if replica.shard.range.contains(at) => {
+                match step.journal_read() {
+                    Some(read) => self.read_journals(shard, read, state, effects),
+                    None => Ok(state_of(replica)),
+                }
+            }
             _ => Err(later(Code::StaleRoute, format!("{shard} was split"))),
         }
     }

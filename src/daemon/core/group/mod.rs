@@ -26,6 +26,7 @@ mod consequences;
 mod damage;
 mod delivery;
 mod directory;
+mod journals;
 mod leases;
 mod lifecycle;
 mod lookups;
@@ -77,6 +78,7 @@ pub(crate) struct ShardGroup {
     /// Schemas as read, and on their way into logs.
     schemas: Schemas,
     backups: backup::Backups,
+    pub(crate) journals: journals::Journals,
     pub(crate) cleanups: cleanup::Cleanups,
     pub(crate) handlers: Handlers,
     /// Answers to the conductor's requests, by token, until the control plane collects them at its next turn.

@@ -315,7 +315,8 @@ impl ShardGroup {
             intake::note_sample(replica, &request);
         }
         // A watch of an idle shard must not keep heartbeats going.
-        if !matches!(request, Request::Changes { .. }) {
+        let reads_journal = matches!(&request, Request::BackupShard { step, .. } if step.journal_read().is_some());
+        if !matches!(request, Request::Changes { .. }) && !reads_journal {
             self.shards.note_request(shard, &mut turn!(self, effects));
         }
         if let Some((feature, needed)) = request

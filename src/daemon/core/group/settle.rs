@@ -103,6 +103,7 @@ impl ShardGroup {
         replica.set_apply_bytes(share.unwrap_or(bytes) as u64);
         for round in 0.. {
             let mut failed = Vec::new();
+            replica.set_entry_stamp(self.entry_stamp(replica.shard.id));
             replica.propose_queued(now, self.clock.wall_ms, &mut failed);
             for (waiting, error) in failed {
                 let hint = self.hint_of(replica);
@@ -147,6 +148,8 @@ impl ShardGroup {
     /// What follows where a replica has another role, or another leader.
     fn role_changed(&mut self, replica: &mut Replica, event: Event, effects: &mut Effects) {
         replica.lead_from(self.clock.now);
+        // Its rows may have come from a checkpoint or a snapshot.
+        self.journals.clock.raise(replica.stamp());
         replica.note_leader(self.clock.now);
         self.messages
             .watch_leadership(replica, self.config.close_sessions_after);

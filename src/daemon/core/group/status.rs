@@ -5,9 +5,11 @@ use crate::group::request::status;
 use crate::replica::Replica;
 use crate::waits::Reasons;
 use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
+use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::NodeStatus;
 use isx_protocol::waits::WaitCode;
+use isx_state::directory::Directory;
 
 impl ShardGroup {
     /// Everything that waits in the group, with its reason.
@@ -71,6 +73,7 @@ impl ShardGroup {
         let led = self.cluster.directory.as_ref().filter(|_| self.shards.lead_directory());
         ailments.extend(led.and_then(|directory| directory.backup_finding(self.clock.wall_ms)));
         ailments.extend(led.into_iter().flat_map(|directory| directory.backup_failures()));
+        ailments.extend(led.and_then(|directory| directory.follower_finding(self.clock.wall_ms)));
         ailments.extend(led.into_iter().flat_map(|_| self.cluster.quotas.findings()));
         let overview = status::Overview {
             clock: self.clock,
@@ -100,6 +103,10 @@ impl ShardGroup {
         status
             .counters
             .extend(expected.map(|since_ms| (BACKUP_EXPECTED_COUNTER.to_owned(), since_ms)));
+        let restorable = self.cluster.directory.as_ref().and_then(Directory::restorable_ms);
+        status
+            .counters
+            .extend(restorable.map(|ms| (RESTORABLE_COUNTER.to_owned(), ms)));
         let recounting = self.shards.replicas.values().filter(|replica| replica.needs_recount());
         self.levels()
             .add_to(&mut status, recounting.map(|replica| replica.shard.id));

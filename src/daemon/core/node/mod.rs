@@ -202,6 +202,7 @@ impl Node {
             return group.halt(error.to_string(), effects);
         }
         group.report_audit(state, effects);
+        group.limit_journals(state, effects);
         group.settle_replicas(state, effects);
         if self.control.hurry_merges(group, state, effects) {
             group.settle_replicas(state, effects);
@@ -233,7 +234,7 @@ impl Node {
         }
         // Last, and only here: snapshots and checkpoints speak of the rows as they are when the driver takes the effects,
         // so nothing may be applied behind them.
-        group.take_cuts(effects);
+        group.take_cuts(state, effects);
         group
             .shards
             .start_snapshots(&group.cluster.registry, &mut turn!(group, effects));
@@ -246,6 +247,7 @@ impl Node {
         );
         group.maybe_checkpoint(state, effects);
         group.send_lookups(effects);
+        group.stamp_messages(effects);
         group.cluster.peers.hold_unconnected(clock.now, effects);
         let is_done = || group.shards.are_handed_over(&group.cluster.peers.alive(clock.now));
         group.cluster.life.end(is_done, &mut turn!(group, effects));

@@ -41,6 +41,14 @@ impl Node {
                     .messages
                     .batch_back(id, receipts, failed, &mut group.cluster.map, group.clock.now);
             }
+            Message::StampedDeliver(clock, id, shard, parcels) => {
+                group.journals.clock.raise(clock);
+                self.received(from, Message::Deliver { id, shard, parcels }, state, effects);
+            }
+            Message::StampedDelivered(clock, id, receipts, failed) => {
+                group.journals.clock.raise(clock);
+                self.received(from, Message::Delivered { id, receipts, failed }, state, effects);
+            }
             Message::Summed {
                 shard,
                 replica,

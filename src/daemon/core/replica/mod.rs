@@ -101,6 +101,8 @@ pub struct Replica {
     /// Commands to be proposed when the step settles.
     queue: Vec<Queued>,
     backup_hold: Option<Box<hold::Hold>>,
+    /// Follows the payload of each entry that it proposes.
+    entry_stamp: Option<isx_protocol::journal::Stamp>,
     /// What they, and entries that are proposed and not applied, will write.
     making: Making,
     /// Proposed, by index: the term they were proposed in, and when.
@@ -258,6 +260,7 @@ impl Replica {
             dirty: true,
             queue: Vec::new(),
             backup_hold: None,
+            entry_stamp: None,
             making: Making::default(),
             proposed: BTreeMap::new(),
             out_of_sight: Vec::new(),

@@ -2,11 +2,13 @@
 use std::collections::VecDeque;
 use std::iter::Peekable;
 
+use bytes::Bytes;
 use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::Replica;
 use crate::waiting::Waiting;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::journal::Stamp;
 use isx_state::command::{Command, Payload};
 use isx_state::knobs;
 use isx_state::limits::MADE_BYTES_MAX;
@@ -114,6 +116,10 @@ impl Replica {
         self.queue_for(&command).push(Queued { command, waiting, made });
     }
 
+    pub(crate) fn set_entry_stamp(&mut self, stamp: Option<Stamp>) {
+        self.entry_stamp = stamp;
+    }
+
     /// Turns queued commands into entries and queued reads into a round.
     pub fn propose_queued(&mut self, now: Time, wall_ms: u64, failed: &mut Vec<(Waiting, WireError)>) {
         if self.is_queue_due() {
@@ -219,7 +225,7 @@ impl Replica {
         });
         let is_change = is_allowed && change.is_some();
         let entry = if is_allowed {
-            entry_of(payload, change)
+            entry_of(payload.encode_stamped(self.entry_stamp), change)
         } else {
             Entry::default()
         };
@@ -289,16 +295,16 @@ impl Replica {
 }
 
 /// A batch as Raft takes it.
-fn entry_of(payload: &Payload, conf_change: Option<ConfChangeV2>) -> Entry {
+fn entry_of(payload: Bytes, conf_change: Option<ConfChangeV2>) -> Entry {
     match conf_change {
         None => Entry {
-            data: payload.encode(),
+            data: payload,
             ..Default::default()
         },
         Some(change) => Entry {
             entry_type: EntryType::EntryConfChangeV2,
             data: isx_protocol::raft_codec::encode_conf_change(&change),
-            context: payload.encode(),
+            context: payload,
             ..Default::default()
         },
     }

@@ -175,8 +175,10 @@ pub(in crate::shell) fn size_of(message: &Message) -> usize {
             }
             Message::Forward { request, .. } => request_bytes(request),
             Message::ForwardReply { response, .. } => response_bytes(response),
-            Message::Deliver { parcels, .. } => parcels.iter().map(Parcel::size).sum(),
-            Message::Delivered { receipts, .. } => receipts.len() * 12,
+            Message::Deliver { parcels, .. } | Message::StampedDeliver(.., parcels) => {
+                parcels.iter().map(Parcel::size).sum()
+            }
+            Message::Delivered { receipts, .. } | Message::StampedDelivered(_, _, receipts, _) => receipts.len() * 12,
             Message::Summed { .. } => 256,
             Message::Damaged { why, .. } => why.len(),
             Message::Certificate(message) => message.size(),

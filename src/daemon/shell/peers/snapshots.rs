@@ -24,7 +24,6 @@ use isx_core::limits::DISK_RESERVE_BYTES;
 use isx_core::state::{StagedCopy, StateError};
 use isx_protocol::codec;
 use isx_protocol::id::NodeId;
-use isx_protocol::key::KeyRange;
 use isx_protocol::message::{ChunkMark, SnapshotHeader, SnapshotManifest, SnapshotPart, SnapshotReply};
 use isx_store::{CHUNK_BYTES, Outgoing, SnapshotRows, Stage, StageError};
 
@@ -75,7 +74,7 @@ enum SnapshotError {
 pub(in crate::shell) struct ToSend {
     pub(in crate::shell) to: NodeId,
     pub(in crate::shell) header: SnapshotHeader,
-    pub(in crate::shell) range: KeyRange,
+    pub(in crate::shell) ranges: Vec<(Bytes, Bytes)>,
     pub(in crate::shell) attempt: u64,
     pub(in crate::shell) rows: SnapshotRows,
 }
@@ -158,7 +157,7 @@ async fn send_to(shared: &Arc<Shared>, link: &Link, what: ToSend, sent: &mut Sen
     let (marks, marks_ready) = mpsc::channel(MARKS_AHEAD);
     let (parts, mut parts_ready) = mpsc::channel::<Ready>(PARTS_AHEAD);
     let Wire { mut send, frames, .. } = wire;
-    let reader = tokio::task::spawn_blocking(move || make_parts(what.rows, &what.range, marks_ready, &parts));
+    let reader = tokio::task::spawn_blocking(move || make_parts(what.rows, what.ranges, marks_ready, &parts));
     let mut answer = tokio::spawn(hear_receiver(frames, marks));
     let _guard = AbortOnDrop(answer.abort_handle());
     let ended = |result: Result<Result<(), SnapshotError>, tokio::task::JoinError>| match result {
@@ -244,12 +243,12 @@ struct Ready {
 /// Encodes parts into frames. Ends early, without an `End`, when a row can't be read or the receiver is gone.
 fn make_parts(
     rows: SnapshotRows,
-    range: &KeyRange,
+    ranges: Vec<(Bytes, Bytes)>,
     mut marks: mpsc::Receiver<Vec<ChunkMark>>,
     parts: &mpsc::Sender<Ready>,
 ) -> Result<(), SnapshotError> {
     let marks = std::iter::from_fn(move || marks.blocking_recv()).flatten();
-    for part in Outgoing::new(rows, range.row_ranges_sorted(), marks, CHUNK_BYTES) {
+    for part in Outgoing::new(rows, ranges, marks, CHUNK_BYTES) {
         let part = part?;
         let is_kept = matches!(part.part, SnapshotPart::Kept(_));
         let mut frame = BytesMut::new();
@@ -349,7 +348,7 @@ async fn begin(shared: &Arc<Shared>, wire: &mut Wire, header: &SnapshotHeader) -
         }
     }
     let (staging, shard, replica) = (shared.staging.clone(), raft.shard, raft.to);
-    let ranges = manifest.shard.range.row_ranges_sorted();
+    let ranges = manifest.row_ranges();
     let mut begun = tokio::task::spawn_blocking(move || staging.begin(shard, replica, ranges));
     loop {
         match timeout(WAIT_EVERY, &mut begun).await {

@@ -8,10 +8,12 @@ use isx_protocol::shard_map::ShardDescriptor;
 
 /// The first error in reading all rows of a shard.
 pub(crate) fn scan_error(store: &impl State, shard: &ShardDescriptor) -> Option<String> {
-    shard.range.row_ranges().iter().find_map(|(start, end)| {
-        let scanned = store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
-        scanned.err().map(|error| error.to_string())
-    })
+    isx_protocol::journal::row_ranges(&shard.range, true)
+        .iter()
+        .find_map(|(start, end)| {
+            let scanned = store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
+            scanned.err().map(|error| error.to_string())
+        })
 }
 
 /// A copy that is damaged or set aside.

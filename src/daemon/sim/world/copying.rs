@@ -51,7 +51,7 @@ impl World {
             1
         };
         for _ in 0..times {
-            let rows = self.rows_of(machine, range)?;
+            let rows = self.rows_of(machine, &raft, range)?;
             let place = self.machines.iter().position(|machine| machine.id == to);
             let is_open = place.and_then(|place| Some((place, self.network.stream(now, machine, place)?)));
             let Some((place, arrives)) = is_open else {
@@ -69,7 +69,7 @@ impl World {
                 to: place,
                 to_boot: None,
                 raft: Box::new(raft.clone()),
-                ranges: range.row_ranges_sorted(),
+                ranges: raft.snapshot_ranges(range),
                 rows: Some(rows),
                 outgoing: None,
                 stage: None,
@@ -83,15 +83,18 @@ impl World {
         Ok(())
     }
 
-    fn rows_of(&self, machine: usize, range: &KeyRange) -> Result<SnapshotRows, Violation> {
+    fn rows_of(&self, machine: usize, raft: &RaftMessage, range: &KeyRange) -> Result<SnapshotRows, Violation> {
         let owner = &self.machines[machine];
         let Some(process) = &owner.process else {
             return Ok(SnapshotRows::default());
         };
-        process.store.snapshot(range).map_err(|error| {
-            let text = format!("{} cannot read a snapshot of {range}: {error}", owner.id);
-            Violation::new(Property::Stop, text)
-        })
+        process
+            .store
+            .snapshot_of(&raft.snapshot_ranges(range))
+            .map_err(|error| {
+                let text = format!("{} cannot read a snapshot of {range}: {error}", owner.id);
+                Violation::new(Property::Stop, text)
+            })
     }
 
     fn copy_pause(&mut self) -> Span {

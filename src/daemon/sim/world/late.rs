@@ -12,7 +12,15 @@ impl World {
         if self.plan.late_copies == 0 {
             return;
         }
-        let is_mail = |message: &&Message| matches!(message, Message::Deliver { .. } | Message::Delivered { .. });
+        let is_mail = |message: &&Message| {
+            matches!(
+                message,
+                Message::Deliver { .. }
+                    | Message::Delivered { .. }
+                    | Message::StampedDeliver(..)
+                    | Message::StampedDelivered(..)
+            )
+        };
         let mail: Vec<Message> = messages.iter().filter(is_mail).cloned().collect();
         if mail.is_empty() {
             return;

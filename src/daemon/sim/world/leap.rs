@@ -27,7 +27,15 @@ impl World {
                 process.inbox.retain(|input| !is_from_outside(input));
             }
         }
-        let is_mail = |message: &Message| matches!(message, Message::Deliver { .. } | Message::Delivered { .. });
+        let is_mail = |message: &Message| {
+            matches!(
+                message,
+                Message::Deliver { .. }
+                    | Message::Delivered { .. }
+                    | Message::StampedDeliver(..)
+                    | Message::StampedDelivered(..)
+            )
+        };
         self.schedule.leap(span, |event| match event {
             Event::Frame { messages, .. } => messages.iter().all(is_mail),
             Event::Asked { .. } | Event::Answer { .. } | Event::Late(_) => false,

@@ -59,6 +59,7 @@ fn level_of_command(command: &Command) -> u32 {
         {
             3
         }
+        Command::Journal(_) => 3,
         Command::ChosenIdWrite(..)
         | Command::Reclaim { .. }
         | Command::Close { .. }
@@ -88,6 +89,8 @@ fn level_of_message(message: &Message) -> u32 {
         | Message::Lanes(_)
         | Message::MapUpdate(_)
         | Message::Lookup(_)
+        | Message::StampedDeliver(..)
+        | Message::StampedDelivered(..)
         | Message::WorkersAt(_) => 3,
         _ => BASE,
     }

@@ -5,6 +5,7 @@ use raft_proto::eraftpb::{self, ConfChangeV2, EntryType};
 use super::Failure;
 use crate::command::{Command, Payload};
 use crate::rows::{State, StateError};
+use isx_protocol::journal::Stamp;
 use isx_protocol::key::{RowKind, row_key};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::{codec, raft_codec};
@@ -41,25 +42,30 @@ pub struct Entry {
     pub index: u64,
     pub term: u64,
     pub payload: Payload,
+    /// The leader's logical clock, once its node has met a journal.
+    pub stamp: Option<Stamp>,
     /// Raft's part of a change of members.
     pub config: Option<ConfChangeV2>,
 }
 
+const EMPTY: Payload = Payload {
+    elapsed_ms: 0,
+    wall_ms: 0,
+    commands: Vec::new(),
+};
+
 impl Entry {
     pub fn decode(committed: &Committed) -> Result<Self, Failure> {
         let payload = match committed.data.is_empty() {
-            true => Ok(Payload {
-                elapsed_ms: 0,
-                wall_ms: 0,
-                commands: Vec::new(),
-            }),
-            false => Payload::decode(&committed.data),
+            true => Ok((EMPTY, None)),
+            false => Payload::decode_stamped(&committed.data),
         };
         match payload.map_err(|error| format!("it can't be read: {error}")) {
-            Ok(payload) => Ok(Self {
+            Ok((payload, stamp)) => Ok(Self {
                 index: committed.index,
                 term: committed.term,
                 payload,
+                stamp,
                 config: committed.config.clone(),
             }),
             Err(why) if committed.config.is_some() => Err(Failure::Fatal(StateError::Malformed(why))),

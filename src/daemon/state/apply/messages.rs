@@ -116,7 +116,7 @@ impl<'e> Applier<'_, 'e, '_> {
         Response::Receipts(Vec::new())
     }
 
-    fn refuse_if_sealed(&self) -> Option<Response> {
+    pub(super) fn refuse_if_sealed(&self) -> Option<Response> {
         let shard = &self.shard.shard;
         shard.sealed.is_some().then(|| Response::Error(seal::refusal(shard)))
     }

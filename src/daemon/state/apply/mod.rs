@@ -3,6 +3,7 @@
 //! The result is a stored format: every release must compute the same rows and answers from the same log.
 mod consequence;
 mod entry;
+mod journal;
 mod messages;
 mod restore;
 mod routing;
@@ -85,9 +86,12 @@ pub fn apply<'e>(
         };
         legacy::scope(entry.is_legacy(), || applier.run())
     };
+    if let Some(stamp) = entry.stamp {
+        shard.take_stamp(stamp);
+    }
     let result = transaction.guard(|| match entry.is_about_shape() {
         true => run(shard, rows),
-        false => shard.counting(rows, run),
+        false => journal::recording(shard, entry, rows, |shard, rows| shard.counting(rows, run)),
     });
     match result {
         Ok(applied) => Ok((applied, transaction)),
@@ -152,6 +156,7 @@ impl<'e> Applier<'_, 'e, '_> {
             Command::Verify { by, from, rows } => self.verify(*by, from, *rows),
             Command::Load { first, rows } => self.load(*first, rows)?,
             Command::Open(clock, floors) => self.open(clock, *floors),
+            Command::Journal(command) => self.change_journal(command),
             Command::Legacy => Response::Asked,
             Command::Level(level) => self.raise_level(*level)?,
             Command::Schema(schema) => self.set_schema(schema)?,

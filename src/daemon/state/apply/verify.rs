@@ -2,10 +2,10 @@
 use bytes::Bytes;
 
 use super::{Applier, Consequence};
-use crate::slice::{SLICE_ROWS, Slice, mix, ranges_from};
+use crate::slice::{SLICE_ROWS, Slice, clip, mix};
 use isx_protocol::id::NodeId;
 use isx_protocol::request::Response;
-use isx_protocol::{codec, level};
+use isx_protocol::{codec, journal, level};
 
 impl<'e> Applier<'_, 'e, '_> {
     pub(super) fn verify(&mut self, by: NodeId, from: &'e Bytes, rows: u32) -> Response {
@@ -17,10 +17,13 @@ impl<'e> Applier<'_, 'e, '_> {
             if !state.floors().is_zero() {
                 bookkeeping.extend(codec::encode(&state.floors()));
             }
+            if let Some(journal) = state.journal() {
+                bookkeeping.extend(codec::encode(journal));
+            }
             self.rows.keep(Slice {
                 shard: shard.id,
                 index: self.entry.index,
-                ranges: ranges_from(&shard.range, from),
+                ranges: clip(journal::row_ranges(&shard.range, state.journal().is_some()), from),
                 rows: rows.clamp(1, SLICE_ROWS),
                 seed: mix(u64::from(state.level() - level::BASE), &bookkeeping),
             });

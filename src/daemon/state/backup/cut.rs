@@ -8,7 +8,7 @@ use isx_protocol::backup::{
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::Epoch;
 use isx_protocol::key::Position;
-use isx_protocol::level::BACKUP_FORMAT;
+use isx_protocol::level::FULL_BACKUP_FORMAT;
 use isx_protocol::request::Request;
 
 use super::manifest::{Manifest, Shard};
@@ -44,7 +44,7 @@ pub async fn take(cluster: &impl Cluster, cut: u64, attempt: u32) -> Result<(Man
         return Err(interrupted("services or schemas changed during the cut"));
     }
     let manifest = Manifest {
-        format: BACKUP_FORMAT,
+        format: FULL_BACKUP_FORMAT,
         cut_ms: before.wall_ms,
         paused_ms: shards.iter().map(|shard| shard.paused_ms).max().unwrap_or(0),
         catalog,

@@ -124,6 +124,13 @@ impl Directory {
                     level::BACKUP_REPORTS,
                 ));
             }
+            DirectoryStep::Follow(_) if self.level() < level::JOURNALS => {
+                return Err(level::refusal(
+                    Code::ProtocolVersion,
+                    "continuous backup",
+                    level::JOURNALS,
+                ));
+            }
             DirectoryStep::SetSchemas { ref schemas, .. } => {
                 for record in schemas {
                     record
@@ -149,6 +156,7 @@ impl Directory {
     ) -> Result<Response, WireError> {
         match step {
             DirectoryStep::Catalog | DirectoryStep::AddService { .. } => {}
+            DirectoryStep::Follow(step) => return self.apply_follow_step(step, state),
             DirectoryStep::Record {
                 backup,
                 cut_ms,

@@ -156,7 +156,7 @@ impl Directory {
             rows.history
         );
         broken!(
-            self.backups != rows.backups,
+            (&self.backups, &self.follower) != (&rows.backups, &rows.follower),
             "the state of backups differs from its row"
         );
         broken!(

@@ -12,6 +12,7 @@ pub mod changes;
 mod check;
 mod command;
 pub mod dropping;
+mod follower;
 mod given_up;
 pub mod history;
 mod http_tokens;
@@ -96,6 +97,7 @@ pub struct Directory {
     level: Option<u32>,
     backups: backups::Backups,
     backup_health: backup_health::BackupHealth,
+    follower: isx_protocol::journal::Follower,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
     pub quotas: isx_protocol::quota::Quotas,
@@ -137,7 +139,7 @@ impl Directory {
         let mut bad = None;
         let mut level = None;
         let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
-        let (mut rebuilds, mut quotas) = (BTreeMap::new(), Default::default());
+        let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -164,6 +166,7 @@ impl Directory {
                 }),
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
                 Some(&backup_health::TABLE) => codec::decode(value).map(|stored| backup_health = stored),
+                Some(&follower::TABLE) => codec::decode(value).map(|stored| follower = stored),
                 Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
                 Some(&quotas::TABLE) => codec::decode(value).map(|stored| quotas = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
@@ -228,6 +231,7 @@ impl Directory {
             replacements,
             backups,
             backup_health,
+            follower,
             wall_ms: 0,
         })
     }

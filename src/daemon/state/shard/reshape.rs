@@ -30,7 +30,7 @@ impl ShardState {
             recount: _,
             noted: _,
         } = self;
-        Self {
+        let mut half = Self {
             clock: clock.split_off(&right.start),
             shard: ShardDescriptor {
                 id: child,
@@ -52,7 +52,10 @@ impl ShardState {
             history: *history,
             recount: None,
             noted: Vec::new(),
-        }
+        };
+        self.restrict_journal();
+        half.restrict_journal();
+        half
     }
 
     /// Absorbs the right neighbour, as of its seal.
@@ -70,6 +73,7 @@ impl ShardState {
             recount: _,
             noted: _,
         } = right;
+        self.merge_journal(right);
         self.widen(shard);
         self.add_totals(right);
         self.merge_level(right);

@@ -21,6 +21,7 @@ use crate::runs::{RunWriter, Sizes, block_key};
 use crate::snapshot::staging::Staging;
 use crate::{FileKind, Trim, WriteError, fence};
 use isx_protocol::id::ShardId;
+use isx_protocol::journal;
 use isx_protocol::key::KeyRange;
 use isx_state::stored::{LogSeq, StagedCopy};
 
@@ -62,10 +63,11 @@ impl InstallJob {
         replicas: Vec<StoredReplica>,
     ) -> Self {
         let mut clears = Ranges::default();
-        for (start, end) in clear.iter().flat_map(KeyRange::row_ranges_sorted) {
+        for (start, end) in clear.iter().flat_map(|range| journal::row_ranges(range, true)) {
             clears.add(&start, &end);
         }
-        let ranges = range.row_ranges_sorted();
+        let has_journal = |replica: &StoredReplica| replica.meta.clients.extension.journal.is_some();
+        let ranges = journal::row_ranges(range, replicas.first().is_some_and(has_journal));
         let first = ranges.first().map(|(start, _)| start.clone());
         Self {
             replicas,

@@ -147,6 +147,7 @@ fn needs_link(message: &Message) -> bool {
         Message::Raft(_)
             | Message::Forward { .. }
             | Message::Deliver { .. }
+            | Message::StampedDeliver(..)
             | Message::WorkWanted(_)
             | Message::WorkOffered(_)
             | Message::Usage(_)

@@ -9,6 +9,7 @@ use isx_placement::settings::check_settings;
 use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{OpId, RequestId};
+use isx_protocol::journal::FollowStep;
 use isx_protocol::op::{Goal, NodeChange, Op, OpAction, OpState, Scope};
 use isx_protocol::operator::Question;
 use isx_protocol::request::{Request, Response};
@@ -64,6 +65,7 @@ impl Conductor {
             },
             Request::BackupDirectory(step) => match *step {
                 DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),
+                DirectoryStep::Follow(FollowStep::Show) => Verdict::Answer(see.directory.answer_follower()),
                 _ => Verdict::Propose(see.directory.draft_backup_step(step)?),
             },
             Request::ShowIndexes { service } => {

@@ -11,6 +11,7 @@ use isx_protocol::audit::DELETES;
 use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, Repeated};
 use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::Code;
+use isx_protocol::journal::FollowStep;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
 use isx_state::time::{Span, Time};
@@ -69,6 +70,14 @@ impl Trail {
             }
             // A backup or a restore has thousands of these. Its steps at the directory are in the trail.
             Request::BackupShard { .. } | Request::BackupNode { .. } => return,
+            Request::BackupDirectory(step)
+                if matches!(
+                    **step,
+                    DirectoryStep::Follow(FollowStep::Show | FollowStep::Report { .. })
+                ) =>
+            {
+                return;
+            }
             _ => {}
         }
         // Reads and writes of entities have their own history, and what only looks changes nothing: both take less than an admin.
