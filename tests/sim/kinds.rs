@@ -94,6 +94,8 @@ kinds! {
     Backups: 6, 6;
     /// The same with families, indexes and parked messages, or with plain messages and expiries.
     OtherBackups: 4, 8;
+    /// A collector follows the bank or another load under wrong clocks, and is killed. A random time is restored.
+    Continuous: 4, 8;
     /// Deleted entities are reclaimed while months pass, and old messages and writes arrive.
     Reclaiming: 12, 12;
     /// Families whose actions and cascades go to one child at a time.
@@ -323,6 +325,7 @@ impl Kind {
                 backs_up: true,
                 ..[Kind::Parking, Kind::Indexes, Kind::Faults, Kind::Visits][seed as usize % 4].run(usual)
             },
+            Kind::Continuous => continuous(usual),
             Kind::Upgrade => upgrading(usual),
             Kind::Hashed => Options {
                 hashed: true,
@@ -556,4 +559,19 @@ fn add_loss(plan: &mut Plan) {
     let more = plan.kinds.len() / 3 + 1;
     plan.kinds.extend(std::iter::repeat_n(Fault::Wipe, more));
     plan.conducts = true;
+}
+
+fn continuous(usual: Options) -> Options {
+    use Kind::*;
+    let kinds = [Bank, Bank, Bank, Bank, Parking, Indexes, Visits, Faults];
+    // The kinds vary by the remainders of the seed, so the choice must not.
+    let run = kinds[fastrand::Rng::with_seed(usual.seed).usize(..kinds.len())].run(usual);
+    let mut plan = run.faults();
+    plan.kinds.extend([Fault::WallClock, Fault::Split, Fault::Merge]);
+    Options {
+        collects: true,
+        follows: run.follows && !run.bank,
+        plan: Some(plan),
+        ..run
+    }
 }

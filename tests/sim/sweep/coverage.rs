@@ -26,6 +26,13 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("failed cuts", sum(|run| run.backups[2]), 0),
             ("moves", sum(|run| run.operations[0] as u64), 0),
         ],
+        Kind::Continuous => vec![
+            ("checked cuts", sum(|run| run.cuts[0]), 3 * runs),
+            ("pending messages in cuts", sum(|run| run.cuts[1]), runs),
+            ("resumed collectors", sum(|run| run.cuts[2]), runs / 2),
+            ("moves", sum(|run| run.operations[0] as u64), 0),
+            ("merges", merges, 0),
+        ],
         Kind::Handlers => {
             let mut counts = vec![
                 ("committed runs", sum(|run| run.handled[0]), 20 * runs),
@@ -201,6 +208,14 @@ in_parts!(backups_under_faults_restore_exactly: part_1 part_2 part_3 part_4 part
 fn backups_under_faults_restore_exactly(part: Part) {
     let reports = run_part(part, Kind::Backups, 2_000);
     let counts = counts(Kind::Backups, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+in_parts!(continuous_backups_have_consistent_cuts: part_1 part_2 part_3 part_4 part_5 part_6 part_7 part_8);
+fn continuous_backups_have_consistent_cuts(part: Part) {
+    let reports = run_part(part, Kind::Continuous, 2_000);
+    let counts = counts(Kind::Continuous, &reports);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

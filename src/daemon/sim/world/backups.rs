@@ -34,7 +34,7 @@ use crate::check::{Property, Violation};
 use crate::client::Mode;
 use crate::fault::{Fault, Plan};
 
-type Rows = Vec<(Bytes, Bytes)>;
+pub(super) type Rows = Vec<(Bytes, Bytes)>;
 
 /// Keeps these tags apart from the checkers' other requests.
 const FIRST_TAG: u64 = 1 << 60;
@@ -50,8 +50,9 @@ pub(super) struct Backups {
     answers: Vec<(u64, Response)>,
     views: BTreeMap<(u64, NodeId, ShardId), Result<Rows, StateError>>,
     /// The highest version of each account that a node has acknowledged.
-    acknowledged: BTreeMap<String, u64>,
-    latest: Option<(Manifest, Vec<Rows>)>,
+    pub(super) acknowledged: BTreeMap<String, u64>,
+    pub(super) latest: Option<(Manifest, Vec<Rows>)>,
+    pub(super) continuous: super::continuous::Continuous,
 }
 
 impl Backups {
@@ -66,7 +67,7 @@ impl Backups {
 }
 
 /// An isxctl that is killed after some rounds of requests. The world runs while it waits, so its futures are always ready.
-struct Tool<'w> {
+pub(super) struct Tool<'w> {
     world: RefCell<&'w mut World>,
     rounds_left: Cell<u32>,
     violation: Cell<Option<Violation>>,
@@ -76,7 +77,7 @@ fn no_answer() -> Result<Response, WireError> {
     Err(WireError::new(Code::NoLeader, "no answer"))
 }
 
-fn broken(text: impl ToString) -> Violation {
+pub(super) fn broken(text: impl ToString) -> Violation {
     Violation::new(Property::Whole, text.to_string())
 }
 
@@ -100,7 +101,7 @@ impl Cluster for Tool<'_> {
 }
 
 impl World {
-    fn run_tool<T>(&mut self, rounds: u32, work: impl AsyncFnOnce(&Tool<'_>) -> T) -> Result<T, Violation> {
+    pub(super) fn run_tool<T>(&mut self, rounds: u32, work: impl AsyncFnOnce(&Tool<'_>) -> T) -> Result<T, Violation> {
         let tool = Tool {
             world: self.into(),
             rounds_left: rounds.into(),
@@ -196,7 +197,7 @@ impl World {
         Ok(())
     }
 
-    fn back_up(&mut self, rounds: u32) -> Result<(), Violation> {
+    pub(super) fn back_up(&mut self, rounds: u32) -> Result<(), Violation> {
         let (cut, mut unseen) = (self.backups.sent, self.backups.acknowledged.clone());
         let (taken, is_alive) = self.run_tool(rounds, async |tool| {
             (cut::take(tool, cut, 1).await, tool.rounds_left.get() > 0)
@@ -332,6 +333,11 @@ impl World {
 }
 
 impl Tool<'_> {
+    /// The clock of the machine that runs it. Unit: ms.
+    pub(super) fn wall_ms(&self) -> u64 {
+        crate::clock::WALL_START_MS + self.world.borrow().schedule.now().0 / 1_000_000
+    }
+
     async fn restore(&self, manifest: &Manifest, rows: &[Rows]) -> Result<(), WireError> {
         let restore = Restore::begin(self, manifest).await?;
         for ((shard, rows), _) in manifest
@@ -356,9 +362,13 @@ impl Tool<'_> {
                         && !replica.is_installing()
                         && replica.backup_state().loaded == Some(first)
                 });
-                let Some(Ok(restored)) = world.rows_on(machine, &shard.range).filter(|_| is_loaded) else {
+                let Some(Ok(mut restored)) = world.rows_on(machine, &shard.range).filter(|_| is_loaded) else {
                     continue;
                 };
+                // The cut of a continuous backup has only the rows of its records.
+                if manifest.id.contains('.') {
+                    restored.retain(|(row, value)| Record::from_row(row, value) != Ok(None));
+                }
                 let differing = restored
                     .iter()
                     .map(comparable)

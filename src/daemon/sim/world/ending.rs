@@ -43,6 +43,9 @@ impl World {
         if self.backs_up {
             self.back_up_until(Time(0) + span)?;
         }
+        if self.collects {
+            self.collect_until(Time(0) + span)?;
+        }
         while self.schedule.now() < Time(0) + span + self.leapt {
             self.run_to(Time(0) + span + self.leapt)?;
         }
@@ -72,7 +75,10 @@ impl World {
         let listings = self.judge_entity_views(&records)?;
         self.judge_cluster_views(&listings)?;
         let report = self.report(&records);
-        if self.backs_up {
+        if self.collects {
+            self.judge_cuts()?;
+        }
+        if self.backs_up || self.collects {
             self.restore_elsewhere()?;
         }
         Ok(report)
@@ -320,6 +326,7 @@ impl World {
             lane_faults: self.counts.lane_faults.clone(),
             frames: self.frames,
             backups: self.backups.counts,
+            cuts: self.backups.continuous.counts,
             handled: self.judges.work.counts(),
             while_finalizing: self
                 .upgrade

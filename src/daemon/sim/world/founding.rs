@@ -249,6 +249,7 @@ impl World {
             tails: Default::default(),
             upgrade: options.upgrades_from.map(super::upgrade::Upgrade::from_level),
             backs_up: options.backs_up,
+            collects: options.collects,
             retention_orders: 0,
             backups: Default::default(),
             lost: None,

@@ -9,7 +9,7 @@
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `inboxes.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
-//! | `upgrade.rs`, `backups.rs` | a rolling upgrade; backups and a restore |
+//! | `upgrade.rs`, `backups.rs`, `continuous.rs` | a rolling upgrade; backups and a restore; continuous backup |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -37,6 +37,7 @@ mod access;
 mod backups;
 mod callers;
 mod cluster_views;
+mod continuous;
 mod copying;
 mod draining;
 mod driver;
@@ -133,6 +134,7 @@ pub struct World {
     sick: Sick,
     upgrade: Option<upgrade::Upgrade>,
     backs_up: bool,
+    collects: bool,
     /// How often reclaiming was ordered.
     retention_orders: u64,
     backups: backups::Backups,

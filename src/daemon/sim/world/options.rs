@@ -58,6 +58,8 @@ pub struct Options {
     pub upgrades_from: Option<u32>,
     /// Backups are taken during the run, and the last one is restored into another cluster.
     pub backs_up: bool,
+    /// A collector follows the run, and the cut of a random time is restored into another cluster.
+    pub collects: bool,
     /// Services reclaim their deleted entities after a second.
     pub reclaims: bool,
     /// Print every line to standard error.
@@ -90,6 +92,7 @@ impl Options {
             hashed: false,
             upgrades_from: None,
             backs_up: false,
+            collects: false,
             reclaims: false,
             print: false,
         }
@@ -174,6 +177,8 @@ pub struct Report {
     pub frames: u64,
     /// Complete backups, the pending messages in them, and cuts that failed.
     pub backups: [u64; 3],
+    /// Checked cuts of a continuous backup, the pending messages in them, and resumed collectors.
+    pub cuts: [u64; 3],
     /// Committed runs of handlers, callbacks, timers, skipped messages, and chains of more than 16 messages.
     pub handled: [u64; 5],
     /// What happened while an upgrade was being finalized.

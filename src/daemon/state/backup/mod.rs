@@ -3,6 +3,7 @@
 
 pub mod audit;
 pub mod cut;
+pub mod follow;
 pub mod json;
 pub mod load;
 pub mod manifest;
