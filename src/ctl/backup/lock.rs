@@ -1,13 +1,9 @@
 //! Keeps pruning apart from running backups. Each side writes its lock and then lists the others, so at least one sees the other.
 //! That needs no conditional write, which some S3 servers ignore. A lock is empty, so that a full disk can still be pruned.
 use std::cell::Cell;
-use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use rustix::io::Errno;
-use rustix::process::{Pid, test_kill_process};
-
-use super::Repository;
+use super::{Process, Repository};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::now_ms;
@@ -29,16 +25,6 @@ pub(crate) struct Lock<'a> {
     renewed_ms: Cell<u64>,
 }
 
-/// Names the space in which this process's id is valid.
-fn host() -> Option<String> {
-    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    Some(format!(
-        "{}-{}",
-        boot.trim(),
-        std::fs::metadata("/proc/self/ns/pid").ok()?.ino()
-    ))
-}
-
 impl<'a> Lock<'a> {
     /// Runs `work` under a lock. Backups can run together. A prune runs alone, because it relies on what it keeps.
     pub(crate) async fn during<T>(
@@ -50,12 +36,7 @@ impl<'a> Lock<'a> {
             Purpose::Backup => "backup",
             Purpose::Prune => "prune",
         };
-        let name = format!(
-            "{own}_{}_{}_{:x}",
-            host().unwrap_or_default(),
-            std::process::id(),
-            fastrand::u64(..)
-        );
+        let name = format!("{own}_{}", Process::own());
         let lock = Self {
             repository,
             name,
@@ -117,16 +98,13 @@ impl<'a> Lock<'a> {
             ));
         };
         for (name, modified) in &locks {
-            let [purpose @ ("backup" | "prune"), owner, pid, _] = name.split('_').collect::<Vec<_>>()[..] else {
+            let parts = name
+                .split_once('_')
+                .map(|(purpose, owner)| (purpose, Process::parse(owner)));
+            let Some((purpose @ ("backup" | "prune"), Some(owner))) = parts else {
                 continue;
             };
-            let pid = pid
-                .parse()
-                .ok()
-                .filter(|&pid| pid > 0)
-                .and_then(Pid::from_raw)
-                .filter(|_| host().as_deref() == Some(owner));
-            if now - modified > STALE_MS as i64 || pid.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH)) {
+            if now - modified > STALE_MS as i64 || owner.has_ended() {
                 _ = self.repository.delete(&path(name)).await;
             } else if *name != self.name && [own, purpose].contains(&"prune") {
                 let text = format!(

@@ -3,11 +3,16 @@ mod chunker;
 mod destination;
 mod link;
 mod lock;
+mod point;
+mod process;
 pub(crate) mod prune;
 mod repository;
 mod retries;
+mod rounds;
 mod s3;
+mod scratch;
 mod seal;
+mod spans;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -16,7 +21,11 @@ pub(crate) use self::chunker::Chunker;
 pub(crate) use self::destination::{Access, Origin};
 pub(crate) use self::link::Link;
 pub(crate) use self::lock::{Lock, Purpose};
+pub(crate) use self::point::Point;
+pub(crate) use self::process::Process;
 pub(crate) use self::repository::{Repository, Upload, misdated, new_id};
+pub(crate) use self::rounds::Chain;
+pub(crate) use self::spans::Span;
 
 use crate::error::CtlError;
 use crate::exit;

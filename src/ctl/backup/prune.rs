@@ -28,6 +28,8 @@ pub(crate) struct Plan {
     pub(crate) kept: Vec<String>,
     pub(crate) deleted: Vec<String>,
     pub(crate) unused: BTreeMap<String, u64>,
+    /// The paths and sizes of the rounds that no kept backup needs, oldest first.
+    pub(crate) rounds: Vec<(String, u64)>,
     pub(crate) warnings: Vec<String>,
     /// The newest kept backup of each cluster that loses one by its age.
     successors: Vec<String>,
@@ -80,7 +82,39 @@ impl Plan {
                 plan.successors.push(series.newest.clone());
             }
         }
+        plan.find_old_rounds(repository).await?;
         Ok(plan)
+    }
+
+    /// Fails if the anchor of a kept backup cannot be read, because its rounds would look unused.
+    async fn find_old_rounds(&mut self, repository: &Repository) -> Result<(), CtlError> {
+        let (chains, mut needed) = (repository.chains().await?, BTreeMap::new());
+        for id in self.kept.iter().filter(|_| !chains.is_empty()) {
+            if let Some(stored) = repository.anchor(id).await? {
+                let first = needed.entry(stored.chain()).or_insert(u64::MAX);
+                *first = stored.anchor.first.min(*first);
+            }
+        }
+        self.rounds.clear();
+        for chain in &chains {
+            let mut numbers = repository.round_numbers(chain).await?;
+            let is_latest = !chains
+                .iter()
+                .any(|other| other.cluster == chain.cluster && other > chain);
+            let first = match needed.get(chain) {
+                Some(&first) => first,
+                // A running collector may be about to take a base, which needs the latest rounds.
+                None if is_latest && let Some(&(last, _)) = numbers.last() => {
+                    let round = repository.round(chain, last).await;
+                    round.map_or(0, |round| round.header.frontier.first_pending)
+                }
+                None => u64::MAX,
+            };
+            numbers.retain(|&(number, _)| number < first);
+            self.rounds
+                .extend(numbers.iter().map(|&(number, bytes)| (chain.path(number), bytes)));
+        }
+        Ok(())
     }
 
     fn keep(&mut self, manifest: &Manifest) {
@@ -89,7 +123,7 @@ impl Plan {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.deleted.is_empty() && self.unused.is_empty()
+        self.deleted.is_empty() && self.unused.is_empty() && self.rounds.is_empty()
     }
 
     /// Fails unless the destination keeps a backup that can be restored. A dry run ends after this.
@@ -119,6 +153,7 @@ impl Plan {
         }
         // Only damaged backups go. The chunks may belong to a sound one that is not listed.
         self.unused.clear();
+        self.rounds.clear();
         self.warnings.push(
             "warning: no backup can be restored, so unused chunks are kept; --allow-empty deletes them".to_owned(),
         );
@@ -143,12 +178,26 @@ impl Plan {
             for id in &kept {
                 self.keep(&repository.manifest(id).await?);
             }
+            self.find_old_rounds(repository).await?;
             self.prove(repository, retention).await?;
             begins();
             for id in self.deleted.iter().rev() {
                 lock.check()?;
                 repository.delete_backup(id).await?;
             }
+            for id in repository
+                .anchored_ids()
+                .await?
+                .iter()
+                .filter(|id| !self.kept.contains(id))
+            {
+                lock.check()?;
+                repository.delete_anchor(id).await?;
+            }
+            let rounds = stream::iter(&self.rounds).map(|(path, _)| lock.check().map(|()| path));
+            rounds
+                .try_for_each_concurrent(4 * PARALLEL, |path| repository.delete(path))
+                .await?;
             repository.delete_partial_files();
             let unused = stream::iter(self.unused.keys()).map(|name| lock.check().map(|()| name));
             unused

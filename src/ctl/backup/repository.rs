@@ -11,12 +11,13 @@ use serde::{Deserialize, Serialize};
 use super::retries::Retries;
 use crate::environment::Notify;
 use isx_protocol::backup::CLOCK_SKEW_MS_MAX;
-use isx_protocol::level::BACKUP_FORMAT;
+use isx_protocol::level::FULL_BACKUP_FORMAT;
 use isx_state::backup::json;
 use isx_state::backup::manifest::{Chunk, Manifest, Shard};
 use isx_state::backup::record::Record;
 
 use super::destination::{self, Access, failure};
+use super::scratch::Scratch;
 use super::seal::Seal;
 use super::{PARALLEL, invalid, parse_versioned};
 use crate::error::CtlError;
@@ -30,9 +31,11 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 pub(crate) struct Repository {
     pub(crate) name: String,
     pub(super) store: Box<dyn ObjectStore>,
-    retries: Retries,
+    pub(super) retries: Retries,
     pub(super) dir: Option<PathBuf>,
-    seal: Seal,
+    pub(super) seal: Seal,
+    /// Takes all writes once it is set, and is read before the destination.
+    scratch: RefCell<Option<Scratch>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -68,7 +71,7 @@ pub(crate) fn misdated(manifest: &Manifest, now_ms: u64) -> Option<String> {
     })
 }
 
-fn is_id(name: &str) -> bool {
+pub(super) fn is_id(name: &str) -> bool {
     name.split('-').map(str::len).eq([8, 9, 8]) && name.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
 }
 
@@ -96,6 +99,7 @@ impl Repository {
                 retries: Retries::new(dir.is_none(), notify),
                 dir,
                 seal,
+                scratch: RefCell::default(),
             },
         );
         let Some(header) = this.get(HEADER).await? else {
@@ -120,7 +124,7 @@ impl Repository {
                 this.put(
                     HEADER,
                     json::line(&Header {
-                        format: BACKUP_FORMAT,
+                        format: FULL_BACKUP_FORMAT,
                         key_id,
                     }),
                 )
@@ -148,6 +152,9 @@ impl Repository {
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Option<Bytes>, CtlError> {
+        if let Some(bytes) = self.scratch.borrow().as_ref().and_then(|scratch| scratch.get(path)) {
+            return bytes.map(|bytes| Some(bytes.into()));
+        }
         let get = async || self.store.get(&path.into()).await?.bytes().await;
         match self.retries.run(&self.name, get).await {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
@@ -159,6 +166,9 @@ impl Repository {
 
     /// The object appears whole and durable, or not at all.
     pub(super) async fn put(&self, path: &str, bytes: Vec<u8>) -> Result<(), CtlError> {
+        if let Some(scratch) = self.scratch.borrow_mut().as_mut() {
+            return scratch.put(path, &bytes);
+        }
         let payload = PutPayload::from(bytes);
         let put = async || self.store.put(&path.into(), payload.clone()).await;
         self.retries
@@ -277,9 +287,15 @@ impl Repository {
 
     pub(crate) async fn check_presence(&self, manifest: &Manifest) -> Result<(), CtlError> {
         let stored = self.chunks().await?;
+        let scratch = self.scratch.borrow();
+        let is_temporary = |chunk: &Chunk| {
+            scratch
+                .as_ref()
+                .is_some_and(|scratch| scratch.has(&chunk_path(&chunk.name)))
+        };
         manifest
             .chunks()
-            .find(|chunk| !stored.contains_key(&chunk.name))
+            .find(|chunk| !stored.contains_key(&chunk.name) && !is_temporary(chunk))
             .map_or(Ok(()), |chunk| Err(self.missing(chunk)))
     }
 
@@ -366,6 +382,17 @@ impl<'a> Upload<'a> {
         Ok(Self {
             repository,
             stored: repository.chunks().await?.into(),
+            written_bytes: Cell::new(0),
+        })
+    }
+
+    /// Writes to a temporary file those chunks that `base` does not have. It needs no lock.
+    pub(super) fn to_scratch(repository: &'a Repository, base: &Manifest) -> Result<Self, CtlError> {
+        repository.scratch.replace(Some(Scratch::new()?));
+        let stored = base.chunks().map(|chunk| (chunk.name.clone(), chunk.bytes));
+        Ok(Self {
+            repository,
+            stored: RefCell::new(stored.collect()),
             written_bytes: Cell::new(0),
         })
     }

@@ -32,6 +32,10 @@ impl Retries {
         }
     }
 
+    pub(super) fn warn(&self, text: &str) {
+        (self.notify)(&format!("warning: {text}"));
+    }
+
     /// The request must be safe to repeat.
     pub(super) async fn run<T>(
         &self,

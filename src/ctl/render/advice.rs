@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 65] = [
+pub(crate) const CODES: [(&str, &str); 66] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -100,6 +100,13 @@ pub(crate) const CODES: [(&str, &str); 65] = [
         "The latest `backup create`, or the latest `backup verify` or `backup prune` at the destination of the last backup, has failed. \
          The finding quotes the error. Correct its cause and run the same command again: its success clears the finding. So does \
          `isxctl backup set --max-age off`.",
+    ),
+    (
+        "BACKUP_BEHIND",
+        "The latest time to which the continuous backup can restore is more than a minute old, so a lost cluster would lose the writes \
+         since then. The finding quotes the collector's last error, which names an unavailable shard or the destination. Start \
+         `isxctl backup follow` again if it has stopped: it continues without a gap while the shards still have their journals. To end \
+         continuous backup, run `isxctl backup unfollow`.",
     ),
     (
         "SHARD_NO_LEADER",

@@ -74,27 +74,8 @@ pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
     })
     .await?;
     let repository = Repository::open(&args.to, &args.access, true, env.notifier()).await?;
-    let (manifest, written) = Lock::during(&repository, Purpose::Backup, async |lock| {
-        env.changes_here();
-        let upload = Upload::begin(&repository).await?;
-        let mut manifest = copy_a_cut(env, &link, &upload, args.rate).await?;
-        (manifest.id, manifest.cluster) = (
-            repository.next_id(manifest.cut_ms, fastrand::u32(..)).await?,
-            link.client.cluster().to_string(),
-        );
-        upload.finish(&manifest, lock).await?;
-        Ok((manifest, upload.written_bytes.get()))
-    })
-    .await?;
-    warn_if_misdated(env, &manifest);
-    let record = |max_age_ms| {
-        let (backup, cut_ms) = (manifest.id.clone(), manifest.cut_ms);
-        link.ask(directory_step(DirectoryStep::Record {
-            backup,
-            cut_ms,
-            max_age_ms,
-        }))
-    };
+    let (manifest, written) = take(env, &link, &repository, args.rate).await?;
+    let record = |max_age_ms| record(&link, &manifest, max_age_ms);
     let mut recorded = record(args.max_age).await;
     if recorded.as_ref().is_err_and(|error| error.code == Code::Forbidden) {
         // The packaged timer always passes the default.
@@ -123,6 +104,39 @@ pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
         manifest.paused_ms
     );
     env.print_either(&document, &text)
+}
+
+/// Writes one backup. Returns its manifest, and the number of bytes written.
+pub(super) async fn take(
+    env: &Environment,
+    link: &Link,
+    repository: &Repository,
+    rate: u64,
+) -> Result<(Manifest, u64), CtlError> {
+    let cluster = link.client.cluster().to_string();
+    Lock::during(repository, Purpose::Backup, async |lock| {
+        env.changes_here();
+        let upload = Upload::begin(repository).await?;
+        let anchor = repository.begin_anchor(&cluster).await?;
+        let mut manifest = copy_a_cut(env, link, &upload, rate).await?;
+        (manifest.id, manifest.cluster) = (repository.next_id(manifest.cut_ms, fastrand::u32(..)).await?, cluster);
+        if let Some(anchor) = anchor {
+            repository.finish_anchor(&manifest.id, anchor).await?;
+        }
+        upload.finish(&manifest, lock).await?;
+        warn_if_misdated(env, &manifest);
+        Ok((manifest, upload.written_bytes.get()))
+    })
+    .await
+}
+
+pub(super) async fn record(link: &Link, manifest: &Manifest, max_age_ms: Option<u64>) -> Result<(), WireError> {
+    let step = DirectoryStep::Record {
+        backup: manifest.id.clone(),
+        cut_ms: manifest.cut_ms,
+        max_age_ms,
+    };
+    link.ask(directory_step(step)).await.map(drop)
 }
 
 /// Takes cuts until one is copied whole. A later one does not upload unchanged chunks again.

@@ -1,5 +1,6 @@
 //! `isxctl backup`.
 mod create;
+mod follow;
 mod prune;
 mod report;
 mod set;
@@ -20,7 +21,7 @@ pub(super) use self::view::{heading, warn_if_misdated};
 pub enum BackupCommand {
     /// Back up the cluster while it serves
     Create(create::CreateArgs),
-    /// List the backups at a destination
+    /// List the backups at a destination, and the times to which it can restore
     List(Origin),
     /// Show the services in a backup
     Show {
@@ -43,6 +44,10 @@ pub enum BackupCommand {
     Prune(prune::PruneArgs),
     /// Set the age at which the cluster reports that its backup is overdue
     Set(set::SetArgs),
+    /// Back up every change within seconds, until stopped
+    Follow(follow::FollowArgs),
+    /// Turn continuous backup off, so that the shards stop recording their changes
+    Unfollow,
 }
 
 pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
@@ -76,5 +81,7 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
             ended
         }
         BackupCommand::Set(args) => set::run(env, &args).await,
+        BackupCommand::Follow(args) => follow::run(env, &args).await,
+        BackupCommand::Unfollow => follow::unfollow(env).await,
     }
 }

@@ -76,10 +76,15 @@ pub(super) async fn run(env: &Environment, args: &PruneArgs) -> Ended {
         .map(|id| format!("{verb:9} {id}\n"))
         .collect();
     text += &format!(
-        "{verb:9} {}, {}\nkept      {}\n",
+        "{verb:9} {}, {}\n",
         counted(shown.unused.len(), "unused chunk"),
-        size(freed),
-        counted(shown.kept.len(), "backup")
+        size(freed)
     );
-    env.print_either(&json!({"schema": "isx.backup.prune/1", "deleted": shown.deleted, "kept": shown.kept, "chunks": shown.unused.len(), "bytes": freed}), &text)
+    let round_bytes: u64 = shown.rounds.iter().map(|(_, bytes)| bytes).sum();
+    if !shown.rounds.is_empty() {
+        let rounds = counted(shown.rounds.len(), "round");
+        text += &format!("{verb:9} {rounds} of continuous backup, {}\n", size(round_bytes));
+    }
+    text += &format!("kept      {}\n", counted(shown.kept.len(), "backup"));
+    env.print_either(&json!({"schema": "isx.backup.prune/1", "deleted": shown.deleted, "kept": shown.kept, "chunks": shown.unused.len(), "rounds": shown.rounds.len(), "bytes": freed + round_bytes}), &text)
 }

@@ -45,7 +45,7 @@ fn hash(destination: &str) -> u64 {
     crc32c::crc32c(name.trim_end_matches('/').as_bytes()).into()
 }
 
-fn one_line(message: &str) -> String {
+pub(super) fn one_line(message: &str) -> String {
     let mut line = message.replace(|c: char| !c.is_ascii_graphic() && !c.is_alphanumeric(), " ");
     line.truncate(line.floor_char_boundary(REPORT_BYTES_MAX));
     line

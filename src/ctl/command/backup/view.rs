@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 use isx_protocol::shard_map::ServiceInfo;
 use isx_state::backup::manifest::Manifest;
 
-use crate::backup::{Repository, misdated};
+use crate::backup::{Repository, Span, misdated};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::table::Listing;
-use crate::render::text::{counted, now_ms, size, timestamp};
+use crate::render::text::{counted, now_ms, rfc3339, size, span, timestamp};
 
 fn bytes(manifest: &Manifest) -> u64 {
     manifest.chunks().map(|chunk| chunk.bytes).sum()
@@ -66,7 +66,44 @@ pub(super) async fn list(env: &Environment, repository: &Repository) -> Ended {
             }
         }
     }
-    env.print_listing(&listing).map(|_| code)
+    let (spans, damaged) = repository.spans().await?;
+    for path in &damaged {
+        env.say_even_if_quiet(&format!(
+            "warning: {path} is missing or altered, which ends a restorable span"
+        ));
+        code = exit::PARTLY;
+    }
+    let span_json =
+        |span: &Span| json!({"from": rfc3339(span.from_ms), "to": rfc3339(span.to_ms), "cluster": span.cluster});
+    listing
+        .about
+        .push(("restorable", spans.iter().map(span_json).collect()));
+    env.print_listing(&listing)?;
+    if env.format().is_table() && !spans.is_empty() {
+        env.print(&span_lines(&spans))?;
+    }
+    Ok(code)
+}
+
+/// The times are in the form that `restore --at` takes.
+fn span_lines(spans: &[Span]) -> String {
+    let has_several_clusters = spans.iter().any(|other| other.cluster != spans[0].cluster);
+    let mut text = "\n".to_owned();
+    for (at, own) in spans.iter().enumerate() {
+        let (from, to) = (rfc3339(own.from_ms), rfc3339(own.to_ms));
+        if let Some(before) = spans[..at].iter().rfind(|before| before.cluster == own.cluster) {
+            text += &format!("gap         {} to {from}\n", rfc3339(before.to_ms));
+        }
+        text += &format!(
+            "restorable  {from} to {to} ({} ago)",
+            span(now_ms().saturating_sub(own.to_ms))
+        );
+        if has_several_clusters {
+            text += &format!(" of cluster {}", own.cluster);
+        }
+        text.push('\n');
+    }
+    text
 }
 
 pub(super) fn show(env: &Environment, manifest: &Manifest) -> Ended {

@@ -2,12 +2,12 @@
 mod document;
 mod documents;
 pub(super) mod exact;
+pub(super) mod source;
 mod timers;
 
 use clap::{Args, Subcommand};
 
 use super::backup::warn_if_misdated;
-use isx_protocol::backup::RestorePhase;
 
 use crate::backup::{Link, Origin};
 use crate::environment::{Ended, Environment};
@@ -25,9 +25,12 @@ pub enum RestoreCommand {
 pub struct RestoreArgs {
     #[command(flatten)]
     origin: Origin,
-    /// Backup id; defaults to the newest
+    /// Backup id; defaults to the newest, and for a whole cluster to the latest second of a continuous backup
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
+    /// Restore a continuous backup as of a time (2027-01-03T09:10:00Z), a span ago (15m), or `latest`
+    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = source::parse_at)]
+    at: Option<source::At>,
     #[command(flatten)]
     selection: Selection,
 }
@@ -59,9 +62,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
     let (link, target) = Link::connect(env).await?;
     let (repository, cluster) = (args.origin.open(env).await?, link.client.cluster().to_string());
     let ended = if args.selection.only_missing || !args.selection.service.is_empty() {
-        let manifest = repository
-            .choose(args.backup.as_deref(), |manifest| manifest.cluster == cluster)
-            .await?;
+        let manifest = source::for_documents(env, &repository, &args, &cluster).await?;
         warn_if_misdated(env, &manifest);
         documents::run(
             env,
@@ -72,17 +73,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         )
         .await
     } else {
-        // A repeated command continues its restore, even if a newer backup has arrived.
-        let ids = repository.ids().await?;
-        let unfinished = target
-            .restore
-            .as_ref()
-            .filter(|earlier| earlier.phase != RestorePhase::Done && ids.contains(&earlier.backup));
-        let id = args
-            .backup
-            .as_deref()
-            .or(unfinished.map(|earlier| earlier.backup.as_str()));
-        let manifest = repository.choose(id, |manifest| manifest.cluster != cluster).await?;
+        let manifest = source::for_cluster(env, &repository, &args, (&target, &cluster)).await?;
         warn_if_misdated(env, &manifest);
         exact::run(env, (&link, &target), (&repository, &manifest), is_plan).await
     };

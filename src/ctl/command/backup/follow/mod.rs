@@ -1,0 +1,355 @@
+//! `isxctl backup follow`: stores a round every second, takes a base when one is due, and reports to the directory.
+mod claim;
+
+use std::cell::{Cell, RefCell};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use clap::Args;
+use futures_util::TryStreamExt;
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use isx_protocol::backup::BackupCommand;
+use isx_protocol::error::{Code, WireError};
+use isx_protocol::journal::{FollowStep, JournalStep};
+use isx_protocol::units::{SpanRange, millis};
+use isx_state::backup::follow::collector::{Collector, Interruption};
+use isx_state::backup::follow::round::Frontier;
+use isx_state::backup::follow::{ask_directory, at_every_shard};
+
+use super::create;
+use super::report::{one_line, report};
+use crate::args::{size_within, within};
+use crate::backup::{Access, Chain, Link, Repository};
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::render::text::{now_ms, timestamp};
+
+pub(super) use self::claim::unfollow;
+
+const ROUND_EVERY: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// How often the destination is checked for a recent base, which `backup create` may add and `backup prune` may delete.
+const CHECK_BASES_EVERY: Duration = Duration::from_secs(60);
+const RETRY_BASE_AFTER: Duration = Duration::from_secs(10);
+const POLL_EVERY: Duration = Duration::from_millis(200);
+/// Rounds that are dated further ahead than this were made under a wrong clock, and cannot be continued.
+const CLOCK_STEP_MS_MAX: u64 = 60_000;
+
+#[derive(Debug, Clone, Args)]
+pub struct FollowArgs {
+    /// Destination: a directory on this machine, or s3://BUCKET/PREFIX
+    #[arg(long, value_name = "DEST")]
+    to: String,
+    #[command(flatten)]
+    access: Access,
+    /// Take a full backup when the newest one is this old; a restore replays the changes since then
+    #[arg(long, value_name = "SPAN", default_value = "24h", value_parser = within(SpanRange::new(60_000, 365 * 86_400_000)))]
+    base_every: Duration,
+    /// Most uncompressed data to read from the cluster per second for a full backup
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = size_within(1 << 10..=1 << 40))]
+    rate: u64,
+    /// Exit as soon as the destination has every write up to the start of this command
+    #[arg(long)]
+    once: bool,
+}
+
+/// What the three tasks share.
+struct Follower<'a> {
+    env: &'a Environment,
+    args: &'a FollowArgs,
+    link: &'a Link,
+    repository: &'a Repository,
+    name: &'a str,
+    /// The chain that is being written, and the frontier of its last stored round.
+    stored: RefCell<Option<(Chain, Frontier)>>,
+    /// A journal, and the round that must be settled before one of its bases can be restored.
+    base_needs: Cell<Option<(u64, u64)>>,
+    round_error: RefCell<Option<String>>,
+    base_error: RefCell<Option<String>>,
+}
+
+/// Whether repeating the request is of no use.
+fn is_final(error: &WireError) -> bool {
+    error.code == Code::OpConflict || [exit::NOT_ALLOWED, exit::SKEW].contains(&exit::of(error.code))
+}
+
+pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
+    let (link, _) = Link::connect(env).await?;
+    let unclaimed = claim::wait_for_turn(env, &link).await?;
+    let repository = Repository::open(&args.to, &args.access, true, env.notifier()).await?;
+    env.changes_here();
+    let name = claim::claim(&link, unclaimed).await?;
+    let follower = Follower {
+        env,
+        args,
+        link: &link,
+        repository: &repository,
+        name: &name,
+        stored: RefCell::default(),
+        base_needs: Cell::default(),
+        round_error: RefCell::default(),
+        base_error: RefCell::default(),
+    };
+    let mut terminate =
+        signal(SignalKind::terminate()).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))?;
+    let interrupted = || args.once.then(|| CtlError::new(exit::INTERRUPTED, "interrupted"));
+    let failure = tokio::select! {
+        Err(error) = follower.collect() => Some(error),
+        Err(error) = follower.keep_reporting() => Some(error),
+        ended = follower.catch_up(), if args.once => ended.err(),
+        never = follower.take_bases() => match never {},
+        _ = tokio::signal::ctrl_c() => interrupted(),
+        _ = terminate.recv() => interrupted(),
+    };
+    *follower.round_error.borrow_mut() = failure.as_ref().map(|error| error.message.clone());
+    // If this report is lost, the claim expires.
+    _ = timeout(Duration::from_secs(2), follower.report(true)).await;
+    link.client.close().await;
+    let time = follower.restorable_ms().map(timestamp);
+    let text = match &time {
+        Some(time) => format!("{} can restore up to {time}\n", args.to),
+        None => "stopped before the first full backup was complete\n".to_owned(),
+    };
+    failure.map_or_else(
+        || env.print_either(&json!({"schema": "isx.backup.follow/1", "restorable": time}), &text),
+        Err,
+    )
+}
+
+impl Follower<'_> {
+    fn restorable_ms(&self) -> Option<u64> {
+        let (stored, (journal, needs)) = (self.stored.borrow(), self.base_needs.get()?);
+        let (chain, frontier) = stored.as_ref()?;
+        (chain.journal == journal && frontier.settled >= needs).then_some(frontier.time_ms)
+    }
+
+    /// For `--once`, which does not retry for ever.
+    async fn catch_up(&self) -> Result<(), CtlError> {
+        let (began_ms, mut worked) = (now_ms(), Instant::now());
+        // The listed spans end at a whole second.
+        while self.restorable_ms() < Some(began_ms.next_multiple_of(1_000) + 1_000) {
+            match self.error() {
+                Some(error) if worked.elapsed() > self.link.patience => {
+                    return Err(CtlError::new(exit::UNREACHABLE, error));
+                }
+                Some(_) => {}
+                None => worked = Instant::now(),
+            }
+            sleep(POLL_EVERY).await;
+        }
+        Ok(())
+    }
+
+    fn error(&self) -> Option<String> {
+        self.round_error.borrow().clone().or(self.base_error.borrow().clone())
+    }
+
+    /// Prints the first of a series of failures, and the end of the series.
+    fn note(&self, slot: &RefCell<Option<String>>, what: &str, error: Option<String>) {
+        match (slot.replace(error.clone()), error) {
+            (None, Some(error)) => self
+                .env
+                .say_even_if_quiet(&format!("warning: {what} failed, retrying: {error}")),
+            (Some(_), None) => self.env.say(&format!("{what} succeeded again")),
+            _ => {}
+        }
+    }
+
+    /// Returns `None` after a failure that a later attempt can overcome.
+    async fn tolerate<T>(&self, result: Result<T, WireError>) -> Result<Option<T>, CtlError> {
+        match result {
+            Ok(value) => Ok(Some(value)),
+            Err(error) if is_final(&error) => Err(error.into()),
+            Err(error) => {
+                self.note(&self.round_error, "collecting changes", Some(error.text));
+                sleep(POLL_EVERY).await;
+                Ok(None)
+            }
+        }
+    }
+
+    async fn collect(&self) -> Result<Infallible, CtlError> {
+        let mut resumed = self.resume().await?;
+        loop {
+            let collector = match resumed.take() {
+                Some(collector) => Some(collector),
+                None => self.tolerate(self.begin().await).await?,
+            };
+            if let Some(collector) = collector {
+                let gap = self.store_rounds(collector).await?;
+                // This fails if an operator or another collector has ended the journal.
+                self.tolerate(self.report(false).await).await?;
+                self.warn_of_gap(&gap);
+            }
+        }
+    }
+
+    fn warn_of_gap(&self, why: &str) {
+        let text = format!("warning: the continuous backup has a gap, and begins again with a full backup: {why}");
+        self.env.say_even_if_quiet(&text);
+    }
+
+    fn chain(&self, journal: u64) -> Chain {
+        let cluster = self.link.client.cluster().to_string();
+        Chain { cluster, journal }
+    }
+
+    /// Continues the cluster's journal, if the destination has its rounds.
+    async fn resume(&self) -> Result<Option<Collector>, CtlError> {
+        let chain = self.chain(ask_directory(self.link, FollowStep::Show).await?.0.journal);
+        let Some(last) = self.repository.last_round(&chain).await? else {
+            return Ok(None);
+        };
+        let resumed = async {
+            let first = self.repository.round(&chain, last).await?.header.frontier.first_pending;
+            let (mut collector, mut rounds) = (
+                Collector::new(chain.journal),
+                self.repository.rounds(&chain, first..=last),
+            );
+            while let Some(round) = rounds.try_next().await? {
+                collector.resume(&round).map_err(crate::backup::invalid)?;
+            }
+            Ok::<_, CtlError>(collector)
+        };
+        match resumed.await {
+            Err(error) if error.exit == exit::INVALID => {
+                self.warn_of_gap(&error.message);
+                Ok(None)
+            }
+            resumed => resumed.map(Some),
+        }
+    }
+
+    async fn begin(&self) -> Result<Collector, WireError> {
+        self.stored.take();
+        let previous = ask_directory(self.link, FollowStep::Show).await?.0.journal;
+        let collector = self.name.to_owned();
+        let journal = ask_directory(self.link, FollowStep::Begin { collector, previous })
+            .await?
+            .0
+            .journal;
+        at_every_shard(self.link, JournalStep::Start { journal }).await?;
+        Ok(Collector::new(journal))
+    }
+
+    /// Returns the reason why the journal cannot be continued.
+    async fn store_rounds(&self, mut collector: Collector) -> Result<String, CtlError> {
+        let (chain, mut was_restorable) = (self.chain(collector.last().journal), false);
+        loop {
+            if collector.last().ended_ms > now_ms() + CLOCK_STEP_MS_MAX {
+                let time = timestamp(collector.last().ended_ms);
+                return Ok(format!(
+                    "its last round is dated {time}, which is in the future by this machine's clock"
+                ));
+            }
+            let began = Instant::now();
+            let round = match collector
+                .collect(self.link, now_ms, self.args.once || !was_restorable)
+                .await
+            {
+                Ok(round) => round,
+                Err(gap @ Interruption::Gap(..)) => return Ok(gap.to_string()),
+                Err(Interruption::Cluster(error)) => {
+                    self.tolerate::<()>(Err(error)).await?;
+                    continue;
+                }
+            };
+            if let Some(round) = &round {
+                self.repository.put_round(&chain, round).await?;
+                self.stored
+                    .replace(Some((chain.clone(), round.header.frontier.clone())));
+            }
+            self.note(&self.round_error, "collecting changes", None);
+            if !was_restorable && !self.args.once && self.restorable_ms().is_some() {
+                self.tolerate(self.report(false).await).await?;
+                self.env.say(&format!(
+                    "following; {} can restore to any second from now on",
+                    self.args.to
+                ));
+                was_restorable = true;
+            }
+            if round.is_none_or(|round| round.header.unread.is_none()) {
+                sleep_until(began + ROUND_EVERY).await;
+            }
+        }
+    }
+
+    async fn take_bases(&self) -> Infallible {
+        let mut checked: Option<(u64, Instant)> = None;
+        loop {
+            sleep(POLL_EVERY).await;
+            let Some(chain) = self.stored.borrow().as_ref().map(|(chain, _)| chain.clone()) else {
+                continue;
+            };
+            if checked.is_some_and(|(journal, next)| journal == chain.journal && Instant::now() < next) {
+                continue;
+            }
+            let result = self.take_base_if_due(&chain).await;
+            let pause = if result.is_ok() {
+                CHECK_BASES_EVERY
+            } else {
+                RETRY_BASE_AFTER
+            };
+            checked = Some((chain.journal, Instant::now() + pause));
+            self.note(
+                &self.base_error,
+                "the full backup",
+                result.err().map(|error| error.message),
+            );
+        }
+    }
+
+    async fn take_base_if_due(&self, chain: &Chain) -> Result<(), CtlError> {
+        let newest_ms = self.look_at_bases(chain).await?;
+        if newest_ms.is_some_and(|time_ms| now_ms().abs_diff(time_ms) < millis(self.args.base_every)) {
+            return Ok(());
+        }
+        self.link.is_exhausted.set(false);
+        let taken = create::take(self.env, self.link, self.repository, self.args.rate).await;
+        let ended = taken
+            .as_ref()
+            .map(|_| exit::OK)
+            .map_err(|error| CtlError::new(error.exit, &error.message));
+        report(self.env, BackupCommand::Create, &self.args.to, &ended).await;
+        let (manifest, _) = taken?;
+        self.env.say(&format!("took full backup {}", manifest.id));
+        self.look_at_bases(chain).await?;
+        Ok(create::record(self.link, &manifest, None).await?)
+    }
+
+    /// Notes from which round on the chain can be restored. Returns the time of its newest base.
+    async fn look_at_bases(&self, chain: &Chain) -> Result<Option<u64>, CtlError> {
+        let mut bases = self.repository.bases().await?;
+        bases.retain(|(_, stored)| stored.chain() == *chain);
+        let needs = bases.iter().map(|(_, stored)| stored.anchor.needs()).min();
+        self.base_needs.set(needs.map(|needs| (chain.journal, needs)));
+        Ok(bases.first().map(|(_, stored)| stored.time_ms))
+    }
+
+    async fn report(&self, is_leaving: bool) -> Result<(), WireError> {
+        let step = FollowStep::Report {
+            collector: self.name.to_owned(),
+            lag_ms: self.restorable_ms().map(|time_ms| now_ms().saturating_sub(time_ms)),
+            error: self.error().as_deref().map(one_line),
+            is_leaving,
+        };
+        ask_directory(self.link, step).await.map(drop)
+    }
+
+    /// Fails when an operator or another collector has taken the claim away.
+    async fn keep_reporting(&self) -> Result<Infallible, CtlError> {
+        loop {
+            sleep(REPORT_EVERY).await;
+            // A report that waited for longer would understate the lag.
+            if let Ok(Err(error)) = timeout(REPORT_EVERY, self.report(false)).await
+                && is_final(&error)
+            {
+                return Err(error.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Chooses what a restore reads: a full backup, or a continuous backup as of some time.
+use isx_protocol::backup::RestorePhase;
+use isx_protocol::units::{millis, parse_instant, parse_span};
+use isx_state::backup::Survey;
+use isx_state::backup::manifest::Manifest;
+
+use super::RestoreArgs;
+use crate::backup::{Point, Repository};
+use crate::environment::Environment;
+use crate::error::CtlError;
+use crate::render::text::now_ms;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum At {
+    Latest,
+    /// Unit: ms since 1970.
+    Time(u64),
+    /// So long before now. Unit: ms.
+    Ago(u64),
+}
+
+pub(crate) fn parse_at(text: &str) -> Result<At, String> {
+    match (text, parse_span(text)) {
+        ("latest", _) => Ok(At::Latest),
+        // A bare number could be a year or a Unix time.
+        (_, Ok(span)) if text.ends_with(char::is_alphabetic) => Ok(At::Ago(millis(span))),
+        _ => parse_instant(text).map(At::Time).map_err(|_| {
+            "expected a time with its zone such as 2027-01-03T09:10:00Z, a span ago such as 15m, or `latest`".to_owned()
+        }),
+    }
+}
+
+impl At {
+    fn until_ms(self) -> Option<u64> {
+        match self {
+            Self::Latest => None,
+            Self::Time(time_ms) => Some(time_ms),
+            Self::Ago(ago_ms) => Some(now_ms().saturating_sub(ago_ms) / 1_000 * 1_000),
+        }
+    }
+}
+
+pub(crate) async fn materialize(
+    env: &Environment,
+    repository: &Repository,
+    point: &Point,
+    services: &[String],
+) -> Result<Manifest, CtlError> {
+    let bar = env.progress(None, "replaying changes: {pos} rounds");
+    let manifest = repository.materialize(point, services, || bar.inc(1)).await;
+    bar.finish_and_clear();
+    manifest
+}
+
+/// The point that `--at` names. It fails outside the restorable spans.
+pub(crate) async fn point_at(
+    repository: &Repository,
+    at: At,
+    is_preferred: impl Fn(&str) -> bool,
+) -> Result<Point, CtlError> {
+    let until_ms = at.until_ms();
+    match repository.find_point(until_ms, is_preferred).await? {
+        Some((point, _)) => Ok(point),
+        None => Err(repository.outside_spans(until_ms).await),
+    }
+}
+
+/// For documents. The default is the newest full backup, because the latest second would include the mistake.
+pub(super) async fn for_documents(
+    env: &Environment,
+    repository: &Repository,
+    args: &RestoreArgs,
+    cluster: &str,
+) -> Result<Manifest, CtlError> {
+    let point = match (args.at, args.backup.as_deref().and_then(Point::parse)) {
+        (Some(at), _) => point_at(repository, at, |source| source == cluster).await?,
+        (None, Some(point)) => point,
+        (None, None) => {
+            return repository
+                .choose(args.backup.as_deref(), |manifest| manifest.cluster == cluster)
+                .await;
+        }
+    };
+    materialize(env, repository, &point, &args.selection.service).await
+}
+
+/// For a whole cluster. The default is the latest state that the destination has.
+pub(super) async fn for_cluster(
+    env: &Environment,
+    repository: &Repository,
+    args: &RestoreArgs,
+    (target, cluster): (&Survey, &str),
+) -> Result<Manifest, CtlError> {
+    // A repeated command continues its restore, or finds it done, even if newer backups or rounds have arrived.
+    let ids = repository.ids().await?;
+    let earlier = target.restore.as_ref().filter(|earlier| {
+        let point = Point::parse(&earlier.backup);
+        let is_here = ids
+            .iter()
+            .any(|id| id == point.as_ref().map_or(&*earlier.backup, Point::base));
+        let is_unfinished = earlier.phase != RestorePhase::Done;
+        let is_same = match args.at {
+            None => is_unfinished,
+            Some(At::Latest) => is_unfinished && point.is_some_and(|point| point.until_ms.is_none()),
+            Some(at) => point.is_some_and(|point| point.until_ms == at.until_ms()),
+        };
+        is_here && is_same
+    });
+    let id = args
+        .backup
+        .as_deref()
+        .or(earlier.map(|earlier| earlier.backup.as_str()));
+    let is_other = |source: &str| source != cluster;
+    let point = match (id.map(Point::parse), args.at) {
+        (Some(Some(point)), _) => point,
+        (Some(None), _) => return repository.choose(id, |_| true).await,
+        (None, Some(at @ (At::Time(_) | At::Ago(_)))) => point_at(repository, at, is_other).await?,
+        (None, None | Some(At::Latest)) => {
+            let newest = repository.choose(None, |manifest| is_other(&manifest.cluster)).await?;
+            let latest = repository.find_point(None, |source| source == newest.cluster).await?;
+            let is_later = |(point, time_ms): &(Point, u64)| point.base() == newest.id || *time_ms > newest.cut_ms;
+            match latest.filter(is_later) {
+                Some((point, _)) if repository.manifest(point.base()).await?.cluster == newest.cluster => point,
+                _ => return Ok(newest),
+            }
+        }
+    };
+    materialize(env, repository, &point, &[]).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_needs_its_zone_and_a_span_its_unit() {
+        assert_eq!(parse_at("latest"), Ok(At::Latest));
+        assert_eq!(parse_at("15m"), Ok(At::Ago(900_000)));
+        assert_eq!(parse_at("1970-01-01T01:00:01+01:00"), Ok(At::Time(1_000)));
+        for bad in ["", "2027", "1798963200", "09:10", "2027-01-03T09:10:00", "yesterday"] {
+            assert!(parse_at(bad).is_err(), "{bad}");
+        }
+    }
+}
