@@ -24,7 +24,10 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) async fn connect(env: &Environment) -> Result<(Self, Survey), CtlError> {
-        let client = env.connect().await?;
+        Self::over(env.connect().await?).await
+    }
+
+    pub(crate) async fn over(client: Client) -> Result<(Self, Survey), CtlError> {
         let mut link = Self {
             patience: client.timeout(),
             client,

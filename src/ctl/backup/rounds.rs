@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use futures_util::{Stream, StreamExt, stream};
-use object_store::{ObjectMeta, ObjectStore, PutMode, PutPayload};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use serde::{Deserialize, Serialize};
 
 use isx_protocol::level;
@@ -106,6 +106,32 @@ impl Repository {
             }
         }
         Ok(None)
+    }
+
+    pub(crate) async fn has_round(&self, chain: &Chain, number: u64) -> Result<bool, CtlError> {
+        let path = chain.path(number);
+        let head = async || self.store.head(&path.as_str().into()).await;
+        match self.retries.run(&self.name, head).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(failure("read", &self.url(&path), &error)),
+        }
+    }
+
+    /// A later chain of the same cluster that can be restored.
+    pub(crate) async fn newer_chain(&self, chain: &Chain) -> Result<Option<Chain>, CtlError> {
+        let is_newer = |other: &Chain| other.cluster == chain.cluster && other.journal > chain.journal;
+        if !self.chains().await?.iter().any(is_newer) {
+            return Ok(None);
+        }
+        let Some((point, _)) = self.find_point(None, |cluster| cluster == chain.cluster).await? else {
+            return Ok(None);
+        };
+        Ok(self
+            .anchor(point.base())
+            .await?
+            .map(|stored| stored.chain())
+            .filter(is_newer))
     }
 
     /// A round that is missing or altered has the exit code `INVALID`.

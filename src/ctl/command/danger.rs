@@ -16,6 +16,7 @@ const COMMANDS: &[(&str, Danger, bool)] = &[
     ("backup create", Mild, false), ("backup list", Read, true), ("backup prune", Moderate, true),
     ("backup set", Mild, false), ("backup show", Read, true), ("backup verify", Read, true),
     ("backup follow", Mild, false), ("backup unfollow", Moderate, true),
+    ("standby follow", Moderate, true), ("standby promote", Moderate, true),
     ("batch", Mild, true),
     ("bench", Mild, false),
     ("cert issue", Mild, false), ("cert issue-admin", Mild, true), ("cert issue-node", Mild, true),

@@ -30,7 +30,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 9] = [
             "upgrade",
         ],
     ),
-    ("Backup and recovery", &["backup", "restore", "recover"]),
+    ("Backup and recovery", &["backup", "restore", "recover", "standby"]),
     ("Security", &["user", "cert", "token", "audit"]),
     (
         "Tools",

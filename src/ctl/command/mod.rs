@@ -48,6 +48,7 @@ mod settings;
 mod shard;
 mod simulate;
 mod slow;
+mod standby;
 mod status;
 mod stored_work;
 mod token;
@@ -369,6 +370,12 @@ pub enum Command {
         before_help = "Examples:\n  isxctl recover plan /var/lib/isx\n  isxctl recover run n1.salvage n4.salvage --from /srv/backups --context new"
     )]
     Recover(recover::RecoverCommand),
+    /// Keep a second cluster ready to take over, and promote it
+    #[command(
+        subcommand,
+        before_help = "Examples:\n  isxctl standby follow --from s3://backups/prod\n  isxctl standby promote --from s3://backups/prod --planned prod"
+    )]
+    Standby(standby::StandbyCommand),
     /// Manage placement rules for replicas and leaders
     #[command(
         subcommand,
@@ -596,6 +603,7 @@ pub(crate) async fn run(env: &Environment, command: Command) -> Ended {
         Command::Backup(command) => backup::run(env, command).await,
         Command::Restore(command) => restore::run(env, command).await,
         Command::Recover(command) => recover::run(env, command).await,
+        Command::Standby(command) => standby::run(env, command).await,
         Command::Rule(command) => rule::run(env, command).await,
         Command::Quota(command) => quota::run(env, command).await,
         Command::Router(command) => router::run(env, command).await,

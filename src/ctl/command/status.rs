@@ -18,6 +18,7 @@ use isx_protocol::inspection::NodeLoad;
 use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::op::OpView;
 use isx_protocol::schema::index;
+use isx_protocol::standby::STANDBY_COUNTER;
 use isx_protocol::waits::some_of;
 
 /// What the screen says, put together from the nodes that answered.
@@ -148,6 +149,7 @@ impl<'a> Screen<'a> {
             "messages": messages_json(&self.messages),
             "lastBackup": self.last_backup().map(|(cut_ms, age_ms)| json!({"time": timestamp(cut_ms), "ageMs": age_ms})),
             "continuousBackup": self.latest_time(RESTORABLE_COUNTER).map(|(time_ms, lag_ms)| json!({"time": timestamp(time_ms), "lagMs": lag_ms})),
+            "standby": self.latest_time(STANDBY_COUNTER).map(|(time_ms, lag_ms)| json!({"time": timestamp(time_ms), "lagMs": lag_ms})),
             "work": self.work.map(|work| work.iter().map(view_json).collect::<Vec<_>>()),
             "directoryLeader": cluster.leads_directory().map(|node| cluster.node_name(node)),
             "directoryLeaderlessMs": directory.and_then(|health| health.leaderless_ms),
@@ -197,6 +199,13 @@ impl<'a> Screen<'a> {
         }
         if let Some((time_ms, lag_ms)) = self.latest_time(RESTORABLE_COUNTER) {
             text += &format!("follow    {} behind, at {}\n", span(lag_ms), timestamp(time_ms));
+        }
+        if let Some((time_ms, lag_ms)) = self.latest_time(STANDBY_COUNTER) {
+            text += &format!(
+                "standby   {} behind, at {}; not serving\n",
+                span(lag_ms),
+                timestamp(time_ms)
+            );
         }
         text + &directory_line(cluster) + &self.work_lines() + &self.finding_lines()
     }

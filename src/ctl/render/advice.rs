@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 66] = [
+pub(crate) const CODES: [(&str, &str); 67] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -107,6 +107,12 @@ pub(crate) const CODES: [(&str, &str); 66] = [
          since then. The finding quotes the collector's last error, which names an unavailable shard or the destination. Start \
          `isxctl backup follow` again if it has stopped: it continues without a gap while the shards still have their journals. To end \
          continuous backup, run `isxctl backup unfollow`.",
+    ),
+    (
+        "STANDBY_BEHIND",
+        "The data of this standby is more than a minute old. Check that `isxctl standby follow` runs for this cluster, and that \
+         `isxctl backup follow` runs for its source; `isxctl backup list` shows how far the destination reaches. If the source is \
+         lost, run `isxctl standby promote`.",
     ),
     (
         "SHARD_NO_LEADER",

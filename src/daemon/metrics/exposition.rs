@@ -10,6 +10,7 @@ use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::lanes::LaneStatus;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::{NodeStatus, ReplicaStatus, Response};
+use isx_protocol::standby::STANDBY_COUNTER;
 
 /// The status has them among its counters.
 const ELECTIONS: &str = "shell.elections";
@@ -94,14 +95,22 @@ pub(crate) fn exposition(sources: &Sources<'_>, format: Format) -> Response {
     if let Some(&(_, cut_ms)) = last_backup {
         text.sample(name, &[], status.wall_ms.saturating_sub(cut_ms) / 1_000);
     }
-    let name = "isx_backup_lag_seconds";
-    text.family(
-        name,
-        "gauge",
-        "Age of the latest time that the continuous backup can restore, on the nodes that hold the directory.",
-    );
-    if let Some(&(_, time_ms)) = status.counters.iter().find(|(name, _)| name == RESTORABLE_COUNTER) {
-        text.sample(name, &[], status.wall_ms.saturating_sub(time_ms) / 1_000);
+    for (name, counter, help) in [
+        (
+            "isx_backup_lag_seconds",
+            RESTORABLE_COUNTER,
+            "Age of the latest time that the continuous backup can restore, on the nodes that hold the directory.",
+        ),
+        (
+            "isx_standby_lag_seconds",
+            STANDBY_COUNTER,
+            "Age of a standby's data, on the nodes that hold the directory.",
+        ),
+    ] {
+        text.family(name, "gauge", help);
+        if let Some(&(_, time_ms)) = status.counters.iter().find(|(known, _)| known == counter) {
+            text.sample(name, &[], status.wall_ms.saturating_sub(time_ms) / 1_000);
+        }
     }
     services(&mut text, sources);
     messages(&mut text, status);
@@ -357,6 +366,7 @@ fn messages(text: &mut Text, status: &NodeStatus) {
             && event != LAST_BACKUP_COUNTER
             && event != BACKUP_EXPECTED_COUNTER
             && event != RESTORABLE_COUNTER
+            && event != STANDBY_COUNTER
             && !NodeLevels::owns_counter(event)
     };
     for (event, count) in status.counts().filter(|(event, _)| counts(event)) {

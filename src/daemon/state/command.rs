@@ -159,6 +159,9 @@ pub enum Command {
     /// Starts or trims the shard's journal.
     #[doc(hidden)]
     Journal(crate::journal::JournalCommand),
+    /// Changes the rows of a standby.
+    #[doc(hidden)]
+    ApplyCut(Box<crate::backup::load::CutRows>),
 }
 
 impl Payload {
@@ -195,6 +198,7 @@ impl Command {
             | Command::Tick(_)
             | Command::Due(_)
             | Command::Journal(_)
+            | Command::ApplyCut(_)
             | Command::Legacy
             | Command::Level(_)
             | Command::Load { .. }
@@ -279,6 +283,7 @@ impl Command {
             | Command::Reclaim { .. }
             | Command::Tick(_)
             | Command::Journal(_)
+            | Command::ApplyCut(_)
             | Command::Due(_) => false,
         }
     }
@@ -296,7 +301,8 @@ impl Command {
             | Command::Close { .. }
             | Command::Reclaim { .. }
             | Command::Tick(_)
-            | Command::Journal(_) => codec::length(self),
+            | Command::Journal(_)
+            | Command::ApplyCut(_) => codec::length(self),
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

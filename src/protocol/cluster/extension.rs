@@ -24,6 +24,9 @@ pub struct ShardExtension {
     pub residue: Residue,
     #[doc(hidden)]
     pub journal: Option<Box<Journal>>,
+    /// In a standby, the round of the latest cut that has changed the shard. Otherwise 0.
+    #[doc(hidden)]
+    pub standby_round: u64,
 }
 
 impl Default for ShardExtension {
@@ -34,6 +37,7 @@ impl Default for ShardExtension {
             floors: Floors::default(),
             residue: Residue::default(),
             journal: None,
+            standby_round: 0,
         }
     }
 }
@@ -46,6 +50,7 @@ enum Attribute {
     Floors(Floors),
     Residue(Residue),
     Journal(Box<Journal>),
+    StandbyRound(u64),
 }
 
 impl ShardExtension {
@@ -59,6 +64,7 @@ impl ShardExtension {
         attributes.extend((!self.floors.is_zero()).then_some(Attribute::Floors(self.floors)));
         attributes.extend((self.residue != Residue::default()).then_some(Attribute::Residue(self.residue)));
         attributes.extend(self.journal.clone().map(Attribute::Journal));
+        attributes.extend((self.standby_round > 0).then_some(Attribute::StandbyRound(self.standby_round)));
         codec::encode(&(value, attributes))
     }
 
@@ -76,6 +82,7 @@ impl ShardExtension {
                 Attribute::Floors(floors) => extension.floors = floors,
                 Attribute::Residue(residue) => extension.residue = residue,
                 Attribute::Journal(journal) => extension.journal = Some(journal),
+                Attribute::StandbyRound(round) => extension.standby_round = round,
             }
         }
         Ok((value, extension))

@@ -110,7 +110,7 @@ pub const INDEX_UPDATES: u32 = 3;
 pub const INCLUDED_FIELDS: u32 = 3;
 /// A call that finds its inbox empty needs no row to mark it.
 pub const UNMARKED_CALLS: u32 = 3;
-/// Shards keep journals for continuous backup, and entries and parcels carry stamps.
+/// Shards keep journals for continuous backup, entries and parcels carry stamps, and a cluster can be a standby.
 pub const JOURNALS: u32 = 3;
 
 /// The newest format of backups, which adds the rounds of continuous backup. This build reads all earlier ones.
@@ -168,10 +168,14 @@ impl Request {
                 ..
             } => BATCHED_CUTS,
             Request::BackupShard {
-                step: ShardStep::Journal(_),
+                step: ShardStep::Journal(_) | ShardStep::ApplyCut(_),
                 ..
             } => JOURNALS,
-            Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Follow(_)) => JOURNALS,
+            Request::BackupDirectory(step)
+                if matches!(**step, DirectoryStep::Follow(_) | DirectoryStep::Standby { .. }) =>
+            {
+                JOURNALS
+            }
             Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
             Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
                 Order::Finalize { .. } => BASE + 1,

@@ -80,6 +80,27 @@ impl ShardClock {
             .collect();
     }
 
+    /// Gives the entities in `part` of the shard's range the times of another clock. All others keep theirs.
+    #[doc(hidden)]
+    pub fn adopt_part(&mut self, other: &ShardClock, part: &crate::key::KeyRange, whole: &crate::key::KeyRange) {
+        let (start, end) = ((&part.start).max(&whole.start), (&part.end).min(&whole.end));
+        if start >= end {
+            return;
+        }
+        let rest = (*end < whole.end).then(|| self.clone().split_off(end));
+        let mut middle = other.clone().split_off(start);
+        middle.split_off(end);
+        if *start == whole.start {
+            self.adopt(&middle, whole);
+        } else {
+            self.split_off(start);
+            self.take_over(&middle, start);
+        }
+        if let Some(rest) = rest {
+            self.take_over(&rest, end);
+        }
+    }
+
     /// Gives away the entities from this position on, with the clock that they go on with.
     pub fn split_off(&mut self, at: &Position) -> Self {
         let first_ms = self.ahead_ms(at);

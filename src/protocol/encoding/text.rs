@@ -118,6 +118,8 @@ rules! {
     "Change::Reindex" "field": 0, NAME_BYTES_MAX, Line;
     "Change::Reindex" "stale": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Cursor" "row": 0, RESUME_BYTES_MAX, Any;
+    "CutPart" "records": 0, crate::backup::RECORDS_BYTES_MAX, Any;
+    "CutPart" "removed": 0, DOCUMENT_BYTES_MAX, Any;
     "DirectoryCommand::BeginDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
     "DirectoryCommand::CancelDrop" "because": 0, REASON_BYTES_MAX, Any;
     "DirectoryCommand::CancelDrop" "name": 1, SERVICE_NAME_BYTES_MAX, Service;
@@ -241,6 +243,9 @@ rules! {
     "ServiceInfo" "name": 1, POSITION_BYTES_MAX, Service;
     "Settlement::Refund" "resource": 0, NAME_BYTES_MAX, Line;
     "ShardStep::Load" "records": 0, crate::backup::RECORDS_BYTES_MAX, Any;
+    "SourceService" "name": 1, POSITION_BYTES_MAX, Service;
+    "StandbyStep::Attach" "cluster": 1, WORD_BYTES_MAX, Word;
+    "StandbyStep::Catalog" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
     "Timer" "action": 1, NAME_BYTES_MAX, Line;
     "Timer" "data": 0, crate::timer::DATA_BYTES_MAX, Any;

@@ -15,6 +15,7 @@ use crate::request::Response;
 use crate::schema::bundle::SchemaRecord;
 use crate::shard_clock::ShardClock;
 use crate::shard_map::ServiceInfo;
+use crate::standby::{CutPart, StandbyState, StandbyStep};
 
 /// The longest time for which one request pauses a shard's messages.
 pub const HOLD_MS_MAX: u64 = 30_000;
@@ -72,6 +73,8 @@ pub enum ShardStep {
     },
     /// A step of continuous backup.
     Journal(Box<JournalStep>),
+    /// Changes the rows of a standby. The shard must be of the generation of the request's epoch.
+    ApplyCut(Box<CutPart>),
 }
 
 /// A step at the directory. `restore` is the number in [`RestoreState`].
@@ -117,6 +120,8 @@ pub enum DirectoryStep {
     SetMaxAge { max_age_ms: u64 },
     /// A step of continuous backup.
     Follow(FollowStep),
+    /// A step of a standby.
+    Standby { restore: u64, step: Box<StandbyStep> },
 }
 
 /// A command whose failure is a finding.
@@ -222,6 +227,7 @@ pub enum BackupResponse {
         follower: Follower,
         version: u64,
     },
+    Standby(Option<StandbyState>),
 }
 
 impl From<BackupResponse> for Response {
@@ -248,12 +254,24 @@ impl ShardStep {
             Self::Probe | Self::Hold { .. } | Self::Cut { .. } | Self::HoldAll { .. } | Self::CutAll { .. } => {
                 Role::Viewer
             }
-            Self::Load { .. } | Self::Open { .. } | Self::Journal(_) => Role::Admin,
+            Self::Load { .. } | Self::Open { .. } | Self::Journal(_) | Self::ApplyCut(_) => Role::Admin,
         }
     }
 }
 
 impl DirectoryStep {
+    /// Whether a collector or a standby takes it every few seconds. The audit trail leaves those out.
+    pub fn is_routine(&self) -> bool {
+        match self {
+            Self::Follow(step) => matches!(step, FollowStep::Show | FollowStep::Report { .. }),
+            Self::Standby { step, .. } => matches!(
+                **step,
+                StandbyStep::Show | StandbyStep::Aim { .. } | StandbyStep::Reach { .. }
+            ),
+            _ => false,
+        }
+    }
+
     pub(crate) fn role(&self) -> Role {
         match self {
             Self::Record {
@@ -284,6 +302,12 @@ impl DirectoryStep {
             Self::Follow(FollowStep::Begin { .. }) => "begin a continuous backup".to_owned(),
             Self::Follow(FollowStep::Stop) => "turn continuous backup off".to_owned(),
             Self::Follow(_) => "follow the cluster".to_owned(),
+            Self::Standby { step, .. } => match &**step {
+                StandbyStep::Attach { cluster, .. } => format!("become a standby of cluster {cluster}"),
+                StandbyStep::Promote => "begin to promote the standby".to_owned(),
+                StandbyStep::Open => "open the standby".to_owned(),
+                _ => "update the standby".to_owned(),
+            },
             Self::Begin { backup, .. } => format!("restore backup {backup}"),
             Self::AddService { service, .. } => format!("restore service {}", service.name),
             Self::SetSchemas { schemas, .. } => format!("restore {} schemas", schemas.len()),

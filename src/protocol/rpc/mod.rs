@@ -9,6 +9,7 @@ pub mod journal;
 pub mod liveness;
 pub mod message;
 pub mod request;
+pub mod standby;
 pub mod stranger;
 pub mod target;
 pub mod trial;

@@ -160,7 +160,10 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
             _ => Severity::Warn,
         };
         (code, severity, command!("isxctl health {}", code))
-    } else if let Some(code) = ["BACKUP_OVERDUE", "BACKUP_FAILED", "BACKUP_BEHIND"].iter().find(begins) {
+    } else if let Some(code) = ["BACKUP_OVERDUE", "BACKUP_FAILED", "BACKUP_BEHIND", "STANDBY_BEHIND"]
+        .iter()
+        .find(begins)
+    {
         (code, Severity::Warn, command!("isxctl health {}", code))
     } else if text.starts_with("RESTORE_UNFINISHED") {
         (
@@ -280,7 +283,15 @@ fn own_findings(name: &str, status: &NodeStatus, is_cut_off: bool, told: &mut BT
         match whose.filter(|whose| whose.starts_with("client ") || whose.starts_with("the authority")) {
             Some(whose) if told.insert(whose.to_owned()) => found.add(code, severity, None, text, next),
             Some(_) => {}
-            None if ["BACKUP_OVERDUE", "BACKUP_FAILED", "BACKUP_BEHIND", "RESTORE_UNFINISHED"].contains(&code) => {
+            None if [
+                "BACKUP_OVERDUE",
+                "BACKUP_FAILED",
+                "BACKUP_BEHIND",
+                "STANDBY_BEHIND",
+                "RESTORE_UNFINISHED",
+            ]
+            .contains(&code) =>
+            {
                 found.add(code, severity, None, text, next)
             }
             None => {

@@ -170,7 +170,29 @@ pub(crate) async fn load(
     repository: &Repository,
     manifest: &Manifest,
 ) -> Result<Vec<String>, CtlError> {
-    let restore = &Restore::begin(link, manifest).await?;
+    let restore = load_records(env, link, repository, manifest).await?;
+    let finished = restore.finish(&env.own_name()?.unwrap_or_default()).await;
+    finished.map_err(|error| {
+        unfinished(
+            env,
+            error.into(),
+            "all data is loaded, and some shards may not serve yet",
+        )
+    })
+}
+
+fn unfinished(env: &Environment, error: CtlError, state: &str) -> CtlError {
+    CtlError::new(error.exit, format!("{}; {state}", error.message)).next(env.again(&[], &[]))
+}
+
+/// Begins or continues a restore, and leaves its shards closed.
+pub(crate) async fn load_records<'a>(
+    env: &Environment,
+    link: &'a Link,
+    repository: &Repository,
+    manifest: &'a Manifest,
+) -> Result<Restore<'a, Link>, CtlError> {
+    let restore = Restore::begin(link, manifest).await?;
     env.changes_here();
     let bar = &env.progress(
         Some(manifest.shards.iter().map(Shard::records).sum()),
@@ -192,15 +214,12 @@ pub(crate) async fn load(
         .try_for_each_concurrent(2 * PARALLEL, |(shard, &loaded)| load_shard(shard, loaded))
         .await;
     bar.finish_and_clear();
-    let unfinished = |error: CtlError, state: &str| {
-        CtlError::new(error.exit, format!("{}; {state}", error.message)).next(env.again(&[], &[]))
-    };
     loaded.map_err(|error| {
         unfinished(
+            env,
             error,
             "the cluster serves nothing until this backup or another one is restored",
         )
     })?;
-    let finished = restore.finish(&env.own_name()?.unwrap_or_default()).await;
-    finished.map_err(|error| unfinished(error.into(), "all data is loaded, and some shards may not serve yet"))
+    Ok(restore)
 }

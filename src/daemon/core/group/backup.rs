@@ -152,6 +152,13 @@ impl ShardGroup {
                     "another restore has replaced this one",
                 ));
             }
+            (ShardStep::ApplyCut(part), _) => {
+                let cut = load::cut_rows(replica, part)
+                    .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
+                self.admit_records(shard, part.records.len() + part.removed.len())?;
+                self.require_cluster_level("a standby", level::JOURNALS)?;
+                Command::ApplyCut(Box::new(cut))
+            }
             (_, None) => return Ok(Some(state_of(replica))),
             (ShardStep::Load { first, .. }, Some(loaded)) if *first < loaded => return Ok(Some(state_of(replica))),
             (
@@ -162,19 +169,8 @@ impl ShardGroup {
                 },
                 _,
             ) => {
-                if self.cluster.disks.has_no_room_for(
-                    |well| replica.successor(well).is_some(),
-                    &self.cluster.peers,
-                    now,
-                ) {
-                    return Err(WireError::new(
-                        Code::DiskFull,
-                        format!("the disks of {shard} are nearly full"),
-                    ));
-                }
-                if self.checkpoint.is_full(self.config.memory) || !replica.may_make(records.len() as u64) {
-                    return Err(later(Code::Busy, format!("{shard} is still writing earlier records")));
-                }
+                self.admit_records(shard, records.len())?;
+                let replica = self.shards.replicas.get(&shard).ok_or_else(not_leader)?;
                 let load::Translated { rows, level } = load::rows(replica, *first, *revision_offset, records)
                     .map_err(|why| WireError::new(Code::BadRequest, format!("{why:.500}")))?;
                 self.require_cluster_level("this backup", level)?;
@@ -203,6 +199,26 @@ impl ShardGroup {
         replica.propose_making(command.size() as u64, command, waiting);
         self.touch(shard);
         Ok(None)
+    }
+
+    /// Refuses restored records for which the shard has no disk space, or no memory yet.
+    fn admit_records(&self, shard: ShardId, bytes: usize) -> Result<(), WireError> {
+        let replica = self.shards.replicas.get(&shard).ok_or_else(not_leader)?;
+        let has_successor = |well: &_| replica.successor(well).is_some();
+        if self
+            .cluster
+            .disks
+            .has_no_room_for(has_successor, &self.cluster.peers, self.clock.now)
+        {
+            return Err(WireError::new(
+                Code::DiskFull,
+                format!("the disks of {shard} are nearly full"),
+            ));
+        }
+        if self.checkpoint.is_full(self.config.memory) || !replica.may_make(bytes as u64) {
+            return Err(later(Code::Busy, format!("{shard} is still writing earlier records")));
+        }
+        Ok(())
     }
 
     /// Answers probes and cuts. Nothing may be applied between this and the driver's taking of the views.

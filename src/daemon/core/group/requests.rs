@@ -189,7 +189,8 @@ impl ShardGroup {
                         if let Some(replica) = self.shards.replicas.get_mut(&shard).filter(|_| is_traffic) {
                             replica.count_traffic();
                         }
-                        return self.asked_here(shard, waiting, asked.request, state, effects);
+                        let is_own = asked.principal.role == Role::Node;
+                        return self.asked_here(shard, waiting, (asked.request, is_own), state, effects);
                     }
                     Err(error) => Err(error),
                 },
@@ -302,12 +303,15 @@ impl ShardGroup {
         &mut self,
         shard: ShardId,
         waiting: Waiting,
-        request: Request,
+        (request, is_own): (Request, bool),
         state: &mut dyn State,
         effects: &mut Effects,
     ) {
         if let Some(replica) = self.shards.replicas.get_mut(&shard) {
-            let restoring = freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard);
+            // The conductor lists a standby's keys to find where to split.
+            let finds_split = is_own && replica.is_standby() && matches!(request, Request::List { .. });
+            let restoring =
+                freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard && !finds_split);
             let refusal = restoring.or_else(|| intake::has_too_many(replica, &self.config, &self.cluster.map));
             if let Some(error) = refusal.or_else(|| quarantine::refusal(replica)) {
                 return self.reply(waiting, Response::Error(error), None, None, effects);
@@ -416,7 +420,7 @@ impl ShardGroup {
                 if let Some(done) = split::done(shard, &at, child, &self.cluster.map) {
                     return Err(done);
                 }
-                let checked = split::check(shard, epoch, &at, child)
+                let checked = split::check_state(replica, epoch, &at, child)
                     .and_then(|_| split::check_id(shard, child, &self.cluster.map));
                 (checked, Command::Split { epoch, at, child, id })
             }

@@ -8,6 +8,7 @@ use isx_protocol::backup::{BACKUP_EXPECTED_COUNTER, LAST_BACKUP_COUNTER};
 use isx_protocol::journal::RESTORABLE_COUNTER;
 use isx_protocol::level::NodeLevels;
 use isx_protocol::request::NodeStatus;
+use isx_protocol::standby::STANDBY_COUNTER;
 use isx_protocol::waits::WaitCode;
 use isx_state::directory::Directory;
 
@@ -107,6 +108,11 @@ impl ShardGroup {
         status
             .counters
             .extend(restorable.map(|ms| (RESTORABLE_COUNTER.to_owned(), ms)));
+        let standby = self.cluster.directory.as_ref().and_then(Directory::standby);
+        let standby = standby.filter(|standby| standby.reached > 0);
+        status
+            .counters
+            .extend(standby.map(|standby| (STANDBY_COUNTER.to_owned(), standby.time_ms)));
         let recounting = self.shards.replicas.values().filter(|replica| replica.needs_recount());
         self.levels()
             .add_to(&mut status, recounting.map(|replica| replica.shard.id));

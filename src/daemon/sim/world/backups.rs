@@ -53,6 +53,10 @@ pub(super) struct Backups {
     pub(super) acknowledged: BTreeMap<String, u64>,
     pub(super) latest: Option<(Manifest, Vec<Rows>)>,
     pub(super) continuous: super::continuous::Continuous,
+    /// What a standby follows, if the run ends with one in place of a restore.
+    pub(super) source: Option<super::standby::Source>,
+    /// The parts of cuts that this standby has been sent.
+    pub(super) cut_parts: Option<Vec<Request>>,
 }
 
 impl Backups {
@@ -139,6 +143,7 @@ impl World {
 
     /// Requests leave at different times, go to any node, and are repeated while earlier copies are under way.
     fn ask_all(&mut self, requests: &[Request], limit: Span) -> Result<Vec<Result<Response, WireError>>, Violation> {
+        self.note_cut_parts(requests);
         let (began, skew_ms) = (
             self.schedule.now(),
             [0, 20, if requests.len() > 1 { 250 } else { 0 }][self.fault_rng.usize(..3)],
@@ -174,7 +179,7 @@ impl World {
         Ok(results)
     }
 
-    fn rows_on(&self, machine: usize, range: &KeyRange) -> Option<Result<Rows, StateError>> {
+    pub(super) fn rows_on(&self, machine: usize, range: &KeyRange) -> Option<Result<Rows, StateError>> {
         let process = self.machines[machine].process.as_ref()?;
         Some(process.store.snapshot(range).and_then(Iterator::collect))
     }
@@ -293,7 +298,11 @@ impl World {
         target.services.clear();
         target.judges.work = self.judges.work.for_restore();
         (target.backups.is_target, target.judges.cover.drops_frozen) = (true, true);
-        let restored = target.restore(&manifest, &rows, self.stage.is_bank);
+        let restored = match &self.backups.source {
+            Some(source) => target.follow_and_promote(source),
+            None => target.restore(&manifest, &rows),
+        };
+        let restored = restored.and_then(|()| target.judge_restored(self.stage.is_bank));
         restored.map_err(|violation| {
             Violation::new(
                 violation.property,
@@ -302,7 +311,7 @@ impl World {
         })
     }
 
-    fn restore(&mut self, manifest: &Manifest, rows: &[Rows], is_bank: bool) -> Result<(), Violation> {
+    fn restore(&mut self, manifest: &Manifest, rows: &[Rows]) -> Result<(), Violation> {
         for run in 0.. {
             if run == 6 {
                 self.heal();
@@ -316,6 +325,10 @@ impl World {
                 Err(_) => self.run_to(self.schedule.now() + Span::millis(300))?,
             }
         }
+        Ok(())
+    }
+
+    fn judge_restored(&mut self, is_bank: bool) -> Result<(), Violation> {
         self.heal();
         if !self.workers.is_empty() {
             self.drain_inboxes()?;

@@ -19,10 +19,11 @@ use isx_state::backup::{Cluster, json};
 
 use super::World;
 use super::backups::{Rows, broken};
+use super::standby::Source;
 use crate::check::{Property, Violation};
 
 /// The records of each shard.
-type Lines = Vec<Vec<u8>>;
+pub(super) type Lines = Vec<Vec<u8>>;
 
 /// One journal at the destination.
 #[derive(Default)]
@@ -285,7 +286,10 @@ impl World {
     fn fresh_backup(&mut self) -> Result<Option<(Manifest, Lines)>, Violation> {
         self.backups.latest = None;
         self.back_up(u32::MAX)?;
-        let latest = self.backups.latest.take();
+        let mut latest = self.backups.latest.take();
+        latest
+            .iter_mut()
+            .for_each(|(manifest, _)| manifest.cluster = "source".to_owned());
         latest
             .map(|(manifest, rows)| Ok((manifest, export(&rows)?)))
             .transpose()
@@ -323,6 +327,17 @@ impl World {
         for (shard, lines) in manifest.shards.iter().zip(&lines) {
             let row = |line| Record::parse(line, &shard.range).map(|record| record.into_row(&shard.range, 0, 0));
             rows.push(json::lines(lines).map(row).collect::<Result<_, _>>().map_err(broken)?);
+        }
+        // Every other run feeds a standby instead, and stops it while the faults still lasted.
+        let count = self.fault_rng.usize(..=own.rounds.len()).max(own.rounds.len() / 2);
+        let (rounds, mut restorer) = (own.rounds[..count].to_vec(), Restorer::new(first, u64::MAX));
+        if self.fault_rng.bool() && restorer.catch_up(&rounds)? {
+            self.backups.source = Some(Source {
+                base: (first.manifest.clone(), first.lines.clone()),
+                anchor: first.anchor,
+                expected: restorer.backup()?,
+                rounds,
+            });
         }
         self.backups.latest = Some((manifest, rows));
         Ok(())

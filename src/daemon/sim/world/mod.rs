@@ -9,7 +9,7 @@
 //! | `trouble.rs`, `sick.rs`, `loss.rs`, `tail.rs`, `leap.rs`, `late.rs`, `stragglers.rs`, `forgery.rs`, `windows.rs` | what goes wrong |
 //! | `inspect.rs`, `draining.rs`, `inboxes.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
-//! | `upgrade.rs`, `backups.rs`, `continuous.rs` | a rolling upgrade; backups and a restore; continuous backup |
+//! | `upgrade.rs`, `backups.rs`, `continuous.rs`, `standby.rs` | a rolling upgrade; backups and a restore; continuous backup; a standby |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -59,6 +59,7 @@ mod reclaiming;
 mod reconfiguring;
 mod second_loss;
 mod sick;
+mod standby;
 mod storage;
 mod stragglers;
 mod tail;

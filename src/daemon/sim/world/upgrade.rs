@@ -59,7 +59,7 @@ fn level_of_command(command: &Command) -> u32 {
         {
             3
         }
-        Command::Journal(_) => 3,
+        Command::Journal(_) | Command::ApplyCut(_) => 3,
         Command::ChosenIdWrite(..)
         | Command::Reclaim { .. }
         | Command::Close { .. }

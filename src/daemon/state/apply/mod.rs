@@ -157,6 +157,7 @@ impl<'e> Applier<'_, 'e, '_> {
             Command::Load { first, rows } => self.load(*first, rows)?,
             Command::Open(clock, floors) => self.open(clock, *floors),
             Command::Journal(command) => self.change_journal(command),
+            Command::ApplyCut(cut) => self.apply_cut(cut)?,
             Command::Legacy => Response::Asked,
             Command::Level(level) => self.raise_level(*level)?,
             Command::Schema(schema) => self.set_schema(schema)?,

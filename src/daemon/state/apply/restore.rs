@@ -2,9 +2,10 @@
 use bytes::Bytes;
 
 use super::{Applier, Consequence};
-use crate::backup::load;
+use crate::backup::load::{self, CutRows};
 use crate::rows::StateError;
 use isx_protocol::backup::BackupResponse;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId};
 use isx_protocol::key::split_row_key;
 use isx_protocol::reclaim::Floors;
@@ -25,10 +26,33 @@ impl Applier<'_, '_, '_> {
         Ok(self.progress())
     }
 
+    pub(super) fn apply_cut(&mut self, cut: &CutRows) -> Result<Response, StateError> {
+        if !self.shard.shard.is_restoring() || cut.round < self.shard.clients.extension.standby_round {
+            let text = "the standby has a later cut, or has been promoted; nothing was changed";
+            return Ok(Response::Error(WireError::new(Code::OpConflict, text)));
+        }
+        for (row, value) in &cut.rows {
+            // The shard may have been split since the proposal. The sender then repeats the cut.
+            let is_own = |entity| self.shard.shard.range.contains(&entity) && !self.host.others.hold(&entity);
+            if split_row_key(row).is_some_and(|(entity, ..)| is_own(entity)) {
+                load::replace(row, value.as_ref(), self.shard, self.rows)?;
+            }
+        }
+        let state = &mut *self.shard;
+        state.history = (state.history + cut.rows.len() as u64).max(cut.place);
+        state.clients.extension.standby_round = cut.round;
+        state.clients.extension.floors.raise(cut.floors);
+        for (part, clock) in &cut.clocks {
+            state.clock.adopt_part(clock, part, &state.shard.range);
+        }
+        Ok(self.progress())
+    }
+
     pub(super) fn open(&mut self, clock: &ShardClock, floors: Floors) -> Response {
         let state = &mut *self.shard;
         if state.shard.is_restoring() {
             state.shard.frozen = None;
+            state.clients.extension.standby_round = 0;
             // A restored shard starts a new change history.
             state.clients.extension.floors = Floors { place: 0, ..floors };
             state.enter_epoch(Epoch(state.shard.epoch.0 + 1));

@@ -33,7 +33,7 @@ impl<'e> Applier<'_, 'e, '_> {
     }
 
     pub(super) fn split(&mut self, epoch: Epoch, at: &Position, child: ShardId) -> Response {
-        let right = match split::check(&self.shard.shard, epoch, at, child) {
+        let right = match split::check_state(self.shard, epoch, at, child) {
             Ok(halves) => self.shard.split(halves, child),
             Err(error) => return Response::Error(error),
         };

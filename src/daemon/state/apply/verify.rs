@@ -17,6 +17,9 @@ impl<'e> Applier<'_, 'e, '_> {
             if !state.floors().is_zero() {
                 bookkeeping.extend(codec::encode(&state.floors()));
             }
+            if state.is_standby() {
+                bookkeeping.extend(codec::encode(&state.clients.extension.standby_round));
+            }
             if let Some(journal) = state.journal() {
                 bookkeeping.extend(codec::encode(journal));
             }

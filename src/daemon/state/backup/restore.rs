@@ -137,6 +137,11 @@ async fn freeze(cluster: &impl Cluster, shards: &[ShardState], for_ms: u64) -> R
     Ok(())
 }
 
+/// Freezes every shard of a cluster. A time of 0 ends that.
+pub async fn freeze_all(cluster: &impl Cluster, for_ms: u64) -> Result<(), WireError> {
+    freeze(cluster, &find_shards(cluster, &survey(cluster).await?).await?, for_ms).await
+}
+
 /// Drops the target's empty services. Their shards are frozen first, so that no acknowledged write is dropped with them.
 async fn replace_services(
     cluster: &impl Cluster,
@@ -277,14 +282,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
         let mut skipped = Vec::new();
         if self.state.phase == RestorePhase::Loading {
             let target = survey(self.cluster).await?.catalog;
-            for (what, request) in configuration(&self.manifest.catalog, &target, operator) {
-                match self.cluster.ask(request).await {
-                    Err(error) if error.class() == Class::Refused => {
-                        skipped.push(format!("{what} was not restored: {}", error.text))
-                    }
-                    other => drop(other?),
-                }
-            }
+            skipped = request_all(self.cluster, configuration(&self.manifest.catalog, &target, operator)).await?;
         }
         let advance = |phase| {
             self.cluster.ask(directory_step(DirectoryStep::Advance {
@@ -326,8 +324,25 @@ impl<'a, C: Cluster> Restore<'a, C> {
     }
 }
 
+/// Sends each request in turn. Returns a line for each that the cluster has refused.
+pub(super) async fn request_all(
+    cluster: &impl Cluster,
+    requests: Vec<(String, Request)>,
+) -> Result<Vec<String>, WireError> {
+    let mut skipped = Vec::new();
+    for (what, request) in requests {
+        match cluster.ask(request).await {
+            Err(error) if error.class() == Class::Refused => {
+                skipped.push(format!("{what} was not restored: {}", error.text))
+            }
+            other => drop(other?),
+        }
+    }
+    Ok(skipped)
+}
+
 /// The requests that give `target` the configuration of `source`.
-fn configuration(source: &Catalog, target: &Catalog, operator: &str) -> Vec<(String, Request)> {
+pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) -> Vec<(String, Request)> {
     let id = RequestId(0);
     let mut requests = vec![(
         "the cluster's configuration".to_owned(),

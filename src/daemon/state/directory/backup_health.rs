@@ -71,6 +71,9 @@ impl Directory {
     }
 
     pub fn backup_finding(&self, wall_ms: u64) -> Option<String> {
+        if let Some(finding) = self.standby_finding(wall_ms) {
+            return finding;
+        }
         if let Some(restore) = self.unfinished_restore() {
             return Some(format!(
                 "RESTORE_UNFINISHED the restore of backup {} has not finished",

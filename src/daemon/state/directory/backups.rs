@@ -5,7 +5,9 @@ use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreS
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::Epoch;
 use isx_protocol::request::Response;
+use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::shard_map::{Dropped, MAP_PART_BYTES, ServiceInfo, restored_copies};
+use isx_protocol::standby::StandbyStep;
 use isx_protocol::{generation, level};
 
 use super::birth::{NewService, are_cuts_of, copies_by_node};
@@ -23,7 +25,7 @@ pub(super) struct Backups {
     /// The time of its cut, and its id.
     last: Option<(u64, String)>,
     pub(super) max_age_ms: Option<u64>,
-    restore: Option<RestoreState>,
+    pub(super) restore: Option<RestoreState>,
 }
 
 fn conflict(text: &str) -> WireError {
@@ -124,29 +126,42 @@ impl Directory {
                     level::BACKUP_REPORTS,
                 ));
             }
-            DirectoryStep::Follow(_) if self.level() < level::JOURNALS => {
+            DirectoryStep::Follow(_) | DirectoryStep::Standby { .. } if self.level() < level::JOURNALS => {
                 return Err(level::refusal(
                     Code::ProtocolVersion,
                     "continuous backup",
                     level::JOURNALS,
                 ));
             }
-            DirectoryStep::SetSchemas { ref schemas, .. } => {
-                for record in schemas {
-                    record
-                        .schema
-                        .parse()
-                        .map_err(|error| WireError::new(Code::BadSchema, error.to_string()))?;
-                    let needed = record.schema.level();
-                    if self.level() < needed {
-                        let feature = format!("the schema of {}", record.schema.service);
-                        return Err(level::refusal(Code::ProtocolVersion, &feature, needed));
-                    }
-                }
+            DirectoryStep::SetSchemas { ref schemas, .. } => self.check_restored_schemas(schemas)?,
+            DirectoryStep::Standby { ref step, .. } if let StandbyStep::Catalog { schemas, .. } = &**step => {
+                self.check_restored_schemas(schemas)?;
             }
             _ => {}
         }
         Ok(DirectoryCommand::Backup(step))
+    }
+
+    fn check_restored_schemas(&self, schemas: &[SchemaRecord]) -> Result<(), WireError> {
+        for record in schemas {
+            record
+                .schema
+                .parse()
+                .map_err(|error| WireError::new(Code::BadSchema, error.to_string()))?;
+            let needed = record.schema.level();
+            if self.level() < needed {
+                let feature = format!("the schema of {}", record.schema.service);
+                return Err(level::refusal(Code::ProtocolVersion, &feature, needed));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn begin_rebuilds(&mut self, unbuilt: &[String], recheck: bool, state: &mut dyn State) {
+        if recheck {
+            self.begin_upgrade_rebuilds(state);
+        }
+        unbuilt.iter().for_each(|name| self.index_begins(name, state));
     }
 
     pub(super) fn apply_backup_step(
@@ -156,6 +171,7 @@ impl Directory {
     ) -> Result<Response, WireError> {
         match step {
             DirectoryStep::Catalog | DirectoryStep::AddService { .. } => {}
+            DirectoryStep::Standby { restore, step } => return self.apply_standby_step(*restore, step, state),
             DirectoryStep::Follow(step) => return self.apply_follow_step(step, state),
             DirectoryStep::Record {
                 backup,
@@ -213,10 +229,7 @@ impl Directory {
                         self.map.schemas.insert(schema.service.clone(), schema.clone());
                         self.catalog.load(record.clone());
                     }
-                    if *recheck {
-                        self.begin_upgrade_rebuilds(state);
-                    }
-                    unbuilt.iter().for_each(|name| self.index_begins(name, state));
+                    self.begin_rebuilds(unbuilt, *recheck, state);
                     self.changed(state);
                 }
             }
@@ -233,7 +246,7 @@ impl Directory {
             .map_or(Response::Asked, |restore| BackupResponse::Restore(restore).into()))
     }
 
-    fn restore(&mut self, number: u64) -> Result<&mut RestoreState, WireError> {
+    pub(super) fn restore(&mut self, number: u64) -> Result<&mut RestoreState, WireError> {
         let restore = self.backups.restore.as_mut().filter(|restore| restore.number == number);
         restore.ok_or_else(|| conflict("another restore has replaced this one"))
     }
@@ -294,6 +307,11 @@ impl Directory {
         if phase != RestorePhase::Loading || self.map.services.contains_key(&new.name) {
             return Ok(Response::Asked);
         }
+        // A standby can have dropped a service of this name since its restore began.
+        let (epoch, revision) = match self.map.dropped.get(&new.name).filter(|_| self.standby().is_some()) {
+            Some(earlier) => (epoch.max(earlier.epoch), revision.max(earlier.revision)),
+            None => (epoch, revision),
+        };
         // Nodes take the first epoch of a service from the record of its last drop.
         let dropped = Dropped {
             below: self.allocate() + 1,

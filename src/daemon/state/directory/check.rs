@@ -156,7 +156,7 @@ impl Directory {
             rows.history
         );
         broken!(
-            (&self.backups, &self.follower) != (&rows.backups, &rows.follower),
+            (&self.backups, &self.follower, &self.standby) != (&rows.backups, &rows.follower, &rows.standby),
             "the state of backups differs from its row"
         );
         broken!(

@@ -31,6 +31,7 @@ mod replacements;
 mod retention;
 mod rows;
 mod shards;
+mod standby;
 mod tokens;
 mod users;
 
@@ -98,6 +99,7 @@ pub struct Directory {
     backups: backups::Backups,
     backup_health: backup_health::BackupHealth,
     follower: isx_protocol::journal::Follower,
+    standby: Option<isx_protocol::standby::StandbyState>,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
     pub quotas: isx_protocol::quota::Quotas,
@@ -137,7 +139,7 @@ impl Directory {
         let mut view = MapView::default();
         let mut next_id = FIRST_ALLOCATED_ID;
         let mut bad = None;
-        let mut level = None;
+        let (mut level, mut standby) = (None, None);
         let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
         let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
         let mut ledger = Ledger::default();
@@ -167,6 +169,7 @@ impl Directory {
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
                 Some(&backup_health::TABLE) => codec::decode(value).map(|stored| backup_health = stored),
                 Some(&follower::TABLE) => codec::decode(value).map(|stored| follower = stored),
+                Some(&standby::TABLE) => codec::decode(value).map(|stored| standby = stored),
                 Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
                 Some(&quotas::TABLE) => codec::decode(value).map(|stored| quotas = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
@@ -232,6 +235,7 @@ impl Directory {
             backups,
             backup_health,
             follower,
+            standby,
             wall_ms: 0,
         })
     }

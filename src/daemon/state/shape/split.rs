@@ -1,5 +1,6 @@
 //! Decides whether a shard may be split.
 use super::refusals::{bad_split, busy, old_child, stale_epoch};
+use crate::shard::ShardState;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::{KeyRange, Position};
@@ -25,6 +26,18 @@ pub fn check_id(parent: &ShardDescriptor, child: ShardId, map: &ShardMap) -> Res
         return Err(WireError::new(Code::BadSplit, text));
     }
     Ok(())
+}
+
+/// Like [`check`], but a standby's shard may be split although it is being restored.
+pub fn check_state(
+    state: &ShardState,
+    epoch: Epoch,
+    at: &Position,
+    child: ShardId,
+) -> Result<(KeyRange, KeyRange), WireError> {
+    let mut shard = state.shard.clone();
+    shard.frozen.take_if(|_| state.is_standby());
+    check(&shard, epoch, at, child)
 }
 
 /// The two halves, if the shard may be split there. The leader asks before it proposes, and every replica when it applies.

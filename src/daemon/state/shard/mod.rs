@@ -65,6 +65,11 @@ impl ShardState {
         self.clients.extension.level
     }
 
+    /// Whether a cut has changed it as a shard of a standby that is not promoted yet.
+    pub fn is_standby(&self) -> bool {
+        self.clients.extension.standby_round > 0
+    }
+
     /// Where a key without rows starts.
     pub fn floors(&self) -> Floors {
         self.clients.extension.floors

@@ -15,6 +15,7 @@ use isx_protocol::operator::Question;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::shard_map::ShardSizes;
+use isx_protocol::standby::StandbyStep;
 use isx_protocol::units::MAINTENANCE;
 use isx_state::directory::DirectoryCommand;
 use isx_state::directory::birth::NewService;
@@ -66,6 +67,9 @@ impl Conductor {
             Request::BackupDirectory(step) => match *step {
                 DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),
                 DirectoryStep::Follow(FollowStep::Show) => Verdict::Answer(see.directory.answer_follower()),
+                DirectoryStep::Standby { ref step, .. } if **step == StandbyStep::Show => {
+                    Verdict::Answer(see.directory.answer_standby())
+                }
                 _ => Verdict::Propose(see.directory.draft_backup_step(step)?),
             },
             Request::ShowIndexes { service } => {

@@ -11,7 +11,6 @@ use isx_protocol::audit::DELETES;
 use isx_protocol::audit::{AUDIT_REPORT_MAX, AuditEntry, Repeated};
 use isx_protocol::backup::DirectoryStep;
 use isx_protocol::error::Code;
-use isx_protocol::journal::FollowStep;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
 use isx_state::time::{Span, Time};
@@ -70,14 +69,7 @@ impl Trail {
             }
             // A backup or a restore has thousands of these. Its steps at the directory are in the trail.
             Request::BackupShard { .. } | Request::BackupNode { .. } => return,
-            Request::BackupDirectory(step)
-                if matches!(
-                    **step,
-                    DirectoryStep::Follow(FollowStep::Show | FollowStep::Report { .. })
-                ) =>
-            {
-                return;
-            }
+            Request::BackupDirectory(step) if step.is_routine() => return,
             _ => {}
         }
         // Reads and writes of entities have their own history, and what only looks changes nothing: both take less than an admin.

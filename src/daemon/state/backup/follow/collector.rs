@@ -16,6 +16,8 @@ use isx_protocol::{codec, level};
 
 /// An idle cluster gets a round this often, which shows that nothing has changed.
 const IDLE_ROUND_EVERY_MS: u64 = 5_000;
+/// A planned promotion freezes the shards, which changes the directory, and then waits for two rounds.
+const EAGER_MS: u64 = 4_000;
 /// Some changes of users leave the directory's version alone.
 const SURVEY_EVERY_MS: u64 = 60_000;
 
@@ -60,6 +62,8 @@ pub struct Collector {
     /// The start of the last pass that left no row unread.
     since_ms: u64,
     announced: u64,
+    /// Until this time every pass makes a round.
+    eager_until_ms: u64,
     replay: Replay,
 }
 
@@ -103,6 +107,7 @@ impl Collector {
             shards: BTreeMap::new(),
             since_ms: 0,
             announced: 0,
+            eager_until_ms: 0,
             replay: Replay::until(u64::MAX),
         }
     }
@@ -162,6 +167,9 @@ impl Collector {
 
         let before = structure(&survey.catalog);
         let (_, version) = ask_directory(cluster, FollowStep::Show).await?;
+        if version != survey.catalog.version {
+            self.eager_until_ms = began_ms + EAGER_MS;
+        }
         if version != survey.catalog.version || began_ms >= surveyed_ms + SURVEY_EVERY_MS {
             (survey, surveyed_ms) = (survey_unless_restoring(cluster).await?, began_ms);
         }
@@ -176,7 +184,8 @@ impl Collector {
         (self.survey, self.shards) = (Some((survey, surveyed_ms)), pass.shards);
 
         let is_quiet = pass.rows.is_empty() && unread.is_none() && !is_restructured && is_stored;
-        let is_due = is_needed || began_ms >= self.last.began_ms + IDLE_ROUND_EVERY_MS;
+        let is_due =
+            is_needed || began_ms < self.eager_until_ms || began_ms >= self.last.began_ms + IDLE_ROUND_EVERY_MS;
         if is_quiet && !is_due && self.replay.is_current() {
             (self.since_ms, self.cursors) = (began_ms, pass.cursors);
             return Ok(None);

@@ -6,6 +6,7 @@ pub mod overlay;
 mod pass;
 pub mod replay;
 pub mod round;
+pub mod standby;
 #[cfg(test)]
 mod tests;
 

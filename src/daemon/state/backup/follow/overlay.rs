@@ -7,17 +7,26 @@ use bytes::Bytes;
 use super::replay::Cut;
 use super::round::Entry;
 use crate::backup::json;
+use crate::backup::load::is_recorded;
 use crate::backup::manifest::{Catalog, Manifest, Shard};
 use crate::backup::record::Record;
 use crate::journal::row;
+use isx_protocol::codec;
 use isx_protocol::id::Epoch;
 use isx_protocol::key::{KeyOrder, KeyRange, Position, even_hashes};
 use isx_protocol::reclaim::Floors;
 use isx_protocol::shard_clock::ShardClock;
+use isx_protocol::standby::CutPart;
+
+/// A leader parses one part of a cut without a break. Only a single row can exceed this.
+const PART_BYTES: usize = 256 << 10;
+const PART_CLOCKS_MAX: usize = 16;
 
 pub struct Overlay {
     pub catalog: Catalog,
     services: BTreeMap<String, Changes>,
+    /// The size of the journal rows that it has taken in.
+    pub(super) bytes: usize,
 }
 
 #[derive(Default)]
@@ -54,27 +63,53 @@ impl Changes {
         self.clocks.insert(range.start, (range.end, clock));
     }
 
+    fn clocks_within<'a>(
+        &'a self,
+        range: &'a KeyRange,
+    ) -> impl Iterator<Item = (&'a Position, &'a (Position, ShardClock))> {
+        let before = self.clocks.range(..&range.start).next_back();
+        let overlapping = before.filter(|(_, (end, _))| *end > range.start);
+        overlapping
+            .into_iter()
+            .chain(self.clocks.range(&range.start..&range.end))
+    }
+
+    fn rows_within(&self, range: &KeyRange) -> Peekable<ChangedRows<'_>> {
+        let within = range.row_ranges_sorted().into_iter();
+        let rows: ChangedRows<'_> = Box::new(within.flat_map(|(start, end)| self.rows.range(start..end)));
+        rows.peekable()
+    }
+
     /// The shard's clock, with the later one of each range that has changed.
     fn clock_of(&self, shard: &Shard) -> ShardClock {
-        let KeyRange { start, end } = &shard.range;
-        let mut clocks = BTreeMap::from([(start, &shard.clock)]);
-        let first = self.clocks.range(..start).next_back().map_or(start, |(first, _)| first);
-        for (from, (to, clock)) in self.clocks.range(first..end).filter(|(_, (to, _))| to > start) {
-            clocks.insert(from.max(start), clock);
-            clocks.extend((to < end).then_some((to, &shard.clock)));
+        let mut whole = shard.clock.clone();
+        for (start, (end, clock)) in self.clocks_within(&shard.range) {
+            let (start, end) = (start.clone(), end.clone());
+            whole.adopt_part(clock, &KeyRange { start, end }, &shard.range);
         }
-        let ends = clocks.keys().copied().skip(1).chain([end]);
-        let mut whole: Option<ShardClock> = None;
-        for ((&from, &clock), to) in clocks.iter().zip(ends) {
-            let mut part = clock.clone().split_off(from);
-            part.split_off(to);
-            match &mut whole {
-                Some(whole) => whole.take_over(&part, from),
-                None => whole = Some(part),
-            }
-        }
-        whole.unwrap_or_default()
+        whole
     }
+}
+
+/// Takes the records and removals of one request.
+fn next_part(rows: &mut Peekable<ChangedRows<'_>>) -> Result<CutPart, String> {
+    let (mut records, mut removed, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let size = |(key, value): &(&Bytes, &Option<Bytes>)| key.len() + value.as_ref().map_or(0, Bytes::len);
+    while let Some(row) = rows.next_if(|row| bytes == 0 || bytes + size(row) <= PART_BYTES) {
+        bytes += size(&row);
+        match row {
+            (key, Some(value)) => {
+                let record = Record::from_row(key, value).map_err(|error| error.to_string())?;
+                record.inspect(|record| json::append_line(record, &mut records));
+            }
+            (key, None) => removed.extend(is_recorded(key).then_some(key)),
+        }
+    }
+    Ok(CutPart {
+        records: records.into(),
+        removed: codec::encode(&removed),
+        ..CutPart::default()
+    })
 }
 
 impl Overlay {
@@ -82,7 +117,54 @@ impl Overlay {
         Self {
             catalog: base.catalog.clone(),
             services: BTreeMap::new(),
+            bytes: 0,
         }
+    }
+
+    /// For a standby, whose shards get the clocks and floors of the base with their first cut.
+    pub(super) fn with_clocks_of(base: &Manifest) -> Self {
+        let mut this = Self::over(base);
+        for shard in &base.shards {
+            let service = shard.range.service();
+            let changes = this.services.entry(service.to_owned()).or_default();
+            changes.dropped = base.catalog.dropped.get(service).copied();
+            changes.floors.raise(shard.floors);
+            changes.set_clock(shard.range.clone(), shard.clock.clone());
+        }
+        this
+    }
+
+    /// Forgets the changes, once a standby has them.
+    pub(super) fn clear(&mut self) {
+        (self.services, self.bytes) = (BTreeMap::new(), 0);
+    }
+
+    pub(super) fn highest_epoch(&self) -> Epoch {
+        self.services
+            .values()
+            .map(|changes| changes.epoch)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// The changes of a range, in parts that fit a request. Their round and revision offset are not set.
+    pub(super) fn parts<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = Result<CutPart, String>> + 'a {
+        self.services.get(range.service()).into_iter().flat_map(move |changes| {
+            let clocks = changes.clocks_within(range).map(|(start, (end, clock))| {
+                let (start, end) = (start.clone(), end.clone());
+                (KeyRange { start, end }, clock.clone())
+            });
+            let (mut clocks, mut rows) = (clocks.peekable(), changes.rows_within(range));
+            std::iter::from_fn(move || {
+                (clocks.peek().is_some() || rows.peek().is_some()).then(|| {
+                    Ok(CutPart {
+                        clocks: clocks.by_ref().take(PART_CLOCKS_MAX).collect(),
+                        floors: changes.floors,
+                        ..next_part(&mut rows)?
+                    })
+                })
+            })
+        })
     }
 
     pub fn apply(&mut self, mut cut: Cut) -> Result<(), String> {
@@ -105,6 +187,7 @@ impl Overlay {
         let changes = self.services.entry(service.to_owned()).or_default();
         (changes.dropped, changes.epoch) = (dropped, changes.epoch.max(entry.epoch));
         changes.rows.extend(writes);
+        self.bytes += entry.row.len();
         changes.floors.raise(header.floors);
         changes.set_clock(header.range, header.clock);
         Ok(())
@@ -130,7 +213,7 @@ impl Overlay {
     }
 
     /// Empty shards for a service that was created after the base, with the boundaries that its entries show.
-    fn new_shards(&self, service: &str) -> Vec<Shard> {
+    pub(super) fn new_shards(&self, service: &str) -> Vec<Shard> {
         let KeyRange { start, end } = KeyRange::all_of(service);
         let clocks = self
             .services
@@ -156,10 +239,8 @@ impl Overlay {
 
     /// `None` if no row of the range has changed.
     pub fn merger<'a>(&'a self, range: &'a KeyRange) -> Option<Merger<'a>> {
-        let rows = &self.services.get(range.service())?.rows;
-        let within = range.row_ranges_sorted().into_iter();
-        let changed: ChangedRows<'a> = Box::new(within.flat_map(|(start, end)| rows.range(start..end)));
-        let mut changed = changed.peekable();
+        let changes = self.services.get(range.service())?;
+        let (rows, mut changed) = (&changes.rows, changes.rows_within(range));
         changed.peek().is_some().then_some(Merger {
             range,
             rows,

@@ -1,0 +1,139 @@
+//! Passes the rounds of a destination to a standby.
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use tokio::time::{Instant, sleep};
+
+use isx_protocol::backup::RestoreState;
+use isx_protocol::error::{Class, Code, WireError};
+use isx_protocol::standby::{StandbyState, StandbyStep};
+use isx_state::backup::follow::standby::{self, ID_PREFIX, Standby};
+use isx_state::backup::{Survey, survey};
+
+use crate::backup::{Chain, Link, Repository, invalid};
+use crate::environment::Environment;
+use crate::error::CtlError;
+
+pub(super) const POLL_EVERY: Duration = Duration::from_millis(250);
+/// A standby that is far behind applies a cut whenever this much has changed. Unit: bytes.
+const WAITING_BYTES_MAX: usize = 64 << 20;
+
+pub(super) struct Feed<'a> {
+    env: &'a Environment,
+    link: &'a Link,
+    repository: &'a Repository,
+    pub(super) chain: Chain,
+    pub(super) standby: Standby,
+    /// The next round to read.
+    next: u64,
+    /// What has been printed, so that a standby that lives for months does not repeat it.
+    warnings: Vec<String>,
+}
+
+/// The cluster's restore and its record as a standby, if it is one or was promoted from one.
+pub(super) async fn look_up(link: &Link) -> Result<(Survey, Option<(RestoreState, StandbyState)>), WireError> {
+    let own = survey(link).await?;
+    let state = standby::ask(link, 0, StandbyStep::Show).await?;
+    let both = own.restore.clone().zip(state);
+    Ok((own, both.filter(|(restore, state)| restore.number == state.restore)))
+}
+
+/// Repeats work that a split, an election or a restart can interrupt.
+pub(super) async fn patiently<T>(
+    link: &Link,
+    mut work: impl AsyncFnMut() -> Result<T, WireError>,
+) -> Result<T, WireError> {
+    let mut deadline = None;
+    loop {
+        match work().await {
+            Err(error) if error.code == Code::StaleEpoch || error.class() == Class::Retry => {
+                if Instant::now() > *deadline.get_or_insert(Instant::now() + link.patience) {
+                    return Err(error);
+                }
+                sleep(POLL_EVERY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+impl<'a> Feed<'a> {
+    /// A round or a base that is missing or altered has the exit code `INVALID`, here and in [`Feed::catch_up`].
+    pub(super) async fn resume(
+        env: &'a Environment,
+        (link, own): (&'a Link, Survey),
+        repository: &'a Repository,
+        (restore, state): (RestoreState, StandbyState),
+    ) -> Result<Self, CtlError> {
+        let chain = Chain {
+            cluster: state.cluster.clone(),
+            journal: state.journal,
+        };
+        let (next, standby) = if state.reached > 0 {
+            let first = repository
+                .round(&chain, state.reached)
+                .await?
+                .header
+                .frontier
+                .first_pending;
+            (first, Standby::at_cut(restore, state, own.catalog))
+        } else {
+            let id = restore.backup.trim_start_matches(ID_PREFIX);
+            let lacks_base = || invalid(format!("{} does not have this standby's base {id}", repository.name));
+            let anchor = repository.anchor(id).await?.ok_or_else(lacks_base)?.anchor;
+            let base = repository.manifest(id).await?;
+            (anchor.first, Standby::at_base(restore, state, &base, anchor))
+        };
+        Ok(Self {
+            env,
+            link,
+            repository,
+            chain,
+            standby,
+            next,
+            warnings: Vec::new(),
+        })
+    }
+
+    pub(super) async fn has_next_round(&self) -> Result<bool, CtlError> {
+        self.repository.has_round(&self.chain, self.next).await
+    }
+
+    /// Applies the rounds up to `last`, and those that directly follow it.
+    pub(super) async fn catch_up(&mut self, mut last: u64, is_promotion: bool) -> Result<(), CtlError> {
+        last = last.max(self.next - 1);
+        while self.repository.has_round(&self.chain, last + 1).await? {
+            last += 1;
+        }
+        let (repository, chain) = (self.repository, self.chain.clone());
+        let mut rounds = repository.rounds(&chain, self.next..=last);
+        let read = loop {
+            let added = rounds.try_next().await.and_then(|round| {
+                let damaged = |why| invalid(format!("cannot follow {}: {why}", repository.name));
+                round.map(|round| self.standby.add(round).map_err(damaged)).transpose()
+            });
+            match added {
+                Ok(Some(())) => self.next += 1,
+                other => break other.map(drop),
+            }
+            if self.standby.waiting_bytes() > WAITING_BYTES_MAX {
+                self.apply(is_promotion).await?;
+            }
+        };
+        // The cuts before a missing round are sound.
+        self.apply(is_promotion).await?;
+        read
+    }
+
+    async fn apply(&mut self, is_promotion: bool) -> Result<(), CtlError> {
+        let (link, operator) = (self.link, self.env.own_name()?.unwrap_or_default());
+        let standby = &mut self.standby;
+        for refusal in patiently(link, async || standby.apply(link, &operator, is_promotion).await).await? {
+            if !self.warnings.contains(&refusal) {
+                self.env.say_even_if_quiet(&format!("warning: {refusal}"));
+                self.warnings.push(refusal);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,217 @@
+//! `isxctl standby follow`: loads a base, and applies cut after cut.
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use isx_protocol::backup::RestorePhase;
+use isx_protocol::error::Code;
+use isx_state::backup::follow::standby::{self, ID_PREFIX};
+use isx_state::backup::{Survey, restore};
+
+use super::feed::{Feed, POLL_EVERY, look_up};
+use crate::backup::{Link, Origin, Repository, invalid};
+use crate::command::backup::heading;
+use crate::command::restore::exact;
+use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
+use crate::exit;
+use crate::render::text::timestamp;
+
+/// Without a new round for this long, the destination is searched for later rounds and for a new journal.
+const SEARCH_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Args)]
+pub struct FollowArgs {
+    #[command(flatten)]
+    origin: Origin,
+    /// Exit as soon as the standby has all that the destination has
+    #[arg(long)]
+    once: bool,
+}
+
+struct Follower<'a> {
+    env: &'a Environment,
+    link: &'a Link,
+    repository: &'a Repository,
+    once: bool,
+}
+
+pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
+    let (link, _) = Link::connect(env).await?;
+    let (own, record) = look_up(&link).await?;
+    let follower = Follower {
+        env,
+        link: &link,
+        repository: &args.origin.open(env).await?,
+        once: args.once,
+    };
+    let base = match record.filter(|(restore, _)| restore.phase == RestorePhase::Loading) {
+        Some(_) => None,
+        None => Some(follower.first_base(&own).await?),
+    };
+    if env.global.dry_run {
+        let document = json!({"schema": "isx.standby.follow/1", "time": null});
+        return env.print_either(&document, "this cluster can follow as a standby\n");
+    }
+    env.changes_here();
+    let mut terminate =
+        signal(SignalKind::terminate()).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))?;
+    let interrupted = || match args.once {
+        true => Err(CtlError::new(exit::INTERRUPTED, "interrupted")),
+        false => Ok(()),
+    };
+    let ended = tokio::select! {
+        ended = follower.follow(base) => ended,
+        _ = tokio::signal::ctrl_c() => interrupted(),
+        _ = terminate.recv() => interrupted(),
+    };
+    let state = match look_up(&link).await {
+        Ok((_, record)) => record.map(|(_, state)| state),
+        Err(error) => return Err(ended.err().unwrap_or(error.into())),
+    };
+    link.client.close().await;
+    let is_promoting = state.as_ref().is_some_and(|state| state.is_promoting);
+    if !is_promoting {
+        ended?;
+    }
+    let time = state
+        .filter(|state| state.reached > 0)
+        .map(|state| timestamp(state.time_ms));
+    let text = match &time {
+        _ if is_promoting => "stopped, because `standby promote` has taken over\n".to_owned(),
+        Some(time) => format!("the standby has the data of {time}\n"),
+        None => "stopped before the standby had its first cut\n".to_owned(),
+    };
+    env.print_either(&json!({"schema": "isx.standby.follow/1", "time": time}), &text)
+}
+
+impl Follower<'_> {
+    /// Chooses the base for a cluster that is no standby yet, and asks for consent.
+    async fn first_base(&self, own: &Survey) -> Result<String, CtlError> {
+        let cluster = self.link.client.cluster().to_string();
+        let unfinished = own
+            .restore
+            .as_ref()
+            .filter(|restore| restore.phase == RestorePhase::Loading);
+        let begun = unfinished.and_then(|restore| restore.backup.strip_prefix(ID_PREFIX));
+        if let Some(id) = begun
+            && self.repository.anchor(id).await?.is_some()
+        {
+            return Ok(id.to_owned());
+        }
+        let Some((point, _)) = self.repository.find_point(None, |source| source != cluster).await? else {
+            return Err(self.repository.outside_spans(None).await);
+        };
+        let base = self.repository.manifest(point.base()).await?;
+        let refused = |text: &str| CtlError::new(exit::REFUSED, format!("{text}; nothing was changed"));
+        if base.cluster == cluster {
+            return Err(refused(
+                "a cluster cannot be its own standby: use the context of a new, empty cluster",
+            ));
+        }
+        match restore::check(self.link, own, &format!("{ID_PREFIX}{}", base.id)).await {
+            Ok(None) => {}
+            Ok(Some(_)) => return Err(refused("this standby has been promoted")),
+            Err(error) if error.code == Code::UnsafeOp => return Err(refused(&error.text)),
+            Err(error) => return Err(error.into()),
+        }
+        self.env.say(heading(&base).trim_end());
+        let what = format!(
+            "make this cluster a standby of cluster {}; it serves nothing until it is promoted",
+            base.cluster
+        );
+        self.env.consent(&what)?;
+        Ok(base.id)
+    }
+
+    async fn follow(&self, mut base: Option<String>) -> Result<(), CtlError> {
+        loop {
+            if let Some(id) = base {
+                self.load(&id).await?;
+            }
+            let (own, record) = look_up(self.link).await?;
+            let replaced = || CtlError::new(exit::CONFLICT, "a restore has replaced this standby");
+            let (restore, state) = record.ok_or_else(replaced)?;
+            let (source, loaded) = (state.cluster.clone(), restore.backup.clone());
+            let fed = async {
+                let mut feed = Feed::resume(self.env, (self.link, own), self.repository, (restore, state)).await?;
+                self.keep_feeding(&mut feed).await
+            };
+            let gap = match fed.await {
+                Err(error) if error.exit == exit::INVALID => error,
+                ended => return ended,
+            };
+            // Only a later base can lead past the gap.
+            let newest = self.repository.find_point(None, |cluster| cluster == source).await?;
+            let is_later = |id: &String| id.as_str() > loaded.trim_start_matches(ID_PREFIX);
+            let id = match newest.map(|(point, _)| point.base().to_owned()).filter(is_later) {
+                Some(id) if self.repository.manifest(&id).await?.cluster == source => id,
+                _ => {
+                    return Err(invalid(format!(
+                        "{}; the standby is unchanged, and needs a newer full backup of its source",
+                        gap.message
+                    )));
+                }
+            };
+            let text = format!(
+                "warning: {}; loading backup {id}, and until that is done the standby cannot be promoted",
+                gap.message
+            );
+            self.env.say_even_if_quiet(&text);
+            base = Some(id);
+        }
+    }
+
+    async fn load(&self, id: &str) -> Result<(), CtlError> {
+        let base = self.repository.manifest(id).await?;
+        let stored = self
+            .repository
+            .anchor(id)
+            .await?
+            .ok_or_else(|| self.repository.no_such_backup(id))?;
+        // A damaged base must not replace a standby that can be promoted.
+        match look_up(self.link).await?.1 {
+            Some(_) => drop(self.repository.verify(&base, || ()).await?),
+            None => self.repository.check_presence(&base).await?,
+        }
+        exact::load_records(self.env, self.link, self.repository, &standby::to_load(&base)).await?;
+        Ok(standby::attach(self.link, &base, stored.anchor).await?)
+    }
+
+    async fn keep_feeding(&self, feed: &mut Feed<'_>) -> Result<(), CtlError> {
+        let mut is_announced = self.once;
+        loop {
+            let last = self.repository.last_round(&feed.chain).await?.unwrap_or(0);
+            feed.catch_up(last, false).await?;
+            if let Some(newer) = self.repository.newer_chain(&feed.chain).await? {
+                return Err(invalid(format!(
+                    "the continuous backup has a gap, and continues in {newer}"
+                )));
+            }
+            let is_whole = feed.standby.state.is_whole();
+            if is_whole && !std::mem::replace(&mut is_announced, true) {
+                self.env.say("following; the standby can be promoted from now on");
+            }
+            if self.once {
+                let text = "the destination has no cut that this standby can reach";
+                return is_whole
+                    .then_some(())
+                    .ok_or_else(|| CtlError::new(exit::NOT_FOUND, text));
+            }
+            let mut fed = Instant::now();
+            while fed.elapsed() < SEARCH_AFTER {
+                sleep(POLL_EVERY).await;
+                if feed.has_next_round().await? {
+                    feed.catch_up(0, false).await?;
+                    fed = Instant::now();
+                }
+            }
+            if look_up(self.link).await?.1.is_none_or(|(_, state)| state.is_promoting) {
+                return Err(CtlError::new(exit::CONFLICT, "this cluster is no longer a standby"));
+            }
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! `isxctl standby`: keeps an empty cluster at the latest second of a continuous backup, and promotes it.
+mod feed;
+mod follow;
+mod promote;
+
+use clap::Subcommand;
+
+use crate::environment::{Ended, Environment};
+
+/// Verbs of a standby.
+#[derive(Debug, Clone, Subcommand)]
+#[non_exhaustive]
+pub enum StandbyCommand {
+    /// Load a continuous backup into this cluster, and keep applying its changes until stopped
+    Follow(follow::FollowArgs),
+    /// Apply the last changes, and let the standby serve
+    Promote(promote::PromoteArgs),
+}
+
+pub(crate) async fn run(env: &Environment, command: StandbyCommand) -> Ended {
+    match command {
+        StandbyCommand::Follow(args) => follow::run(env, &args).await,
+        StandbyCommand::Promote(args) => promote::run(env, &args).await,
+    }
+}
