@@ -260,6 +260,15 @@ impl ShardStep {
 }
 
 impl DirectoryStep {
+    /// Whether it only reads the record of a collector or of a standby.
+    pub fn is_show(&self) -> bool {
+        match self {
+            Self::Follow(step) => *step == FollowStep::Show,
+            Self::Standby { step, .. } => **step == StandbyStep::Show,
+            _ => false,
+        }
+    }
+
     /// Whether a collector or a standby takes it every few seconds. The audit trail leaves those out.
     pub fn is_routine(&self) -> bool {
         match self {

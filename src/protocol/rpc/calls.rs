@@ -252,7 +252,8 @@ impl Request {
     pub fn may_change(&self) -> bool {
         // A lease is only in memory, and expires.
         let is_lease = self.is_pull() || matches!(self, Request::Inbox { .. });
-        !self.is_dry_run() && !is_lease && (self.id().is_some() || self.role() != Viewer)
+        let is_show = matches!(self, Request::BackupDirectory(step) if step.is_show());
+        !self.is_dry_run() && !is_lease && !is_show && (self.id().is_some() || self.role() != Viewer)
     }
 
     /// Whether it is part of a service's traffic: it reads or writes entities. What is asked of activities, ledgers and indexes to look
