@@ -114,6 +114,8 @@ pub struct Read {
     pub journal: u64,
     /// Raises the node's clock.
     pub round: u64,
+    /// The collector's clock when the round began. It corrects a node's wrong one. Unit: ms since 1970.
+    pub wall_ms: u64,
     /// The number of the last round at the destination.
     pub uploaded: u64,
     /// In the order of their starts. A segment without a cursor is read from its first row.

@@ -249,7 +249,13 @@ impl ShardGroup {
             .get_mut(&shard)
             .filter(|replica| replica.is_leader())
             .ok_or_else(not_leader)?;
-        serve::refusal(replica).map_or(Ok(()), Err)?;
+        let reads_journal = matches!(request, Request::BackupShard { step, .. } if step.journal_read().is_some());
+        let refusal = if reads_journal {
+            super::journals::refusal
+        } else {
+            serve::refusal
+        };
+        refusal(replica).map_or(Ok(()), Err)?;
         match *request {
             Request::BackupShard {
                 step: ShardStep::Cut { cut, token },

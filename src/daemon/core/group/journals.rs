@@ -19,6 +19,8 @@ use isx_state::limits::DISK_RESERVE_BYTES;
 use isx_state::rows::{State, StateError};
 use isx_state::time::{Span, Time};
 
+/// A wall clock that is further from the collector's is not used for stamps. Unit: ms.
+const CLOCKS_APART_MS: u64 = 1_000;
 const CHECK_DISK_EVERY: Span = Span::secs(2);
 /// Journals may take one byte for this many that are free above the disk's reserve.
 const FREE_BYTES_PER_BYTE: u64 = 4;
@@ -31,6 +33,8 @@ const ENDS_AT_ONCE: usize = 16;
 pub(crate) struct Journals {
     /// At least the stamp of every entry whose rows this node has, and of every message that it has received.
     pub(crate) clock: Stamp,
+    /// The latest round that a collector has announced here, when that was, and the collector's wall clock then.
+    announced: Option<(Stamp, Time, u64)>,
     disk_checked: Time,
 }
 
@@ -42,11 +46,25 @@ fn own(now: Time) -> Waiting {
     }
 }
 
+/// Why a leader serves no journal. A shard that is sealed for a drop does, because no other shard takes over its keys.
+pub(super) fn refusal(replica: &Replica) -> Option<WireError> {
+    let is_dropping = replica
+        .shard
+        .sealed
+        .is_some_and(|sealed| sealed.into == DIRECTORY_SHARD);
+    serve::refusal(replica).filter(|_| !is_dropping || replica.is_quarantined())
+}
+
 impl ShardGroup {
     /// The stamp for the entries that a replica proposes now.
     pub(super) fn entry_stamp(&self, shard: ShardId) -> Option<Stamp> {
         let clock = self.journals.clock.if_begun().filter(|_| shard != DIRECTORY_SHARD)?;
-        let wall_ms = clock.wall_ms.max(self.clock.wall_ms);
+        let collectors_ms = self
+            .journals
+            .announced
+            .map(|(_, at, wall_ms)| wall_ms.saturating_add(self.clock.now.since(at).as_millis()));
+        let corrected_ms = collectors_ms.filter(|ms| ms.abs_diff(self.clock.wall_ms) > CLOCKS_APART_MS);
+        let wall_ms = clock.wall_ms.max(corrected_ms.unwrap_or(self.clock.wall_ms));
         Some(Stamp { wall_ms, ..clock })
     }
 
@@ -74,12 +92,21 @@ impl ShardGroup {
                 let text = format!("a read names at most {READ_SHARDS_MAX} shards; nothing was done");
                 return Err(WireError::new(Code::BadRequest, text));
             }
-            JournalStep::Read(Read { journal, round, .. }) => {
-                self.journals.clock.raise(Stamp {
+            JournalStep::Read(Read {
+                journal,
+                round,
+                wall_ms,
+                ..
+            }) => {
+                let stamp = Stamp {
                     journal,
                     round,
                     wall_ms: 0,
-                });
+                };
+                self.journals.clock.raise(stamp);
+                if self.journals.announced.is_none_or(|(known, ..)| known < stamp) {
+                    self.journals.announced = Some((stamp, self.clock.now, wall_ms));
+                }
                 return Ok(None);
             }
             // A late copy of the request must not declare the journal of a later service complete.
@@ -130,7 +157,7 @@ impl ShardGroup {
             let is_confirmed = named.is_none() || spent < 2 * knobs::journal_page_bytes() && self.has_lease(shard);
             let serves = |replica: &&Replica| {
                 let is_as_named = named.is_none_or(|(_, epoch)| replica.shard.epoch == epoch);
-                is_confirmed && is_as_named && shard != DIRECTORY_SHARD && serve::refusal(replica).is_none()
+                is_confirmed && is_as_named && shard != DIRECTORY_SHARD && refusal(replica).is_none()
             };
             let Some(replica) = self.shards.replicas.get(&shard).filter(serves) else {
                 skipped.push(named.ok_or_else(not_leader)?.0);
@@ -139,7 +166,7 @@ impl ShardGroup {
             if named.is_some() && read::is_idle(replica, read) {
                 continue;
             }
-            let trim = read::trim(replica, read);
+            let trim = read::trim(replica, read).filter(|_| replica.shard.sealed.is_none());
             match read::page(replica, read, &mut spent, state) {
                 Ok(page) => pages.push(page),
                 Err(StateError::Checksum { key }) => {

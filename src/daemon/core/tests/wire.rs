@@ -263,7 +263,7 @@ fn lengths_are_believed_only_as_far_as_bytes_are_there() {
 /// A backup record holds a whole document and its metadata. Nothing else may be longer than a document.
 fn longest(of: &str, field: &str) -> usize {
     match (of, field) {
-        ("ShardStep::Load", "records") => RECORDS_BYTES_MAX,
+        ("ShardStep::Load" | "CutPart", "records") => RECORDS_BYTES_MAX,
         _ => DOCUMENT_BYTES_MAX,
     }
 }

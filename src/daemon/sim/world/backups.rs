@@ -28,6 +28,7 @@ use isx_protocol::key::{KeyRange, RowKind, split_row_key};
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Request, Response};
 
+use super::cluster_views::Audited;
 use super::looking::LOOKER;
 use super::{Options, World};
 use crate::check::{Property, Violation};
@@ -127,6 +128,17 @@ impl World {
                 from: None,
             },
         );
+        // The audit trail may list a collector's first steps.
+        if matches!(&request, Request::BackupDirectory(step) if !step.is_routine()) && request.role() == Role::Admin {
+            let audited = Audited {
+                machine,
+                boot: self.machines[machine].boot,
+                who: principal.name.clone(),
+                call: request.call().name,
+                is_done: false,
+            };
+            self.audited.insert((usize::MAX, tag), audited);
+        }
         self.input(
             machine,
             Input::Asked {

@@ -43,6 +43,7 @@ fn request(cursors: &[(&str, u64)]) -> Read {
     Read {
         journal: 1,
         round: 8,
+        wall_ms: 0,
         uploaded: 5,
         cursors: cursors.iter().map(cursor).collect(),
         others: Vec::new(),

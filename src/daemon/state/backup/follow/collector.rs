@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::pass::{Known, Pass};
-use super::replay::Replay;
+use super::replay::{Replay, TOLERANCE_MS};
 use super::round::{Entry, Header, Round, hash};
 use super::{ask_directory, survey_unless_restoring};
 use crate::backup::manifest::Catalog;
@@ -154,18 +154,30 @@ impl Collector {
         let template = Read {
             journal: self.last.journal,
             round: self.announced,
+            wall_ms: now_ms(),
             uploaded: self.last.number,
             cursors: Vec::new(),
             others: Vec::new(),
             wants_rows: true,
         };
         let mut pass = Pass::new(template, &self.cursors);
-        let passed = pass.run(cluster, &survey.catalog, (&self.shards, &survey.starts)).await;
+        let before = structure(&survey.catalog);
+        let passed = async {
+            // The read of a service that has been dropped would wait until its time limit.
+            if !pass.read_known(cluster, &survey.catalog, &self.shards).await?
+                && ask_directory(cluster, FollowStep::Show).await?.1 != survey.catalog.version
+            {
+                survey = survey_unless_restoring(cluster).await?;
+                self.eager_until_ms = began_ms + EAGER_MS;
+            }
+            pass.read_rest(cluster, &survey.catalog, (&self.shards, &survey.starts))
+                .await
+        };
+        let passed = passed.await;
         let (unread, ended_ms) = (pass.lowest_unread(), now_ms().max(began_ms));
         self.announced = pass.heard;
         passed?;
 
-        let before = structure(&survey.catalog);
         let (_, version) = ask_directory(cluster, FollowStep::Show).await?;
         if version != survey.catalog.version {
             self.eager_until_ms = began_ms + EAGER_MS;
@@ -191,6 +203,12 @@ impl Collector {
             return Ok(None);
         }
         let since_ms = self.since_ms;
+        // After a long time without a round, an entry from a wrong clock cannot be placed, so that time has no cuts.
+        let plausible = since_ms.saturating_sub(TOLERANCE_MS)..=ended_ms + TOLERANCE_MS;
+        let mut stamps = pass.rows.iter().filter_map(|(.., row)| row::stamp_of(row));
+        let is_undated = ended_ms - since_ms > TOLERANCE_MS
+            && since_ms > 0
+            && stamps.any(|stamp| !plausible.contains(&stamp.wall_ms));
         let time_of = |stamp: Stamp| stamp.wall_ms.clamp(since_ms, ended_ms);
         let entries = pass.rows.into_iter().map(|(shard, epoch, number, row)| {
             Some(Entry {
@@ -218,7 +236,7 @@ impl Collector {
                 catalog_in: if is_stored { self.last.catalog_in } else { number },
                 catalog: new_catalog,
                 structure: after,
-                restructured_in: if is_restructured {
+                restructured_in: if is_restructured || is_undated {
                     number
                 } else {
                     self.last.restructured_in

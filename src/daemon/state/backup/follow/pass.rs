@@ -69,13 +69,13 @@ impl<'a> Pass<'a> {
         self.unread.values().copied().min()
     }
 
-    /// `known` are the shards of the last pass. `hints` are further positions at which shards may start.
-    pub(super) async fn run(
+    /// Reads the shards of the last pass, with one request for each leader. Returns whether that has covered every service.
+    pub(super) async fn read_known(
         &mut self,
         cluster: &impl Cluster,
         catalog: &Catalog,
-        (known, hints): (&BTreeMap<Position, Known>, &[Position]),
-    ) -> Result<(), Interruption> {
+        known: &BTreeMap<Position, Known>,
+    ) -> Result<bool, Interruption> {
         let mut by_leader = BTreeMap::<u64, Vec<&Known>>::new();
         for shard in known.values() {
             by_leader.entry(shard.leader).or_default().push(shard);
@@ -95,6 +95,16 @@ impl<'a> Pass<'a> {
                 }
             }
         }
+        Ok(self.uncovered(catalog, (known, &[])).is_empty())
+    }
+
+    /// Reads the other ranges, and the rows that did not fit. `hints` are further positions at which shards may start.
+    pub(super) async fn read_rest(
+        &mut self,
+        cluster: &impl Cluster,
+        catalog: &Catalog,
+        (known, hints): (&BTreeMap<Position, Known>, &[Position]),
+    ) -> Result<(), Interruption> {
         loop {
             let mut wanted = self.uncovered(catalog, (known, hints));
             if self.wants_rows() {

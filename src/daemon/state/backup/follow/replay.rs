@@ -23,6 +23,7 @@ pub struct Replay {
     last: Option<(u64, u64)>,
     /// Complete rounds that began after `until_ms`, and all that followed them.
     rounds_past: u32,
+    is_stopped: bool,
 }
 
 struct Pending {
@@ -47,6 +48,7 @@ impl Replay {
             frontier: Frontier::default(),
             last: None,
             rounds_past: 0,
+            is_stopped: false,
         }
     }
 
@@ -65,7 +67,7 @@ impl Replay {
 
     /// Whether further rounds would bring the cut no closer to its time.
     pub fn is_done(&self) -> bool {
-        self.frontier.time_ms >= self.until_ms || self.rounds_past > 1
+        self.frontier.time_ms >= self.until_ms || self.rounds_past > 1 || self.is_stopped
     }
 
     /// Adds the next round. Returns `None` if the released entries are no cut yet.
@@ -86,6 +88,15 @@ impl Replay {
             .ok_or_else(|| format!("round {number} has an entry without a stamp"))?;
         if self.is_current() {
             self.frontier.time_ms = self.frontier.time_ms.max(header.since_ms);
+        }
+
+        // The structure may have changed after the time, and later cuts would show that change.
+        if header.restructured_in == number && header.ended_ms >= self.until_ms {
+            self.is_stopped = true;
+        }
+        if self.is_stopped {
+            self.last = Some((number, digest));
+            return Ok(None);
         }
 
         let unread = header.unread.map(|(stamp, _)| stamp);

@@ -43,7 +43,7 @@ pub struct Header {
     pub catalog_in: u64,
     /// A hash of the services and schemas at the end of the round.
     pub structure: u64,
-    /// The last round during or before which the structure changed.
+    /// The last round during or before which the structure changed, or whose entries have no usable times.
     pub restructured_in: u64,
     /// The state of a replay after this round.
     pub frontier: Frontier,

@@ -38,6 +38,7 @@ impl Rounds {
             previous: self.last.digest(),
             since_ms: last.began_ms,
             began_ms: last.began_ms + 1_000,
+            ended_ms: last.began_ms + 1_000,
             restructured_in: last.restructured_in,
             ..Header::default()
         };
@@ -84,6 +85,15 @@ fn a_schema_change_without_a_collector_leaves_a_gap() {
     assert_eq!(rounds.replay.frontier.time_ms, 1_000);
     assert_eq!(rounds.plain(&[]), Some(vec![60_000]));
     assert_eq!(rounds.replay.frontier.gaps, [(1_000, 3_601_000)]);
+}
+
+#[test]
+fn no_cut_has_services_from_after_its_time() {
+    let mut rounds = Rounds::until(1_800);
+    rounds.plain(&[]);
+    assert_eq!(rounds.add(&[(1, 1_200)], |header| header.restructured_in = 2), None);
+    assert_eq!(rounds.plain(&[]), None);
+    assert!(rounds.replay.is_done() && rounds.replay.frontier.time_ms == 1_000);
 }
 
 #[test]
