@@ -225,7 +225,9 @@ fn every_length_of_time_and_size_has_the_same_units() {
     let (mut of_time, mut of_size) = (0, 0);
     for (name, flag) in flags() {
         let value_name = flag.get_value_names().map_or(String::new(), |names| names.concat());
-        let prefix = value_name.strip_suffix("SPAN").unwrap_or_default();
+        // `TIME|SPAN` takes either, and must treat spans like any other flag.
+        let last_form = value_name.rsplit('|').next().unwrap_or_default();
+        let prefix = last_form.strip_suffix("SPAN").unwrap_or_default();
         let takes = |value: &str| judge(&flag, &format!("{prefix}{value}"));
         let is_free_text = takes("7 parsecs").is_ok();
         let [is_span, is_size] = ["SPAN", "SIZE"].map(|unit| value_name.ends_with(unit));

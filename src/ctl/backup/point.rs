@@ -5,7 +5,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use isx_state::backup::follow::overlay::Overlay;
 use isx_state::backup::follow::replay::{Replay, TOLERANCE_MS};
-use isx_state::backup::follow::round::Anchor;
+use isx_state::backup::follow::round::{Anchor, Frontier};
 use isx_state::backup::manifest::{Catalog, Manifest, Shard};
 
 use super::rounds::Chain;
@@ -47,16 +47,18 @@ impl Point {
 }
 
 impl Repository {
-    /// The newest base that reaches the time, among those of preferred clusters if one does. Also returns the time of its last cut.
+    /// The newest base that reaches the time, and the time of its last cut. Among clusters, the preferred one with the latest cut wins.
     pub(crate) async fn find_point(
         &self,
         until_ms: Option<u64>,
         is_preferred: impl Fn(&str) -> bool,
     ) -> Result<Option<(Point, u64)>, CtlError> {
-        let (mut bases, mut damage) = (self.bases().await?, None);
-        bases.sort_by_key(|(_, stored)| !is_preferred(&stored.chain().cluster));
-        for (base, stored) in bases {
+        let (mut found, mut damage) = (Vec::<(String, Point, u64)>::new(), None);
+        for (base, stored) in self.bases().await? {
             let (chain, anchor) = (stored.chain(), stored.anchor);
+            if found.iter().any(|(cluster, ..)| *cluster == chain.cluster) {
+                continue;
+            }
             let Some(last_round) = self.last_round(&chain).await? else {
                 continue;
             };
@@ -68,29 +70,40 @@ impl Repository {
                 }
                 from_ms => from_ms?,
             };
-            let Some(from_ms) = from_ms.filter(|&from_ms| until_ms.is_none_or(|until_ms| from_ms <= until_ms)) else {
+            if from_ms.is_none_or(|from_ms| until_ms.is_some_and(|until_ms| until_ms < from_ms)) {
                 continue;
-            };
-            let to_ms = match (self.round(&chain, last_round).await, until_ms) {
-                // The replay may end before that round.
-                (Err(error), Some(until_ms)) if error.exit == exit::INVALID => until_ms,
-                (round, _) => round?.header.frontier.time_ms,
-            };
-            if until_ms.is_none_or(|until_ms| (from_ms..=to_ms).contains(&until_ms)) {
-                let point = Point {
-                    base,
-                    last_round,
-                    until_ms,
-                };
-                return Ok(Some((point, to_ms)));
             }
+            let frontier = match (self.round(&chain, last_round).await, until_ms) {
+                // The replay may end before that round.
+                (Err(error), Some(time_ms)) if error.exit == exit::INVALID => Frontier {
+                    time_ms,
+                    ..Frontier::default()
+                },
+                (round, _) => round?.header.frontier,
+            };
+            let is_in_gap = |time_ms| frontier.gaps.iter().any(|&(from, to)| from < time_ms && time_ms < to);
+            if until_ms.is_some_and(|until_ms| until_ms > frontier.time_ms || is_in_gap(until_ms)) {
+                continue;
+            }
+            let point = Point {
+                base,
+                last_round,
+                until_ms,
+            };
+            found.push((chain.cluster, point, frontier.time_ms));
         }
-        damage.map_or(Ok(None), |error| {
-            Err(invalid(format!(
+        let best = found
+            .into_iter()
+            .rev()
+            .max_by_key(|(cluster, _, time_ms)| (is_preferred(cluster), *time_ms));
+        match (best, damage) {
+            (Some((_, point, time_ms)), _) => Ok(Some((point, time_ms))),
+            (None, Some(error)) => Err(invalid(format!(
                 "{}; `--backup ID` restores a full backup",
                 error.message
-            )))
-        })
+            ))),
+            (None, None) => Ok(None),
+        }
     }
 
     pub(crate) async fn outside_spans(&self, until_ms: Option<u64>) -> CtlError {
@@ -161,7 +174,7 @@ impl Repository {
         let until_ms = point.until_ms.unwrap_or(u64::MAX);
         let (mut replay, mut overlay, mut has_base) = (Replay::until(until_ms), Overlay::over(base), false);
         let mut rounds = self.rounds(chain, anchor.first..=point.last_round);
-        while !(has_base && replay.is_done())
+        while !replay.is_done()
             && let Some(round) = rounds.next().await
         {
             let added = round.and_then(|round| {

@@ -16,7 +16,7 @@ pub(super) async fn run(env: &Environment, repository: &Repository, id: Option<&
     let (pairs, messages) = verified?;
     let continuous = match id {
         Some(_) => None,
-        None => verify_rounds(env, repository, &manifest.cluster).await?,
+        None => verify_rounds(env, repository).await?,
     };
     let mut document = summary("isx.backup.verify/1", &manifest);
     (document["chunks"], document["pairs"], document["messages"]) = (chunks.into(), pairs.into(), messages.into());
@@ -34,9 +34,9 @@ pub(super) async fn run(env: &Environment, repository: &Repository, id: Option<&
     env.print_either(&document, &text)
 }
 
-/// Checks the latest cut of a continuous backup, and returns its time.
-async fn verify_rounds(env: &Environment, repository: &Repository, cluster: &str) -> Result<Option<u64>, CtlError> {
-    let Some((point, _)) = repository.find_point(None, |source| source == cluster).await? else {
+/// Checks the latest cut of any continuous backup, and returns its time.
+async fn verify_rounds(env: &Environment, repository: &Repository) -> Result<Option<u64>, CtlError> {
+    let Some((point, _)) = repository.find_point(None, |_| true).await? else {
         return Ok(None);
     };
     let manifest = materialize(env, repository, &point, &[]).await?;

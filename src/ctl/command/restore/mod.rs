@@ -29,8 +29,11 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Restore a continuous backup as of a time (2027-01-03T09:10:00Z), a span ago (15m), or `latest`
-    #[arg(long, value_name = "TIME", conflicts_with = "backup", value_parser = source::parse_at)]
+    #[arg(long, value_name = "TIME|SPAN", conflicts_with = "backup", value_parser = source::parse_at)]
     at: Option<source::At>,
+    /// Use the backups of this cluster, if the destination has several
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
     #[command(flatten)]
     selection: Selection,
 }
@@ -63,6 +66,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
     let (repository, cluster) = (args.origin.open(env).await?, link.client.cluster().to_string());
     let ended = if args.selection.only_missing || !args.selection.service.is_empty() {
         let manifest = source::for_documents(env, &repository, &args, &cluster).await?;
+        source::check_cluster(env, &repository, &manifest, (args.cluster.as_deref(), &cluster)).await?;
         warn_if_misdated(env, &manifest);
         documents::run(
             env,
@@ -74,6 +78,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         .await
     } else {
         let manifest = source::for_cluster(env, &repository, &args, (&target, &cluster)).await?;
+        source::check_cluster(env, &repository, &manifest, (args.cluster.as_deref(), &cluster)).await?;
         warn_if_misdated(env, &manifest);
         exact::run(env, (&link, &target), (&repository, &manifest), is_plan).await
     };

@@ -1,6 +1,8 @@
 //! Chooses what a restore reads: a full backup, or a continuous backup as of some time.
+use std::collections::BTreeSet;
+
 use isx_protocol::backup::RestorePhase;
-use isx_protocol::units::{millis, parse_instant, parse_span};
+use isx_protocol::units::{SPAN_FORM, millis, parse_instant, parse_span};
 use isx_state::backup::Survey;
 use isx_state::backup::manifest::Manifest;
 
@@ -8,7 +10,11 @@ use super::RestoreArgs;
 use crate::backup::{Point, Repository};
 use crate::environment::Environment;
 use crate::error::CtlError;
-use crate::render::text::now_ms;
+use crate::exit;
+use crate::render::text::{now_ms, span};
+
+/// Even without faults, a cut can end some milliseconds before its time.
+const EARLY_MS_UNREPORTED: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum At {
@@ -25,7 +31,9 @@ pub(crate) fn parse_at(text: &str) -> Result<At, String> {
         // A bare number could be a year or a Unix time.
         (_, Ok(span)) if text.ends_with(char::is_alphabetic) => Ok(At::Ago(millis(span))),
         _ => parse_instant(text).map(At::Time).map_err(|_| {
-            "expected a time with its zone such as 2027-01-03T09:10:00Z, a span ago such as 15m, or `latest`".to_owned()
+            format!(
+                "write a time with its zone, such as 2027-01-03T09:10:00Z, or `latest`; for a span ago, {SPAN_FORM}"
+            )
         }),
     }
 }
@@ -49,7 +57,15 @@ pub(crate) async fn materialize(
     let bar = env.progress(None, "replaying changes: {pos} rounds");
     let manifest = repository.materialize(point, services, || bar.inc(1)).await;
     bar.finish_and_clear();
-    manifest
+    let manifest = manifest?;
+    let early_ms = point.until_ms.map_or(0, |until_ms| until_ms - manifest.cut_ms);
+    if early_ms > EARLY_MS_UNREPORTED {
+        env.say_even_if_quiet(&format!(
+            "warning: the nearest consistent state is {} before that time, and lacks the writes in between",
+            span(early_ms)
+        ));
+    }
+    Ok(manifest)
 }
 
 /// The point that `--at` names. It fails outside the restorable spans.
@@ -65,6 +81,38 @@ pub(crate) async fn point_at(
     }
 }
 
+/// Refuses a backup of another cluster than the `named` one. Without a name, it warns if it had a choice of continuous backups.
+pub(crate) async fn check_cluster(
+    env: &Environment,
+    repository: &Repository,
+    manifest: &Manifest,
+    (named, own): (Option<&str>, &str),
+) -> Result<(), CtlError> {
+    match named {
+        Some(named) if named != manifest.cluster => {
+            let text = format!(
+                "{} has no such backup of cluster {named}; `backup list` names the clusters",
+                repository.name
+            );
+            return Err(CtlError::new(exit::NOT_FOUND, text));
+        }
+        None if manifest.cluster != own => {
+            let mut others = BTreeSet::from_iter(repository.chains().await?.into_iter().map(|chain| chain.cluster));
+            others.retain(|other| *other != manifest.cluster && other != own);
+            if !others.is_empty() {
+                env.say_even_if_quiet(&format!(
+                    "warning: this uses cluster {}, but {} also has a continuous backup of {}; --cluster chooses",
+                    manifest.cluster,
+                    repository.name,
+                    Vec::from_iter(others).join(", ")
+                ));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
 /// For documents. The default is the newest full backup, because the latest second would include the mistake.
 pub(super) async fn for_documents(
     env: &Environment,
@@ -72,6 +120,7 @@ pub(super) async fn for_documents(
     args: &RestoreArgs,
     cluster: &str,
 ) -> Result<Manifest, CtlError> {
+    let cluster = args.cluster.as_deref().unwrap_or(cluster);
     let point = match (args.at, args.backup.as_deref().and_then(Point::parse)) {
         (Some(at), _) => point_at(repository, at, |source| source == cluster).await?,
         (None, Some(point)) => point,
@@ -110,19 +159,22 @@ pub(super) async fn for_cluster(
         .backup
         .as_deref()
         .or(earlier.map(|earlier| earlier.backup.as_str()));
-    let is_other = |source: &str| source != cluster;
+    let is_other = |source: &str| args.cluster.as_ref().map_or(source != cluster, |named| named == source);
     let point = match (id.map(Point::parse), args.at) {
         (Some(Some(point)), _) => point,
         (Some(None), _) => return repository.choose(id, |_| true).await,
         (None, Some(at @ (At::Time(_) | At::Ago(_)))) => point_at(repository, at, is_other).await?,
         (None, None | Some(At::Latest)) => {
             let newest = repository.choose(None, |manifest| is_other(&manifest.cluster)).await?;
-            let latest = repository.find_point(None, |source| source == newest.cluster).await?;
-            let is_later = |(point, time_ms): &(Point, u64)| point.base() == newest.id || *time_ms > newest.cut_ms;
-            match latest.filter(is_later) {
-                Some((point, _)) if repository.manifest(point.base()).await?.cluster == newest.cluster => point,
-                _ => return Ok(newest),
+            let Some((point, time_ms)) = repository.find_point(None, is_other).await? else {
+                return Ok(newest);
+            };
+            let is_preferred =
+                is_other(&repository.manifest(point.base()).await?.cluster) || !is_other(&newest.cluster);
+            if !is_preferred || point.base() != newest.id && time_ms <= newest.cut_ms {
+                return Ok(newest);
             }
+            point
         }
     };
     materialize(env, repository, &point, &[]).await

@@ -14,7 +14,7 @@ use isx_state::backup::{Survey, restore};
 use super::feed::{Feed, POLL_EVERY, look_up};
 use crate::backup::{Link, Origin, Repository, invalid};
 use crate::command::backup::heading;
-use crate::command::restore::exact;
+use crate::command::restore::{exact, source};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -27,6 +27,9 @@ const SEARCH_AFTER: Duration = Duration::from_secs(10);
 pub struct FollowArgs {
     #[command(flatten)]
     origin: Origin,
+    /// Follow this cluster, if the destination has several
+    #[arg(long, value_name = "ID")]
+    cluster: Option<String>,
     /// Exit as soon as the standby has all that the destination has
     #[arg(long)]
     once: bool,
@@ -49,8 +52,15 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         once: args.once,
     };
     let base = match record.filter(|(restore, _)| restore.phase == RestorePhase::Loading) {
+        Some((_, state)) if args.cluster.as_ref().is_some_and(|named| *named != state.cluster) => {
+            let text = format!(
+                "this cluster is already a standby of cluster {}; nothing was changed",
+                state.cluster
+            );
+            return Err(CtlError::new(exit::REFUSED, text));
+        }
         Some(_) => None,
-        None => Some(follower.first_base(&own).await?),
+        None => Some(follower.first_base(&own, args.cluster.as_deref()).await?),
     };
     if env.global.dry_run {
         let document = json!({"schema": "isx.standby.follow/1", "time": null});
@@ -90,7 +100,7 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
 
 impl Follower<'_> {
     /// Chooses the base for a cluster that is no standby yet, and asks for consent.
-    async fn first_base(&self, own: &Survey) -> Result<String, CtlError> {
+    async fn first_base(&self, own: &Survey, named: Option<&str>) -> Result<String, CtlError> {
         let cluster = self.link.client.cluster().to_string();
         let unfinished = own
             .restore
@@ -102,10 +112,15 @@ impl Follower<'_> {
         {
             return Ok(id.to_owned());
         }
-        let Some((point, _)) = self.repository.find_point(None, |source| source != cluster).await? else {
+        let Some((point, _)) = self
+            .repository
+            .find_point(None, |source| named.map_or(source != cluster, |named| named == source))
+            .await?
+        else {
             return Err(self.repository.outside_spans(None).await);
         };
         let base = self.repository.manifest(point.base()).await?;
+        source::check_cluster(self.env, self.repository, &base, (named, &cluster)).await?;
         let refused = |text: &str| CtlError::new(exit::REFUSED, format!("{text}; nothing was changed"));
         if base.cluster == cluster {
             return Err(refused(

@@ -68,8 +68,8 @@ struct Follower<'a> {
     stored: RefCell<Option<(Chain, Frontier)>>,
     /// A journal, and the round that must be settled before one of its bases can be restored.
     base_needs: Cell<Option<(u64, u64)>>,
-    round_error: RefCell<Option<String>>,
-    base_error: RefCell<Option<String>>,
+    round_error: RefCell<Option<CtlError>>,
+    base_error: RefCell<Option<CtlError>>,
 }
 
 /// Whether repeating the request is of no use.
@@ -105,7 +105,7 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         _ = tokio::signal::ctrl_c() => interrupted(),
         _ = terminate.recv() => interrupted(),
     };
-    *follower.round_error.borrow_mut() = failure.as_ref().map(|error| error.message.clone());
+    *follower.round_error.borrow_mut() = failure.clone();
     // If this report is lost, the claim expires.
     _ = timeout(Duration::from_secs(2), follower.report(true)).await;
     link.client.close().await;
@@ -129,31 +129,33 @@ impl Follower<'_> {
 
     /// For `--once`, which does not retry for ever.
     async fn catch_up(&self) -> Result<(), CtlError> {
-        let (began_ms, mut worked) = (now_ms(), Instant::now());
-        // The listed spans end at a whole second.
-        while self.restorable_ms() < Some(began_ms.next_multiple_of(1_000) + 1_000) {
+        let (mut wanted_ms, mut worked) = (None, Instant::now());
+        loop {
+            // The listed spans begin and end at whole seconds.
+            if let Some(time_ms) = self.restorable_ms()
+                && time_ms >= *wanted_ms.get_or_insert(now_ms().next_multiple_of(1_000))
+            {
+                return Ok(());
+            }
             match self.error() {
-                Some(error) if worked.elapsed() > self.link.patience => {
-                    return Err(CtlError::new(exit::UNREACHABLE, error));
-                }
+                Some(error) if worked.elapsed() > self.link.patience => return Err(error),
                 Some(_) => {}
                 None => worked = Instant::now(),
             }
             sleep(POLL_EVERY).await;
         }
-        Ok(())
     }
 
-    fn error(&self) -> Option<String> {
+    fn error(&self) -> Option<CtlError> {
         self.round_error.borrow().clone().or(self.base_error.borrow().clone())
     }
 
     /// Prints the first of a series of failures, and the end of the series.
-    fn note(&self, slot: &RefCell<Option<String>>, what: &str, error: Option<String>) {
+    fn note(&self, slot: &RefCell<Option<CtlError>>, what: &str, error: Option<CtlError>) {
         match (slot.replace(error.clone()), error) {
             (None, Some(error)) => self
                 .env
-                .say_even_if_quiet(&format!("warning: {what} failed, retrying: {error}")),
+                .say_even_if_quiet(&format!("warning: {what} failed, retrying: {}", error.message)),
             (Some(_), None) => self.env.say(&format!("{what} succeeded again")),
             _ => {}
         }
@@ -165,7 +167,7 @@ impl Follower<'_> {
             Ok(value) => Ok(Some(value)),
             Err(error) if is_final(&error) => Err(error.into()),
             Err(error) => {
-                self.note(&self.round_error, "collecting changes", Some(error.text));
+                self.note(&self.round_error, "collecting changes", Some(error.into()));
                 sleep(POLL_EVERY).await;
                 Ok(None)
             }
@@ -295,11 +297,7 @@ impl Follower<'_> {
                 RETRY_BASE_AFTER
             };
             checked = Some((chain.journal, Instant::now() + pause));
-            self.note(
-                &self.base_error,
-                "the full backup",
-                result.err().map(|error| error.message),
-            );
+            self.note(&self.base_error, "the full backup", result.err());
         }
     }
 
@@ -310,10 +308,7 @@ impl Follower<'_> {
         }
         self.link.is_exhausted.set(false);
         let taken = create::take(self.env, self.link, self.repository, self.args.rate).await;
-        let ended = taken
-            .as_ref()
-            .map(|_| exit::OK)
-            .map_err(|error| CtlError::new(error.exit, &error.message));
+        let ended = taken.as_ref().map(|_| exit::OK).map_err(Clone::clone);
         report(self.env, BackupCommand::Create, &self.args.to, &ended).await;
         let (manifest, _) = taken?;
         self.env.say(&format!("took full backup {}", manifest.id));
@@ -334,7 +329,7 @@ impl Follower<'_> {
         let step = FollowStep::Report {
             collector: self.name.to_owned(),
             lag_ms: self.restorable_ms().map(|time_ms| now_ms().saturating_sub(time_ms)),
-            error: self.error().as_deref().map(one_line),
+            error: self.error().map(|error| one_line(&error.message)),
             is_leaving,
         };
         ask_directory(self.link, step).await.map(drop)
