@@ -3,7 +3,7 @@
 
     ISX_BIN=target/release benches/growth.py [CASE...]
 
-The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes and costly.
+The cases are deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly and follow.
 Each starts its own clusters. With ISX_OLD_BIN set to the programs of another build, the case builds compares the two.
 """
 
@@ -314,8 +314,34 @@ def drop() -> None:
         print(f"state file two minutes after a drop: {after >> 11} of {before >> 11} MiB, {after / before:.1%}")
 
 
+@contextlib.contextmanager
+def collecting(cluster: Cluster) -> Iterator[None]:
+    destination = f"{cluster.home}/backups"
+    cluster.run(f"backup follow --to {destination} --once")
+    command = [str(cluster.isxctl), "backup", "follow", "-q", "--to", destination]
+    with subprocess.Popen(command, env={"HOME": str(cluster.home)}, stdout=subprocess.DEVNULL) as collector:
+        try:
+            cluster.settle()
+            yield
+        finally:
+            collector.terminate()
+    if collector.returncode:
+        sys.exit("the collector has failed")
+
+
+def follow() -> None:
+    with running() as plain, running() as followed, collecting(followed):
+        rounds = [[cluster.per_request("put", rounds=1) for cluster in (plain, followed)] for _ in range(5)]
+        base, other = map(statistics.median, zip(*rounds, strict=True))
+        report("put with a collector, against none", base, other)
+    with running(shards=1_500) as cluster:
+        base = cluster.idle(20)
+        with collecting(cluster):
+            report("an idle second of 3,000 shards with a collector, against none", base, cluster.idle(20))
+
+
 if __name__ == "__main__":
-    functions = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly)
+    functions = (deleted, requests, shards, watchers, index, nodes, drop, mesh, shardmap, lanes, costly, follow)
     cases = {case.__name__: case for case in functions}
     if "ISX_OLD_BIN" in os.environ:
         cases["builds"] = builds

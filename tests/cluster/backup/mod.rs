@@ -1,5 +1,6 @@
 //! Backups, restores and recovery with real processes. The larger runs are in `sweep::backup`.
 pub mod bank;
+mod continuous;
 mod damage;
 mod documents;
 mod findings;

@@ -19,3 +19,14 @@ delete_all() {
     isxctl campaign export -q --timeout 60s | cut -d, -f1 | sed 's/$/,"op":"delete","service":"campaign"}/' > deletes.jsonl
     isxctl batch -f deletes.jsonl -q --timeout 60s > /dev/null
 }
+# `follow ARGUMENTS...` starts a collector, and waits until it has a cut. Its id is in collector.pid.
+follow() {
+    : > collector.log
+    isxctl backup follow "$@" >> collector.log 2>&1 &
+    echo $! > collector.pid
+    await 'grep -q "^following" collector.log || { kill -0 $(cat collector.pid) || { cat collector.log >&2; exit 1; }; false; }'
+}
+# `stop NAME [SIGNAL]` ends the process in NAME.pid. A zombie counts as ended.
+stop() { local pid; pid=$(cat "$1.pid"); kill "-${2:-TERM}" "$pid"; wait "$pid" 2> /dev/null || true; await "! grep -qs '^State:.[^Z]' /proc/$pid/status"; }
+# Prints the next whole second, once it has passed.
+next_second() { local next=$(($(date +%s) + 1)); await '(($(date +%s%3N) > next * 1000 + 50))'; date -u -d "@$next" +%FT%TZ; }

@@ -70,4 +70,11 @@ event_restore_of_documents() {
     isxctl restore run --from backups --only-missing --yes
 }
 event_full_restore() { isxctl backup create --to backups; isxctl dev down; new_cluster b 3; isxctl restore run --from backups --yes; }
+event_restore_to_a_second() {
+    isxctl backup follow --to backups --once; isxctl dev down; new_cluster b 3; isxctl restore run --from backups --at latest --yes
+}
+event_promotion() {
+    isxctl backup follow --to backups --once; isxctl dev down; new_cluster b 3
+    isxctl standby follow --from backups --once --yes; isxctl standby promote --from backups --yes
+}
 event_recovery() { isxctl dev down; new_cluster b 3; isxctl recover run dev/a/n{1,2,3}/isxd.toml --to backups --yes; }

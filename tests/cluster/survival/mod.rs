@@ -7,7 +7,7 @@ use isx::protocol::key::RowKind;
 use crate::support::{Release, Sandbox, Wait};
 
 /// Each group has a cluster of its own, and runs its events in turn.
-const GROUPS: [&[&str]; 9] = [
+const GROUPS: [&[&str]; 11] = [
     &[
         "split",
         "merge",
@@ -26,6 +26,8 @@ const GROUPS: [&[&str]; 9] = [
     &["full_restore"],
     &["recovery"],
     &["upgrade"],
+    &["restore_to_a_second"],
+    &["promotion"],
 ];
 /// The entity of each state that can block an event.
 const BLOCKERS: [(&str, &str); 3] = [
@@ -134,7 +136,14 @@ fn release_blockers(home: &Sandbox, event: &str, column: &BTreeMap<String, Strin
 fn check(group: usize, founder: Option<Release>) {
     let (home, table, events) = (Sandbox::empty(), table(), GROUPS[group]);
     let nodes = if events.contains(&"move") { 4 } else { 3 };
-    let create = script(&format!("new_cluster a {nodes}; settle; create_states"));
+    // With a base from before the states, they all come from the journals.
+    let is_followed = events.contains(&"restore_to_a_second") || events.contains(&"promotion");
+    let base = if is_followed {
+        "isxctl backup follow --to backups --once"
+    } else {
+        ":"
+    };
+    let create = script(&format!("new_cluster a {nodes}; settle; {base}; create_states"));
     home.sh(r#"cp "$REPO"/tests/cluster/survival/*.toml ."#);
     match founder {
         None => home.sh(&create),
@@ -184,6 +193,8 @@ mod sweep {
         a_restore_of_documents: 5,
         a_full_restore: 6,
         a_recovery: 7,
+        a_restore_to_a_second: 9,
+        a_promotion: 10,
     }
 }
 

@@ -1,4 +1,5 @@
 //! `cargo xtask sweep backup`.
+mod continuous;
 mod kills;
 
 use crate::backup::{bank, on, recover};

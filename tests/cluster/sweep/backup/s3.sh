@@ -29,6 +29,21 @@ new_cluster new 1
 isxctl restore run --yes --from "${there[@]}"
 [ "$(contents)" = "$expected" ]
 
+# A continuous backup, and a standby of it.
+follow --to "${there[@]}"
+fill 60; expected=$(contents); time=$(next_second)
+isxctl campaign put later --data {}
+stop collector KILL
+isxctl backup follow --to "${there[@]}" --once
+latest=$(contents)
+new_cluster earlier 1
+isxctl restore run --yes --from "${there[@]}" --at "$time"
+[ "$(contents)" = "$expected" ]
+new_cluster standby 1
+isxctl standby follow --yes --once --from "${there[@]}"
+isxctl standby promote --yes --from "${there[@]}"
+[ "$(contents)" = "$latest" ]
+
 fails 3 'no backups' isxctl backup list --from s3://backups/team
 AWS_SECRET_ACCESS_KEY=wrong fails 6 'cannot read' isxctl backup list --from "${there[@]}"
 kill -9 $server

@@ -1,0 +1,236 @@
+//! Continuous backup and standbys under load, and their errors.
+use std::collections::BTreeMap;
+
+use isx::protocol::units::{instant_text, parse_instant};
+
+use crate::backup::bank::{self, Load, TOTAL, Transfer};
+use crate::backup::{json, on};
+use crate::support::Sandbox;
+
+/// A restore may end this long before its time.
+const TOLERANCE_MS: u64 = 5_000;
+
+/// Returns the transfers in a restored bank, each of which must have left one account and reached another.
+fn exact_books(home: &Sandbox, cluster: &str) -> BTreeMap<u64, [u32; 2]> {
+    let (total, transfers) = bank::books(home, cluster);
+    let wrong = transfers.iter().find(|(_, times)| **times != [1, 1]);
+    assert_eq!((total, wrong), (TOTAL, None));
+    transfers
+}
+
+fn first_missing_ms(acknowledged: &[Transfer], restored: &BTreeMap<u64, [u32; 2]>) -> u64 {
+    let missing = acknowledged
+        .iter()
+        .filter(|transfer| !restored.contains_key(&transfer.id));
+    missing
+        .map(|transfer| transfer.acknowledged_ms)
+        .min()
+        .unwrap_or(u64::MAX)
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_bank_under_faults_is_restored_exactly_to_20_random_seconds() {
+    let home = &Sandbox::empty();
+    bank::open(home, 4);
+    let start = r#"
+        isxctl dev time n4 --ahead 1h
+        await 'finding CLOCK'
+        follow --to b"#;
+    on(home, "a", start);
+    let trouble = r#"
+        shard=$(isxctl shard list -o name --service account | tail -1)
+        isxctl shard split $shard --at a-5$round --yes --timeout 60s
+        holders=$(isxctl shard list -o plain --columns replicas --filter SHARD=$shard | grep -oE 'n[0-9]')
+        isxctl shard move $shard --from ${holders:0:2} --to $(printf 'n%d\n' 1 2 3 4 | grep -v "$holders") --yes --timeout 60s
+        stop collector KILL
+        await 'victim=$(isxctl shard list --service account -o plain --columns LEADER | grep -m1 "n[123]" || echo n1)'
+        isxctl dev kill $victim; isxctl dev start $victim || [ $? = 7 ]
+        follow --to b
+        await '! finding "NODE_DOWN|SHARD_(NO_|UNDER_|BEHIND)"'"#;
+    let mut load = Load::start(home);
+    for round in 0..6 {
+        load.after(200);
+        on(home, "a", &format!("round={round}{trouble}"));
+    }
+    load.stop();
+    on(
+        home,
+        "a",
+        "stop collector; isxctl backup follow --to b --once; isxctl dev down",
+    );
+    let listed = json(home, "a", "backup list --from b");
+    // A node with a wrong clock that has heard no collector can leave a gap, but the journal must have continued.
+    on(home, "a", "[ $(ls b/rounds | wc -l) = 1 ]");
+    let second = |time: &serde_json::Value| parse_instant(time.as_str().unwrap()).unwrap() / 1_000;
+    let spans = listed["restorable"].as_array().unwrap().iter();
+    let seconds = Vec::from_iter(spans.flat_map(|span| second(&span["from"])..=second(&span["to"])));
+    let (mut rng, acknowledged, mut counts) = (fastrand::Rng::with_seed(1), load.after(0), BTreeMap::new());
+    for run in 0..20 {
+        let (name, time_ms) = (format!("r{run}"), rng.choice(&seconds).unwrap() * 1_000);
+        let time = instant_text(time_ms);
+        on(
+            home,
+            &name,
+            &format!("new_cluster {name} 1; isxctl restore run --from b --at {time} --yes"),
+        );
+        let restored = exact_books(home, &name);
+        assert!(
+            first_missing_ms(&acknowledged, &restored) >= time_ms - TOLERANCE_MS,
+            "{time}"
+        );
+        counts.insert(time_ms, restored.len());
+        on(home, &name, "isxctl dev down");
+    }
+    println!("{} transfers in {listed}; by time: {counts:?}", acknowledged.len());
+    assert!(counts.values().is_sorted() && counts.values().min() < counts.values().max());
+}
+
+/// The bank `a` under load, and its standby `s`, which follows a new service and a split of its own.
+fn bank_with_standby(home: &Sandbox) -> Load {
+    bank::open(home, 3);
+    let load = Load::start(home);
+    let script = r#"
+        follow --to b
+        new_cluster s 3
+        isxctl standby follow --from b --yes &> standby.log &
+        echo $! > standby.pid
+        await 'grep -q ^following standby.log'
+        fails 5 'no standby' env ISX_CONFIG=a.toml isxctl standby promote --from b --yes
+        isxctl shard split "$(isxctl shard list -o name --service account | tail -1)" --at a-50 --yes --timeout 60s
+        use a
+        isxctl service create late --schema - <<< $'service = "late"\nfields.n = { type = "integer", index = true }'
+        await 'isxctl entity late put old --data {}'
+        isxctl service drop late --with-data --confirm late --timeout 60s
+        isxctl service create late --key-order hashed --presplit 2 --schema - <<< $'service = "late"\nfields.n = { type = "integer", default = 7 }'
+        await 'isxctl entity late put new --data {} && isxctl entity late get new | grep -w 7'
+        isxctl user create reader --role viewer
+        use s
+        await 'isxctl user list -o name | grep -x reader'
+        finding 'RESTORE|STANDBY|BACKUP' && exit 1
+        says 'standby .* behind' isxctl status"#;
+    on(home, "a", script);
+    load.after(200);
+    load
+}
+
+const CHECK_PROMOTED: &str = r#"
+    await 'grep -q "taken over" standby.log'
+    [ "$(isxctl entity late list -o name)" = new ]
+    isxctl entity late put next --data {}; isxctl entity late get next | grep -w 7
+    says 'already promoted' isxctl standby promote --from b --yes
+    fails 5 'promoted|not empty' isxctl standby follow --from b --yes"#;
+
+#[test]
+#[ignore = "sweep"]
+fn a_standby_takes_over_from_a_cluster_that_is_killed_under_load() {
+    let home = &Sandbox::empty();
+    let mut load = bank_with_standby(home);
+    let kill = "kill -KILL $(cut -d' ' -f1 dev/a/n?/pid); date +%s%3N; stop collector KILL";
+    let killed_ms: u64 = on(home, "a", kill).trim().parse().unwrap();
+    on(
+        home,
+        "s",
+        &format!("isxctl standby promote --from b --yes{CHECK_PROMOTED}"),
+    );
+    load.stop();
+    let lost_ms = killed_ms.saturating_sub(first_missing_ms(&load.after(0), &exact_books(home, "s")));
+    println!("the writes of the last {lost_ms} ms are lost");
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_planned_promotion_loses_nothing() {
+    let home = &Sandbox::empty();
+    let mut load = bank_with_standby(home);
+    let script = r#"
+        sed 's/^\[contexts\.dev/[contexts.old/' a.toml | sed -n '/^\[contexts\.old/,$p' >> s.toml
+        fails 5 'is not cluster' isxctl standby promote --from b --planned dev --yes
+        isxctl standby promote --from b --planned old --yes
+        stop collector"#;
+    on(home, "s", &format!("{script}{CHECK_PROMOTED}"));
+    load.stop();
+    assert_eq!(first_missing_ms(&load.after(0), &exact_books(home, "s")), u64::MAX);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn damage_and_mistakes_get_clear_errors() {
+    let script = r#"
+        new_cluster a 1
+        put() { isxctl campaign put c-1 --data "{\"n\":$1}"; }
+        restored() { isxctl restore run --from "$1" --at "$2" --service campaign --as copy --yes >&2; isxctl entity copy get c-1 -o json | grep '"n"' | tr -cd 0-9; }
+        isxctl backup create --to b
+        fails 3 'no continuous backup' isxctl restore plan --from b --at 1m --service campaign
+        follow --to b
+        put 1; first=$(next_second)
+        fails 4 'another collector' isxctl backup follow --to other; [ ! -e other ]
+        # The journals cover the time without a collector.
+        stop collector KILL
+        put 2; second=$(next_second); put 3
+        isxctl backup follow --to b --once
+        [ "$(restored b $first)$(restored b $second)$(restored b latest)" = 123 ]
+        fails 3 'can restore these times' isxctl restore plan --from b --at 1h --service campaign
+        fails 3 'can restore these times' isxctl restore plan --from b --at 2999-01-01T00:00:00Z --service campaign
+
+        for damage in 'rm $round' 'printf x | dd of=$round bs=1 seek=20 conv=notrunc status=none' 'cp $(ls c/rounds/*/*/* | head -1) $round'; do
+            rm -rf c; cp -r b c; round=$(ls c/rounds/*/*/* | tail -2 | head -1); eval "$damage"
+            fails 17 "$round is (missing|altered)" isxctl backup verify --from c
+            fails 17 "$round is (missing|altered)" isxctl restore run --from c --at latest --service campaign --yes
+            [ "$(restored c $first)" = 1 ]
+        done
+        rm $round; fails 10 'ends a restorable span' isxctl backup list --from c
+
+        # A destination that has lost trimmed rounds is not continued.
+        cp -r b old; follow --to b
+        for n in $(seq 100); do put 4; done; next_second > /dev/null
+        stop collector; isxctl backup follow --to b --once
+        says 'lacks rounds' isxctl backup follow --to old --once
+        says '^gap ' isxctl backup list --from old
+        [ "$(restored old $first)$(restored old latest)" = 14 ]
+        says 'deleted +[0-9]+ rounds' isxctl backup prune --from old --keep 1 --yes
+        [ "$(restored old latest)" = 4 ]
+        fails 3 'cannot restore' isxctl restore plan --from old --at $first --service campaign
+
+        # A later collector cannot tell when the service was created.
+        before=$(next_second); isxctl service create unseen --replicas 1; isxctl backup follow --to old --once
+        isxctl restore plan --from old --at $before --service unseen && exit 1
+
+        # Each file that it writes is too large.
+        ( trap '' XFSZ; ulimit -f 0; fails 16 'cannot write' isxctl backup follow --to old --once )
+        put 5; isxctl backup follow --to old --once
+        [ "$(restored old latest)" = 5 ]; [ $(ls old/rounds | wc -l) -le 2 ]
+
+        follow --to old
+        says 'follow .* behind' isxctl status
+        isxctl backup unfollow --yes
+        await 'grep -q "turned off" collector.log'
+        await '! isxctl status | grep "^follow"'
+
+        # The latest second wins over the newest base.
+        new_cluster other 1; isxctl backup follow --to b --once
+        other=$(isxctl backup list --from b -o plain --columns CLUSTER | tail -1)
+        use a; isxctl backup follow --to b --once
+        new_cluster new 1
+        says 'also has a continuous backup' isxctl restore plan --from b
+        says 'content +0 entities' isxctl restore plan --from b --cluster $other
+        fails 3 'no such backup' isxctl restore plan --from b --cluster nowhere"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_dead_collector_fills_no_disk_and_stops_no_write() {
+    let script = r#"
+        mkdir -p dev; mount -t tmpfs -o size=800M tmpfs dev; trap 'umount -l dev' EXIT
+        new_cluster a 1
+        isxctl backup follow --to b --once
+        # That is less than the limit of one shard, and more than this disk allows.
+        printf '{"text":"%s"}' "$(head -c 750000 /dev/urandom | base64 -w0)" > large.json
+        for n in $(seq 200); do isxctl campaign put c-1 -f large.json -q --timeout 60s > /dev/null; done
+        isxctl backup follow --to b &> collector.log & echo $! > collector.pid
+        await 'grep -qE "has a gap|^following" collector.log'; stop collector
+        grep 'stopped recording' collector.log
+        isxctl dev down"#;
+    on(&Sandbox::empty(), "a", script);
+}
