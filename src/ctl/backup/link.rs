@@ -47,6 +47,9 @@ impl Link {
                 Ok(response) => return Ok(response),
                 Err(ClientError::Refused(error)) => return Err(error),
                 Err(error @ ClientError::Encode(_)) => return Err(WireError::new(Code::TooLarge, error.to_string())),
+                Err(error @ ClientError::NoDryRun(_)) => {
+                    return Err(WireError::new(Code::BadRequest, error.to_string()));
+                }
                 Err(ClientError::Undecided { last, .. } | ClientError::TimedOut { last, .. }) => last,
                 Err(other) => other.to_string(),
             };

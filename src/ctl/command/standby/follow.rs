@@ -66,6 +66,8 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         let document = json!({"schema": "isx.standby.follow/1", "time": null});
         return env.print_either(&document, "this cluster can follow as a standby\n");
     }
+    // A standby that continues has had its consent.
+    env.agreed();
     env.changes_here();
     let mut terminate =
         signal(SignalKind::terminate()).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))?;

@@ -50,6 +50,8 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
         take_last_cut(env, args, &link, (&restore, &state)).await?;
     }
     if !was_done && !env.global.dry_run {
+        // A promotion that continues has had its consent.
+        env.agreed();
         env.changes_here();
         let opened = patiently(&link, async || standby::open(&link, restore.number).await).await;
         opened.map_err(|error| {
@@ -161,17 +163,17 @@ async fn take_last_cut(
 }
 
 async fn check_destination(repository: &Repository, chain: &Chain) -> Result<(), CtlError> {
+    if repository.newer_chain(chain).await?.is_some() {
+        let text =
+            "the destination has newer data after a gap; `standby follow --once` loads it, and --as-is gives it up";
+        return Err(CtlError::new(exit::REFUSED, text));
+    }
     if repository.last_round(chain).await?.is_none() {
         let text = format!(
             "{} does not have the continuous backup that this standby follows",
             repository.name
         );
         return Err(CtlError::new(exit::NOT_FOUND, text));
-    }
-    if repository.newer_chain(chain).await?.is_some() {
-        let text =
-            "the destination has newer data after a gap; `standby follow --once` loads it, and --as-is gives it up";
-        return Err(CtlError::new(exit::REFUSED, text));
     }
     Ok(())
 }

@@ -234,3 +234,25 @@ fn a_dead_collector_fills_no_disk_and_stops_no_write() {
         isxctl dev down"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn a_stopped_standby_gets_past_a_gap_and_a_prune() {
+    let script = r#"
+        new_cluster s 1; new_cluster a 1
+        on_standby() { (use s; "$@"); }
+        isxctl campaign put deleted --data {}; isxctl backup follow --to b --once
+        on_standby isxctl standby follow --from b --once --yes
+        on_standby fails 5 'is a standby' isxctl backup follow --to other --once
+        isxctl backup unfollow --yes; says 'is not on' isxctl backup unfollow
+        isxctl campaign delete deleted --yes; isxctl backup follow --to b --once
+        on_standby fails 5 'newer data' isxctl standby promote --from b --yes
+        on_standby says 'has a gap' isxctl standby follow --from b --once
+        isxctl campaign put kept --data {}; isxctl backup follow --to b --once
+        isxctl backup create --to b; isxctl backup follow --to b --once; isxctl backup prune --from b --keep 1 --yes
+        use s
+        says 'is missing; loading backup' isxctl standby follow --from b --once
+        isxctl standby promote --as-is --yes
+        [ "$(isxctl campaign list -o name)" = kept ]"#;
+    on(&Sandbox::empty(), "a", script);
+}

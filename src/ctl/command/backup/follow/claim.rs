@@ -58,6 +58,8 @@ pub(crate) async fn unfollow(env: &Environment) -> Ended {
         env.consent("turn continuous backup off, and discard the changes that no collector has stored")?;
     }
     if follower.journal > 0 && !env.global.dry_run {
+        // If it is off already, this only finishes an interrupted run.
+        env.agreed();
         env.changes_here();
         let journal = ask_directory(&link, FollowStep::Stop).await?.0.journal;
         let mut deadline = Instant::now() + link.patience;

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use isx_protocol::backup::BackupCommand;
+use isx_protocol::backup::{BackupCommand, RestorePhase};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::journal::{FollowStep, JournalStep};
 use isx_protocol::units::{SpanRange, millis};
@@ -78,7 +78,11 @@ fn is_final(error: &WireError) -> bool {
 }
 
 pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
-    let (link, _) = Link::connect(env).await?;
+    let (link, own) = Link::connect(env).await?;
+    if own.restore.is_some_and(|restore| restore.phase != RestorePhase::Done) {
+        let text = "this cluster is a standby, or has an unfinished restore; nothing was changed";
+        return Err(CtlError::new(exit::REFUSED, text).next("isxctl status"));
+    }
     let unclaimed = claim::wait_for_turn(env, &link).await?;
     let repository = Repository::open(&args.to, &args.access, true, env.notifier()).await?;
     env.changes_here();
@@ -178,15 +182,13 @@ impl Follower<'_> {
         let mut resumed = self.resume().await?;
         loop {
             let collector = match resumed.take() {
-                Some(collector) => Some(collector),
-                None => self.tolerate(self.begin().await).await?,
+                Some(collector) => collector,
+                None => self.begin().await?,
             };
-            if let Some(collector) = collector {
-                let gap = self.store_rounds(collector).await?;
-                // This fails if an operator or another collector has ended the journal.
-                self.tolerate(self.report(false).await).await?;
-                self.warn_of_gap(&gap);
-            }
+            let gap = self.store_rounds(collector).await?;
+            // This fails if an operator or another collector has ended the journal.
+            self.tolerate(self.report(false).await).await?;
+            self.warn_of_gap(&gap);
         }
     }
 
@@ -226,15 +228,20 @@ impl Follower<'_> {
         }
     }
 
-    async fn begin(&self) -> Result<Collector, WireError> {
+    async fn begin(&self) -> Result<Collector, CtlError> {
         self.stored.take();
-        let previous = ask_directory(self.link, FollowStep::Show).await?.0.journal;
-        let collector = self.name.to_owned();
-        let journal = ask_directory(self.link, FollowStep::Begin { collector, previous })
-            .await?
-            .0
-            .journal;
-        at_every_shard(self.link, JournalStep::Start { journal }).await?;
+        let issue = async || {
+            let previous = ask_directory(self.link, FollowStep::Show).await?.0.journal;
+            let collector = self.name.to_owned();
+            ask_directory(self.link, FollowStep::Begin { collector, previous }).await
+        };
+        let journal = loop {
+            if let Some((follower, _)) = self.tolerate(issue().await).await? {
+                break follower.journal;
+            }
+        };
+        let start = async || at_every_shard(self.link, JournalStep::Start { journal }).await;
+        while self.tolerate(start().await).await?.is_none() {}
         Ok(Collector::new(journal))
     }
 
