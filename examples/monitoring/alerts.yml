@@ -122,6 +122,20 @@ groups:
         annotations:
           summary: "the last backup is {{ $value | humanizeDuration }} old"
           description: "Look at: isxctl health BACKUP_OVERDUE"
+      - alert: IsxBackupBehind
+        expr: min(isx_backup_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the continuous backup is {{ $value | humanizeDuration }} behind"
+          description: "Look at: isxctl health BACKUP_BEHIND"
+      - alert: IsxStandbyBehind
+        expr: min(isx_standby_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "the standby is {{ $value | humanizeDuration }} behind"
+          description: "Look at: isxctl health STANDBY_BEHIND"
       - alert: IsxFindings
         expr: isx_findings > 0
         for: 15m
