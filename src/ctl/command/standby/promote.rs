@@ -41,13 +41,17 @@ fn chain_of(state: &StandbyState) -> Chain {
 
 pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     let (link, _) = Link::connect(env).await?;
+    let repository = match &args.from {
+        Some(from) => Some(Repository::open(from, &args.access, false, env.notifier()).await?),
+        None => None,
+    };
     let Some((restore, state)) = look_up(&link).await?.1 else {
         let text = "this cluster is no standby, or is still loading its base; nothing was changed";
         return Err(CtlError::new(exit::REFUSED, text).next("isxctl status"));
     };
     let was_done = restore.phase == RestorePhase::Done;
     if restore.phase == RestorePhase::Loading {
-        take_last_cut(env, args, &link, (&restore, &state)).await?;
+        take_last_cut(env, args, &link, repository.as_ref(), (&restore, &state)).await?;
     }
     if !was_done && !env.global.dry_run {
         // A promotion that continues has had its consent.
@@ -100,14 +104,11 @@ async fn take_last_cut(
     env: &Environment,
     args: &PromoteArgs,
     link: &Link,
+    repository: Option<&Repository>,
     (restore, state): (&RestoreState, &StandbyState),
 ) -> Result<(), CtlError> {
     let (chain, refused) = (chain_of(state), |text: String| CtlError::new(exit::REFUSED, text));
-    let repository = match &args.from {
-        Some(from) => Some(Repository::open(from, &args.access, false, env.notifier()).await?),
-        None => None,
-    };
-    if let Some(repository) = &repository {
+    if let Some(repository) = repository {
         check_destination(repository, &chain).await?;
     } else if state.reached == 0 {
         return Err(refused("the standby has no cut yet; pass --from DEST".to_owned()));
@@ -128,12 +129,12 @@ async fn take_last_cut(
         return Ok(());
     }
     env.changes_here();
-    if let Some((source, repository)) = source.as_ref().zip(repository.as_ref()) {
+    if let Some((source, repository)) = source.as_ref().zip(repository) {
         freeze_and_wait(source, repository, &chain).await?;
     }
     standby::ask(link, restore.number, StandbyStep::Promote).await?;
     let (own, record) = look_up(link).await?;
-    if let Some((repository, record)) = repository.as_ref().zip(record) {
+    if let Some((repository, record)) = repository.zip(record) {
         let caught_up = async {
             let last = repository.last_round(&chain).await?.unwrap_or(0);
             Feed::resume(env, (link, own), repository, record)
