@@ -86,7 +86,7 @@ impl Replay {
         let entries: Vec<_> = stamped
             .collect::<Option<_>>()
             .ok_or_else(|| format!("round {number} has an entry without a stamp"))?;
-        if self.is_current() {
+        if self.is_current() && !self.is_stopped {
             self.frontier.time_ms = self.frontier.time_ms.max(header.since_ms);
         }
 
