@@ -7,8 +7,11 @@ use isx_core::state::State;
 use isx_protocol::shard_map::ShardDescriptor;
 
 /// The first error in reading all rows of a shard.
-pub(crate) fn scan_error(store: &impl State, shard: &ShardDescriptor) -> Option<String> {
-    isx_protocol::journal::row_ranges(&shard.range, true)
+///
+/// A damaged last block makes all later keys unreadable, including the place of a journal. A shard without a journal has no rows
+/// there and never reads them, so that is no damage of its replica.
+pub(crate) fn scan_error(store: &impl State, shard: &ShardDescriptor, has_journal: bool) -> Option<String> {
+    isx_protocol::journal::row_ranges(&shard.range, has_journal)
         .iter()
         .find_map(|(start, end)| {
             let scanned = store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));
@@ -24,7 +27,8 @@ pub(crate) fn ailing<'a>(living: impl Iterator<Item = &'a Machine>) -> Option<St
         };
         for replica in process.node.replicas() {
             let (shard, id) = (&replica.shard, replica.id);
-            if let Some(error) = scan_error(&process.store, shard).filter(|_| !replica.is_installing()) {
+            let error = scan_error(&process.store, shard, replica.journal().is_some());
+            if let Some(error) = error.filter(|_| !replica.is_installing()) {
                 return Some(format!("{} {id} on {}: {error}", shard.id, machine.id));
             }
             if let Some(why) = replica.damage() {

@@ -77,7 +77,9 @@ impl World {
         let mut copies = Vec::new();
         let holders = self.living().filter(|machine| shard.replica_on(machine.id).is_some());
         for process in holders.flat_map(|machine| &machine.process) {
-            let is_damaged = scan_error(&process.store, shard).is_some();
+            let mut own = process.node.replicas().filter(|replica| replica.shard.id == shard.id);
+            let has_journal = own.any(|replica| replica.journal().is_some());
+            let is_damaged = scan_error(&process.store, shard, has_journal).is_some();
             replicas(&process.node, |replica| {
                 if replica.shard.id == shard.id {
                     copies.push((is_damaged, replica.first_index, replica.last_index));
