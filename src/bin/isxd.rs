@@ -18,6 +18,7 @@ use isx::protocol::member::check_listen;
 use isx::protocol::operator::SkippedEntry;
 use isx::protocol::settings::misspelt;
 use isx::security::files::Draft;
+use isx::security::sealed::{self, Secret};
 
 /// See Cargo.toml for why.
 #[global_allocator]
@@ -180,6 +181,10 @@ struct Inspect {
     /// Print all replicas for `isxctl recover`; implies --assume-committed
     #[arg(long, group = "output", conflicts_with = "json")]
     salvage: bool,
+    /// Encrypt the salvage with the key in this file: 64 hex digits, as from `openssl rand -hex 32`
+    #[arg(long, value_name = "FILE", requires = "salvage", conflicts_with = "export")]
+    #[arg(value_parser = PathBufValueParser::new().try_map(|path| read_secret(&path)))]
+    key_file: Option<Secret>,
     /// Write the export or the salvage to a new file
     #[arg(long, value_name = "FILE", requires = "output")]
     out: Option<PathBuf>,
@@ -456,7 +461,14 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
         tell!("warning: {warning}");
     }
     if wanted.salvage {
-        return write_to(wanted.out.as_deref(), |out| inspection.salvage(out));
+        return write_to(wanted.out.as_deref(), |out| {
+            let Some(secret) = &wanted.key_file else {
+                return inspection.salvage(out);
+            };
+            let mut out = sealed::Writer::new(secret, out)?;
+            inspection.salvage(&mut out)?;
+            Ok(out.finish().map(drop)?)
+        });
     }
     let Some(service) = &wanted.export else {
         let found = inspection.found()?;
@@ -477,6 +489,11 @@ fn inspect(wanted: &Inspect) -> Result<(), RunError> {
         tell!("not exported: {left}");
     }
     Ok(())
+}
+
+fn read_secret(path: &Path) -> Result<Secret, String> {
+    let text = isx::security::files::read_credentials(path).map_err(|error| error.to_string())?;
+    Secret::parse(&text).ok_or_else(|| Secret::FORM.to_owned())
 }
 
 /// Writes to a new file, or without a path to standard output.

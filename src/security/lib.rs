@@ -18,6 +18,8 @@ pub mod gateway;
 pub mod joining;
 pub mod lives;
 pub mod overlay;
+#[doc(hidden)]
+pub mod sealed;
 pub mod tls;
 pub mod token;
 
