@@ -96,6 +96,8 @@ kinds! {
     OtherBackups: 4, 8;
     /// A collector follows the bank or another load under wrong clocks, and is killed. A random time is restored.
     Continuous: 4, 8;
+    /// Two of five nodes are lost under the bank or another load, and the shards without a majority are recovered in place.
+    InPlace: 4, 4;
     /// Deleted entities are reclaimed while months pass, and old messages and writes arrive.
     Reclaiming: 12, 12;
     /// Families whose actions and cascades go to one child at a time.
@@ -326,6 +328,7 @@ impl Kind {
                 ..[Kind::Parking, Kind::Indexes, Kind::Faults, Kind::Visits][seed as usize % 4].run(usual)
             },
             Kind::Continuous => continuous(usual),
+            Kind::InPlace => in_place(usual),
             Kind::Upgrade => upgrading(usual),
             Kind::Hashed => Options {
                 hashed: true,
@@ -559,6 +562,25 @@ fn add_loss(plan: &mut Plan) {
     let more = plan.kinds.len() / 3 + 1;
     plan.kinds.extend(std::iter::repeat_n(Fault::Wipe, more));
     plan.conducts = true;
+}
+
+fn in_place(usual: Options) -> Options {
+    use Kind::*;
+    let kinds = [Bank, Bank, Bank, Bank, Parking, Indexes, Paging, Faults];
+    let run = kinds[fastrand::Rng::with_seed(usual.seed).usize(..kinds.len())].run(usual);
+    let mut plan = Plan {
+        conducts: true,
+        ..run.faults()
+    };
+    // The plan dates a loss by the leaders' clocks.
+    plan.kinds.retain(|&fault| fault != Fault::WallClock);
+    Options {
+        recovers: true,
+        nodes: 5,
+        shards: 3,
+        plan: Some(plan),
+        ..run
+    }
 }
 
 fn continuous(usual: Options) -> Options {

@@ -99,7 +99,18 @@ pub enum Effect {
         /// Its range.
         range: KeyRange,
     },
+    /// The same as `KeepView`, with changes that the rows do not have.
+    #[doc(hidden)]
+    KeepChangedView {
+        cut: u64,
+        shard: ShardId,
+        range: KeyRange,
+        changes: RowChanges,
+    },
 }
+
+#[doc(hidden)]
+pub use isx_state::sketch::RowChanges;
 
 /// Effects of a step, in order.
 pub type Effects = Vec<Effect>;

@@ -23,6 +23,42 @@ impl<'a> Sketch<'a> {
             undo: Undo::default(),
         }
     }
+
+    /// The changes within these ranges of rows.
+    pub fn into_changes(mut self, ranges: &[(Bytes, Bytes)]) -> RowChanges {
+        self.put
+            .retain(|row, _| ranges.iter().any(|(start, end)| start <= row && row < end));
+        RowChanges(self.put)
+    }
+}
+
+/// The new value of each changed row, or `None` if it was removed.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RowChanges(pub BTreeMap<Bytes, Option<Bytes>>);
+
+impl RowChanges {
+    /// Merges the changes into rows that come in key order.
+    pub fn over<I>(self, rows: I) -> impl Iterator<Item = I::Item>
+    where
+        I: Iterator<Item = Result<(Bytes, Bytes), StateError>>,
+    {
+        let (mut changes, mut rows) = (self.0.into_iter().peekable(), rows.peekable());
+        std::iter::from_fn(move || {
+            loop {
+                let is_due = |(changed, _): &(Bytes, _)| match rows.peek() {
+                    Some(row) => row.as_ref().is_ok_and(|(key, _)| changed <= key),
+                    None => true,
+                };
+                let Some((changed, value)) = changes.next_if(is_due) else {
+                    return rows.next();
+                };
+                rows.next_if(|row| row.as_ref().is_ok_and(|(key, _)| *key == changed));
+                if let Some(value) = value {
+                    return Some(Ok((changed, value)));
+                }
+            }
+        })
+    }
 }
 
 impl State for Sketch<'_> {
@@ -139,6 +175,12 @@ mod tests {
                     assert_eq!(rows(&sketch, most), rows(&really, most), "{changed}, without {also}");
                 }
                 assert_eq!(sketch.get(b"d"), really.get(b"d"));
+                let old = untouched
+                    .iter()
+                    .map(|(row, value)| Ok((row.clone().into(), value.clone().into())));
+                let merged = sketch.into_changes(&[("a".into(), "x".into())]).over(old).flatten();
+                let merged = Vec::from_iter(merged.map(|(row, value)| (row.to_vec(), value.to_vec())));
+                assert_eq!(merged, rows(&really, 9));
             }
         }
         assert_eq!(rows(&below, 9), untouched);

@@ -112,6 +112,10 @@ pub const INCLUDED_FIELDS: u32 = 3;
 pub const UNMARKED_CALLS: u32 = 3;
 /// Shards keep journals for continuous backup, entries and parcels carry stamps, and a cluster can be a standby.
 pub const JOURNALS: u32 = 3;
+/// Shards without a majority can be replaced while the others serve.
+pub const RECOVERY_IN_PLACE: u32 = 3;
+/// A restore keeps the bearer tokens of its source.
+pub const RESTORED_TOKENS: u32 = 3;
 
 /// The newest format of backups, which adds the rounds of continuous backup. This build reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 2;
@@ -176,6 +180,13 @@ impl Request {
             {
                 JOURNALS
             }
+            Request::Salvage(_)
+            | Request::BackupShard {
+                step: ShardStep::Barrier,
+                ..
+            } => RECOVERY_IN_PLACE,
+            Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Recovery(_)) => RECOVERY_IN_PLACE,
+            Request::BackupDirectory(step) if matches!(**step, DirectoryStep::SetTokens(_)) => RESTORED_TOKENS,
             Request::BackupShard { .. } | Request::BackupDirectory(_) | Request::BackupNode { .. } => BACKUPS,
             Request::Order { order, .. } | Request::TryChange(Trial::Order(order)) => match order {
                 Order::Finalize { .. } => BASE + 1,

@@ -280,7 +280,7 @@ pub const ADDRESS_FORMS: &[(&str, bool, bool)] = &[
     ("", false, false),
 ];
 
-/// Replaces the store id of a node that `isxd accept-loss` gave up. No store has it, so every peer refuses the node.
+/// Replaces the store id of a node that `isxd accept-loss` or `isxctl recover` gave up. No store has it, so every peer refuses the node.
 #[doc(hidden)]
 pub const GIVEN_UP_STORE: u128 = u128::MAX;
 
@@ -288,8 +288,8 @@ pub const GIVEN_UP_STORE: u128 = u128::MAX;
 #[doc(hidden)]
 pub fn given_up(node: crate::id::NodeId) -> crate::error::WireError {
     let text = format!(
-        "{node} was given up by `isxd accept-loss`, and may hold acknowledged writes that the cluster lacks. Export them with \
-         `isxd inspect --export SERVICE --assume-committed` before you replace it"
+        "{node} was given up by `isxd accept-loss` or `isxctl recover`, and may hold acknowledged writes that the cluster lacks. \
+         Export them with `isxd inspect --export SERVICE --assume-committed` before you replace it"
     );
     crate::error::WireError::new(crate::error::Code::OtherLife, text)
 }

@@ -144,6 +144,7 @@ rules! {
     "Grant" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "HandlerName" "handler": 1, WORD_BYTES_MAX, Word;
     "HandlerName" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "HttpToken" "by": 0, REASON_BYTES_MAX, Line;
     "InboxWrite::Call" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
     "InboxWrite::Call" "handler": 1, WORD_BYTES_MAX, Word;
     "InboxWrite::CallWithDeadline" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
@@ -191,6 +192,8 @@ rules! {
     "QuotaChange::Rate" "user": 1, USER_NAME_BYTES_MAX, Word;
     "RebuildStep" "name": 1, POSITION_BYTES_MAX, Service;
     "RebuildTask" "other": 0, index::ENTRY_KEY_BYTES_MAX, Any;
+    "RecoveryState" "backup": 1, WORD_BYTES_MAX, Word;
+    "RecoveryStep::Replace" "backup": 1, WORD_BYTES_MAX, Word;
     "Request::Activities" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::Activities" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Children" "after": 0, index::ENTRY_KEY_BYTES_MAX, Key;
@@ -244,6 +247,7 @@ rules! {
     "Settlement::Refund" "resource": 0, NAME_BYTES_MAX, Line;
     "ShardStep::Load" "records": 0, crate::backup::RECORDS_BYTES_MAX, Any;
     "SourceService" "name": 1, POSITION_BYTES_MAX, Service;
+    "StandbyStep::Attach" "authorities": 1, VALUE_BYTES_MAX, Line;
     "StandbyStep::Attach" "cluster": 1, WORD_BYTES_MAX, Word;
     "StandbyStep::Catalog" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;

@@ -11,11 +11,13 @@ use crate::journal::{FollowStep, Follower, JournalStep, Pages, Read};
 use crate::key::{KeyRange, Position};
 use crate::principal::Role;
 use crate::reclaim::Floors;
+use crate::recovery::{Overview, RecoveryStep, Survivor};
 use crate::request::Response;
 use crate::schema::bundle::SchemaRecord;
 use crate::shard_clock::ShardClock;
 use crate::shard_map::ServiceInfo;
 use crate::standby::{CutPart, StandbyState, StandbyStep};
+use crate::token::{HttpToken, TokenHash};
 
 /// The longest time for which one request pauses a shard's messages.
 pub const HOLD_MS_MAX: u64 = 30_000;
@@ -75,6 +77,8 @@ pub enum ShardStep {
     Journal(Box<JournalStep>),
     /// Changes the rows of a standby. The shard must be of the generation of the request's epoch.
     ApplyCut(Box<CutPart>),
+    /// Is answered once every command that the leader has proposed is applied.
+    Barrier,
 }
 
 /// A step at the directory. `restore` is the number in [`RestoreState`].
@@ -122,6 +126,10 @@ pub enum DirectoryStep {
     Follow(FollowStep),
     /// A step of a standby.
     Standby { restore: u64, step: Box<StandbyStep> },
+    /// A step of a recovery in place.
+    Recovery(RecoveryStep),
+    /// Sets the bearer tokens that an unfinished restore takes from its source. The cluster's own tokens stay.
+    SetTokens(Vec<(TokenHash, HttpToken)>),
 }
 
 /// A command whose failure is a finding.
@@ -228,6 +236,13 @@ pub enum BackupResponse {
         version: u64,
     },
     Standby(Option<StandbyState>),
+    Recovery(Overview),
+    /// `stopped_for` is the cut for which the node has last stopped replicas, since its start.
+    Survivors {
+        replicas: Vec<Survivor>,
+        is_last: bool,
+        stopped_for: Option<u64>,
+    },
 }
 
 impl From<BackupResponse> for Response {
@@ -254,22 +269,23 @@ impl ShardStep {
             Self::Probe | Self::Hold { .. } | Self::Cut { .. } | Self::HoldAll { .. } | Self::CutAll { .. } => {
                 Role::Viewer
             }
-            Self::Load { .. } | Self::Open { .. } | Self::Journal(_) | Self::ApplyCut(_) => Role::Admin,
+            Self::Load { .. } | Self::Open { .. } | Self::Journal(_) | Self::ApplyCut(_) | Self::Barrier => Role::Admin,
         }
     }
 }
 
 impl DirectoryStep {
-    /// Whether it only reads the record of a collector or of a standby.
+    /// Whether it only reads the record of a collector, a standby or a recovery.
     pub fn is_show(&self) -> bool {
         match self {
+            Self::Recovery(step) => *step == RecoveryStep::Show,
             Self::Follow(step) => *step == FollowStep::Show,
             Self::Standby { step, .. } => **step == StandbyStep::Show,
             _ => false,
         }
     }
 
-    /// Whether a collector or a standby takes it every few seconds. The audit trail leaves those out.
+    /// Whether it only reads, or a collector or a standby takes it every few seconds. The audit trail leaves those out.
     pub fn is_routine(&self) -> bool {
         match self {
             Self::Follow(step) => matches!(step, FollowStep::Show | FollowStep::Report { .. }),
@@ -277,7 +293,7 @@ impl DirectoryStep {
                 **step,
                 StandbyStep::Show | StandbyStep::Aim { .. } | StandbyStep::Reach { .. }
             ),
-            _ => false,
+            _ => self.is_show(),
         }
     }
 
@@ -317,6 +333,12 @@ impl DirectoryStep {
                 StandbyStep::Open => "open the standby".to_owned(),
                 _ => "update the standby".to_owned(),
             },
+            Self::Recovery(RecoveryStep::Fence { nodes }) => format!("give up {}", crate::waits::some_of(nodes)),
+            Self::Recovery(RecoveryStep::Replace { backup, ranges, .. }) => {
+                format!("replace {} key ranges from backup {backup}", ranges.len())
+            }
+            Self::Recovery(_) => "finish a recovery".to_owned(),
+            Self::SetTokens(tokens) => format!("restore {} tokens", tokens.len()),
             Self::Begin { backup, .. } => format!("restore backup {backup}"),
             Self::AddService { service, .. } => format!("restore service {}", service.name),
             Self::SetSchemas { schemas, .. } => format!("restore {} schemas", schemas.len()),

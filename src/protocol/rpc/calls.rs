@@ -157,6 +157,7 @@ calls! {
     PullAssignments { .. }: Local, Role::Writer, Target::Any, None, "pull";
     Routes(_): Local, Viewer, Target::Any, None, "routes";
     SchemaRevision { service, key }: Read, Viewer, at(service, key), None, "schema_revision";
+    Salvage(_): Local, Admin, Target::Any, None, "admin";
 }
 
 impl Request {
@@ -181,6 +182,16 @@ impl Request {
             | Request::TryWrite(write) => matches!(write.change, Change::Inbox(_)),
             Request::Inbox { .. } | Request::ListInboxes { .. } | Request::HandlerStats(_) => true,
             _ => self.is_pull(),
+        }
+    }
+
+    /// The node that must answer it. Any other node forwards it.
+    #[doc(hidden)]
+    pub fn addressee(&self) -> Option<crate::id::NodeId> {
+        match self {
+            Request::StatusOf(node) | Request::HandlerStats(node) => Some(*node),
+            Request::Salvage(step) => Some(step.node),
+            _ => None,
         }
     }
 
@@ -252,7 +263,8 @@ impl Request {
     pub fn may_change(&self) -> bool {
         // A lease is only in memory, and expires.
         let is_lease = self.is_pull() || matches!(self, Request::Inbox { .. });
-        let is_show = matches!(self, Request::BackupDirectory(step) if step.is_show());
+        let is_show = matches!(self, Request::BackupDirectory(step) if step.is_show())
+            || matches!(self, Request::Salvage(step) if step.refused.is_empty());
         !self.is_dry_run() && !is_lease && !is_show && (self.id().is_some() || self.role() != Viewer)
     }
 

@@ -8,6 +8,7 @@ pub mod inbox;
 pub mod journal;
 pub mod liveness;
 pub mod message;
+pub mod recovery;
 pub mod request;
 pub mod standby;
 pub mod stranger;

@@ -569,6 +569,9 @@ pub enum Request {
     /// The revision of the service's schema that the shard of this key has applied.
     #[doc(hidden)]
     SchemaRevision { service: String, key: String },
+    /// A step of a recovery in place, at one node.
+    #[doc(hidden)]
+    Salvage(Box<crate::recovery::Salvage>),
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.

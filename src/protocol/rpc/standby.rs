@@ -43,6 +43,7 @@ pub enum StandbyStep {
     Attach {
         cluster: String,
         journal: u64,
+        authorities: Vec<String>,
         services: Vec<SourceService>,
     },
     /// Precedes the first change of a cut. Once a promotion has begun, only that may aim.
@@ -75,6 +76,8 @@ pub struct StandbyState {
     pub restore: u64,
     pub cluster: String,
     pub journal: u64,
+    /// The fingerprints of the source's CAs, as in its base.
+    pub authorities: Vec<String>,
     pub services: Vec<SourceService>,
     /// The shards hold exactly one cut if these two rounds are equal and not 0.
     pub aimed: u64,

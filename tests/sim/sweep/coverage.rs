@@ -33,6 +33,12 @@ fn counts(kind: Kind, reports: &[Report]) -> Vec<(&'static str, u64, u64)> {
             ("moves", sum(|run| run.operations[0] as u64), 0),
             ("merges", merges, 0),
         ],
+        Kind::InPlace => vec![
+            ("replaced shards", sum(|run| run.recovered[0]), runs / 2),
+            ("lost writes", sum(|run| run.recovered[1]), 0),
+            ("pairs with lost effects", sum(|run| run.recovered[3]), 0),
+            ("pairs with lost causes", sum(|run| run.recovered[4]), 0),
+        ],
         Kind::Handlers => {
             let mut counts = vec![
                 ("committed runs", sum(|run| run.handled[0]), 20 * runs),
@@ -216,6 +222,19 @@ in_parts!(continuous_backups_have_consistent_cuts: part_1 part_2 part_3 part_4 p
 fn continuous_backups_have_consistent_cuts(part: Part) {
     let reports = run_part(part, Kind::Continuous, 2_000);
     let counts = counts(Kind::Continuous, &reports);
+    println!("in {} runs: {counts:?}", reports.len());
+    assert!(counts.iter().all(|(_, count, bound)| count > bound));
+}
+
+in_parts!(shards_are_recovered_in_place: part_1 part_2 part_3 part_4);
+fn shards_are_recovered_in_place(part: Part) {
+    let reports = run_part(part, Kind::InPlace, 2_000);
+    let mut counts = counts(Kind::InPlace, &reports);
+    let sum = |at: usize| reports.iter().map(|run| run.recovered[at]).sum();
+    counts.extend([
+        ("pairs in doubt", sum(2), 0),
+        ("pairs with lost reservations", sum(5), 0),
+    ]);
     println!("in {} runs: {counts:?}", reports.len());
     assert!(counts.iter().all(|(_, count, bound)| count > bound));
 }

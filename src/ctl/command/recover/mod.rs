@@ -180,6 +180,7 @@ impl Sources {
             cut_ms,
             is_recovery: true,
             paused_ms: 0,
+            authorities: Vec::new(),
             catalog: plan.catalog.clone(),
             shards: plan.pieces.iter().map(|piece| piece.shard.clone()).collect(),
         })

@@ -16,6 +16,7 @@ use crate::waiting::Waiting;
 use isx_state::backup::interrupted;
 use isx_state::backup::load;
 use isx_state::command::Command;
+use isx_state::journal::JournalCommand;
 use isx_state::rows::State;
 use isx_state::time::{Span, Time};
 
@@ -73,7 +74,7 @@ impl Backups {
     }
 }
 
-fn later(code: Code, text: String) -> WireError {
+pub(super) fn later(code: Code, text: String) -> WireError {
     WireError {
         retry_after_ms: 50,
         ..WireError::new(code, text)
@@ -145,6 +146,15 @@ impl ShardGroup {
             }
             (ShardStep::HoldAll { .. } | ShardStep::CutAll { .. }, _) => {
                 return Err(WireError::new(Code::BadRequest, "not a step of one shard"));
+            }
+            (ShardStep::Barrier, _) => {
+                self.require_cluster_level("a recovery in place", level::RECOVERY_IN_PLACE)?;
+                // No journal has this number, and even a frozen shard takes the command.
+                Command::Journal(JournalCommand::Trim {
+                    journal: 0,
+                    uploaded: 0,
+                    cursors: Vec::new(),
+                })
             }
             _ if generation::first_place(*epoch) != generation::origin(replica.history) => {
                 return Err(WireError::new(

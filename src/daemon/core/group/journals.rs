@@ -52,7 +52,9 @@ pub(super) fn refusal(replica: &Replica) -> Option<WireError> {
         .shard
         .sealed
         .is_some_and(|sealed| sealed.into == DIRECTORY_SHARD);
-    serve::refusal(replica).filter(|_| !is_dropping || replica.is_quarantined())
+    let refusal = serve::refusal(replica).filter(|_| !is_dropping || replica.is_quarantined());
+    // A shard that a recovery has yet to open would look idle.
+    refusal.or_else(|| isx_state::shape::freeze::restoring(&replica.shard))
 }
 
 impl ShardGroup {

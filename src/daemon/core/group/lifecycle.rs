@@ -57,6 +57,7 @@ impl ShardGroup {
             messages: Messages::new(first_batch),
             schemas: Schemas::default(),
             backups: Default::default(),
+            salvages: Default::default(),
             journals: Default::default(),
             cleanups: Default::default(),
             handlers: Default::default(),

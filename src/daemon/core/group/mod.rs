@@ -38,6 +38,7 @@ mod reads;
 mod recount;
 mod replication;
 mod requests;
+mod salvage;
 mod settle;
 mod status;
 mod trying;
@@ -78,6 +79,7 @@ pub(crate) struct ShardGroup {
     /// Schemas as read, and on their way into logs.
     schemas: Schemas,
     backups: backup::Backups,
+    salvages: salvage::Salvages,
     pub(crate) journals: journals::Journals,
     pub(crate) cleanups: cleanup::Cleanups,
     pub(crate) handlers: Handlers,

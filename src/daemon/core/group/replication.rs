@@ -97,6 +97,8 @@ impl ShardGroup {
             Some("names inside and outside differ")
         } else if self.shards.condemned.contains_key(&raft.shard) || self.shards.burying.contains(&raft.shard) {
             Some("for a replica that is being destroyed")
+        } else if self.is_stopped(raft.shard) {
+            Some("for a replica that a recovery has stopped")
         } else {
             None
         }

@@ -108,6 +108,9 @@ impl ShardGroup {
                 self.end_holds((*step == NodeStep::Release).then_some(*cut));
                 Response::Asked
             }
+            Request::Salvage(step) if step.node == self.config.node => {
+                self.salvage(step, state, effects).unwrap_or_else(Response::Error)
+            }
             Request::StatusOf(node) if *node == self.config.node => Response::Status(Box::new(self.status())),
             Request::HandlerStats(node) if *node == self.config.node => {
                 InboxResponse::Stats(self.handler_stats()).into()
@@ -165,13 +168,11 @@ impl ShardGroup {
         let waiting = asked.waiting;
         let route = match asked.request {
             Request::Pull(_) | Request::PullAssignments { .. } => return self.pulled(asked, state, effects),
-            Request::StatusOf(node) | Request::HandlerStats(node)
-                if self.cluster.peers.is_reachable(node, &self.cluster.map) =>
-            {
-                Route::There(node)
-            }
-            Request::StatusOf(node) | Request::HandlerStats(node) => {
-                Route::Nowhere(WireError::new(Code::NotServing, format!("{node} is not connected")))
+            _ if let Some(node) = asked.request.addressee() => {
+                match self.cluster.peers.is_reachable(node, &self.cluster.map) {
+                    true => Route::There(node),
+                    false => Route::Nowhere(WireError::new(Code::NotServing, format!("{node} is not connected"))),
+                }
             }
             Request::MapFrom { .. } => self.route_to_directory_node(),
             _ => self.route(&asked.request, asked.hops),

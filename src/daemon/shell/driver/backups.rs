@@ -1,4 +1,5 @@
 //! Passes the views of backups, and the requests about them, to the spool.
+use isx_core::effect::RowChanges;
 use isx_core::input::Input;
 use isx_core::state::StateError;
 use isx_protocol::backup::NodeStep;
@@ -10,11 +11,11 @@ use super::{Driver, INTERNAL, Report, Session};
 use crate::shell::spool::{Job, Rows};
 
 impl Driver {
-    pub(super) fn keep_view(&mut self, cut: u64, shard: ShardId, range: &KeyRange) {
+    pub(super) fn keep_view(&mut self, cut: u64, shard: ShardId, range: &KeyRange, changes: RowChanges) {
         let shared = self.shared.clone();
         let rows: Rows = match self.store.snapshot(range) {
             // A damaged replica is replaced, so that a later cut can succeed.
-            Ok(rows) => Box::new(rows.inspect(move |row| {
+            Ok(rows) => Box::new(changes.over(rows).inspect(move |row| {
                 if let Err(StateError::Checksum { key }) = row {
                     shared.inbox.push(Report::Input(Input::Damaged {
                         shard,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::expiry::{Expiry, ends_soon};
 use crate::shell::os::clock;
-use isx_protocol::access_list::AccessList;
+use isx_protocol::access_list::{AccessList, key_id};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::KeyHash;
@@ -182,6 +182,13 @@ impl Access {
             .borrow()
             .list
             .admit(name, certificate.as_ref().map(|certificate| &certificate.key))
+    }
+
+    pub(in crate::shell) fn admit_node(&self, key: Option<&KeyHash>) -> Result<(), WireError> {
+        match key.is_some_and(|key| self.revocations.borrow().list.revoked.contains(&key_id(key))) {
+            true => Err(WireError::new(Code::NotProven, "this node's key was revoked")),
+            false => Ok(()),
+        }
     }
 
     /// Waits until the caller's connection has to close, and returns the reason. A new scope counts, because watches outlast it.

@@ -186,6 +186,8 @@ async fn greet(mut shared: Arc<Shared>, door: Arc<Door>, incoming: Incoming, pen
                     // A caller without a certificate can only join.
                     if matches!(who.principal.role, Role::Node | Role::Nobody) {
                         shared.check_level(hello.feature_level)?;
+                        // A restore revokes the keys of its source's nodes, whose CA this cluster may share.
+                        shared.access.admit_node(key.as_ref())?;
                     } else {
                         shared
                             .access

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Property, Replica, Violation};
-use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
+use isx_protocol::id::{DIRECTORY_SHARD, Epoch, NodeId, ShardId};
 use isx_protocol::key::KeyRange;
 use isx_protocol::shard_map::ShardDescriptor;
 
@@ -20,7 +20,14 @@ pub struct Cover {
     pub dropped: u64,
     /// A restore drops shards that it has frozen instead of closed.
     pub drops_frozen: bool,
+    /// What a recovery replaces: the shards that start in one of these ranges, below its epoch.
+    replaced: Vec<(KeyRange, Epoch)>,
     changed: bool,
+}
+
+fn is_replaced(ranges: &[(KeyRange, Epoch)], shard: &ShardDescriptor) -> bool {
+    let replaces = |(range, epoch): &(KeyRange, Epoch)| range.contains(&shard.range.start) && shard.epoch < *epoch;
+    shard.id != DIRECTORY_SHARD && ranges.iter().any(replaces)
 }
 
 impl Cover {
@@ -36,6 +43,9 @@ impl Cover {
     /// Takes in what a replica has applied.
     pub fn learn(&mut self, node: NodeId, shard: &ShardDescriptor) -> Result<(), Violation> {
         let has_ended = |below: &u64| shard.id.0 < *below;
+        if is_replaced(&self.replaced, shard) {
+            return Ok(());
+        }
         if self.gone.contains(&shard.id) || self.ended.get(shard.range.service()).is_some_and(has_ended) {
             return Ok(());
         }
@@ -61,6 +71,13 @@ impl Cover {
                 Ok(())
             }
         }
+    }
+
+    /// A recovery replaces the shards that start in these ranges, below their epochs.
+    pub fn replace(&mut self, ranges: impl Iterator<Item = (KeyRange, Epoch)>) {
+        self.replaced.extend(ranges);
+        self.newest.retain(|_, shard| !is_replaced(&self.replaced, shard));
+        self.changed = true;
     }
 
     /// A node says that a service was dropped, and with it its shards with ids below this one: all of them stand still for that.

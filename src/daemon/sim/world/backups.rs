@@ -15,6 +15,7 @@ use isx_core::backup::manifest::{Chunk, Manifest};
 use isx_core::backup::record::{self, Record};
 use isx_core::backup::restore::Restore;
 use isx_core::backup::{Cluster, cut, json};
+use isx_core::effect::RowChanges;
 use isx_core::entity::machine::decode_head;
 use isx_core::entity::message::Tally;
 use isx_core::input::Input;
@@ -49,7 +50,7 @@ pub(super) struct Backups {
     pub(super) counts: [u64; 3],
     sent: u64,
     answers: Vec<(u64, Response)>,
-    views: BTreeMap<(u64, NodeId, ShardId), Result<Rows, StateError>>,
+    pub(super) views: BTreeMap<(u64, NodeId, ShardId), Result<Rows, StateError>>,
     /// The highest version of each account that a node has acknowledged.
     pub(super) acknowledged: BTreeMap<String, u64>,
     pub(super) latest: Option<(Manifest, Vec<Rows>)>,
@@ -61,6 +62,11 @@ pub(super) struct Backups {
 }
 
 impl Backups {
+    /// A name that no earlier cut has.
+    pub(super) fn next_cut(&self) -> u64 {
+        self.sent
+    }
+
     pub(super) fn hear(&mut self, tag: u64, response: &Response) {
         if (FIRST_TAG..2 * FIRST_TAG).contains(&tag) {
             self.answers.push((tag, response.clone()));
@@ -196,8 +202,15 @@ impl World {
         Some(process.store.snapshot(range).and_then(Iterator::collect))
     }
 
-    pub(super) fn keep_view(&mut self, machine: usize, cut: u64, shard: ShardId, range: &KeyRange) {
+    pub(super) fn keep_view(
+        &mut self,
+        machine: usize,
+        (cut, shard): (u64, ShardId),
+        range: &KeyRange,
+        changes: RowChanges,
+    ) {
         let rows = self.rows_on(machine, range);
+        let rows = rows.map(|rows| changes.over(rows?.into_iter().map(Ok)).collect());
         self.backups
             .views
             .extend(rows.map(|rows| ((cut, self.machines[machine].id, shard), rows)));
@@ -215,7 +228,7 @@ impl World {
     }
 
     pub(super) fn back_up(&mut self, rounds: u32) -> Result<(), Violation> {
-        let (cut, mut unseen) = (self.backups.sent, self.backups.acknowledged.clone());
+        let (cut, mut unseen) = (self.backups.next_cut(), self.backups.acknowledged.clone());
         let (taken, is_alive) = self.run_tool(rounds, async |tool| {
             (cut::take(tool, cut, 1).await, tool.rounds_left.get() > 0)
         })?;

@@ -58,6 +58,9 @@ impl World {
         }
         self.judges.operators.answered((session.0, tag), &response, now)?;
         self.backups.hear(tag, &response);
+        if let Some(own) = &mut self.in_place {
+            own.judge.hear(&response)?;
+        }
         if session == super::looking::LOOKER {
             if tag == self.looked.0 {
                 self.looked.1 = Some(*response);

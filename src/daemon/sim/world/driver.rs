@@ -266,7 +266,15 @@ impl World {
                     range,
                     attempt,
                 } => self.send_snapshot(machine, to, header.raft, &range, attempt)?,
-                Effect::KeepView { cut, shard, range } => self.keep_view(machine, cut, shard, &range),
+                Effect::KeepView { cut, shard, range } => {
+                    self.keep_view(machine, (cut, shard), &range, Default::default())
+                }
+                Effect::KeepChangedView {
+                    cut,
+                    shard,
+                    range,
+                    changes,
+                } => self.keep_view(machine, (cut, shard), &range, changes),
                 Effect::Unstage(copy) => {
                     if let Some(process) = &self.machines[machine].process {
                         process.store.staging().release(&copy);
@@ -294,6 +302,13 @@ impl World {
                             .and_then(|shard| shard.replica(*replica));
                         let holder = holder.map_or(self.machines[self.rot_victim()].id, |holder| holder.node);
                         self.judge_damage(holder, &event)?;
+                    }
+                    if let Some(own) = &mut self.in_place {
+                        own.judge.see(&event)?;
+                    }
+                    // The following judges assume that no write is lost.
+                    if self.has_lost_a_majority() {
+                        continue;
                     }
                     // Restored messages were recorded in another cluster.
                     if !self.backups.is_target {

@@ -49,6 +49,10 @@ impl World {
         while self.schedule.now() < Time(0) + span + self.leapt {
             self.run_to(Time(0) + span + self.leapt)?;
         }
+        if self.in_place.is_some() {
+            self.recover_in_place()?;
+            return Ok(self.report(&[]));
+        }
         self.judge_sickness()?;
         if self.plan.ends_with_quorum {
             self.serve_with_quorum()?;
@@ -327,6 +331,7 @@ impl World {
             frames: self.frames,
             backups: self.backups.counts,
             cuts: self.backups.continuous.counts,
+            recovered: self.in_place.as_ref().map_or([0; 6], |own| own.counts),
             handled: self.judges.work.counts(),
             while_finalizing: self
                 .upgrade

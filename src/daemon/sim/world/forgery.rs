@@ -31,7 +31,7 @@ fn may_ask(role: Role, request: &Request) -> bool {
                 || is_among("Reservations MessageOutcome ListInboxes HandlerStats Routes SchemaRevision")
                 || matches!(request, Request::Inbox { query, .. } if !matches!(query, InboxQuery::Extend { .. }))
                 || matches!(request, Request::BackupDirectory(step) if matches!(**step, DirectoryStep::Catalog | DirectoryStep::Record { max_age_ms: None, .. } | DirectoryStep::Report { .. }))
-                || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_)))
+                || matches!(request, Request::BackupShard { step, .. } if !matches!(step, ShardStep::Load { .. } | ShardStep::Open { .. } | ShardStep::Journal(_) | ShardStep::ApplyCut(_) | ShardStep::Barrier))
                 || is_among("BackupNode")
                 || matches!(request, Request::SignCertificate { user: None, .. })
                 // A renewal reads the certificates of the CAs.

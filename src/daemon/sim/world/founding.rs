@@ -250,6 +250,7 @@ impl World {
             upgrade: options.upgrades_from.map(super::upgrade::Upgrade::from_level),
             backs_up: options.backs_up,
             collects: options.collects,
+            in_place: options.recovers.then(Default::default),
             retention_orders: 0,
             backups: Default::default(),
             lost: None,

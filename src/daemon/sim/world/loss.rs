@@ -191,6 +191,7 @@ impl World {
     pub(super) fn is_lost_node(&self, node: NodeId) -> bool {
         self.lost
             .is_some_and(|loss| is_lost_with(self.machines[loss.machine].id, node))
+            || self.in_place.as_ref().is_some_and(|own| own.lost.contains(&node))
     }
 
     /// All machines but the lost one.

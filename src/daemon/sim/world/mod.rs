@@ -10,6 +10,7 @@
 //! | `inspect.rs`, `draining.rs`, `inboxes.rs`, `visits.rs` | shows nodes to the judges |
 //! | `looking.rs`, `views.rs`, `cluster_views.rs`, `quorum.rs` | the checkers' own requests |
 //! | `upgrade.rs`, `backups.rs`, `continuous.rs`, `standby.rs` | a rolling upgrade; backups and a restore; continuous backup; a standby |
+//! | `in_place.rs` | a lost majority, and its recovery in place |
 //! | `manual.rs` | a cluster that is driven by hand, for scenario files |
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -44,6 +45,7 @@ mod driver;
 mod ending;
 mod forgery;
 mod founding;
+mod in_place;
 mod inboxes;
 mod inspect;
 mod lanes;
@@ -136,6 +138,8 @@ pub struct World {
     upgrade: Option<upgrade::Upgrade>,
     backs_up: bool,
     collects: bool,
+    /// Set if the run ends with a recovery in place.
+    in_place: Option<in_place::InPlace>,
     /// How often reclaiming was ordered.
     retention_orders: u64,
     backups: backups::Backups,
@@ -326,6 +330,7 @@ impl World {
         };
         let now = self.schedule.now();
         match event {
+            Event::Answer { .. } | Event::Lost { .. } | Event::ClientWake { .. } if self.has_lost_a_majority() => {}
             Event::Round { machine, boot } => {
                 if self.machines[machine].boot != boot {
                     return Ok(());

@@ -60,6 +60,8 @@ pub struct Options {
     pub backs_up: bool,
     /// A collector follows the run, and the cut of a random time is restored into another cluster.
     pub collects: bool,
+    /// The run ends with the loss of two of its five nodes, and a recovery in place.
+    pub recovers: bool,
     /// Services reclaim their deleted entities after a second.
     pub reclaims: bool,
     /// Print every line to standard error.
@@ -93,6 +95,7 @@ impl Options {
             upgrades_from: None,
             backs_up: false,
             collects: false,
+            recovers: false,
             reclaims: false,
             print: false,
         }
@@ -179,6 +182,8 @@ pub struct Report {
     pub backups: [u64; 3],
     /// Checked cuts of a continuous backup, the pending messages in them, and resumed collectors.
     pub cuts: [u64; 3],
+    /// Of a recovery in place: replaced shards, lost writes, and pairs in doubt, with lost effects, lost causes and lost reservations.
+    pub recovered: [u64; 6],
     /// Committed runs of handlers, callbacks, timers, skipped messages, and chains of more than 16 messages.
     pub handled: [u64; 5],
     /// What happened while an upgrade was being finalized.

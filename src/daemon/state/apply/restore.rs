@@ -8,6 +8,7 @@ use isx_protocol::backup::BackupResponse;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{Epoch, NodeId};
 use isx_protocol::key::split_row_key;
+use isx_protocol::level;
 use isx_protocol::reclaim::Floors;
 use isx_protocol::request::Response;
 use isx_protocol::shard_clock::ShardClock;
@@ -53,8 +54,11 @@ impl Applier<'_, '_, '_> {
         if state.shard.is_restoring() {
             state.shard.frozen = None;
             state.clients.extension.standby_round = 0;
-            // A restored shard starts a new change history.
-            state.clients.extension.floors = Floors { place: 0, ..floors };
+            // A restored shard starts a new change history. A recovered one continues above the changes that it has lost.
+            let is_recovered = state.level() >= level::RECOVERY_IN_PLACE && floors.place > state.history;
+            let place = if is_recovered { floors.place } else { 0 };
+            state.clients.extension.floors = Floors { place, ..floors };
+            state.history = state.history.max(place);
             state.enter_epoch(Epoch(state.shard.epoch.0 + 1));
             state.clock.adopt(clock, &state.shard.range);
             self.report(Consequence::Opened);

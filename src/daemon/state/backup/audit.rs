@@ -2,7 +2,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isx_protocol::activity::Body;
-use isx_protocol::key::Position;
+use isx_protocol::generation::RECOVERY_JUMP;
+use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::reservation::Settlement;
 use isx_protocol::schema::index;
 
@@ -26,6 +27,8 @@ struct Ends {
     messages: u64,
     /// Whether an outstanding message does more than maintain an index or a link. Those can be repeated, and are rebuilt.
     has_effects: bool,
+    /// The shared bodies of the outstanding messages.
+    bodies: BTreeSet<u64>,
     /// Reservations that the sender has open with the receiver.
     requested: BTreeSet<u64>,
     /// Those that the receiver holds for the sender.
@@ -44,7 +47,7 @@ pub enum Damage {
     LostEffects,
     /// The receiver has applied them, but the sender has lost the writes that sent them.
     LostCauses,
-    /// The requester has these reservations open, but the holder does not. They expire.
+    /// The requester has these reservations open, but the holder does not. They expire, or are declined.
     LostReservations,
 }
 
@@ -64,6 +67,11 @@ pub struct Repairs {
     parked: BTreeMap<Pair, Held>,
     /// Pairs whose record at the receiver is dropped.
     dropped: BTreeSet<Pair>,
+    /// New rows for senders whose receivers cannot be changed.
+    senders: BTreeMap<Pair, Partner>,
+    /// Pairs whose outstanding messages the receiver has applied, and the shared bodies that only those use.
+    applied: BTreeSet<Pair>,
+    unused_bodies: BTreeSet<(Position, u64)>,
     added: Vec<(Position, Data)>,
     /// The highest reservation number that any holder knows of each requester.
     numbers: BTreeMap<Position, u64>,
@@ -79,6 +87,17 @@ impl Ends {
             // A session ends only when all its messages are applied.
             std::cmp::Ordering::Greater => sender.next - 1,
         })
+    }
+
+    /// The last message that either end knows as applied.
+    fn last(&self, sender: &Partner) -> u64 {
+        self.applied().unwrap_or(0).clamp(sender.acked, sender.next - 1)
+    }
+
+    /// How many messages follow that one.
+    fn pending(&self) -> u64 {
+        let pending = |sender: &Partner| sender.next - 1 - self.last(sender);
+        self.sender.as_ref().map_or(0, pending)
     }
 
     fn is_unapplied(&self, number: Option<&u64>) -> bool {
@@ -121,6 +140,7 @@ impl Audit {
                 ends.messages += 1;
                 match body {
                     MessageBody::Inline(Body::Attach { .. } | Body::Leave { .. }) => return,
+                    MessageBody::Shared(body) => _ = ends.bodies.insert(*body),
                     MessageBody::Inline(Body::Reserve { operation, .. }) => _ = ends.asks.insert(*operation, *number),
                     MessageBody::Inline(
                         Body::Decided { operation, .. } | Body::Settlement(Settlement::Confirmed { operation, .. }),
@@ -161,54 +181,66 @@ impl Audit {
     /// `is_complete` says whether an entity's range has lost nothing. No parcel of the old cluster can reach the new one, so it is
     /// enough to move each receiver's mark into the sender's window.
     pub fn repairs(&self, is_complete: impl Fn(&Position) -> bool, wall_ms: u64) -> Repairs {
+        self.repair_all(is_complete, false, wall_ms)
+    }
+
+    /// The same where the complete ranges keep serving. Apart from parking, it changes no record of theirs.
+    pub fn repairs_in_place(&self, is_complete: impl Fn(&Position) -> bool, wall_ms: u64) -> Repairs {
+        self.repair_all(is_complete, true, wall_ms)
+    }
+
+    fn repair_all(&self, is_complete: impl Fn(&Position) -> bool, is_in_place: bool, wall_ms: u64) -> Repairs {
         let mut repairs = Repairs::default();
         // If a lost message to such an entity caused its lost messages, a second delivery would send them again.
         let forgetful = self
             .pairs
             .iter()
-            .filter(|((_, to), ends)| ends.lost_causes() > 0 && !is_index(to));
+            .filter(|((from, to), ends)| ends.lost_causes() > 0 && !is_complete(from) && !is_index(to));
         let forgetful: BTreeSet<&Position> = forgetful.map(|((from, _), _)| from).collect();
         for (pair @ (from, to), ends) in &self.pairs {
             if is_complete(from) && is_complete(to) {
                 continue;
             }
-            repairs.report(Damage::LostCauses, pair, ends.lost_causes());
+            // A mark that a complete sender does not know is from a session whose closing was lost.
+            if !is_complete(from) {
+                repairs.report(Damage::LostCauses, pair, ends.lost_causes());
+            }
             if !is_complete(to) {
                 repairs.report(Damage::LostEffects, pair, ends.lost_effects());
             }
-            if ends.lost_causes() + ends.lost_effects() > 0 {
-                repairs.dropped.insert(pair.clone());
+            let is_receiver_fixed = is_in_place && is_complete(to);
+            match (ends.lost_causes() + ends.lost_effects() > 0, is_receiver_fixed) {
+                (true, true) => repairs.move_sender(pair, ends),
+                (true, false) => repairs.move_mark(pair, ends),
+                (false, _) => {}
             }
-            if let Some(sender) = &ends.sender {
-                let last = ends.applied().unwrap_or(0).clamp(sender.acked, sender.next - 1);
-                if repairs.dropped.contains(pair) {
-                    let state = Source {
-                        session: sender.session,
-                        last,
-                        ..ends.receiver.unwrap_or_default()
-                    };
-                    repairs.added.push((
-                        to.clone(),
-                        Data::Receiving {
-                            from: from.clone(),
-                            state,
-                        },
-                    ));
-                }
-                // A receiver that has closed a session looks like one that has never seen it.
-                let may_be_applied = ends.receiver.is_none() && !is_complete(from) || forgetful.contains(to);
-                if may_be_applied && ends.has_effects && last + 1 < sender.next {
-                    repairs.report(Damage::InDoubt, pair, sender.next - 1 - last);
-                    let by = "recover: the receiver may have applied these messages".to_owned();
-                    repairs.parked.insert(pair.clone(), Held { by, since_ms: wall_ms });
+            // A receiver that has closed a session looks like one that has never seen it.
+            let may_be_applied = ends.receiver.is_none() && !is_complete(from) || forgetful.contains(to);
+            if may_be_applied && ends.has_effects && ends.pending() > 0 && !repairs.applied.contains(pair) {
+                repairs.report(Damage::InDoubt, pair, ends.pending());
+                let by = format!("recover: {DOUBT}");
+                repairs.parked.insert(pair.clone(), Held { by, since_ms: wall_ms });
+            }
+            let back = self.pairs.get(&(to.clone(), from.clone()));
+            for number in repairs.lost_reservations(pair, ends, back) {
+                match is_receiver_fixed {
+                    true => repairs.ask_again(pair, ends, number, wall_ms),
+                    false => repairs.let_expire(pair, number),
                 }
             }
-            repairs.repair_reservations(pair, ends, self.pairs.get(&(to.clone(), from.clone())));
+        }
+        for ((from, _), ends) in self.pairs.iter().filter(|(pair, _)| !repairs.applied.contains(pair)) {
+            for &body in &ends.bodies {
+                repairs.unused_bodies.remove(&(from.clone(), body));
+            }
         }
         repairs.findings.sort();
         repairs
     }
 }
+
+/// Why a recovery parks a pair.
+pub(super) const DOUBT: &str = "the receiver may have applied these messages";
 
 fn is_index(entity: &Position) -> bool {
     index::parts(entity.parts().0).is_some()
@@ -226,7 +258,44 @@ impl Repairs {
         }
     }
 
-    fn repair_reservations(&mut self, pair: &Pair, ends: &Ends, back: Option<&Ends>) {
+    /// Replaces the receiver's mark by one within the sender's window.
+    fn move_mark(&mut self, pair @ (from, to): &Pair, ends: &Ends) {
+        self.dropped.insert(pair.clone());
+        if let Some(sender) = &ends.sender {
+            let state = Source {
+                session: sender.session,
+                last: ends.last(sender),
+                ..ends.receiver.unwrap_or_default()
+            };
+            let from = from.clone();
+            self.added.push((to.clone(), Data::Receiving { from, state }));
+        }
+    }
+
+    /// Moves the sender to the receiver's mark. The receiver has applied all that is outstanding, because its mark is beyond that, or
+    /// because it has closed the session.
+    fn move_sender(&mut self, pair @ (from, _): &Pair, ends: &Ends) {
+        let sender = ends.sender.clone().unwrap_or_default();
+        let (session, acked) = match ends.receiver.filter(|_| ends.lost_causes() > 0) {
+            Some(mark) => (mark.session, mark.last),
+            // This is above the lost sessions, and below those that the sender will open.
+            None => (sender.session + RECOVERY_JUMP / 2, 0),
+        };
+        let moved = Partner {
+            session,
+            next: acked + 1,
+            acked,
+            closing: false,
+            ..sender
+        };
+        self.senders.insert(pair.clone(), moved);
+        self.applied.insert(pair.clone());
+        self.unused_bodies
+            .extend(ends.bodies.iter().map(|&body| (from.clone(), body)));
+    }
+
+    /// The reservations for whose end the requester would wait for ever.
+    fn lost_reservations(&mut self, pair: &Pair, ends: &Ends, back: Option<&Ends>) -> Vec<u64> {
         let (requester, holder) = pair;
         for (entity, number) in [(requester, ends.reserved.last()), (holder, ends.answers.keys().last())] {
             if let Some(&number) = number {
@@ -235,7 +304,7 @@ impl Repairs {
             }
         }
         let is_under_way = |number| {
-            ends.is_unapplied(ends.asks.get(number))
+            ends.is_unapplied(ends.asks.get(number)) && !self.applied.contains(pair)
                 || back.is_some_and(|back| back.is_unapplied(back.answers.get(number)))
         };
         let lost: Vec<u64> = ends
@@ -245,31 +314,56 @@ impl Repairs {
             .copied()
             .collect();
         self.report(Damage::LostReservations, pair, lost.len() as u64);
-        // The requester would wait for ever. A reservation of nothing, already due, makes the holder tell it that it has expired.
-        for number in lost {
-            let state = Reservation {
-                resource: String::new(),
-                amount: 0,
-                due_ms: 0,
-                since_ms: 0,
-                until_ms: 0,
-            };
-            self.added.push((
-                holder.clone(),
-                Data::Reserved {
-                    requester: requester.clone(),
-                    number,
-                    state,
-                },
-            ));
-            self.added.push((
-                holder.clone(),
-                Data::Timer {
-                    reservation: Some((requester.clone(), number)),
-                    due_ms: 0,
-                },
-            ));
-        }
+        lost
+    }
+
+    /// A reservation of nothing, already due, makes the holder tell the requester that it has expired.
+    fn let_expire(&mut self, (requester, holder): &Pair, number: u64) {
+        let state = Reservation {
+            resource: String::new(),
+            amount: 0,
+            due_ms: 0,
+            since_ms: 0,
+            until_ms: 0,
+        };
+        let reserved = Data::Reserved {
+            requester: requester.clone(),
+            number,
+            state,
+        };
+        let timer = Data::Timer {
+            reservation: Some((requester.clone(), number)),
+            due_ms: 0,
+        };
+        self.added.extend([reserved, timer].map(|data| (holder.clone(), data)));
+    }
+
+    /// A request for nothing makes the holder tell the requester that it is declined.
+    fn ask_again(&mut self, pair @ (requester, holder): &Pair, ends: &Ends, operation: u64, wall_ms: u64) {
+        let Some(old) = &ends.sender else { return };
+        let sender = self.senders.entry(pair.clone()).or_insert_with(|| old.clone());
+        let body = MessageBody::Inline(Body::Reserve {
+            operation,
+            resource: "(lost in a recovery)".to_owned(),
+            amount: 0,
+            ttl_ms: 0,
+        });
+        let message = Data::Message {
+            to: holder.clone(),
+            number: sender.next,
+            depth: 1,
+            wall_ms,
+            returns: false,
+            trace: None,
+            body,
+        };
+        sender.next += 1;
+        self.added.push((requester.clone(), message));
+    }
+
+    /// Whether a sender in this range is still to be parked.
+    pub fn parks_in(&self, range: &KeyRange) -> bool {
+        self.parked.keys().any(|(from, _)| range.contains(from))
     }
 
     /// Repairs a record. Returns false if it is to be left out.
@@ -277,7 +371,15 @@ impl Repairs {
         let own = || Position::new(service, &record.key);
         match &mut record.data {
             Data::Receiving { from, .. } => return !self.dropped.contains(&(from.name(), own())),
-            Data::Sending { to, state } => state.held = self.parked.remove(&(own(), to.name())).or(state.held.take()),
+            Data::Message { to, .. } => return !self.applied.contains(&(own(), to.name())),
+            Data::SharedBody { number, .. } => return !self.unused_bodies.contains(&(own(), *number)),
+            Data::Sending { to, state } => {
+                let pair = (own(), to.name());
+                if let Some(moved) = self.senders.remove(&pair) {
+                    *state = moved;
+                }
+                state.held = self.parked.remove(&pair).or(state.held.take());
+            }
             Data::Reservations(requests) => requests.last = requests.last.max(self.numbers.remove(&own()).unwrap_or(0)),
             _ => {}
         }
@@ -285,7 +387,7 @@ impl Repairs {
     }
 
     /// The new records of a range. Call it after [`Repairs::apply`] for all its other records.
-    pub fn take_added(&mut self, range: &isx_protocol::key::KeyRange) -> Vec<Record> {
+    pub fn take_added(&mut self, range: &KeyRange) -> Vec<Record> {
         let numbers = self.numbers.extract_if(.., |entity, _| range.contains(entity));
         let numbers = numbers.map(|(entity, last)| {
             (
@@ -300,6 +402,8 @@ impl Repairs {
             .added
             .extract_if(.., |(entity, _)| range.contains(entity))
             .chain(numbers);
+        let senders = self.senders.extract_if(.., |(from, _), _| range.contains(from));
+        let added = added.chain(senders.map(|((from, to), state)| (from, Data::Sending { to, state })));
         added
             .map(|(entity, data)| Record {
                 key: entity.parts().1.unwrap_or_default().to_owned(),

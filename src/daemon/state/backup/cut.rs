@@ -7,16 +7,26 @@ use isx_protocol::backup::{
 };
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::Epoch;
-use isx_protocol::key::Position;
+use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::level::FULL_BACKUP_FORMAT;
 use isx_protocol::request::Request;
 
-use super::manifest::{Manifest, Shard};
+use super::manifest::{Catalog, Manifest, Shard};
 use super::{Cluster, Survey, answer, in_rounds, interrupted, shard_step, survey, unexpected};
 
 /// Returns a manifest without id, cluster and chunks, and the nodes that keep the views. The caller must release the cut, also after
 /// an error. Each further `attempt` allows the holds more time.
 pub async fn take(cluster: &impl Cluster, cut: u64, attempt: u32) -> Result<(Manifest, Vec<ShardState>), WireError> {
+    take_around(cluster, (cut, attempt), &[], false).await
+}
+
+/// The same without the `lost` ranges, which are in key order. With a barrier, the views have every message that arrived before the cut.
+pub(super) async fn take_around(
+    cluster: &impl Cluster,
+    (cut, attempt): (u64, u32),
+    lost: &[KeyRange],
+    has_barrier: bool,
+) -> Result<(Manifest, Vec<ShardState>), WireError> {
     let before = survey(cluster).await?;
     if before
         .restore
@@ -28,18 +38,25 @@ pub async fn take(cluster: &impl Cluster, cut: u64, attempt: u32) -> Result<(Man
             "the cluster has an unfinished restore",
         ));
     }
-    let shards = find_shards(cluster, &before).await?;
+    let shards = find_shards_around(cluster, &before, lost).await?;
+    if let Some(closed) = shards.iter().find(|shard| shard.loaded.is_some()) {
+        return Err(interrupted(format!("{} is still being recovered", closed.id)));
+    }
     let for_ms = ((2_000 + 2 * shards.len() as u64) * u64::from(attempt.max(1))).min(HOLD_MS_MAX);
     let limit = Duration::from_millis(for_ms / 2);
     let batches = batches(&shards);
 
     let tokens = hold(cluster, &shards, &batches, (cut, for_ms), limit).await?;
+    if has_barrier {
+        let barriers = shards.iter().map(|shard| step_of(shard, ShardStep::Barrier));
+        for result in cluster.ask_all(barriers.collect(), Some(limit)).await {
+            answer(result)?;
+        }
+    }
     let shards = cut_held(cluster, &shards, &batches, (cut, &tokens), limit).await?;
 
     let (catalog, after) = (before.catalog, survey(cluster).await?.catalog);
-    catalog
-        .check_coverage(shards.iter().map(|shard| &shard.range))
-        .map_err(interrupted)?;
+    check_coverage(&catalog, shards.iter(), lost)?;
     if (&catalog.services, &catalog.dropped, &catalog.schemas) != (&after.services, &after.dropped, &after.schemas) {
         return Err(interrupted("services or schemas changed during the cut"));
     }
@@ -150,12 +167,17 @@ async fn ask_each<T>(
 
 /// Asks the shards for their ranges, because the directory's map lags. Afterwards each is awake and has a leader.
 pub(super) async fn find_shards(cluster: &impl Cluster, survey: &Survey) -> Result<Vec<ShardState>, WireError> {
-    let firsts = survey
-        .catalog
-        .services
-        .iter()
-        .map(|service| Position::new(&service.name, ""));
-    let mut wanted: BTreeSet<Position> = firsts.chain(survey.starts.iter().cloned()).collect();
+    find_shards_around(cluster, survey, &[]).await
+}
+
+async fn find_shards_around(
+    cluster: &impl Cluster,
+    survey: &Survey,
+    lost: &[KeyRange],
+) -> Result<Vec<ShardState>, WireError> {
+    let is_live = |at: &Position| at.parts().1.is_some() && range_at(lost, at).is_none();
+    let starts = survey.all_starts().chain(lost.iter().map(|range| range.end.clone()));
+    let mut wanted = BTreeSet::from_iter(starts.filter(is_live));
     let (mut asked, mut found) = (BTreeSet::new(), BTreeMap::new());
     while !wanted.is_empty() {
         let probes = wanted
@@ -173,15 +195,28 @@ pub(super) async fn find_shards(cluster: &impl Cluster, survey: &Survey) -> Resu
             {
                 return Err(interrupted(format!("{} belongs to a dropped service", shard.id)));
             }
-            if end.parts().1.is_some() && !asked.contains(&end) {
+            if is_live(&end) && !asked.contains(&end) {
                 wanted.insert(end);
             }
             found.insert(start, shard);
         }
     }
-    survey
-        .catalog
-        .check_coverage(found.values().map(|shard| &shard.range))
-        .map_err(interrupted)?;
+    check_coverage(&survey.catalog, found.values(), lost)?;
     Ok(found.into_values().collect())
+}
+
+fn check_coverage<'a>(
+    catalog: &Catalog,
+    shards: impl Iterator<Item = &'a ShardState>,
+    lost: &'a [KeyRange],
+) -> Result<(), WireError> {
+    let mut ranges = Vec::from_iter(shards.map(|shard| &shard.range).chain(lost));
+    ranges.sort_by_key(|range| &range.start);
+    catalog.check_coverage(ranges.into_iter()).map_err(interrupted)
+}
+
+/// The one of these ranges, which are in key order, that has the place.
+pub(super) fn range_at<'a>(ranges: &'a [KeyRange], place: &Position) -> Option<&'a KeyRange> {
+    let next = ranges.get(ranges.partition_point(|range| range.end <= *place));
+    next.filter(|range| range.start <= *place)
 }

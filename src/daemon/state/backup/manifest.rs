@@ -1,5 +1,5 @@
 //! What a backup holds besides records.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,7 @@ use isx_protocol::schema::bundle::SchemaRecord;
 use isx_protocol::schema::index;
 use isx_protocol::shard_clock::ShardClock;
 use isx_protocol::shard_map::ServiceInfo;
+use isx_protocol::token::{HttpToken, TokenHash};
 use isx_protocol::user::User;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -26,12 +27,15 @@ pub struct Manifest {
     pub is_recovery: bool,
     /// The longest pause of one shard's messages.
     pub paused_ms: u64,
+    /// The fingerprints of the CAs that the cluster's clients trusted. Empty if they are unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub authorities: Vec<String>,
     pub catalog: Catalog,
     /// In key order.
     pub shards: Vec<Shard>,
 }
 
-/// The part of the directory that does not depend on the cluster's nodes.
+/// The part of the directory that a restore needs.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Catalog {
     /// The directory's version. Recovery takes the newest catalog.
@@ -52,6 +56,15 @@ pub struct Catalog {
     pub users: Vec<User>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub scopes: BTreeMap<String, UserScope>,
+    /// Bearer tokens, by the hashes of their secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tokens: Vec<(TokenHash, HttpToken)>,
+    /// The ids of revoked keys.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub revoked: BTreeSet<String>,
+    /// The ids of the nodes' keys. Only a catalog of release 0.2.0 has none, and that lists no tokens or revoked keys either.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub node_keys: BTreeSet<String>,
     /// When each service reclaims deleted entities.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention_ms: BTreeMap<String, u64>,
@@ -107,6 +120,11 @@ impl Shard {
 }
 
 impl Manifest {
+    /// Whether it was made from a base and the rounds of a continuous backup.
+    pub fn is_cut(&self) -> bool {
+        self.id.contains('.')
+    }
+
     pub fn shards_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Shard> {
         self.shards.iter().filter(move |shard| shard.range.service() == service)
     }

@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod cut;
 pub mod follow;
+pub mod in_place;
 pub mod json;
 pub mod load;
 pub mod manifest;
@@ -47,6 +48,15 @@ pub struct Survey {
     /// The directory's clock, in ms since 1970.
     pub wall_ms: u64,
     starts: Vec<Position>,
+}
+
+impl Survey {
+    /// The start of each service, and of each shard that the directory has named.
+    fn all_starts(&self) -> impl Iterator<Item = Position> {
+        let services = self.catalog.services.iter();
+        let firsts = services.map(|service| Position::new(&service.name, ""));
+        firsts.chain(self.starts.iter().cloned())
+    }
 }
 
 pub async fn survey(cluster: &impl Cluster) -> Result<Survey, WireError> {

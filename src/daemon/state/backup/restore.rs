@@ -6,7 +6,8 @@ use bytes::Bytes;
 use isx_protocol::activity::ActivityFilter;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState, ShardState, ShardStep};
 use isx_protocol::error::{Class, Code, WireError};
-use isx_protocol::id::RequestId;
+use isx_protocol::generation::recovery_of;
+use isx_protocol::id::{Epoch, RequestId};
 use isx_protocol::inbox::InboxResponse;
 use isx_protocol::key::Position;
 use isx_protocol::operator::Order;
@@ -215,6 +216,35 @@ impl<'a, C: Cluster> Restore<'a, C> {
         Ok(this)
     }
 
+    /// For the shards that the recovery with this number has created. The other shards of its backup count as open.
+    pub(super) async fn in_place(cluster: &'a C, manifest: &'a Manifest, number: u64) -> Result<Self, WireError> {
+        let mut this = Self {
+            cluster,
+            manifest,
+            state: RestoreState {
+                backup: manifest.id.clone(),
+                number,
+                phase: RestorePhase::Loading,
+                epoch: Epoch(0),
+                revision_offset: 0,
+            },
+            loaded: vec![None; manifest.shards.len()],
+        };
+        let is_new = |at: &usize| recovery_of(manifest.shards[*at].epoch) == number;
+        let new = Vec::from_iter((0..manifest.shards.len()).filter(is_new));
+        let probes = new.iter().map(|&at| this.step(&manifest.shards[at], ShardStep::Probe));
+        for (&at, shard) in new.iter().zip(in_rounds(cluster, probes.collect()).await?) {
+            if shard.loaded.is_some() && recovery_of(shard.epoch) != number {
+                return Err(WireError::new(
+                    Code::OpConflict,
+                    "another recovery has replaced this one",
+                ));
+            }
+            this.loaded[at] = shard.loaded;
+        }
+        Ok(this)
+    }
+
     async fn create_services(&self) -> Result<(), WireError> {
         let (restore, catalog) = (self.state.number, &self.manifest.catalog);
         for service in catalog.services.iter().cloned() {
@@ -246,7 +276,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
     }
 
     fn step(&self, shard: &Shard, step: ShardStep) -> Request {
-        shard_step(&shard.range.start, self.state.epoch, step)
+        shard_step(&shard.range.start, self.state.epoch.max(shard.epoch), step)
     }
 
     /// Loads one chunk, which follows `first` records of its shard. Every run divides a chunk into the same requests.
@@ -291,6 +321,12 @@ impl<'a, C: Cluster> Restore<'a, C> {
             }))
         };
         advance(RestorePhase::Opening).await?;
+        self.open().await?;
+        advance(RestorePhase::Done).await?;
+        Ok(skipped)
+    }
+
+    pub(super) async fn open(&self) -> Result<(), WireError> {
         let schemas: BTreeMap<_, _> = self
             .schemas()
             .into_iter()
@@ -318,9 +354,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
                 },
             ));
         }
-        in_rounds(self.cluster, opens).await?;
-        advance(RestorePhase::Done).await?;
-        Ok(skipped)
+        in_rounds(self.cluster, opens).await.map(drop)
     }
 }
 
@@ -410,5 +444,17 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
         let (what, user, rate) = (format!("the quota of user {user}"), user.clone(), Some(rate));
         order(what, Order::SetQuota(QuotaChange::Rate { user, rate }));
     }
+    // If both clusters have one CA, the source's nodes have certificates that are valid here.
+    let keys = source.revoked.union(&source.node_keys);
+    for key in keys.filter(|&key| !target.revoked.contains(key) && !target.node_keys.contains(key)) {
+        let revoke = AccessChange::Revoke { key: key.clone() };
+        order(format!("the revocation of key {key}"), Order::Access(revoke));
+    }
+    requests.extend((!source.tokens.is_empty()).then(|| set_tokens(source)));
     requests
+}
+
+pub(super) fn set_tokens(source: &Catalog) -> (String, Request) {
+    let step = DirectoryStep::SetTokens(source.tokens.clone());
+    ("the list of tokens".to_owned(), directory_step(step))
 }

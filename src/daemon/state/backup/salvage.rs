@@ -11,6 +11,7 @@ use isx_protocol::schema::index;
 use isx_protocol::shard_map::{ServiceInfo, ShardSizes};
 
 use super::manifest::{Catalog, Manifest, Shard};
+use super::record::{Data, Record};
 
 /// What one stopped node holds. It is the last line of a salvage file, after the records of its replicas.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -51,6 +52,15 @@ impl SalvagedReplica {
         self.complete_ms = 0;
     }
 
+    /// Takes `complete_ms` from a record, for a replica whose log no longer tells it.
+    pub fn date_by(&mut self, record: &Record) {
+        if let Data::Entity(entity) = &record.data
+            && !self.uncommitted.contains(&record.key)
+        {
+            self.complete_ms = self.complete_ms.max(entity.updated_ms);
+        }
+    }
+
     /// Every replica's log starts after position 0.
     fn is_orphaned(&self) -> bool {
         self.shard.position == (0, 0)
@@ -83,25 +93,115 @@ pub struct Plan<'a> {
     pub pieces: Vec<Piece<'a>>,
 }
 
+/// A cut of a continuous backup that is this much newer than a replica's last entry has all of that replica's writes.
+pub const CUT_LEAD_MS: u64 = 5_000;
+
+fn candidates<'a>(survivors: &'a [Salvage], backup: Option<&'a Manifest>, catalog: &Catalog) -> Vec<Candidate<'a>> {
+    let mut candidates = Vec::new();
+    if let Some(backup) = backup {
+        let shards = backup.shards.iter();
+        candidates.extend(shards.map(|shard| (shard, Source::Backup(shard), backup.cut_ms)));
+    }
+    for (at, survivor) in survivors.iter().enumerate() {
+        let replicas = survivor.replicas.iter();
+        candidates.extend(replicas.map(|replica| (&replica.shard, Source::Replica(at, replica), replica.complete_ms)));
+    }
+    let is_dropped = |shard: &Shard| {
+        let below = catalog.dropped.get(shard.range.service());
+        below.is_some_and(|&below| shard.id.0 < below)
+    };
+    candidates.retain(|(shard, ..)| !is_dropped(shard));
+    candidates
+}
+
+/// Divides a part of one service at the bounds of all candidates, and chooses the newest source for each piece.
+fn choose<'a>(
+    within: &KeyRange,
+    order: KeyOrder,
+    candidates: &[Candidate<'a>],
+    (survivors, backup): (&[Salvage], Option<&Manifest>),
+) -> Vec<Piece<'a>> {
+    let is_own = |(shard, ..): &&Candidate<'_>| shard.range.overlaps(within) && shard.range.order() == order;
+    let own = Vec::from_iter(candidates.iter().filter(is_own));
+    let mut bounds = BTreeSet::from([within.start.clone(), within.end.clone()]);
+    bounds.extend(
+        own.iter()
+            .flat_map(|(shard, ..)| [shard.range.start.clone(), shard.range.end.clone()]),
+    );
+    if own.is_empty() && order == KeyOrder::Hashed {
+        bounds.insert(order.cut(within.service(), &even_hashes(2)[0]));
+    }
+    bounds.retain(|bound| (&within.start..=&within.end).contains(&bound));
+    let piece = |(start, end): (&Position, &Position)| {
+        let range = KeyRange {
+            start: start.clone(),
+            end: end.clone(),
+        };
+        let covering = Vec::from_iter(own.iter().copied().filter(|(shard, ..)| shard.range.contains(start)));
+        let Some(mut best) = newest(&covering) else {
+            return Piece {
+                shard: Shard {
+                    range,
+                    ..Shard::default()
+                },
+                source: Source::Nothing,
+                loss_from_ms: Some(0),
+            };
+        };
+        let is_whole = has_majority(best.0, survivors);
+        // The shards of a cut have the epochs and log positions of its base, so only its time tells how new it is.
+        if let (_, Source::Replica(_, replica), complete_ms) = best
+            && backup.is_some_and(|cut| cut.is_cut() && cut.cut_ms > complete_ms + CUT_LEAD_MS)
+            && !is_whole
+            && replica.uncommitted.is_empty()
+        {
+            let mut cuts = covering.iter().filter(|other| matches!(other.1, Source::Backup(_)));
+            best = cuts.next().map_or(best, |&&cut| cut);
+        }
+        let (shard, source, complete_ms) = best;
+        Piece {
+            shard: Shard {
+                range,
+                entities: 0,
+                chunks: Vec::new(),
+                ..shard.clone()
+            },
+            source,
+            loss_from_ms: (!is_whole).then_some(complete_ms),
+        }
+    };
+    bounds.iter().zip(bounds.iter().skip(1)).map(piece).collect()
+}
+
+/// Among candidates that all have one key.
+fn newest<'a>(covering: &[&Candidate<'a>]) -> Option<Candidate<'a>> {
+    let (orphans, mut covering): (Vec<&Candidate<'_>>, Vec<_>) = covering
+        .iter()
+        .partition(|(_, source, _)| matches!(source, Source::Replica(_, replica) if replica.is_orphaned()));
+    // Orphaned rows are newer than a backup from before their split, and give way to everything else.
+    let is_before_split = |shard: &Shard, source: &Source<'_>| {
+        matches!(source, Source::Backup(_))
+            && orphans
+                .iter()
+                .any(|(orphan, ..)| shard.range.start < orphan.range.start && shard.epoch < orphan.epoch)
+    };
+    if covering.iter().all(|(shard, source, _)| is_before_split(shard, source)) {
+        covering = orphans;
+    }
+    // Raft's order decides among the replicas of one shard, and the epoch among shards.
+    let is_newest = |shard: &Shard| {
+        covering
+            .iter()
+            .all(|(other, ..)| other.id != shard.id || other.position <= shard.position)
+    };
+    let newest = covering.iter().filter(|(shard, ..)| is_newest(shard));
+    newest
+        .max_by_key(|(shard, _, complete_ms)| (shard.epoch, *complete_ms))
+        .map(|&&best| best)
+}
+
 impl<'a> Plan<'a> {
     pub fn new(survivors: &'a [Salvage], backup: Option<&'a Manifest>) -> Self {
-        let mut candidates = Vec::new();
-        if let Some(backup) = backup {
-            candidates.extend(
-                backup
-                    .shards
-                    .iter()
-                    .map(|shard| (shard, Source::Backup(shard), backup.cut_ms)),
-            );
-        }
-        for (at, survivor) in survivors.iter().enumerate() {
-            candidates.extend(
-                survivor
-                    .replicas
-                    .iter()
-                    .map(|replica| (&replica.shard, Source::Replica(at, replica), replica.complete_ms)),
-            );
-        }
         let catalogs = backup
             .map(|backup| &backup.catalog)
             .into_iter()
@@ -110,81 +210,44 @@ impl<'a> Plan<'a> {
             .max_by_key(|catalog| catalog.version)
             .cloned()
             .unwrap_or_default();
-        candidates.retain(|(shard, ..)| {
-            catalog
-                .dropped
-                .get(shard.range.service())
-                .is_none_or(|&below| shard.id.0 >= below)
-        });
+        let candidates = candidates(survivors, backup, &catalog);
         complete_catalog(&mut catalog, candidates.iter().map(|(shard, ..)| *shard), survivors);
+        let pieces = catalog.services.iter().flat_map(|service| {
+            let (all, order) = (KeyRange::all_of(&service.name), catalog.order(&service.name));
+            choose(&all, order, &candidates, (survivors, backup))
+        });
+        let pieces = pieces.collect();
+        Self { catalog, pieces }
+    }
 
-        let mut pieces: Vec<Piece<'a>> = Vec::new();
-        for name in catalog.services.iter().map(|service| &service.name) {
-            let order = catalog.order(name);
-            let own: Vec<_> = candidates
-                .iter()
-                .filter(|(shard, ..)| shard.range.service() == name && shard.range.order() == order)
-                .collect();
-            let mut bounds = BTreeSet::from([Position::new(name, ""), Position::end_of(name)]);
-            bounds.extend(
-                own.iter()
-                    .flat_map(|(shard, ..)| [shard.range.start.clone(), shard.range.end.clone()]),
-            );
-            if own.is_empty() && order == KeyOrder::Hashed {
-                bounds.insert(order.cut(name, &even_hashes(2)[0]));
-            }
-            for (start, end) in bounds.iter().zip(bounds.iter().skip(1)) {
-                let (orphans, mut covering): (Vec<&Candidate<'_>>, Vec<_>) = own
-                    .iter()
-                    .copied()
-                    .filter(|(shard, ..)| shard.range.contains(start))
-                    .partition(|(_, source, _)| matches!(source, Source::Replica(_, replica) if replica.is_orphaned()));
-                // Orphaned rows are newer than a backup from before their split, and give way to everything else.
-                let is_before_split = |shard: &Shard, source: &Source<'_>| {
-                    matches!(source, Source::Backup(_))
-                        && orphans
-                            .iter()
-                            .any(|(orphan, ..)| shard.range.start < orphan.range.start && shard.epoch < orphan.epoch)
+    /// Has pieces only for the `lost` ranges, which are in key order. Neighbours with one source become one piece.
+    pub fn within(
+        lost: &[KeyRange],
+        catalog: &Catalog,
+        survivors: &'a [Salvage],
+        backup: Option<&'a Manifest>,
+    ) -> Self {
+        let (candidates, mut pieces) = (candidates(survivors, backup, catalog), Vec::<Piece<'a>>::new());
+        for range in lost {
+            for piece in choose(range, catalog.order(range.service()), &candidates, (survivors, backup)) {
+                let continues = |last: &&mut Piece<'_>| {
+                    let is_same = match (last.source, piece.source) {
+                        (Source::Replica(_, a), Source::Replica(_, b)) => std::ptr::eq(a, b),
+                        (Source::Backup(a), Source::Backup(b)) => std::ptr::eq(a, b),
+                        _ => false,
+                    };
+                    is_same && last.shard.range.end == piece.shard.range.start
                 };
-                if covering.iter().all(|(shard, source, _)| is_before_split(shard, source)) {
-                    covering = orphans;
+                match pieces.last_mut().filter(continues) {
+                    Some(last) => last.shard.range.end = piece.shard.range.end,
+                    None => pieces.push(piece),
                 }
-                // Raft's order decides among the replicas of one shard, and the epoch among shards.
-                let is_newest = |shard: &Shard| {
-                    covering
-                        .iter()
-                        .all(|(other, ..)| other.id != shard.id || other.position <= shard.position)
-                };
-                let best = covering
-                    .iter()
-                    .filter(|(shard, ..)| is_newest(shard))
-                    .max_by_key(|(shard, _, complete_ms)| (shard.epoch, *complete_ms));
-                let range = KeyRange {
-                    start: start.clone(),
-                    end: end.clone(),
-                };
-                pieces.push(match best {
-                    None => Piece {
-                        shard: Shard {
-                            range,
-                            ..Shard::default()
-                        },
-                        source: Source::Nothing,
-                        loss_from_ms: Some(0),
-                    },
-                    Some(&&(shard, source, complete_ms)) => Piece {
-                        shard: Shard {
-                            range,
-                            entities: 0,
-                            chunks: Vec::new(),
-                            ..shard.clone()
-                        },
-                        source,
-                        loss_from_ms: (!has_majority(shard, survivors)).then_some(complete_ms),
-                    },
-                });
             }
         }
+        let catalog = Catalog {
+            recheck: true,
+            ..catalog.clone()
+        };
         Self { catalog, pieces }
     }
 

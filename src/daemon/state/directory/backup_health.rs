@@ -80,6 +80,12 @@ impl Directory {
                 restore.backup
             ));
         }
+        if self.recovery.is_loading {
+            let backup = &self.recovery.backup;
+            return Some(format!(
+                "RESTORE_UNFINISHED the recovery from backup {backup} has not finished"
+            ));
+        }
         let (last_ms, max_age_ms) = (self.last_backup_ms(), self.backup_max_age_ms()?);
         if let Some(cut_ms) = last_ms.filter(|cut_ms| cut_ms.saturating_sub(wall_ms) > CLOCK_SKEW_MS_MAX) {
             return Some(format!(

@@ -1,6 +1,9 @@
 //! The directory's part in backups and restores: the catalog, the last backup, and the state of a restore.
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
+use isx_protocol::access_list::key_id;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::Epoch;
@@ -55,6 +58,9 @@ impl Directory {
             recheck: self.level() < level::QUERIES || self.rebuilds.values().any(|rebuild| rebuild.is_upgrade),
             users: self.users(None),
             scopes: self.access.scopes.clone(),
+            tokens: Vec::from_iter(map.policy.http_tokens.clone()),
+            revoked: self.access.revoked.clone(),
+            node_keys: BTreeSet::from_iter(map.nodes.values().flat_map(|node| &node.key).map(key_id)),
             retention_ms: self.retention.services.clone(),
             quota_bytes: self.quotas.bytes.clone(),
             quota_rates: self.quotas.rates.clone(),
@@ -133,6 +139,15 @@ impl Directory {
                     level::JOURNALS,
                 ));
             }
+            DirectoryStep::Recovery(_) if self.level() < level::RECOVERY_IN_PLACE => {
+                let feature = "a recovery in place";
+                return Err(level::refusal(Code::ProtocolVersion, feature, level::RECOVERY_IN_PLACE));
+            }
+            DirectoryStep::Recovery(step) => return Ok(self.draft_recovery_step(step)),
+            DirectoryStep::SetTokens(_) if self.level() < level::RESTORED_TOKENS => {
+                let feature = "restoring tokens";
+                return Err(level::refusal(Code::ProtocolVersion, feature, level::RESTORED_TOKENS));
+            }
             DirectoryStep::SetSchemas { ref schemas, .. } => self.check_restored_schemas(schemas)?,
             DirectoryStep::Standby { ref step, .. } if let StandbyStep::Catalog { schemas, .. } = &**step => {
                 self.check_restored_schemas(schemas)?;
@@ -172,6 +187,8 @@ impl Directory {
         match step {
             DirectoryStep::Catalog | DirectoryStep::AddService { .. } => {}
             DirectoryStep::Standby { restore, step } => return self.apply_standby_step(*restore, step, state),
+            DirectoryStep::Recovery(step) => return Ok(self.apply_recovery_step(step, state)),
+            DirectoryStep::SetTokens(tokens) => self.restore_http_tokens(tokens, state)?,
             DirectoryStep::Follow(step) => return self.apply_follow_step(step, state),
             DirectoryStep::Record {
                 backup,

@@ -11,8 +11,9 @@ use super::Directory;
 use super::rows::put;
 use crate::rows::State;
 use isx_protocol::error::{Code, WireError};
-use isx_protocol::id::{NodeId, ReplicaId, ShardId};
+use isx_protocol::id::{Epoch, NodeId, ReplicaId, ShardId};
 use isx_protocol::key::{self, KeyOrder, KeyRange, Position};
+use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::partial_map::SETLESS_NODES_MAX;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{
@@ -194,7 +195,7 @@ pub(crate) fn copies_by_node(map: &ShardMap, replicas: u32) -> CopiesByNode<'_> 
     let active = map
         .nodes
         .values()
-        .filter(|node| node.membership == Membership::Active && node.id.lane() == 0);
+        .filter(|node| node.membership == Membership::Active && node.id.lane() == 0 && node.store_id != GIVEN_UP_STORE);
     let needs_all = active.clone().filter(|node| node.stays()).count() < replicas as usize;
     active
         .filter(|node| needs_all || node.stays())
@@ -229,31 +230,11 @@ impl Directory {
         bounds.push(Position::end_of(&new.name));
         let mut shards = Vec::new();
         for (pair, nodes) in bounds.windows(2).zip(&new.nodes) {
-            let id = ShardId(self.allocate());
-            let replicas: Vec<ReplicaDescriptor> = nodes
-                .iter()
-                .map(|&node| ReplicaDescriptor {
-                    node,
-                    id: ReplicaId(self.allocate()),
-                    role: ReplicaRole::Voter,
-                })
-                .collect();
-            shards.push(ShardDescriptor {
-                id,
-                range: KeyRange {
-                    start: pair[0].clone(),
-                    end: pair[1].clone(),
-                },
-                epoch: self.map.first_epoch(&new.name),
-                newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
-                replicas,
-                sealed: None,
-                frozen: self
-                    .unfinished_restore()
-                    .map(|_| isx_protocol::shard_map::Frozen::RESTORING),
-                absorbed: Vec::new(),
-                quarantined: Vec::new(),
-            });
+            let range = KeyRange {
+                start: pair[0].clone(),
+                end: pair[1].clone(),
+            };
+            shards.push(self.new_shard(range, self.map.first_epoch(&new.name), nodes));
         }
         let service = ServiceInfo {
             number,
@@ -269,6 +250,31 @@ impl Directory {
         self.learn_shards(&shards, state);
         self.changed(state);
         Response::Asked
+    }
+
+    pub(super) fn new_shard(&mut self, range: KeyRange, epoch: Epoch, nodes: &[NodeId]) -> ShardDescriptor {
+        let id = ShardId(self.allocate());
+        let replicas: Vec<ReplicaDescriptor> = nodes
+            .iter()
+            .map(|&node| ReplicaDescriptor {
+                node,
+                id: ReplicaId(self.allocate()),
+                role: ReplicaRole::Voter,
+            })
+            .collect();
+        ShardDescriptor {
+            id,
+            range,
+            epoch,
+            newest_replica: replicas.iter().map(|replica| replica.id).max().unwrap_or_default(),
+            replicas,
+            sealed: None,
+            frozen: self
+                .unfinished_restore()
+                .map(|_| isx_protocol::shard_map::Frozen::RESTORING),
+            absorbed: Vec::new(),
+            quarantined: Vec::new(),
+        }
     }
 
     pub(super) fn allocate(&mut self) -> u64 {

@@ -5,7 +5,8 @@ use super::birth::NewService;
 use super::catalog::CatalogCommand;
 use super::ledger::LedgerCommand;
 use isx_protocol::audit::{AUDIT_TEXT_MAX, AuditEntry};
-use isx_protocol::id::{NodeId, OpId, ShardId};
+use isx_protocol::id::{Epoch, NodeId, OpId, ShardId};
+use isx_protocol::key::KeyRange;
 use isx_protocol::op::NodeChange;
 use isx_protocol::operator::Order;
 use isx_protocol::shard_map::{NodeInfo, ServiceInfo, ShardDescriptor, ShardSizes};
@@ -155,6 +156,13 @@ pub enum DirectoryCommand {
         /// Its lanes whose files are gone.
         lost: Vec<NodeId>,
     },
+    /// Creates the shards of a recovery in place.
+    ReplaceShards {
+        /// The recovery.
+        recovery: isx_protocol::recovery::RecoveryState,
+        /// The range, the first epoch and the nodes of each.
+        shards: Vec<(KeyRange, Epoch, Vec<NodeId>)>,
+    },
 }
 
 impl DirectoryCommand {
@@ -174,6 +182,7 @@ impl DirectoryCommand {
             | DirectoryCommand::CreateService(_)
             | DirectoryCommand::Backup(_)
             | DirectoryCommand::RestoreService { .. }
+            | DirectoryCommand::ReplaceShards { .. }
             | DirectoryCommand::BeginDrop { .. }
             | DirectoryCommand::Catalog(_)
             | DirectoryCommand::Order { .. }
@@ -203,6 +212,7 @@ impl DirectoryCommand {
             DirectoryCommand::Catalog(command) => command.size(),
             DirectoryCommand::CreateService(new) | DirectoryCommand::RestoreService { new, .. } => new.size(),
             DirectoryCommand::Backup(step) => isx_protocol::codec::length(step),
+            DirectoryCommand::ReplaceShards { shards, .. } => isx_protocol::codec::length(shards),
             DirectoryCommand::Audit(entries) => entries.len() * 3 * AUDIT_TEXT_MAX,
             _ => 1000,
         }

@@ -95,18 +95,13 @@ impl Directory {
         self.map.shards().filter(of_name).cloned().collect()
     }
 
-    /// Removes a service with its schema and its shards, whatever they hold.
-    pub(super) fn forget_service(&mut self, name: &str, state: &mut dyn State) {
-        let shards = self.shards_of(name);
-        for shard in &shards {
-            let id = shard.id;
-            if let Some(op) = self.ledger.tasks.get(&id).map(|task| task.op) {
-                let end = LedgerCommand::End { shard: id, op };
+    /// Ends the tasks of shards that are about to go, and cancels the operations on them.
+    pub(super) fn end_work_on(&mut self, shards: &[ShardDescriptor], why: &str, state: &mut dyn State) {
+        for shard in shards.iter().map(|shard| shard.id) {
+            if let Some(op) = self.ledger.tasks.get(&shard).map(|task| task.op) {
+                let end = LedgerCommand::End { shard, op };
                 self.ledger.apply(&end, &mut self.next_id, state);
             }
-            remove(state, b's', &id.0.to_be_bytes());
-            self.changes.forget(id);
-            self.put_marks(id, ShardMarks::default(), state);
         }
         let is_about = |op: &&isx_protocol::op::Op| {
             let about = op.goal.shards();
@@ -117,10 +112,21 @@ impl Directory {
             let turn = LedgerCommand::Turn {
                 op,
                 state: OpState::Cancelled,
-                result: format!("service {name} was dropped"),
+                result: why.to_owned(),
                 wall_ms: self.wall_ms,
             };
             self.ledger.apply(&turn, &mut self.next_id, state);
+        }
+    }
+
+    /// Removes a service with its schema and its shards, whatever they hold.
+    pub(super) fn forget_service(&mut self, name: &str, state: &mut dyn State) {
+        let shards = self.shards_of(name);
+        self.end_work_on(&shards, &format!("service {name} was dropped"), state);
+        for id in shards.iter().map(|shard| shard.id) {
+            remove(state, b's', &id.0.to_be_bytes());
+            self.changes.forget(id);
+            self.put_marks(id, ShardMarks::default(), state);
         }
         if self.level() >= isx_protocol::level::MONOTONIC_REVISIONS {
             // The newest revision may be this service's own.

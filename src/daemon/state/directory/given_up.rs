@@ -1,4 +1,4 @@
-//! Voters that `isxd accept-loss` gave up. One may hold the only copy of an acknowledged write, which a leader would overwrite.
+//! Voters that `isxd accept-loss` or a recovery gave up. One may hold the only copy of an acknowledged write, which a leader would overwrite.
 use super::Directory;
 use crate::rows::State;
 use isx_protocol::events::{ClusterEvent, EventKind};
@@ -7,6 +7,17 @@ use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::request::Response;
 use isx_protocol::shard_map::{NodeInfo, ReplicaRole, ShardDescriptor};
 
+/// Whether the voters that stay can elect a leader and commit, also during a change of voters.
+pub(crate) fn has_majority(shard: &ShardDescriptor, stays: impl Fn(NodeId) -> bool) -> bool {
+    [ReplicaRole::Incoming, ReplicaRole::Outgoing].into_iter().all(|side| {
+        let voters = shard
+            .replicas
+            .iter()
+            .filter(|replica| [ReplicaRole::Voter, side].contains(&replica.role));
+        2 * voters.clone().filter(|voter| stays(voter.node)).count() > voters.count()
+    })
+}
+
 impl Directory {
     /// Whether every shard keeps its majorities without these nodes and those that were given up.
     pub fn can_give_up(&self, nodes: &[NodeId]) -> bool {
@@ -14,27 +25,24 @@ impl Directory {
             let info = self.map.nodes.get(&node);
             !nodes.contains(&node) && info.is_some_and(|info| info.store_id != GIVEN_UP_STORE)
         };
-        let has_majority = |shard: &ShardDescriptor, side| {
-            let voters = shard
-                .replicas
-                .iter()
-                .filter(|replica| [ReplicaRole::Voter, side].contains(&replica.role));
-            2 * voters.clone().filter(|voter| stays(voter.node)).count() > voters.count()
-        };
-        self.map
-            .shards()
-            .all(|shard| has_majority(shard, ReplicaRole::Incoming) && has_majority(shard, ReplicaRole::Outgoing))
+        self.map.shards().all(|shard| has_majority(shard, stays))
     }
 
     pub(super) fn give_up(&mut self, nodes: &[NodeId], state: &mut dyn State) -> Response {
-        if !self.can_give_up(nodes) {
-            return Response::Asked;
+        if self.can_give_up(nodes) {
+            self.refuse(nodes, "isxd accept-loss", state);
         }
+        Response::Asked
+    }
+
+    /// Returns whether any of the nodes was not refused yet.
+    pub(super) fn refuse(&mut self, nodes: &[NodeId], command: &str, state: &mut dyn State) -> bool {
         let named = self
             .members()
             .filter(|info| nodes.contains(&info.id) && info.store_id != GIVEN_UP_STORE);
-        for info in Vec::from_iter(named.cloned()) {
-            let what = format!("{} was given up by `isxd accept-loss`, and is refused", info.name);
+        let named = Vec::from_iter(named.cloned());
+        for info in &named {
+            let what = format!("{} was given up by `{command}`, and is refused", info.name);
             self.journal.note_own(
                 ClusterEvent::new(self.wall_ms, EventKind::Node, info.id.host(), what),
                 state,
@@ -42,11 +50,11 @@ impl Directory {
             self.update_node(
                 NodeInfo {
                     store_id: GIVEN_UP_STORE,
-                    ..info
+                    ..info.clone()
                 },
                 state,
             );
         }
-        Response::Asked
+        !named.is_empty()
     }
 }

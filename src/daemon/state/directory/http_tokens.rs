@@ -9,6 +9,8 @@ use isx_protocol::request::Response;
 use isx_protocol::token::{HttpToken, TOKENS_MAX, TokenHash, TokenId};
 use isx_protocol::units::TOKEN_TTL;
 
+pub(super) const RESTORED_TABLE: u8 = b'K';
+
 impl Directory {
     /// All bearer tokens that have not ended.
     pub fn http_tokens(&self, wall_ms: u64) -> Vec<(TokenId, HttpToken)> {
@@ -81,6 +83,36 @@ impl Directory {
         self.map.policy.http_tokens.insert(hash, token.clone());
         self.changed(state);
         told(token)
+    }
+
+    /// A token that this cluster has revoked since it was restored does not return.
+    pub(super) fn restore_http_tokens(
+        &mut self,
+        tokens: &[(TokenHash, HttpToken)],
+        state: &mut dyn State,
+    ) -> Result<(), WireError> {
+        let has_client_role = |token: &HttpToken| matches!(token.role, Role::Viewer | Role::Writer | Role::Admin);
+        if self.unfinished_restore().is_none() {
+            return Err(WireError::new(Code::OpConflict, "the restore has finished"));
+        }
+        if tokens.len() > TOKENS_MAX || !tokens.iter().all(|(_, token)| has_client_role(token)) {
+            let text = format!("there can be {TOKENS_MAX} tokens, each for a viewer, a writer or an admin");
+            return Err(WireError::new(Code::BadRequest, text));
+        }
+        let current = Vec::from_iter(tokens.iter().map(|&(hash, _)| hash));
+        let earlier = std::mem::take(&mut self.restored_tokens);
+        self.remove_http_tokens(|hash, _| earlier.contains(hash) && !current.contains(hash), state);
+        for (hash, token) in tokens.iter().filter(|(hash, _)| !earlier.contains(hash)) {
+            let is_allowed = |user| self.token_role(user, Some(token.role)).is_ok();
+            if !self.has_token(hash.id()) && token.user().is_none_or(is_allowed) {
+                put(state, b'b', &hash.0, &(hash, token));
+                self.map.policy.http_tokens.insert(*hash, token.clone());
+            }
+        }
+        self.restored_tokens = current;
+        put(state, RESTORED_TABLE, b"", &self.restored_tokens);
+        self.changed(state);
+        Ok(())
     }
 
     pub(super) fn remove_http_tokens(&mut self, goes: impl Fn(&TokenHash, &HttpToken) -> bool, state: &mut dyn State) {

@@ -13,7 +13,7 @@ mod check;
 mod command;
 pub mod dropping;
 mod follower;
-mod given_up;
+pub(crate) mod given_up;
 pub mod history;
 mod http_tokens;
 mod journal;
@@ -27,6 +27,7 @@ mod past;
 mod policy;
 mod quotas;
 mod rebuilds;
+mod recovery;
 mod replacements;
 mod retention;
 mod rows;
@@ -100,6 +101,9 @@ pub struct Directory {
     backup_health: backup_health::BackupHealth,
     follower: isx_protocol::journal::Follower,
     standby: Option<isx_protocol::standby::StandbyState>,
+    recovery: isx_protocol::recovery::RecoveryState,
+    /// The bearer tokens that the latest restore has taken from its source.
+    restored_tokens: Vec<TokenHash>,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
     pub quotas: isx_protocol::quota::Quotas,
@@ -142,6 +146,7 @@ impl Directory {
         let (mut level, mut standby) = (None, None);
         let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
         let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
+        let (mut recovery, mut restored_tokens) = Default::default();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -170,6 +175,8 @@ impl Directory {
                 Some(&backup_health::TABLE) => codec::decode(value).map(|stored| backup_health = stored),
                 Some(&follower::TABLE) => codec::decode(value).map(|stored| follower = stored),
                 Some(&standby::TABLE) => codec::decode(value).map(|stored| standby = stored),
+                Some(&recovery::TABLE) => codec::decode(value).map(|stored| recovery = stored),
+                Some(&http_tokens::RESTORED_TABLE) => codec::decode(value).map(|stored| restored_tokens = stored),
                 Some(&retention::TABLE) => codec::decode(value).map(|stored| retention = stored),
                 Some(&quotas::TABLE) => codec::decode(value).map(|stored| quotas = stored),
                 Some(&access::TABLE) => codec::decode(value).map(|stored| access = stored),
@@ -236,6 +243,8 @@ impl Directory {
             backup_health,
             follower,
             standby,
+            recovery,
+            restored_tokens,
             wall_ms: 0,
         })
     }
@@ -327,6 +336,9 @@ impl Directory {
             DirectoryCommand::Backup(step) => self.apply_backup_step(step, state).unwrap_or_else(Response::Error),
             DirectoryCommand::RestoreService { restore, new, service } => self
                 .restore_service(*restore, new, service, state)
+                .unwrap_or_else(Response::Error),
+            DirectoryCommand::ReplaceShards { recovery, shards } => self
+                .replace_shards(recovery, shards, state)
                 .unwrap_or_else(Response::Error),
             DirectoryCommand::Found {
                 nodes,

@@ -5,6 +5,7 @@ use super::rows::{put, remove};
 use super::{Directory, FIRST_ALLOCATED_ID};
 use crate::limits::FOUNDING_SHARDS_MAX;
 use crate::rows::State;
+use isx_protocol::generation::is_recovery_epoch;
 use isx_protocol::id::Epoch;
 use isx_protocol::legacy;
 use isx_protocol::operator::ShardMarks;
@@ -88,7 +89,8 @@ impl Directory {
     /// The shard that a new one is a part of: the one that still has its keys, or, where that one's news came first, its
     /// left neighbour of the same epoch, which a split gives to both. What a service began with is no part.
     fn parent_of(&self, part: &ShardDescriptor) -> Option<ShardDescriptor> {
-        if part.epoch <= self.map.first_epoch(part.range.service()) && !legacy::is_active() {
+        let is_first = part.epoch <= self.map.first_epoch(part.range.service()) || is_recovery_epoch(part.epoch);
+        if is_first && !legacy::is_active() {
             return None;
         }
         let is_left = |left: &&ShardDescriptor| left.range.end == part.range.start && left.epoch == part.epoch;

@@ -58,12 +58,14 @@ impl Directory {
                 StandbyStep::Attach {
                     cluster,
                     journal,
+                    authorities,
                     services,
                 },
             ) if is_loading => StandbyState {
                 restore,
                 cluster: cluster.clone(),
                 journal: *journal,
+                authorities: authorities.clone(),
                 services: services.clone(),
                 ..StandbyState::default()
             },

@@ -12,6 +12,7 @@ use isx_protocol::id::{OpId, RequestId};
 use isx_protocol::journal::FollowStep;
 use isx_protocol::op::{Goal, NodeChange, Op, OpAction, OpState, Scope};
 use isx_protocol::operator::Question;
+use isx_protocol::recovery::RecoveryStep;
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::ShardDescriptor;
 use isx_protocol::shard_map::ShardSizes;
@@ -66,6 +67,7 @@ impl Conductor {
             },
             Request::BackupDirectory(step) => match *step {
                 DirectoryStep::Catalog => Verdict::Answer(see.directory.answer_catalog(see.clock.wall_ms)),
+                DirectoryStep::Recovery(RecoveryStep::Show) => Verdict::Answer(see.directory.answer_recovery()),
                 DirectoryStep::Follow(FollowStep::Show) => Verdict::Answer(see.directory.answer_follower()),
                 DirectoryStep::Standby { ref step, .. } if **step == StandbyStep::Show => {
                     Verdict::Answer(see.directory.answer_standby())

@@ -87,7 +87,7 @@ pub(super) fn news(
             .is_some_and(|after| generation::origin(after) < after && after < replica.floors().place)
         {
             let text = format!(
-                "`{}` has reclaimed entities that were deleted after this position: watch it again from its start",
+                "`{}` has reclaimed entities that were deleted after this position, or was recovered since: watch it again from its start",
                 shard.service()
             );
             // Released clients know this code as the end of a history.

@@ -68,7 +68,7 @@ impl Trail {
                 );
             }
             // A backup or a restore has thousands of these. Its steps at the directory are in the trail.
-            Request::BackupShard { .. } | Request::BackupNode { .. } => return,
+            Request::BackupShard { .. } | Request::BackupNode { .. } | Request::Salvage(_) => return,
             Request::BackupDirectory(step) if step.is_routine() => return,
             _ => {}
         }

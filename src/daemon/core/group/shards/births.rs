@@ -37,7 +37,8 @@ impl Shards {
     /// its leader sends a snapshot.
     pub(crate) fn note_births(&mut self, shards: &[ShardDescriptor], map: &ShardMap, me: NodeId) {
         let begins = |shard: &&ShardDescriptor| {
-            let is_first = shard.epoch == map.first_epoch(shard.range.service());
+            let is_first =
+                shard.epoch == map.first_epoch(shard.range.service()) || generation::is_recovery_epoch(shard.epoch);
             is_first && shard.id.0 >= FIRST_ALLOCATED_ID && shard.replica_on(me).is_some()
         };
         self.births.wanted.extend(shards.iter().filter(begins).cloned());
@@ -85,10 +86,10 @@ impl Shards {
         }
     }
 
-    /// Whether copies of an earlier service of this name are still to be cleared away here.
+    /// Whether replicas of an earlier service of this name, or those that a recovery replaces, are still to be removed here.
     fn has_dead_rows(&self, shard: &ShardDescriptor, map: &ShardMap) -> bool {
         let is_dead = |other: &Replica| other.is_initialized() && other.shard.range.overlaps(&shard.range);
-        map.dropped.contains_key(shard.range.service())
+        (map.dropped.contains_key(shard.range.service()) || generation::is_recovery_epoch(shard.epoch))
             && (!self.burying.is_empty() || self.replicas.values().any(is_dead))
     }
 

@@ -11,6 +11,7 @@ use super::{Shards, closing};
 use crate::effect::Effect;
 use crate::replica::{self, Replica};
 use crate::turn::Turn;
+use isx_protocol::generation::recovery_of;
 use isx_protocol::id::{DIRECTORY_SHARD, Epoch, ReplicaId, ShardId};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 use isx_state::stored::{Install, LogSeq, ReplicaMeta};
@@ -87,6 +88,11 @@ impl Shards {
             return gone.then_some("its shard is no more");
         }
         let holder = told.find(&shard.range.start)?;
+        // No neighbour can absorb an unsealed replica that a recovery has replaced.
+        let is_replaced = recovery_of(holder.epoch) > recovery_of(shard.epoch) && !holder.absorbed.contains(&shard.id);
+        if is_replaced && holder.has_taken(shard) && shard.sealed.is_none() {
+            return Some("a recovery has replaced its shard");
+        }
         let is_here = |id: ShardId| self.replicas.get(&id).is_some_and(Replica::is_initialized);
         // A copy of the absorber on this node takes the rows over when its log or a snapshot says so.
         let taken = holder.has_taken(shard) && !is_here(holder.id) && !self.may_be_absorbed(shard, &|_| false);

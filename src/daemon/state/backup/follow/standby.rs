@@ -83,6 +83,7 @@ pub async fn attach(cluster: &impl Cluster, base: &Manifest, anchor: Anchor) -> 
     let attach = StandbyStep::Attach {
         cluster: base.cluster.clone(),
         journal: anchor.journal,
+        authorities: base.authorities.clone(),
         services: services(&base.catalog),
     };
     ask(cluster, restore.number, attach).await.map(drop)
@@ -291,7 +292,9 @@ fn removals(source: &Catalog, own: &Catalog) -> Vec<(String, Request)> {
             Request::Order { order, id },
         )
     };
-    orders.into_iter().map(request).collect()
+    let tokens =
+        (source.tokens.is_empty() && !own.tokens.is_empty()).then(|| crate::backup::restore::set_tokens(source));
+    orders.into_iter().map(request).chain(tokens).collect()
 }
 
 /// Ends a promotion: lets every shard serve the cut that it holds. It can be repeated.
