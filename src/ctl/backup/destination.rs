@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use clap::Args;
+use isx_security::sealed::Secret;
 use object_store::ObjectStore;
 use object_store::local::LocalFileSystem;
 
@@ -24,6 +25,12 @@ pub struct Access {
     instance_credentials: bool,
 }
 
+impl Access {
+    pub(crate) fn secret(&self) -> Result<Option<Secret>, CtlError> {
+        self.key_file.as_deref().map(super::read_secret).transpose()
+    }
+}
+
 #[derive(Debug, Clone, Args)]
 pub struct Origin {
     /// Where the backups are: a directory, or s3://BUCKET/PREFIX
@@ -34,6 +41,12 @@ pub struct Origin {
 }
 
 impl Origin {
+    pub(crate) fn with_key_file(&self, path: &std::path::Path) -> Self {
+        let mut other = self.clone();
+        other.access.key_file = Some(path.to_owned());
+        other
+    }
+
     pub(crate) async fn open(&self, env: &Environment) -> Result<Repository, CtlError> {
         Repository::open(&self.from, &self.access, false, env.notifier()).await
     }

@@ -1,5 +1,7 @@
 //! Where backups are kept, and how isxctl reaches a cluster for them. docs/internals/backup.md has the format.
 mod chunker;
+mod copier;
+mod credentials;
 mod destination;
 mod link;
 mod lock;
@@ -18,6 +20,7 @@ mod tests;
 mod verify;
 
 pub(crate) use self::chunker::Chunker;
+pub(crate) use self::copier::{Copier, Failure};
 pub(crate) use self::destination::{Access, Origin};
 pub(crate) use self::link::Link;
 pub(crate) use self::lock::{Lock, Purpose};
@@ -25,6 +28,7 @@ pub(crate) use self::point::Point;
 pub(crate) use self::process::Process;
 pub(crate) use self::repository::{Repository, Upload, misdated, new_id};
 pub(crate) use self::rounds::Chain;
+pub(crate) use self::seal::read_secret;
 pub(crate) use self::spans::Span;
 
 use crate::error::CtlError;

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use isx_state::backup::follow::overlay::Overlay;
 use isx_state::backup::follow::replay::{Replay, TOLERANCE_MS};
 use isx_state::backup::follow::round::{Anchor, Frontier};
-use isx_state::backup::manifest::{Catalog, Manifest, Shard};
+use isx_state::backup::manifest::{Manifest, Shard};
 
 use super::rounds::Chain;
 use super::{Chunker, PARALLEL, Repository, Upload, invalid};
@@ -106,6 +106,16 @@ impl Repository {
         }
     }
 
+    /// The latest cut of this cluster, if it has more than the full backup `newest`.
+    pub(crate) async fn point_after(&self, newest: &Manifest) -> Result<Option<(Point, u64)>, CtlError> {
+        let Some((point, time_ms)) = self.find_point(None, |cluster| cluster == newest.cluster).await? else {
+            return Ok(None);
+        };
+        let is_newer = point.base() == newest.id
+            || time_ms > newest.cut_ms && self.manifest(point.base()).await?.cluster == newest.cluster;
+        Ok(is_newer.then_some((point, time_ms)))
+    }
+
     pub(crate) async fn outside_spans(&self, until_ms: Option<u64>) -> CtlError {
         let spans = match self.spans().await {
             Ok((spans, _)) => spans,
@@ -150,8 +160,10 @@ impl Repository {
             self.merge(shard, &overlay, &upload).await?;
         }
         let mut catalog = overlay.catalog;
-        if point.until_ms.is_some() {
-            self.take_newest_access(&chain, &mut catalog).await?;
+        if point.until_ms.is_some()
+            && let Some(newest) = self.take_newest_credentials(&chain.cluster, &mut catalog).await?
+        {
+            (catalog.users, catalog.scopes) = (newest.users, newest.scopes);
         }
         Ok(Manifest {
             id: point.to_string(),
@@ -228,43 +240,6 @@ impl Repository {
             chunker.add(&lines).await?;
         }
         (shard.chunks, shard.entities) = (chunker.finish().await?, merger.entities);
-        Ok(())
-    }
-
-    /// Takes users and their scopes from the cluster's newest catalog, so that a restore to an earlier time revives no removed user.
-    async fn take_newest_access(&self, chain: &Chain, catalog: &mut Catalog) -> Result<(), CtlError> {
-        let newest = async {
-            let mut newest = self
-                .choose(None, |manifest| manifest.cluster == chain.cluster)
-                .await?
-                .catalog;
-            let chains = self.chains().await?;
-            let chain = chains
-                .iter()
-                .rfind(|later| later.cluster == chain.cluster)
-                .unwrap_or(chain);
-            if let Some(last) = self.last_round(chain).await? {
-                let number = self.round(chain, last).await?.header.catalog_in;
-                // A pruned round is older than the newest backup.
-                if self.get(&chain.path(number)).await?.is_some() {
-                    let stored = self.round(chain, number).await?.header.catalog;
-                    newest = stored
-                        .filter(|stored| stored.version >= newest.version)
-                        .map_or(newest, |stored| *stored);
-                }
-            }
-            Ok::<_, CtlError>(newest)
-        };
-        match newest.await {
-            Ok(newest) if newest.version >= catalog.version => {
-                (catalog.users, catalog.scopes) = (newest.users, newest.scopes)
-            }
-            Err(error) if error.exit == exit::INVALID => {
-                self.retries
-                    .warn(&format!("{}; users that were removed later may return", error.message));
-            }
-            other => drop(other?),
-        }
         Ok(())
     }
 }

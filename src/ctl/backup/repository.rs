@@ -12,6 +12,7 @@ use super::retries::Retries;
 use crate::environment::Notify;
 use isx_protocol::backup::CLOCK_SKEW_MS_MAX;
 use isx_protocol::level::FULL_BACKUP_FORMAT;
+use isx_security::sealed::Secret;
 use isx_state::backup::json;
 use isx_state::backup::manifest::{Chunk, Manifest, Shard};
 use isx_state::backup::record::Record;
@@ -25,6 +26,7 @@ use crate::exit;
 use crate::render::text::rfc3339;
 
 const HEADER: &str = "repository.json";
+const REKEYED_FORMAT: u32 = 2;
 const CHUNK_BYTES_MAX: u64 = 16 << 20;
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 
@@ -42,6 +44,9 @@ pub(crate) struct Repository {
 struct Header {
     format: u32,
     key_id: Option<String>,
+    /// After a change of the key: the earlier ones, encrypted with it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    earlier_keys: Option<String>,
 }
 
 /// Ids sort in the order in which backups were written, whatever the clocks did. The digits of an id are the time of its cut, or
@@ -91,7 +96,7 @@ impl Repository {
     pub(crate) async fn open(name: &str, access: &Access, create: bool, notify: Notify) -> Result<Self, CtlError> {
         let seal = Seal::new(access.key_file.as_deref())?;
         let (store, dir) = destination::open(name, access, create)?;
-        let (key_id, this) = (
+        let (key_id, mut this) = (
             seal.key_id(),
             Self {
                 name: name.to_owned(),
@@ -126,14 +131,25 @@ impl Repository {
                     json::line(&Header {
                         format: FULL_BACKUP_FORMAT,
                         key_id,
+                        earlier_keys: None,
                     }),
                 )
                 .await?;
             }
             return Ok(this);
         };
-        let why = match (parse_versioned::<Header>(&header, &this.url(HEADER))?.key_id, key_id) {
-            (wanted, given) if wanted == given => return Ok(this),
+        let header: Header = parse_versioned(&header, &this.url(HEADER))?;
+        let why = match (header.key_id, key_id) {
+            (wanted, given) if wanted == given => {
+                let earlier = header.earlier_keys.map(|wrapped| this.seal.unwrap_earlier(&wrapped));
+                return match earlier {
+                    Some(None) => Err(invalid(format!(
+                        "{} is damaged: its earlier keys fail their checksum; without that file, each key opens the backups that were written with it",
+                        this.url(HEADER)
+                    ))),
+                    _ => Ok(this),
+                };
+            }
             (Some(wanted), Some(given)) => {
                 format!("wrong key: {name} is encrypted with key {wanted}, and the file holds key {given}")
             }
@@ -141,6 +157,34 @@ impl Repository {
             (None, _) => format!("{name} is not encrypted: omit --key-file, or use a new destination"),
         };
         Err(CtlError::new(exit::NOT_ALLOWED, why))
+    }
+
+    /// Checks that the key can be changed to this one, and returns the id that it will have.
+    pub(crate) fn check_new_key(&self, secret: &Secret) -> Result<String, CtlError> {
+        let why = match self.seal.key_id() {
+            None => "is not encrypted; an encrypted backup needs a new destination",
+            Some(_) if self.seal.has(secret) => "has used that key already; make a new one",
+            Some(_) => return Ok(self.seal.followed_by(secret.clone()).key_id().unwrap_or_default()),
+        };
+        Err(CtlError::new(exit::REFUSED, format!("{} {why}", self.name)))
+    }
+
+    /// Makes this the key of all later objects. The caller must hold the lock of a prune, which excludes another change.
+    pub(crate) async fn change_key(&self, secret: Secret) -> Result<(), CtlError> {
+        if let Some(header) = self.get(HEADER).await?
+            && parse_versioned::<Header>(&header, &self.url(HEADER))?.key_id != self.seal.key_id()
+        {
+            let text = format!("another command has just changed the key of {}", self.name);
+            return Err(CtlError::new(exit::CONFLICT, text));
+        }
+        let seal = self.seal.followed_by(secret);
+        let header = Header {
+            // Release 0.2.0 would take the objects of earlier keys for damaged.
+            format: REKEYED_FORMAT,
+            key_id: seal.key_id(),
+            earlier_keys: Some(seal.wrap_earlier()),
+        };
+        self.put(HEADER, json::line(&header)).await
     }
 
     pub(super) fn url(&self, path: &str) -> String {
@@ -306,7 +350,7 @@ impl Repository {
         let length = stored.len() as u64;
         match self.seal.open(&path, stored.into(), CHUNK_BYTES_MAX) {
             Some(lines)
-                if self.seal.name(&lines) == chunk.name && json::lines(&lines).count() as u64 == chunk.records =>
+                if self.seal.is_name_of(&chunk.name, &lines) && json::lines(&lines).count() as u64 == chunk.records =>
             {
                 Ok(lines.into())
             }

@@ -364,10 +364,10 @@ pub enum Command {
         before_help = "Examples:\n  isxctl restore run --from /srv/backups\n  isxctl restore plan --from /srv/backups --service campaign --only-missing"
     )]
     Restore(restore::RestoreCommand),
-    /// Rebuild a cluster that has lost a majority of its disks
+    /// Bring back the shards that have lost a majority of their disks
     #[command(
         subcommand,
-        before_help = "Examples:\n  isxctl recover plan /var/lib/isx\n  isxctl recover run n1.salvage n4.salvage --from /srv/backups --context new"
+        before_help = "Examples:\n  isxctl recover plan --lost n2,n4\n  isxctl recover run --lost n2,n4 --from /srv/backups\n  isxctl recover run n1.salvage n4.salvage --from /srv/backups --context new"
     )]
     Recover(recover::RecoverCommand),
     /// Keep a second cluster ready to take over, and promote it

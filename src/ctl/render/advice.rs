@@ -82,11 +82,12 @@ pub(crate) const CODES: [(&str, &str); 67] = [
         "SHARD_NO_QUORUM",
         "No majority of the shard's voters is reachable, so it refuses reads and writes. Acknowledged writes are safe \
          while the disks are intact. Start or reconnect the missing nodes. If most of the disks are permanently lost, \
-         stop the other nodes and use `isxctl recover`.",
+         `isxctl recover plan --lost NODES` shows what is left. If the directory has no majority either, stop the other \
+         nodes and name them in `isxctl recover`.",
     ),
     (
         "RESTORE_UNFINISHED",
-        "A restore is running, or was interrupted. No shard serves until all data is loaded. If it is not running, \
+        "A restore or a recovery is running, or was interrupted. Its shards do not serve until all data is loaded. If it is not running, \
          repeat the command that started it: it continues where it stopped.",
     ),
     (

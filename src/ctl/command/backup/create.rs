@@ -1,32 +1,22 @@
 //! `isxctl backup create`: takes a cut, and copies it from the nodes to the destination.
-use std::cell::Cell;
-use std::time::Duration;
-
 use clap::Args;
-use futures_util::future::join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use isx_client::ClientError;
-use isx_protocol::backup::{BackupResponse, DirectoryStep, MAX_AGE_MS, NodeStep, ShardState};
+use isx_protocol::backup::{DirectoryStep, MAX_AGE_MS, NodeStep};
 use isx_protocol::error::{Class, Code, WireError};
 use isx_protocol::request::Request;
 use isx_protocol::units::{millis, parse_span};
-use isx_state::backup::manifest::{Manifest, Shard};
-use isx_state::backup::{Cluster, answer, cut, directory_step, interrupted};
+use isx_state::backup::manifest::Manifest;
+use isx_state::backup::{Cluster, cut, directory_step};
 
 use super::view::{heading, summary, warn_if_misdated};
 use crate::args::size_within;
-use crate::backup::{Access, Chunker, Link, Lock, PARALLEL, Purpose, Repository, Upload};
+use crate::backup::{Access, Copier, Failure, Link, Lock, Purpose, Repository, Upload};
+use crate::command::recover::in_place;
+use crate::command::restore::remaining::authorities;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
-use crate::link::unexpected;
 use crate::render::table::Format;
 use crate::render::text::size;
-use crate::screen::Progress;
-
-const ATTEMPTS_MAX: u32 = 12;
-const RENEW_EVERY: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Args)]
 pub struct CreateArgs {
@@ -41,6 +31,9 @@ pub struct CreateArgs {
     /// Report BACKUP_OVERDUE at this age, or `off`; the cluster remembers it, and starts with 26h
     #[arg(long, value_name = "SPAN", value_parser = max_age)]
     max_age: Option<u64>,
+    /// Back up what is left without these nodes, although some shards have no majority (comma-separated)
+    #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with = "max_age")]
+    pub(super) lost: Vec<String>,
 }
 
 pub(super) fn max_age(text: &str) -> Result<u64, String> {
@@ -49,20 +42,6 @@ pub(super) fn max_age(text: &str) -> Result<u64, String> {
     } else {
         parse_span(text).map(millis)
     }
-}
-
-enum Failure {
-    Cluster(WireError),
-    Destination(CtlError),
-}
-
-struct Copier<'a> {
-    link: &'a Link,
-    upload: &'a Upload<'a>,
-    cut: u64,
-    rate: u64,
-    next_read: Cell<Instant>,
-    bar: Progress,
 }
 
 pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
@@ -91,19 +70,7 @@ pub(super) async fn run(env: &Environment, args: &CreateArgs) -> Ended {
             error.text
         ));
     }
-    if env.format() == Format::Name {
-        return env.print_name(&manifest.id);
-    }
-    let mut document = summary("isx.backup.create/1", &manifest);
-    (document["writtenBytes"], document["recorded"]) = (written.into(), recorded.is_ok().into());
-    let text = format!(
-        "{}written   {} to {}\nmessages  paused for at most {} ms\n",
-        heading(&manifest),
-        size(written),
-        args.to,
-        manifest.paused_ms
-    );
-    env.print_either(&document, &text)
+    print(env, args, (&manifest, written), recorded.is_ok())
 }
 
 /// Writes one backup. Returns its manifest, and the number of bytes written.
@@ -120,6 +87,7 @@ pub(super) async fn take(
         let anchor = repository.begin_anchor(&cluster).await?;
         let mut manifest = copy_a_cut(env, link, &upload, rate).await?;
         (manifest.id, manifest.cluster) = (repository.next_id(manifest.cut_ms, fastrand::u32(..)).await?, cluster);
+        manifest.authorities = authorities(env);
         if let Some(anchor) = anchor {
             repository.finish_anchor(&manifest.id, anchor).await?;
         }
@@ -141,115 +109,42 @@ pub(super) async fn record(link: &Link, manifest: &Manifest, max_age_ms: Option<
 
 /// Takes cuts until one is copied whole. A later one does not upload unchanged chunks again.
 async fn copy_a_cut(env: &Environment, link: &Link, upload: &Upload<'_>, rate: u64) -> Result<Manifest, CtlError> {
-    let mut attempt = 1;
-    loop {
-        let bar = env.progress(
-            Some(1),
-            "{bar:30} {pos} of about {len} entities and index entries, {eta} left",
-        );
-        let copier = Copier {
-            link,
-            upload,
-            cut: fastrand::u64(1..),
-            rate,
-            next_read: Cell::new(Instant::now()),
-            bar,
-        };
-        let renewing = async {
-            loop {
-                sleep(RENEW_EVERY).await;
-                copier.tell_nodes(NodeStep::Renew).await;
-            }
-        };
-        let copied = tokio::select! { copied = copier.copy(attempt) => copied, never = renewing => never };
-        copier.bar.finish_and_clear();
-        copier.tell_nodes(NodeStep::Release).await;
-        let error = match copied {
-            Ok(manifest) => return Ok(manifest),
-            Err(Failure::Destination(error)) => return Err(error),
-            Err(Failure::Cluster(error)) => error,
-        };
-        let may_pass = error.code == Code::StaleEpoch || error.class() == Class::Retry;
-        if !may_pass || attempt == ATTEMPTS_MAX || link.is_exhausted.get() {
-            let text = format!("no backup was made: {}", error.text);
-            return Err(CtlError::new(crate::exit::of(error.code), text).next("isxctl health"));
-        }
-        env.say(&format!("taking another cut: {}", error.text));
-        sleep(Duration::from_millis(fastrand::u64(50..250)) * attempt).await;
-        attempt += 1;
-    }
-}
-
-impl Copier<'_> {
-    async fn copy(&self, attempt: u32) -> Result<Manifest, Failure> {
-        let (mut manifest, views) = cut::take(self.link, self.cut, attempt)
-            .await
-            .map_err(Failure::Cluster)?;
-        self.bar.set_length(views.iter().map(|view| view.entities).sum());
-        let shards = stream::iter(manifest.shards.iter_mut().zip(&views)).map(Ok);
-        shards
-            .try_for_each_concurrent(PARALLEL, |(shard, view)| self.copy_shard(shard, view))
+    let may_pass = |error: &WireError| error.code == Code::StaleEpoch || error.class() == Class::Retry;
+    let copied = Copier::attempts((env, link), rate, may_pass, async |copier| {
+        let (mut manifest, views) = cut::take(link, copier.cut.0, copier.cut.1).await?;
+        copier
+            .copy((&mut manifest.shards, &views), Some(upload), |_, _| Ok(()))
             .await?;
         Ok(manifest)
-    }
-
-    async fn copy_shard(&self, shard: &mut Shard, view: &ShardState) -> Result<(), Failure> {
-        let mut chunker = Chunker::new(self.upload);
-        for page in 0.. {
-            let BackupResponse::Page {
-                records,
-                entities,
-                is_last,
-            } = self.read(view, page).await.map_err(Failure::Cluster)?
-            else {
-                return Err(Failure::Destination(unexpected()));
-            };
-            let earliest = self.next_read.get().max(Instant::now() - Duration::from_millis(20));
-            let next_read = earliest + Duration::from_secs_f64(records.len() as f64 / self.rate as f64);
-            self.next_read.set(next_read);
-            chunker.add(&records).await.map_err(Failure::Destination)?;
-            shard.entities += entities;
-            self.bar.inc(entities);
-            sleep_until(next_read).await;
-            if is_last {
-                break;
-            }
+    });
+    copied.await.map_err(|failure| match failure {
+        Failure::Other(error) => error,
+        Failure::Cluster(error) => {
+            let text = format!("no backup was made: {}", error.text);
+            CtlError::new(crate::exit::of(error.code), text).next("isxctl health")
         }
-        shard.chunks = chunker.finish().await.map_err(Failure::Destination)?;
-        Ok(())
-    }
+    })
+}
 
-    async fn read(&self, view: &ShardState, page: u32) -> Result<BackupResponse, WireError> {
-        let request = Request::BackupNode {
-            cut: self.cut,
-            step: NodeStep::Read { shard: view.id, page },
-        };
-        let deadline = Instant::now() + self.link.client.timeout() * 3 / 2;
-        loop {
-            match self.link.client.ask(view.node, request.clone()).await {
-                Ok(response) => return answer(Ok(response)),
-                Err(ClientError::Refused(error)) if error.class() != Class::Retry => {
-                    return Err(WireError::new(error.code, format!("{}: {}", view.node, error.text)));
-                }
-                Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(100)).await,
-                Err(ClientError::Undecided { last, .. }) => return Err(interrupted(last)),
-                Err(error) => return Err(interrupted(error.to_string())),
-            }
-        }
-    }
+/// The cluster does not record this backup, because it lacks writes.
+pub(super) async fn save_what_is_left(env: &Environment, args: &CreateArgs) -> Ended {
+    let (manifest, written, gaps) = in_place::save(env, &args.lost, (&args.to, &args.access), args.rate).await?;
+    print(env, args, (&manifest, written), false)?;
+    Ok(if gaps { crate::exit::PARTLY } else { crate::exit::OK })
+}
 
-    /// A node that does not hear this drops the cut by itself.
-    async fn tell_nodes(&self, step: NodeStep) {
-        let client = &self.link.client;
-        let members = client
-            .cached_map()
-            .nodes
-            .into_iter()
-            .filter(|node| node.membership.is_member());
-        _ = timeout(
-            Duration::from_secs(1),
-            join_all(members.map(|node| client.ask(node.id, Request::BackupNode { cut: self.cut, step }))),
-        )
-        .await;
+fn print(env: &Environment, args: &CreateArgs, (manifest, written): (&Manifest, u64), is_recorded: bool) -> Ended {
+    if env.format() == Format::Name {
+        return env.print_name(&manifest.id);
     }
+    let mut document = summary("isx.backup.create/1", manifest);
+    (document["writtenBytes"], document["recorded"]) = (written.into(), is_recorded.into());
+    let text = format!(
+        "{}written   {} to {}\nmessages  paused for at most {} ms\n",
+        heading(manifest),
+        size(written),
+        args.to,
+        manifest.paused_ms
+    );
+    env.print_either(&document, &text)
 }

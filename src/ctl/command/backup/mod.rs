@@ -2,6 +2,7 @@
 mod create;
 mod follow;
 mod prune;
+mod rekey;
 mod report;
 mod set;
 mod verify;
@@ -48,10 +49,13 @@ pub enum BackupCommand {
     Follow(follow::FollowArgs),
     /// Turn continuous backup off, so that the shards stop recording their changes
     Unfollow,
+    /// Change the key of an encrypted destination
+    Rekey(rekey::RekeyArgs),
 }
 
 pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
     match command {
+        BackupCommand::Create(args) if !args.lost.is_empty() => create::save_what_is_left(env, &args).await,
         BackupCommand::Create(args) => {
             let ended = create::run(env, &args).await;
             report(env, Reported::Create, &args.to, &ended).await;
@@ -80,6 +84,7 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
             }
             ended
         }
+        BackupCommand::Rekey(args) => rekey::run(env, &args).await,
         BackupCommand::Set(args) => set::run(env, &args).await,
         BackupCommand::Follow(args) => follow::run(env, &args).await,
         BackupCommand::Unfollow => follow::unfollow(env).await,

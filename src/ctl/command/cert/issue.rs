@@ -253,7 +253,7 @@ pub(super) async fn renew_context(env: &Environment, client: &Client) -> Result<
 }
 
 /// The authority from its files, whose certificates live for `ttl` or as usual.
-pub(super) fn authority(ca: &Path, ca_key: &Path, ttl: Option<Duration>) -> Result<Authority, CtlError> {
+pub(crate) fn authority(ca: &Path, ca_key: &Path, ttl: Option<Duration>) -> Result<Authority, CtlError> {
     let file = |error: &dyn std::error::Error| CtlError::from_error(exit::USAGE, error);
     let ca_pem = read_credentials(ca)
         .map_err(|error| CtlError::new(exit::USAGE, format!("cannot read `{}`: {error}", ca.display())))?;

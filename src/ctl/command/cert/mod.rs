@@ -6,6 +6,8 @@ mod rotate;
 mod status;
 pub(crate) mod trust;
 
+pub(super) use self::issue::authority;
+
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! `cluster init`: the files of a new cluster.
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::json;
@@ -15,7 +15,8 @@ use isx_client::context::Contexts;
 use isx_protocol::id::ClusterId;
 use isx_protocol::member::{check_label, is_loopback};
 use isx_protocol::shard_map::{check_copies, check_first_copies, usual_copies};
-use isx_security::constraints::Permitted;
+use isx_security::ca::Authority;
+use isx_security::constraints::{Permitted, host_of, permits};
 
 /// What a new cluster is.
 #[derive(Debug, Clone, Args)]
@@ -35,6 +36,9 @@ pub struct InitArgs {
     /// Also let the CA name hosts in this domain or network, for nodes that join later (repeatable)
     #[arg(long, value_name = "DOMAIN|CIDR", value_delimiter = ',')]
     pub permit: Vec<Permitted>,
+    /// Use the CA of another cluster, so that its applications keep their certificates; DIR holds ca.pem and ca.key
+    #[arg(long, value_name = "DIR", conflicts_with = "permit")]
+    pub ca: Option<PathBuf>,
     /// Run the HTTP gateway and the console on this TCP port; nodes that join later inherit it
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65_000))]
     pub http_port: Option<u16>,
@@ -49,6 +53,11 @@ pub struct InitArgs {
     pub validities: Validities,
 }
 
+/// The CA whose files `cluster init` or `cert rotate-ca` has written into this directory.
+pub(crate) fn authority_in(directory: &Path) -> Result<Authority, CtlError> {
+    crate::command::cert::authority(&directory.join("ca.pem"), &directory.join("ca.key"), None)
+}
+
 pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
     let InitArgs {
         name,
@@ -56,12 +65,14 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
         replicas,
         signers,
         permit,
+        ca,
         http_port,
         out,
         cuts,
         validities,
     } = args;
     let services = services(&cuts)?;
+    let authority = ca.as_deref().map(authority_in).transpose()?;
     let mut list: Vec<NewNode> = Vec::new();
     for text in &nodes {
         let usage = || {
@@ -102,6 +113,16 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
             other.name, other.address
         ));
     }
+    let is_named = |node: &&NewNode| {
+        let permitted = authority.as_ref().map(|authority| &authority.certificate().permitted);
+        permitted.is_none_or(|permitted| permits(permitted, &host_of(&node.address)))
+    };
+    if let Some(node) = list.iter().find(|node| !is_named(node)) {
+        env.say_even_if_quiet(&format!(
+            "warning: that CA cannot name the host of {} ({}), so HTTPS clients must call it isx.internal",
+            node.name, node.address
+        ));
+    }
     if let Some(known) = dev::known_context(&name)? {
         let endpoints = known.endpoints.join(", ");
         env.consent(&format!(
@@ -110,7 +131,8 @@ pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {
     }
     let is_made = env.changes_here();
     if is_made {
-        let authority = dev::new_authority(&name, &list, &permit)?.with_lives(validities.lives());
+        let authority = authority.map_or_else(|| dev::new_authority(&name, &list, &permit), Ok)?;
+        let authority = authority.with_lives(validities.lives());
         let new = NewCluster {
             id: ClusterId::random(),
             name: &name,

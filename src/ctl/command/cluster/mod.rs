@@ -3,6 +3,8 @@ pub(crate) mod first;
 mod init;
 pub(crate) mod set;
 
+pub(super) use self::init::authority_in;
+
 use clap::Subcommand;
 
 use crate::environment::{Ended, Environment};

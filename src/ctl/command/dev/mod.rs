@@ -44,6 +44,9 @@ pub enum DevCommand {
         /// Delete the existing local cluster and its data first
         #[arg(long)]
         fresh: bool,
+        /// Give a new cluster the CA of another one; DIR holds ca.pem and ca.key
+        #[arg(long, value_name = "DIR")]
+        ca: Option<std::path::PathBuf>,
         /// How the services of a new cluster are cut.
         #[command(flatten)]
         cuts: FirstCuts,
@@ -136,10 +139,14 @@ pub(crate) async fn run(env: &Environment, command: DevCommand) -> Ended {
             nodes,
             lanes,
             fresh,
+            ca,
             cuts,
             validities,
             place,
-        } => up(env, (nodes, lanes), fresh, &cuts, validities, &place).await,
+        } => {
+            let authority = ca.as_deref().map(super::cluster::authority_in).transpose()?;
+            up(env, (nodes, lanes), (fresh, authority), &cuts, validities, &place).await
+        }
         DevCommand::Down { wipe, place } => down(env, wipe, &place),
         DevCommand::Status { place } => {
             let directory = directory(&place);
@@ -329,7 +336,7 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
 async fn up(
     env: &Environment,
     (count, lanes): (u32, Option<u32>),
-    fresh: bool,
+    (fresh, authority): (bool, Option<isx_security::ca::Authority>),
     cuts: &FirstCuts,
     validities: Validities,
     place: &DevPlace,
@@ -359,15 +366,20 @@ async fn up(
         let signers = dev::usual_signers(&nodes);
         dev::check(&directory, &nodes, validities.lives())?;
         env.changes_here();
-        dev::init_with(
-            &directory,
-            DEV,
-            &nodes,
-            count.min(3),
-            &services,
-            &signers,
-            validities.lives(),
-        )?;
+        let authority = authority.map_or_else(|| dev::new_authority(DEV, &nodes, &[]), Ok)?;
+        let new = dev::NewCluster {
+            id: isx_protocol::id::ClusterId::random(),
+            name: DEV,
+            nodes: &nodes,
+            replicas: count.min(3),
+            services: &services,
+            signers: &signers,
+            http_port: None,
+        };
+        dev::init_under(&authority.with_lives(validities.lives()), &directory, &new)?;
+    } else if authority.is_some() {
+        let text = "the local cluster exists already, and keeps its CA; --fresh makes a new one";
+        return Err(CtlError::new(exit::REFUSED, text));
     }
     env.changes_here();
     // The new cluster becomes the current context, so that later commands do not reach another cluster.

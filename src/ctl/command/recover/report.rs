@@ -6,6 +6,7 @@ use isx_protocol::schema::index;
 use isx_state::backup::audit::{Damage, Finding};
 use isx_state::backup::salvage::{Piece, Plan, Salvage, Source};
 
+use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
 use crate::render::table::{Format, Listing, Shape};
 use crate::render::text::{counted, named, timestamp};
@@ -35,14 +36,14 @@ const DAMAGES: [(Damage, &str, &str, &str); 4] = [
         Damage::LostReservations,
         "lost-reservations",
         "reservation",
-        "with lost reservations: the holder does not have them, and they expire",
+        "with lost reservations: the holder does not have them, so they expire or are declined",
     ),
 ];
 
 pub(super) struct Report {
     pub(super) text: String,
     document: Value,
-    has_doubts: bool,
+    pub(super) has_doubts: bool,
 }
 
 /// The keys whose last write may never have been acknowledged.
@@ -67,7 +68,7 @@ fn loss(piece: &Piece<'_>) -> String {
 }
 
 impl Report {
-    pub(super) fn new(survivors: &[Salvage], plan: &Plan<'_>, findings: &[Finding]) -> Self {
+    pub(super) fn new(cluster: &str, survivors: &[Salvage], plan: &Plan<'_>, findings: &[Finding]) -> Self {
         let bound = |position: &Position| position.parts().1.filter(|key| !key.is_empty()).map(str::to_owned);
         let ranges = Listing::new("isx.recover/1")
             .column("SERVICE", "service", |piece: &Piece<'_>| {
@@ -123,11 +124,11 @@ impl Report {
                 .iter()
                 .map(|warning| format!("{}: {warning}", survivor.node))
         }));
-        if plan.catalog.version == 0 {
+        if plan.catalog.version == 0 && !survivors.is_empty() {
             warnings.push("no source has the directory: users, rules, settings and services without a surviving replica are unknown".to_owned());
         }
         text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
-        let document = json!({"schema": "isx.recover/1", "cluster": survivors[0].cluster, "ranges": ranges.items(), "pairs": pairs, "warnings": warnings, "backup": null});
+        let document = json!({"schema": "isx.recover/1", "cluster": cluster, "ranges": ranges.items(), "pairs": pairs, "warnings": warnings, "backup": null, "remaining": []});
         Self {
             text,
             document,
@@ -135,9 +136,11 @@ impl Report {
         }
     }
 
-    pub(super) fn finish(&mut self, backup: &str, skipped: Vec<String>) {
+    pub(super) fn finish(&mut self, backup: &str, skipped: Vec<String>, steps: Vec<String>) {
         self.text = skipped.iter().map(|warning| format!("warning: {warning}\n")).collect();
         self.text += &format!("recovered as backup {backup}; the cluster is serving\n");
+        self.text += &remaining::lines(&steps);
+        self.document["remaining"] = steps.into();
         if self.has_doubts {
             self.text += "next  isxctl activity list --state parked\n";
         }

@@ -1,8 +1,10 @@
 //! Reads what the surviving nodes hold. Only isxd knows the formats of a data directory.
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
+use isx_security::sealed::{self, Secret};
 use isx_state::backup::record::Record;
 use isx_state::backup::salvage::{Salvage, SalvagedReplica};
 
@@ -13,10 +15,55 @@ use crate::exit;
 /// Bounds the memory that reading a file of another kind takes.
 const LINE_BYTES_MAX: u64 = 256 << 20;
 
-/// The output of `isxd inspect --salvage`.
+/// The records of one node's replicas, as `isxd inspect --salvage` writes them.
 pub(super) struct SalvageFile {
     name: String,
     file: File,
+    secret: Option<Secret>,
+}
+
+/// A salvage in a temporary file without a name. Its key is only in memory.
+pub(super) struct Draft {
+    writer: sealed::Writer<File>,
+    secret: Secret,
+    pub(super) length: u64,
+}
+
+fn temporary(error: io::Error) -> CtlError {
+    let code = match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => exit::EXHAUSTED,
+        _ => exit::INVALID,
+    };
+    let dir = std::env::temp_dir();
+    CtlError::new(
+        code,
+        format!("cannot write a temporary file in {} (TMPDIR): {error}", dir.display()),
+    )
+}
+
+impl Draft {
+    pub(super) fn new() -> Result<Self, CtlError> {
+        let secret = Secret::random();
+        let writer = tempfile::tempfile().and_then(|file| sealed::Writer::new(&secret, file));
+        Ok(Self {
+            writer: writer.map_err(temporary)?,
+            secret,
+            length: 0,
+        })
+    }
+
+    pub(super) fn add(&mut self, bytes: &[u8]) -> Result<(), CtlError> {
+        self.length += bytes.len() as u64;
+        self.writer.write_all(bytes).map_err(temporary)
+    }
+
+    pub(super) fn finish(self, name: String) -> Result<SalvageFile, CtlError> {
+        Ok(SalvageFile {
+            name,
+            file: self.writer.finish().map_err(temporary)?,
+            secret: Some(self.secret),
+        })
+    }
 }
 
 fn unreadable(name: &str, error: &io::Error) -> CtlError {
@@ -29,10 +76,13 @@ fn unreadable(name: &str, error: &io::Error) -> CtlError {
 }
 
 /// In the order of the nodes' ids, so that the order of the arguments does not matter.
-pub(super) async fn open_all(paths: &[PathBuf]) -> Result<(Vec<SalvageFile>, Vec<Salvage>), CtlError> {
+pub(super) async fn open_all(
+    paths: &[PathBuf],
+    secret: Option<Secret>,
+) -> Result<(Vec<SalvageFile>, Vec<Salvage>), CtlError> {
     let mut all: Vec<(SalvageFile, Salvage)> = Vec::new();
     for path in paths {
-        let file = SalvageFile::open(path).await?;
+        let file = SalvageFile::open(path, secret.as_ref()).await?;
         let salvage: Salvage = parse_versioned(
             &file.last_line().map_err(|error| unreadable(&file.name, &error))?,
             &format!("the salvage file {}", file.name),
@@ -55,13 +105,21 @@ pub(super) async fn open_all(paths: &[PathBuf]) -> Result<(Vec<SalvageFile>, Vec
 }
 
 impl SalvageFile {
-    async fn open(path: &Path) -> Result<Self, CtlError> {
+    async fn open(path: &Path, secret: Option<&Secret>) -> Result<Self, CtlError> {
         let name = format!("`{}`", path.display());
         let failed = |error| unreadable(&name, &error);
         let file = File::open(path).map_err(failed)?;
         let is_config = path.extension().is_some_and(|extension| extension == "toml");
         if !is_config && !path.is_dir() {
-            return Ok(Self { name, file });
+            let is_sealed = sealed::is_sealed(&file);
+            if is_sealed && secret.is_none() {
+                return Err(CtlError::new(
+                    exit::NOT_ALLOWED,
+                    format!("{name} is encrypted: pass --key-file"),
+                ));
+            }
+            let secret = secret.filter(|_| is_sealed).cloned();
+            return Ok(Self { name, file, secret });
         }
         // A container's volume and a node's folder keep the store one level down.
         let nested = path.join("data");
@@ -74,17 +132,26 @@ impl SalvageFile {
         command
             .args(["inspect", "--salvage", if is_config { "--config" } else { "--" }])
             .arg(path);
-        let file = tempfile::tempfile().map_err(|error| invalid(format!("cannot create a temporary file: {error}")))?;
-        command
-            .stdout(file.try_clone().map_err(failed)?)
-            .stderr(std::process::Stdio::piped());
-        let output = tokio::process::Command::from(command)
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = tokio::process::Command::from(command)
             .kill_on_drop(true)
             .spawn()
-            .map_err(failed)?
-            .wait_with_output()
-            .await
             .map_err(failed)?;
+        let (mut out, mut draft) = (child.stdout.take().expect("it is piped"), Draft::new()?);
+        let copied = async {
+            let mut buffer = vec![0; 64 << 10];
+            loop {
+                match tokio::io::AsyncReadExt::read(&mut out, &mut buffer)
+                    .await
+                    .map_err(failed)?
+                {
+                    0 => return Ok(()),
+                    bytes => draft.add(&buffer[..bytes])?,
+                }
+            }
+        };
+        let ended = async { child.wait_with_output().await.map_err(failed) };
+        let ((), output) = tokio::try_join!(copied, ended)?;
         if !output.status.success() {
             return Err(invalid(format!(
                 "cannot salvage {name}: {}",
@@ -93,16 +160,22 @@ impl SalvageFile {
                     .trim_start_matches("error: ")
             )));
         }
-        Ok(Self { name, file })
+        draft.finish(name)
     }
 
-    fn reader(&self, offset: u64) -> io::Result<BufReader<&File>> {
-        (&self.file).seek(SeekFrom::Start(offset))?;
-        Ok(BufReader::with_capacity(256 << 10, &self.file))
+    /// Starts at the offset that `start` computes from the length.
+    fn reader(&self, start: impl FnOnce(u64) -> u64) -> io::Result<Box<dyn BufRead + '_>> {
+        if let Some(secret) = &self.secret {
+            let reader = sealed::Reader::new(secret, &self.file)?;
+            let offset = start(reader.length());
+            return Ok(Box::new(reader.at(offset)));
+        }
+        (&self.file).seek(SeekFrom::Start(start(self.file.metadata()?.len())))?;
+        Ok(Box::new(BufReader::with_capacity(256 << 10, &self.file)))
     }
 
     fn last_line(&self) -> io::Result<Vec<u8>> {
-        let reader = self.reader(self.file.metadata()?.len().saturating_sub(LINE_BYTES_MAX))?;
+        let reader = self.reader(|length| length.saturating_sub(LINE_BYTES_MAX))?;
         reader
             .take(LINE_BYTES_MAX)
             .split(b'\n')
@@ -120,7 +193,7 @@ impl SalvageFile {
         let failed = |error| unreadable(&self.name, &error);
         let damaged = |why: &str| invalid(format!("the salvage file {} is damaged: {why}", self.name));
         let mut reader = self
-            .reader(replica.bytes.start)
+            .reader(|_| replica.bytes.start)
             .map_err(failed)?
             .take(replica.bytes.end.saturating_sub(replica.bytes.start));
         let (mut line, mut checksum) = (Vec::new(), 0);

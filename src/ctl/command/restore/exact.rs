@@ -11,12 +11,16 @@ use isx_state::backup::manifest::{Manifest, Shard};
 use isx_state::backup::record::Record;
 use isx_state::backup::restore::{self, Restore};
 
+use super::remaining;
 use crate::backup::{Link, PARALLEL, Repository};
 use crate::command::backup::heading;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{counted, span, timestamp};
+
+pub(crate) const OTHER_CA: &str =
+    "this cluster has another CA, so applications will need new certificates; `cluster init --ca` avoids that";
 
 pub(super) async fn run(
     env: &Environment,
@@ -55,7 +59,7 @@ pub(super) async fn run(
     let is_done = earlier
         .as_ref()
         .is_some_and(|earlier| earlier.phase == RestorePhase::Done);
-    let mut notes = match earlier {
+    let mut notes = match &earlier {
         Some(_) if is_done => vec![
             "the cluster was already restored from this backup; --service and --only-missing restore documents again"
                 .to_owned(),
@@ -63,6 +67,9 @@ pub(super) async fn run(
         Some(_) => vec!["this continues an unfinished restore".to_owned()],
         None => consequences(link, target, manifest),
     };
+    if earlier.is_none() && remaining::shares_authority(env, &manifest.authorities) == Some(false) {
+        notes.push(OTHER_CA.to_owned());
+    }
     let lines = |notes: &[String]| {
         notes
             .iter()
@@ -70,22 +77,28 @@ pub(super) async fn run(
             .collect::<String>()
     };
     let mut text = heading(manifest) + &lines(&notes);
+    let remaining = remaining_steps(env, manifest);
     if !is_plan && !is_done {
         env.say(text.trim_end());
         env.consent(&format!("restore backup {} into this cluster", manifest.id))?;
         let skipped = load(env, link, repository, manifest).await?;
         text = format!(
-            "{}restored  backup {}; the cluster is serving\n",
+            "{}restored  backup {}; the cluster is serving\n{}",
             lines(&skipped),
-            manifest.id
+            manifest.id,
+            remaining::lines(&remaining)
         );
         notes.extend(skipped);
     }
     let document = json!({
         "schema": "isx.restore/1", "backup": manifest.id, "time": timestamp(manifest.cut_ms), "entities": manifest.entities(),
-        "shards": manifest.shards.len(), "restored": is_done || !is_plan, "notes": notes,
+        "shards": manifest.shards.len(), "restored": is_done || !is_plan, "notes": notes, "remaining": remaining,
     });
     env.print_either(&document, &text)
+}
+
+pub(crate) fn remaining_steps(env: &Environment, manifest: &Manifest) -> Vec<String> {
+    remaining::steps(env, &manifest.authorities, !manifest.catalog.node_keys.is_empty())
 }
 
 /// Refuses a backup that the cluster's feature level cannot store. The nodes would refuse it only after the restore has begun.
@@ -181,7 +194,7 @@ pub(crate) async fn load(
     })
 }
 
-fn unfinished(env: &Environment, error: CtlError, state: &str) -> CtlError {
+pub(crate) fn unfinished(env: &Environment, error: CtlError, state: &str) -> CtlError {
     CtlError::new(error.exit, format!("{}; {state}", error.message)).next(env.again(&[], &[]))
 }
 
@@ -194,32 +207,41 @@ pub(crate) async fn load_records<'a>(
 ) -> Result<Restore<'a, Link>, CtlError> {
     let restore = Restore::begin(link, manifest).await?;
     env.changes_here();
+    let loaded = load_chunks(env, &restore, repository, manifest).await;
+    let state = "the cluster serves nothing until this backup or another one is restored";
+    loaded.map_err(|error| unfinished(env, error, state))?;
+    Ok(restore)
+}
+
+/// Loads the records that the closed shards lack.
+pub(crate) async fn load_chunks(
+    env: &Environment,
+    restore: &Restore<'_, Link>,
+    repository: &Repository,
+    manifest: &Manifest,
+) -> Result<(), CtlError> {
+    let closed = || {
+        let shards = manifest.shards.iter().zip(&restore.loaded);
+        shards.filter_map(|(shard, &loaded)| Some((shard, loaded?)))
+    };
     let bar = &env.progress(
-        Some(manifest.shards.iter().map(Shard::records).sum()),
+        Some(closed().map(|(shard, _)| shard.records()).sum()),
         "{bar:30} {pos} of {len} records, {eta} left",
     );
-    let load_shard = async |shard: &Shard, loaded: Option<u64>| {
+    let load_shard = async |shard: &Shard, loaded: u64| {
         let mut first = 0;
         for chunk in &shard.chunks {
-            if loaded.is_some_and(|loaded| loaded < first + chunk.records) {
+            if loaded < first + chunk.records {
                 restore.load(shard, first, repository.read_chunk(chunk).await?).await?;
             }
             first += chunk.records;
             bar.inc(chunk.records);
         }
-        Ok::<(), CtlError>(())
+        Ok(())
     };
-    let shards = stream::iter(manifest.shards.iter().zip(&restore.loaded)).map(Ok);
-    let loaded = shards
-        .try_for_each_concurrent(2 * PARALLEL, |(shard, &loaded)| load_shard(shard, loaded))
+    let loaded = stream::iter(closed().map(Ok))
+        .try_for_each_concurrent(2 * PARALLEL, |(shard, loaded)| load_shard(shard, loaded))
         .await;
     bar.finish_and_clear();
-    loaded.map_err(|error| {
-        unfinished(
-            env,
-            error,
-            "the cluster serves nothing until this backup or another one is restored",
-        )
-    })?;
-    Ok(restore)
+    loaded
 }

@@ -2,10 +2,12 @@
 mod document;
 mod documents;
 pub(super) mod exact;
+pub(super) mod remaining;
 pub(super) mod source;
 mod timers;
 
 use clap::{Args, Subcommand};
+use isx_state::backup::manifest::Manifest;
 
 use super::backup::warn_if_misdated;
 
@@ -77,7 +79,11 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         )
         .await
     } else {
-        let manifest = source::for_cluster(env, &repository, &args, (&target, &cluster)).await?;
+        let mut manifest = source::for_cluster(env, &repository, &args, (&target, &cluster)).await?;
+        if !manifest.is_cut() {
+            let Manifest { cluster, catalog, .. } = &mut manifest;
+            repository.take_newest_credentials(cluster, catalog).await?;
+        }
         source::check_cluster(env, &repository, &manifest, (args.cluster.as_deref(), &cluster)).await?;
         warn_if_misdated(env, &manifest);
         exact::run(env, (&link, &target), (&repository, &manifest), is_plan).await

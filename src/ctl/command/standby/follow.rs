@@ -14,7 +14,7 @@ use isx_state::backup::{Survey, restore};
 use super::feed::{Feed, POLL_EVERY, look_up};
 use crate::backup::{Link, Origin, Repository, invalid};
 use crate::command::backup::heading;
-use crate::command::restore::{exact, source};
+use crate::command::restore::{exact, remaining, source};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -136,6 +136,9 @@ impl Follower<'_> {
             Err(error) => return Err(error.into()),
         }
         self.env.say(heading(&base).trim_end());
+        if remaining::shares_authority(self.env, &base.authorities) == Some(false) {
+            self.env.say_even_if_quiet(&format!("warning: {}", exact::OTHER_CA));
+        }
         let what = format!(
             "make this cluster a standby of cluster {}; it serves nothing until it is promoted",
             base.cluster

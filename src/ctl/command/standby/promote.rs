@@ -12,6 +12,7 @@ use isx_state::backup::restore::freeze_all;
 
 use super::feed::{Feed, POLL_EVERY, look_up, patiently};
 use crate::backup::{Access, Chain, Link, Repository};
+use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
@@ -67,24 +68,21 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     let state = look_up(&link).await?.1.map_or(state, |(_, state)| state);
     link.client.close().await;
     let (time, is_promoted) = (timestamp(state.time_ms), was_done || !env.global.dry_run);
-    let remaining = remaining_steps(args.planned.as_deref());
+    let remaining = remaining_steps(env, args.planned.as_deref(), &state);
     let mut text = match (was_done, is_promoted) {
         (true, _) => format!("the standby was already promoted, with the data of {time}\n"),
         (false, true) => format!("promoted  with the data of {time}; the cluster is serving\n"),
         (false, false) => format!("the standby has the data of {time}, and can be promoted\n"),
     };
-    text.extend(
-        remaining
-            .iter()
-            .filter(|_| !was_done)
-            .map(|step| format!("to do     {step}\n")),
-    );
+    if !was_done {
+        text += &remaining::lines(&remaining);
+    }
     let document =
         json!({"schema": "isx.standby.promote/1", "time": time, "promoted": is_promoted, "remaining": remaining});
     env.print_either(&document, &text)
 }
 
-fn remaining_steps(planned: Option<&str>) -> Vec<String> {
+fn remaining_steps(env: &Environment, planned: Option<&str>, state: &StandbyState) -> Vec<String> {
     let source = match planned {
         Some(context) => format!(
             "stop the nodes of {context}, whose freeze ends in {}",
@@ -92,11 +90,7 @@ fn remaining_steps(planned: Option<&str>) -> Vec<String> {
         ),
         None => "keep applications and workers away from the old cluster, and stop its nodes".to_owned(),
     };
-    let others = [
-        "give applications and workers this cluster's address, and certificates or tokens from it",
-        "start `isxctl backup follow` for this cluster",
-    ];
-    [source].into_iter().chain(others.map(str::to_owned)).collect()
+    [vec![source], remaining::steps(env, &state.authorities, true)].concat()
 }
 
 /// Makes the checks and asks for consent, before it changes either cluster.

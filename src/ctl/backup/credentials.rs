@@ -1,0 +1,67 @@
+//! Keeps the restore of an earlier state from reviving access that was taken away since.
+use isx_state::backup::manifest::Catalog;
+
+use super::Repository;
+use crate::error::CtlError;
+use crate::exit;
+
+impl Repository {
+    async fn newest_catalog(&self, cluster: &str) -> Result<Catalog, CtlError> {
+        let newest = self.choose(None, |manifest| manifest.cluster == cluster).await?.catalog;
+        let chains = self.chains().await?;
+        let Some(chain) = chains.iter().rfind(|chain| chain.cluster == cluster) else {
+            return Ok(newest);
+        };
+        let Some(last) = self.last_round(chain).await? else {
+            return Ok(newest);
+        };
+        let number = self.round(chain, last).await?.header.catalog_in;
+        // A pruned round is older than the newest backup.
+        if !self.has_round(chain, number).await? {
+            return Ok(newest);
+        }
+        let stored = self.round(chain, number).await?.header.catalog;
+        let stored = stored.filter(|stored| stored.version >= newest.version);
+        Ok(stored.map_or(newest, |stored| *stored))
+    }
+
+    /// Takes tokens, revoked keys and removals of users from the cluster's newest catalog at the destination, and returns that.
+    pub(crate) async fn take_newest_credentials(
+        &self,
+        cluster: &str,
+        catalog: &mut Catalog,
+    ) -> Result<Option<Catalog>, CtlError> {
+        let newest = match self.newest_catalog(cluster).await {
+            Ok(newest) if newest.version >= catalog.version => newest,
+            Err(error) if error.exit == exit::INVALID => {
+                let text = format!(
+                    "{}; users, keys and tokens that were removed later may return",
+                    error.message
+                );
+                self.retries.warn(&text);
+                return Ok(None);
+            }
+            other => return other.map(|_| None),
+        };
+        // A certificate names its role, so it works even for a user that the cluster does not list.
+        for removed in newest.users.iter().filter(|user| user.removed_ms.is_some()) {
+            catalog.users.retain(|user| user.name != removed.name);
+            catalog.users.push(removed.clone());
+        }
+        // For the same reason, a later user with a scope must not find itself without one.
+        for later in newest
+            .users
+            .iter()
+            .filter(|user| newest.scopes.contains_key(&user.name))
+        {
+            if catalog.users.iter().all(|user| user.name != later.name) {
+                catalog.users.push(later.clone());
+            }
+        }
+        catalog.scopes.extend(newest.scopes.clone());
+        catalog.tokens.clone_from(&newest.tokens);
+        catalog.revoked.extend(newest.revoked.iter().cloned());
+        catalog.node_keys.extend(newest.node_keys.iter().cloned());
+        Ok(Some(newest))
+    }
+}
