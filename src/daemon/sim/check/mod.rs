@@ -63,6 +63,7 @@ mod recovered;
 mod rot;
 mod same;
 mod serve;
+mod stamps;
 mod still;
 #[cfg(test)]
 mod tests;
@@ -99,6 +100,7 @@ pub(crate) use rot::{ailing, scan_error};
 pub use same::Same;
 pub(crate) use serve::judge_findings;
 pub use serve::{Judged, SickReport};
+pub use stamps::judge_stamps;
 pub use still::Still;
 pub use turn::Turns;
 pub use voters::Voters;

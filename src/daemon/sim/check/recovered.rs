@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use super::{Property, Violation};
 use isx_core::event::Event;
+use isx_protocol::activity::Body;
 use isx_protocol::id::ShardId;
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::Response;
+use isx_state::backup::record::{Data, MessageBody, Record};
 
 /// Sender, receiver, session and number.
 type Name = (Position, Position, u64, u64);
@@ -25,6 +27,9 @@ pub struct Recovered {
     pub lost_ranges: Option<Vec<KeyRange>>,
     /// The pairs that the plan has parked. Their messages may apply twice, because this operator unparks them unseen.
     pub in_doubt: BTreeSet<(Position, Position)>,
+    /// The recovered messages that only state a child's membership, by sender, receiver and number. They may apply twice, because
+    /// the check of all derived data follows a recovery.
+    repeatable: BTreeSet<(Position, Position, u64)>,
     /// Messages that were recorded since the stop, and are not delivered yet.
     owed: BTreeMap<Name, Bytes>,
 }
@@ -62,6 +67,16 @@ impl Recovered {
         }
     }
 
+    /// Takes a record that a recovery will load.
+    pub fn see_recovered(&mut self, service: &str, record: &Record) {
+        if let Data::Message { to, number, body, .. } = &record.data
+            && matches!(body, MessageBody::Inline(Body::Attach { .. } | Body::Leave { .. }))
+        {
+            let from = Position::new(service, &record.key);
+            self.repeatable.insert((from, to.name(), *number));
+        }
+    }
+
     pub fn see(&mut self, event: &Event) -> Result<(), Violation> {
         let Event::Message {
             delivered,
@@ -89,7 +104,8 @@ impl Recovered {
         let first = *self.delivered.entry(name.clone()).or_insert(*at);
         // A recovered receiver may have lost the first delivery.
         let is_recovered = self.lost_ranges.iter().flatten().any(|range| range.contains(to));
-        match first == *at || is_recovered || self.in_doubt.contains(&(from.name(), to.name())) {
+        let is_repeatable = self.repeatable.contains(&(from.name(), to.name(), *number));
+        match first == *at || is_recovered || is_repeatable || self.in_doubt.contains(&(from.name(), to.name())) {
             true => Ok(()),
             false => broken(format!("{name:?} is delivered at {first:?}, and again at {at:?}")),
         }

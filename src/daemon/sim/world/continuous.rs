@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use isx_core::time::{Span, Time};
 use isx_protocol::error::WireError;
 use isx_protocol::journal::{FollowStep, Gap, JournalStep};
+use isx_protocol::schema::index;
 use isx_state::backup::audit::Audit;
 use isx_state::backup::follow::collector::{Collector, Interruption};
 use isx_state::backup::follow::overlay::Overlay;
@@ -20,7 +21,7 @@ use isx_state::backup::{Cluster, json};
 use super::World;
 use super::backups::{Rows, broken};
 use super::standby::Source;
-use crate::check::{Property, Violation};
+use crate::check::{Property, Violation, judge_stamps};
 
 /// The records of each shard.
 pub(super) type Lines = Vec<Vec<u8>>;
@@ -226,8 +227,10 @@ impl World {
         })?;
         let own = &mut self.backups.continuous;
         match collected {
-            // A node that has met no journal since its start can lead the shard of a new service.
-            Err(Interruption::Gap(_, Gap::LateStart)) if !self.visitors.is_empty() => {
+            // A node that has met no journal since its start can lead the shard of a new service, which a new index is too.
+            Err(Interruption::Gap(range, Gap::LateStart))
+                if !self.visitors.is_empty() || index::parts(range.service()).is_some() =>
+            {
                 *own = Continuous {
                     counts: own.counts,
                     ..Continuous::default()
@@ -299,6 +302,10 @@ impl World {
     pub(super) fn judge_cuts(&mut self) -> Result<(), Violation> {
         self.compare_cut_with_rows()?;
         let own = &self.backups.continuous;
+        // A dropped service is no cause of the entries of its successor.
+        if self.visitors.is_empty() {
+            judge_stamps(&own.rounds)?;
+        }
         let (first, last) = (&own.bases[0], &own.bases[own.bases.len() - 1]);
         let time_of = |number: u64| own.rounds[number as usize - 1].header.ended_ms;
         let (from_ms, to_ms) = (time_of(first.anchor.needs()), time_of(own.rounds.len() as u64));

@@ -2,10 +2,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use isx_core::input::Input;
+use isx_core::state::StateError;
 use isx_core::time::Span;
 use isx_protocol::activity::ActivityAction;
 use isx_protocol::commit::Commit;
-use isx_protocol::error::WireError;
+use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, RequestId};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::{Change, Condition, Request, Write};
@@ -27,6 +29,7 @@ use crate::machine::Machine;
 
 /// How long a shard with a majority may stay silent before it is replaced too.
 const PATIENCE: Duration = Duration::from_secs(10);
+const RUNS_WITH_FAULTS: u32 = 6;
 const RECORDS_PER_CHUNK: usize = 100;
 
 #[derive(Default)]
@@ -61,7 +64,6 @@ impl World {
     pub(super) fn recover_in_place(&mut self) -> Result<(), Violation> {
         let last = self.heal();
         self.run_to(last)?;
-        // A torn log needs `isxd accept-loss` once a voter is lost, which other runs cover.
         self.run_until(Property::CatchUp, Span::secs(60), |world| {
             let is_down = world.living().any(|machine| machine.process.is_none());
             (is_down || !world.recovering().is_empty()).then(|| String::from("a node is not back"))
@@ -74,11 +76,14 @@ impl World {
         }
         let services = std::mem::take(&mut self.services);
         for run in 0.. {
-            match self.recover_once(run < 6)? {
+            match self.recover_once(run < RUNS_WITH_FAULTS)? {
                 Ok(()) => break,
                 Err(error) if run == 16 => return Err(broken(format!("{error}\n{}", self.describe()))),
-                Err(_) => self.run_to(self.schedule.now() + Span::millis(300))?,
+                // A crash since the loss may have torn a log, whose node then waits for the lost ones.
+                Err(_) if run == RUNS_WITH_FAULTS + 2 => self.accept_losses(),
+                Err(_) => {}
             }
+            self.run_to(self.schedule.now() + Span::millis(300))?;
         }
         self.transfer_between_all()?;
         self.drain_recovered()?;
@@ -177,6 +182,9 @@ impl World {
             step!(async |tool| loss.fence(tool).await);
             let cut = self.backups.next_cut();
             let views = step!(async |tool| loss.take_views(tool, (cut, 1), true).await);
+            if self.report_damaged_views(cut)? {
+                return Ok(Err(WireError::new(Code::Corrupt, "a view has a damaged row")));
+            }
             let (manifest, findings) = self.store_recovered(&loss, views, cut)?;
             step!(async |tool| loss.replace(tool, (&manifest, cut), &findings).await);
             latest = (loss.number(), manifest.id);
@@ -201,6 +209,22 @@ impl World {
             in_place::finish(tool, &restore, latest.0).await
         });
         Ok(Ok(()))
+    }
+
+    /// Like a daemon that reads such a view, each node learns that its replica is damaged. Returns whether there was one.
+    fn report_damaged_views(&mut self, cut: u64) -> Result<bool, Violation> {
+        let views = self.backups.views.iter().filter(|((own, ..), _)| *own == cut);
+        let damaged = Vec::from_iter(views.filter_map(|(&(_, node, shard), rows)| match rows {
+            Err(StateError::Checksum { key }) => Some((node, shard, key.clone())),
+            _ => None,
+        }));
+        for (node, shard, row) in damaged.iter().cloned() {
+            self.judge_damage(node, &"a view for a recovery has a damaged row")?;
+            if let Some(machine) = self.machines.iter().position(|machine| machine.id == node) {
+                self.input(machine, Input::Damaged { shard, row });
+            }
+        }
+        Ok(!damaged.is_empty())
     }
 
     /// Makes the backup of what is left, and checks it.
@@ -259,6 +283,8 @@ impl World {
                 all.retain_mut(|record| repairs.apply(shard.range.service(), record));
                 all.extend(repairs.take_added(&shard.range));
                 loss.renumber(shard);
+                all.iter()
+                    .for_each(|record| self.in_place().judge.see_recovered(shard.range.service(), record));
                 all.iter_mut()
                     .for_each(|record| in_place::raise_counters(record, shard));
                 self.judges
