@@ -268,7 +268,7 @@ fn every_length_of_time_and_size_has_the_same_units() {
 }
 
 /// Arguments that name a file or a directory to read.
-const READ: [&str; 12] = [
+const READ: [&str; 13] = [
     "ca",
     "ca_key",
     "certificate",
@@ -278,6 +278,7 @@ const READ: [&str; 12] = [
     "key_file",
     "keys_from",
     "merge",
+    "new_key_file",
     "plan",
     "schema",
     "survivors",

@@ -209,6 +209,12 @@ fn commands_json_codes_and_configuration_remain() {
         if file == "codes.txt" && facts.iter().any(|fact| fact == "backup create, situation 9: 0") {
             facts.push("backup create, situation 9: 6".to_owned());
         }
+        // `--lost` can replace the list of survivors, so that list became optional. Every released command line still parses.
+        for command in ["isxctl recover plan", "isxctl recover run"] {
+            if facts.contains(&format!("{command} requires []")) {
+                facts.push(format!("{command} requires [#1]"));
+            }
+        }
         for release in Release::all() {
             release.check(file, &facts);
         }

@@ -337,6 +337,10 @@ const NEVER: &[(&str, &str)] = &[
     ("state/directory/nodes.rs", OPERATORS),
     ("state/directory/tokens.rs", OPERATORS),
     ("state/directory/users.rs", OPERATORS),
+    (
+        "state/backup/in_place/mod.rs",
+        "reads the answer to an operator's request, and creates no refusal",
+    ),
     ("daemon/http/entity.rs", "answers a read, which changes nothing"),
     (
         "protocol/entity/outcome.rs",

@@ -40,6 +40,7 @@ struct Series {
     newest: String,
     newest_ms: u64,
     count: u32,
+    has_ordinary: bool,
 }
 
 impl Plan {
@@ -67,10 +68,14 @@ impl Plan {
                 newest: id.clone(),
                 newest_ms: manifest.cut_ms,
                 count: 0,
+                has_ordinary: false,
             });
             series.count += 1;
             let age_ms = series.newest_ms.saturating_sub(manifest.cut_ms);
+            // A recovery cannot start from the backup of another one.
+            let is_last_source = !manifest.is_recovery && !std::mem::replace(&mut series.has_ordinary, true);
             if Some(age_ms) <= retention.within_ms
+                || is_last_source && series.count > 1 && retention.count != Some(0)
                 || Some(series.count) <= retention.count
                 || !retention.named.is_empty()
             {

@@ -171,12 +171,7 @@ impl Repository {
 
     /// Makes this the key of all later objects. The caller must hold the lock of a prune, which excludes another change.
     pub(crate) async fn change_key(&self, secret: Secret) -> Result<(), CtlError> {
-        if let Some(header) = self.get(HEADER).await?
-            && parse_versioned::<Header>(&header, &self.url(HEADER))?.key_id != self.seal.key_id()
-        {
-            let text = format!("another command has just changed the key of {}", self.name);
-            return Err(CtlError::new(exit::CONFLICT, text));
-        }
+        self.check_key().await?;
         let seal = self.seal.followed_by(secret);
         let header = Header {
             // Release 0.2.0 would take the objects of earlier keys for damaged.
@@ -185,6 +180,29 @@ impl Repository {
             earlier_keys: Some(seal.wrap_earlier()),
         };
         self.put(HEADER, json::line(&header)).await
+    }
+
+    /// Fails if the destination's key has changed since it was opened.
+    pub(crate) async fn check_key(&self) -> Result<(), CtlError> {
+        if let Some(own) = self.seal.key_id()
+            && let Some(header) = self.get(HEADER).await?
+            && parse_versioned::<Header>(&header, &self.url(HEADER))?.key_id != Some(own)
+        {
+            let text = format!(
+                "the key of {} was changed: start this command again with the new key",
+                self.name
+            );
+            return Err(CtlError::new(exit::NOT_ALLOWED, text));
+        }
+        Ok(())
+    }
+
+    /// `None` if the object is damaged, or has more than `limit` bytes. One with a newer key is an error instead.
+    pub(super) async fn unseal(&self, path: &str, stored: Bytes, limit: u64) -> Result<Option<Vec<u8>>, CtlError> {
+        match self.seal.open(path, stored.into(), limit) {
+            None => self.check_key().await.map(|()| None),
+            content => Ok(content),
+        }
     }
 
     pub(super) fn url(&self, path: &str) -> String {
@@ -289,11 +307,8 @@ impl Repository {
                 self.url(&path)
             ))
         };
-        let json = self.seal.open(
-            &path,
-            stored.ok_or_else(|| self.no_such_backup(id))?.into(),
-            MANIFEST_BYTES_MAX,
-        );
+        let stored = stored.ok_or_else(|| self.no_such_backup(id))?;
+        let json = self.unseal(&path, stored, MANIFEST_BYTES_MAX).await?;
         let manifest: Manifest =
             parse_versioned(&json.ok_or_else(|| damaged("it fails its checksum"))?, &self.url(&path))?;
         if manifest.id != id {
@@ -348,7 +363,7 @@ impl Repository {
         let path = chunk_path(&chunk.name);
         let stored = self.get(&path).await?.ok_or_else(|| self.missing(chunk))?;
         let length = stored.len() as u64;
-        match self.seal.open(&path, stored.into(), CHUNK_BYTES_MAX) {
+        match self.unseal(&path, stored, CHUNK_BYTES_MAX).await? {
             Some(lines)
                 if self.seal.is_name_of(&chunk.name, &lines) && json::lines(&lines).count() as u64 == chunk.records =>
             {

@@ -139,7 +139,7 @@ impl Repository {
         let path = chain.path(number);
         let damaged = |why: &str| invalid(format!("{} is {why}", self.url(&path)));
         let stored = self.get(&path).await?.ok_or_else(|| damaged("missing"))?;
-        let bytes = self.seal.open(&path, stored.into(), ROUND_BYTES_MAX);
+        let bytes = self.unseal(&path, stored, ROUND_BYTES_MAX).await?;
         let bytes = bytes.ok_or_else(|| damaged("altered: it fails its checksum"))?;
         let header: Header = parse_versioned(Round::split(&bytes).0, &self.url(&path))?;
         if header.level > level::NEWEST {
@@ -233,7 +233,7 @@ impl Repository {
         let Some(stored) = self.get(&path).await? else {
             return Ok(None);
         };
-        let json = self.seal.open(&path, stored.into(), ANCHOR_BYTES_MAX).ok_or_else(|| {
+        let json = self.unseal(&path, stored, ANCHOR_BYTES_MAX).await?.ok_or_else(|| {
             invalid(format!(
                 "{} is altered: it fails its checksum; `backup prune --backup {id}` deletes its backup",
                 self.url(&path)

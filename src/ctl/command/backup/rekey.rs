@@ -45,7 +45,9 @@ pub(super) async fn run(env: &Environment, args: &RekeyArgs) -> Ended {
         }
         Err(error) => return Err(error),
     };
-    text.extend(REMAINING.map(|step| format!("to do     {step}\n")));
+    if !env.global.dry_run {
+        text.extend(REMAINING.map(|step| format!("to do     {step}\n")));
+    }
     let document = json!({"schema": "isx.backup.rekey/1", "dryRun": env.global.dry_run, "remaining": REMAINING});
     env.print_either(&document, &text)
 }

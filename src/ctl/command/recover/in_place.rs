@@ -165,7 +165,9 @@ impl<'a> Damaged<'a> {
         let (mut plan, mut audit) = (self.plan(loss, &views.survivors), audit.into_inner());
         sources.audit(self.env, &mut plan, &mut audit).await?;
         let mut repairs = audit.repairs_in_place(|entity| plan.is_complete(entity), manifest.cut_ms);
-        let report = Report::new(&self.cluster, &views.survivors, &plan, &repairs.findings);
+        let mut report = Report::new(&self.cluster, &views.survivors, &plan, &repairs.findings);
+        report
+            .warn("lost effects are not listed for a pair that has sent again since the loss, after five idle seconds");
         if let Some(store) = store {
             let stored = Sources {
                 files: &[],
@@ -186,7 +188,11 @@ impl<'a> Damaged<'a> {
                 if is_final {
                     loss.renumber(&mut shard);
                 }
-                let raise = |record: &mut Record| is_final.then(|| raise_counters(record, &shard)).unwrap_or(());
+                let raise = |record: &mut Record| {
+                    if is_final {
+                        raise_counters(record, &shard);
+                    }
+                };
                 shard.chunks = sources.save(piece, &mut repairs, store.upload, raise).await?;
                 manifest.shards.push(shard);
             }
@@ -246,7 +252,9 @@ impl<'a> Damaged<'a> {
         let is_named = |node: &&isx_protocol::shard_map::NodeInfo| node.id.lane() == 0 && self.named.contains(&node.id);
         let hosts = self.overview.nodes.iter().filter(is_named);
         let replace = |name: &str| command!("isxctl node add --replaces {}", name);
-        let mut steps = Vec::from_iter(hosts.map(|node| format!("replace {}: {}", node.name, replace(&node.name))));
+        let mut steps = Vec::from_iter(
+            hosts.map(|node| format!("replace {}, unless that has begun: {}", node.name, replace(&node.name))),
+        );
         steps.push("start the watches of the recovered ranges again, and check your application's totals".to_owned());
         steps
     }
@@ -259,17 +267,38 @@ impl<'a> Damaged<'a> {
         Report::new(&self.cluster, &[], &plan, &[])
     }
 
-    /// Continues the recovery that has replaced the shards.
-    async fn resume(&self, inputs: &Inputs, to: Option<&str>) -> Result<Report, CtlError> {
+    /// Continues the recovery that has replaced the shards. Returns `None` if its backup is gone, and the operator has named what to
+    /// use instead.
+    async fn resume(&self, inputs: &Inputs, to: Option<&str>, allow_gaps: bool) -> Result<Option<Report>, CtlError> {
         let (RecoveryState { number, backup, .. }, env) = (&self.overview.latest, self.env);
         let mut report = self.report_without_ranges();
-        let Some(to) = to.filter(|_| !env.global.dry_run) else {
-            report.text =
-                format!("the recovery from backup {backup} has not finished; `isxctl recover run` continues it\n");
-            return Ok(report);
+        report.text =
+            format!("the recovery from backup {backup} has not finished; `isxctl recover run` continues it\n");
+        let Some(to) = to else { return Ok(Some(report)) };
+        let found = async {
+            let repository = Repository::open(to, &inputs.access, false, env.notifier()).await?;
+            Ok::<_, CtlError>((repository.manifest(backup).await?, repository))
         };
-        let repository = Repository::open(to, &inputs.access, false, env.notifier()).await?;
-        let manifest = repository.manifest(backup).await?;
+        let (manifest, repository) = match found.await {
+            Err(error) if error.exit == exit::NOT_FOUND && (inputs.backup.is_some() || allow_gaps) => {
+                env.say_even_if_quiet(&format!(
+                    "warning: {}, which has the survivors' data; this recovery starts over without it",
+                    error.message
+                ));
+                return Ok(None);
+            }
+            Err(error) if error.exit == exit::NOT_FOUND => {
+                let text = format!(
+                    "{}; the unfinished recovery needs backup {backup}. If that is gone, name an earlier one with --from and --backup",
+                    error.message
+                );
+                return Err(CtlError::new(error.exit, text));
+            }
+            found => found?,
+        };
+        if env.global.dry_run {
+            return Ok(Some(report));
+        }
         // A recovery that continues has had its consent.
         env.agreed();
         env.changes_here();
@@ -277,12 +306,18 @@ impl<'a> Damaged<'a> {
         self.load(&repository, &manifest, *number).await?;
         report.has_doubts = true;
         report.finish(backup, Vec::new(), self.remaining_steps());
-        Ok(report)
+        Ok(Some(report))
     }
 
     async fn recover(&mut self, inputs: &Inputs, to: Option<&str>, allow_gaps: bool) -> Result<Report, CtlError> {
         let (env, unchanged) = (self.env, failed("nothing was changed"));
-        let backups = inputs.open_backups(env).await?;
+        let backups = match (inputs.open_backups(env).await?, to) {
+            (None, Some(to)) => match Repository::open(to, &inputs.access, false, env.notifier()).await {
+                Err(error) if error.exit == exit::NOT_FOUND => None,
+                opened => Some(opened?),
+            },
+            (backups, _) => backups,
+        };
         let loss = self.find_loss().await.map_err(&unchanged)?;
         if loss.ranges.is_empty() {
             let mut report = self.report_without_ranges();
@@ -291,7 +326,7 @@ impl<'a> Damaged<'a> {
             return Ok(report);
         }
         if let Some(repository) = backups {
-            self.choose_backup(&loss, repository, (inputs.backup.as_deref(), true))
+            self.choose_backup(&loss, repository, (inputs.backup.as_deref(), inputs.from.is_some()))
                 .await?;
         }
         let check = |loss: &Loss| match allow_gaps {
@@ -367,9 +402,13 @@ async fn download(copier: &Copier<'_>, survivor: &mut Salvage) -> Result<Salvage
 pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, allow_gaps: bool) -> Ended {
     inputs.access.secret()?;
     let mut damaged = Damaged::connect(env, &inputs.lost).await?;
-    let report = match in_place::is_unfinished(&damaged.overview, &damaged.named) {
-        true => damaged.resume(inputs, to).await?,
-        false => damaged.recover(inputs, to, allow_gaps).await?,
+    let resumed = match in_place::is_unfinished(&damaged.overview, &damaged.named) {
+        true => damaged.resume(inputs, to, allow_gaps).await?,
+        false => None,
+    };
+    let report = match resumed {
+        Some(report) => report,
+        None => damaged.recover(inputs, to, allow_gaps).await?,
     };
     damaged.link.client.close().await;
     report.print(env)

@@ -136,18 +136,22 @@ impl Report {
         }
     }
 
+    pub(super) fn warn(&mut self, warning: &str) {
+        self.text += &format!("warning: {warning}\n");
+        if let Some(warnings) = self.document["warnings"].as_array_mut() {
+            warnings.push(warning.into());
+        }
+    }
+
     pub(super) fn finish(&mut self, backup: &str, skipped: Vec<String>, steps: Vec<String>) {
-        self.text = skipped.iter().map(|warning| format!("warning: {warning}\n")).collect();
+        self.text.clear();
+        skipped.iter().for_each(|warning| self.warn(warning));
         self.text += &format!("recovered as backup {backup}; the cluster is serving\n");
         self.text += &remaining::lines(&steps);
-        self.document["remaining"] = steps.into();
         if self.has_doubts {
             self.text += "next  isxctl activity list --state parked\n";
         }
-        self.document["backup"] = backup.into();
-        if let Some(warnings) = self.document["warnings"].as_array_mut() {
-            warnings.extend(skipped.into_iter().map(Value::from));
-        }
+        (self.document["backup"], self.document["remaining"]) = (backup.into(), steps.into());
     }
 
     pub(super) fn print(&self, env: &Environment) -> Ended {

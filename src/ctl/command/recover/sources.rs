@@ -77,7 +77,9 @@ impl Wanted<'_> {
         let (name, cluster) = (&repository.name, self.cluster);
         invalid(match self.id {
             Some(id) => format!("backup {id} was not taken from the survivors' cluster, {cluster}"),
-            None => format!("{name} has no backup that was taken from the survivors' cluster, {cluster}"),
+            None => format!(
+                "{name} has no backup that was taken from the survivors' cluster, {cluster}; one by --lost or a recovery does not count"
+            ),
         })
     }
 }

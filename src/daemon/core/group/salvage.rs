@@ -37,11 +37,14 @@ pub(super) struct Salvages {
 
 impl Salvages {
     fn has_stopped(&self, shard: &ShardDescriptor) -> bool {
-        let start = &shard.range.start;
-        let at = self.stopped.partition_point(|(range, _)| range.end <= *start);
-        let stops = |(range, epoch): &(KeyRange, Epoch)| range.start <= *start && shard.epoch < *epoch;
-        shard.epoch > Epoch(0) && self.stopped.get(at).is_some_and(stops)
+        let stops = |&(_, epoch): &(KeyRange, Epoch)| Epoch(0) < shard.epoch && shard.epoch < epoch;
+        range_at(&self.stopped, &shard.range.start).is_some_and(stops)
     }
+}
+
+fn range_at<'a>(ranges: &'a [(KeyRange, Epoch)], place: &Position) -> Option<&'a (KeyRange, Epoch)> {
+    let next = ranges.get(ranges.partition_point(|(range, _)| range.end <= *place));
+    next.filter(|(range, _)| range.start <= *place)
 }
 
 /// The tail of a log ends before a split or a merge, so it meets no rows of other replicas.
@@ -159,7 +162,11 @@ impl ShardGroup {
             let (shard, mut survivor) = (replica.shard.id, describe(replica, own.has_stopped(&replica.shard)));
             if let Some(cut) = step.cut.filter(|_| survivor.is_sound) {
                 let export = || {
-                    let changes = apply_tail(replica, &mut survivor, self.config.tells_messages, state);
+                    // A replica that starts elsewhere has a leader, and may apply entries before the view is taken.
+                    let changes = match range_at(&step.ranges, &replica.shard.range.start) {
+                        Some(_) => apply_tail(replica, &mut survivor, self.config.tells_messages, state),
+                        None => RowChanges::default(),
+                    };
                     let range = replica.shard.range.clone();
                     effects.push(Effect::KeepChangedView {
                         cut,

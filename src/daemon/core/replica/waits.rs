@@ -18,9 +18,9 @@ impl Replica {
         }
         let of = || Object::Shard(self.shard.id);
         if self.shard.is_restoring() {
-            reasons
-                .add(WaitCode::Frozen, of())
-                .detail("and reads, until its restore has finished".to_owned());
+            reasons.add(WaitCode::Frozen, of()).detail(
+                "it serves nothing until its restore or recovery has finished, and a thaw does not help".to_owned(),
+            );
         } else if let Some(frozen) = self.shard.frozen.filter(|_| self.shard.is_frozen(wall_ms)) {
             let left = span_text((frozen.ends_ms - wall_ms).div_ceil(1_000) * 1_000);
             reasons.add(WaitCode::Frozen, of()).detail(format!("for {left} more"));

@@ -206,7 +206,12 @@ impl Audit {
                 repairs.report(Damage::LostCauses, pair, ends.lost_causes());
             }
             if !is_complete(to) {
-                repairs.report(Damage::LostEffects, pair, ends.lost_effects());
+                // A sender that serves has begun to close its idle sessions since the loss, so a missing mark was rarely closed.
+                let is_closing = |sender: &&Partner| sender.closing && ends.receiver.is_none();
+                let closing = ends.sender.as_ref().filter(is_closing);
+                let closing = closing.filter(|_| is_in_place && is_complete(from));
+                let count = closing.map_or(ends.lost_effects(), |sender| sender.acked);
+                repairs.report(Damage::LostEffects, pair, count);
             }
             let is_receiver_fixed = is_in_place && is_complete(to);
             match (ends.lost_causes() + ends.lost_effects() > 0, is_receiver_fixed) {

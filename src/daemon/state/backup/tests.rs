@@ -263,3 +263,117 @@ fn a_timers_message_needs_level_3_wherever_it_is_stored() {
         }
     }
 }
+
+/// Repairs in place, where only the entity `lost` has lost writes. The records of the others must not change.
+fn repair_in_place(records: &mut Vec<Record>) -> Vec<(Damage, u64)> {
+    let served = |records: &[Record]| Vec::from_iter(records.iter().filter(|record| record.key != "lost").cloned());
+    let before = served(records);
+    let mut repairs = audit(records).repairs_in_place(|entity| *entity != at("lost"), 0);
+    records.retain_mut(|record| repairs.apply("s", record));
+    records.extend(repairs.take_added(&KeyRange::all_of("s")));
+    audit(records).check().unwrap();
+    assert_eq!(served(records), before);
+    let findings = repairs.findings.iter();
+    findings.map(|finding| (finding.damage, finding.count)).collect()
+}
+
+fn sending_row(from: &str, to: &str, (session, acked, next): (u64, u64, u64), closing: bool) -> Record {
+    let state = Partner {
+        session,
+        next,
+        acked,
+        closing,
+        ..Partner::default()
+    };
+    record(from, Data::Sending { to: at(to), state })
+}
+
+fn outbox_row(to: &str, number: u64, body: MessageBody) -> Record {
+    let message = Data::Message {
+        to: at(to),
+        number,
+        depth: 1,
+        wall_ms: 0,
+        returns: false,
+        trace: None,
+        body,
+    };
+    record("lost", message)
+}
+
+#[test]
+fn a_recovered_sender_moves_to_the_mark_and_keeps_the_bodies_in_use() {
+    let mark = |key, session, last| {
+        let (from, version) = (at("lost"), 0);
+        let state = Source { session, last, version };
+        record(key, Data::Receiving { from, state })
+    };
+    let body = |number| {
+        let body = Body::Delete;
+        record("lost", Data::SharedBody { number, body })
+    };
+    let unchanged = [
+        mark("ahead", 3, 7),
+        mark("unknown", 9, 2),
+        mark("waiting", 4, 1),
+        body(2),
+        sending_row("lost", "waiting", (4, 1, 3), false),
+        outbox_row("waiting", 2, MessageBody::Shared(2)),
+    ];
+    let mut records = vec![
+        body(1),
+        sending_row("lost", "ahead", (3, 1, 4), false),
+        outbox_row("ahead", 2, MessageBody::Shared(1)),
+        outbox_row("ahead", 3, MessageBody::Shared(2)),
+    ];
+    records.extend(unchanged.clone());
+    let findings = repair_in_place(&mut records);
+    assert_eq!(findings, [(Damage::LostCauses, 4), (Damage::LostCauses, 2)]);
+    let moved = [
+        sending_row("lost", "ahead", (3, 7, 8), false),
+        sending_row("lost", "unknown", (9, 2, 3), false),
+    ];
+    assert_eq!(records, [&moved[..1], &unchanged, &moved[1..]].concat());
+}
+
+#[test]
+fn a_recovered_requester_asks_again_for_a_reservation_that_has_ended() {
+    let open = Operation {
+        operation: 5,
+        holder: at("holder"),
+        resource: "budget".to_owned(),
+        amount: 10,
+        stage: Stage::Confirming,
+        reason: String::new(),
+        wall_ms: 0,
+    };
+    let mut records = vec![
+        record("lost", Data::OpenReservation(open)),
+        sending_row("lost", "holder", (3, 1, 3), false),
+        outbox_row("holder", 2, MessageBody::Inline(Body::Confirm { operation: 5 })),
+    ];
+    assert_eq!(repair_in_place(&mut records), [(Damage::LostReservations, 1)]);
+    let [_, sender, message] = &records[..] else {
+        panic!("{records:?}")
+    };
+    assert!(
+        matches!(&sender.data, Data::Sending { state, .. } if state.session > 3 && (state.acked, state.next) == (0, 2))
+    );
+    let is_request = |body: &_| {
+        matches!(
+            body,
+            MessageBody::Inline(Body::Reserve {
+                operation: 5,
+                amount: 0,
+                ..
+            })
+        )
+    };
+    assert!(matches!(&message.data, Data::Message { number: 1, body, .. } if is_request(body)));
+}
+
+#[test]
+fn a_session_that_began_to_close_during_the_outage_shows_its_lost_effects() {
+    let mut records = vec![sending_row("served", "lost", (3, 2, 3), true)];
+    assert_eq!(repair_in_place(&mut records), [(Damage::LostEffects, 2)]);
+}

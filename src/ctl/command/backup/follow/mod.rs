@@ -31,6 +31,8 @@ use crate::render::text::{now_ms, timestamp};
 pub(super) use self::claim::unfollow;
 
 const ROUND_EVERY: Duration = Duration::from_secs(1);
+/// A collector stops within so many rounds after `backup rekey`.
+const ROUNDS_PER_KEY_CHECK: u64 = 8;
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 /// How often the destination is checked for a recent base, which `backup create` may add and `backup prune` may delete.
 const CHECK_BASES_EVERY: Duration = Duration::from_secs(60);
@@ -268,6 +270,9 @@ impl Follower<'_> {
                 }
             };
             if let Some(round) = &round {
+                if round.header.number.is_multiple_of(ROUNDS_PER_KEY_CHECK) {
+                    self.repository.check_key().await?;
+                }
                 self.repository.put_round(&chain, round).await?;
                 self.stored
                     .replace(Some((chain.clone(), round.header.frontier.clone())));

@@ -10,6 +10,7 @@ use crate::backup::restore::{configuration, request_all};
 use crate::backup::{
     Cluster, answer, directory_step, in_rounds, interrupted, shard_state, shard_step, survey, unexpected,
 };
+use isx_protocol::access_list::AccessChange;
 use isx_protocol::backup::{BackupResponse, DirectoryStep, RestorePhase, RestoreState, ShardStep};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::generation;
@@ -226,10 +227,11 @@ impl Standby {
                     .await?;
             }
         }
+        let removals = removals(&source, &own);
         // A restore sets a scope only where there is none, and a standby must follow each change.
         own.scopes
             .retain(|name, scope| name == operator || source.scopes.get(name) == Some(scope));
-        let requests = [configuration(&source, &own, operator), removals(&source, &own)].concat();
+        let requests = [configuration(&source, &own, operator), removals].concat();
         request_all(cluster, requests).await
     }
 
@@ -285,10 +287,18 @@ fn removals(source: &Catalog, own: &Catalog) -> Vec<(String, Request)> {
     let bytes = gone(&own.quota_bytes, &source.quota_bytes).map(|service| QuotaChange::Bytes { service, bytes: None });
     let rates = gone(&own.quota_rates, &source.quota_rates).map(|user| QuotaChange::Rate { user, rate: None });
     orders.extend(bytes.chain(rates).map(Order::SetQuota));
+    let is_user = |name: &String| {
+        source
+            .users
+            .iter()
+            .any(|user| user.name == *name && user.removed_ms.is_none())
+    };
+    let widened = gone(&own.scopes, &source.scopes).filter(is_user);
+    orders.extend(widened.map(|name| Order::Access(AccessChange::SetScope { name, scope: None })));
     let request = |order| {
         let id = RequestId(0);
         (
-            "the removal of a rule or a limit".to_owned(),
+            "the removal of a rule, a limit or a scope".to_owned(),
             Request::Order { order, id },
         )
     };

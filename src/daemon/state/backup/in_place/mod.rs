@@ -318,6 +318,11 @@ pub fn raise_counters(record: &mut Record, shard: &Shard) {
             raise(&mut entity.sessions_opened);
             // An index entry's version is a time, and a key at version 0 starts from the shard's floor.
             if entity.version > 0 && index::parts(shard.range.service()).is_none() {
+                let own = entity
+                    .requests
+                    .iter_mut()
+                    .filter(|request| request.version == entity.version);
+                own.for_each(|request| raise(&mut request.version));
                 raise(&mut entity.version);
             }
         }
