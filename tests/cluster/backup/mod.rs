@@ -1,9 +1,11 @@
 //! Backups, restores and recovery with real processes. The larger runs are in `sweep::backup`.
 pub mod bank;
 mod continuous;
+mod credentials;
 mod damage;
 mod documents;
 mod findings;
+pub mod in_place;
 pub mod recover;
 
 use serde_json::Value;

@@ -30,3 +30,13 @@ follow() {
 stop() { local pid; pid=$(cat "$1.pid"); kill "-${2:-TERM}" "$pid"; wait "$pid" 2> /dev/null || true; await "! grep -qs '^State:.[^Z]' /proc/$pid/status"; }
 # Prints the next whole second, once it has passed.
 next_second() { local next=$(($(date +%s) + 1)); await '(($(date +%s%3N) > next * 1000 + 50))'; date -u -d "@$next" +%FT%TZ; }
+holders() { isxctl shard list -o plain --columns replicas --filter "SHARD=$1" | grep -oE 'n[0-9]'; }
+# `place SHARD NODE...` moves the replicas of a shard to these nodes.
+place() {
+    local shard=$1 node; shift
+    for node in "$@"; do
+        holders "$shard" | grep -x "$node" > /dev/null ||
+            isxctl shard move "$shard" --to "$node" --from "$(holders "$shard" | grep -vxF "$(printf '%s\n' "$@")" | sed -n 1p)" --yes --timeout 60s
+        await "holders $shard | grep -x $node && ((\$(holders $shard | wc -l) == $#))"
+    done
+}

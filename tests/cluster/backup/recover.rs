@@ -78,9 +78,3 @@ pub fn wipe_two_of_three(lag: usize, nodes: u32) {
     );
     assert!(unmatched as u64 <= reported && lost.len() + 4 >= lag, "{plan}");
 }
-
-#[test]
-#[ignore = "slow"]
-fn every_lost_write_is_within_the_plan_and_no_message_is_applied_twice() {
-    wipe_two_of_three(50, 1);
-}

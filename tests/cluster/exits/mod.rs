@@ -148,8 +148,8 @@ fn judge_unheard(place: &Place, rows: &[Row]) -> Vec<String> {
         };
         let words: Vec<String> = format!("isxctl {line}").split(' ').map(str::to_owned).collect();
         let changes = isx::ctl::reference::command_name(&words).is_some_and(|(_, is_read)| !is_read);
-        // What it is to start runs by then, so that nothing is changed indeed.
-        let is_idle = row.command == "dev start";
+        // The usual line has already started the node or changed the key, so these really change nothing.
+        let is_idle = ["dev start", "backup rekey"].contains(&&*row.command);
         if !changes || is_idle || line.contains("--dry-run") {
             continue;
         }

@@ -45,6 +45,8 @@ isxctl shard merge s-4 s-5 --yes --no-wait
 runs=$(isxctl op list -o name | tail -1)
 isxctl shard split s-2 --at bb --plan-out new.plan
 isxctl backup create --to backups
+printf '%064d\n' 1 > old.key; printf '%064d\n' 2 > new.key
+isxctl backup create --to locked --key-file old.key
 # Local clusters: one that runs, one that is stopped.
 isxctl dev up --nodes 1 --dir "$PWD/halted"
 isxctl dev down --dir "$PWD/halted"

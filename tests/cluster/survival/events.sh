@@ -78,3 +78,9 @@ event_promotion() {
     isxctl standby follow --from backups --once --yes; isxctl standby promote --from backups --yes
 }
 event_recovery() { isxctl dev down; new_cluster b 3; isxctl recover run dev/a/n{1,2,3}/isxd.toml --to backups --yes; }
+event_recovery_in_place() {
+    await '[ "$(holders s-0 | wc -l)" = 5 ]'
+    for shard in $(isxctl shard list -o name | grep -vx s-0); do place "$shard" n3 n4 n5; done
+    isxctl dev kill n4; isxctl dev kill n5
+    isxctl recover run --lost n4,n5 --to backups --confirm n4,n5
+}

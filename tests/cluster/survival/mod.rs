@@ -7,7 +7,7 @@ use isx::protocol::key::RowKind;
 use crate::support::{Release, Sandbox, Wait};
 
 /// Each group has a cluster of its own, and runs its events in turn.
-const GROUPS: [&[&str]; 11] = [
+const GROUPS: [&[&str]; 12] = [
     &[
         "split",
         "merge",
@@ -28,6 +28,7 @@ const GROUPS: [&[&str]; 11] = [
     &["upgrade"],
     &["restore_to_a_second"],
     &["promotion"],
+    &["recovery_in_place"],
 ];
 /// The entity of each state that can block an event.
 const BLOCKERS: [(&str, &str); 3] = [
@@ -135,7 +136,11 @@ fn release_blockers(home: &Sandbox, event: &str, column: &BTreeMap<String, Strin
 
 fn check(group: usize, founder: Option<Release>) {
     let (home, table, events) = (Sandbox::empty(), table(), GROUPS[group]);
-    let nodes = if events.contains(&"move") { 4 } else { 3 };
+    let nodes = match () {
+        () if events.contains(&"recovery_in_place") => 5,
+        () if events.contains(&"move") => 4,
+        () => 3,
+    };
     // With a base from before the states, they all come from the journals.
     let is_followed = events.contains(&"restore_to_a_second") || events.contains(&"promotion");
     let base = if is_followed {
@@ -195,6 +200,7 @@ mod sweep {
         a_recovery: 7,
         a_restore_to_a_second: 9,
         a_promotion: 10,
+        a_recovery_in_place: 11,
     }
 }
 

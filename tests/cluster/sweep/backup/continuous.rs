@@ -92,7 +92,8 @@ fn bank_with_standby(home: &Sandbox) -> Load {
     let load = Load::start(home);
     let script = r#"
         follow --to b
-        new_cluster s 3
+        isxctl user create shop --role writer; isxctl cert issue shop --out shop
+        use s; isxctl dev up --ca dev/a > /dev/null || [ $? = 7 ]; await serving
         isxctl standby follow --from b --yes &> standby.log &
         echo $! > standby.pid
         await 'grep -q ^following standby.log'
@@ -104,9 +105,14 @@ fn bank_with_standby(home: &Sandbox) -> Load {
         isxctl service drop late --with-data --confirm late --timeout 60s
         isxctl service create late --key-order hashed --presplit 2 --schema - <<< $'service = "late"\nfields.n = { type = "integer", default = 7 }'
         await 'isxctl entity late put new --data {} && isxctl entity late get new | grep -w 7'
-        isxctl user create reader --role viewer
+        isxctl user create reader --role viewer --scope late
+        isxctl token create --http --user shop --out kept; isxctl token create --http --user reader --out ended
         use s
         await 'isxctl user list -o name | grep -x reader'
+        await 'isxctl token list | grep reader'
+        ISX_CONFIG=a.toml isxctl token revoke "$(isxctl token list | awk '/reader/ { print $1 }')"
+        ISX_CONFIG=a.toml isxctl user set reader --all-services
+        await '! isxctl token list | grep reader && ! isxctl user list | grep late'
         finding 'RESTORE|STANDBY|BACKUP' && exit 1
         says 'standby .* behind' isxctl status"#;
     on(home, "a", script);
@@ -118,6 +124,10 @@ const CHECK_PROMOTED: &str = r#"
     await 'grep -q "taken over" standby.log'
     [ "$(isxctl entity late list -o name)" = new ]
     isxctl entity late put next --data {}; isxctl entity late get next | grep -w 7
+    address=$(isxctl dev status -o plain --columns ADDRESS | sed -n 1p)
+    ISX_CONFIG=shop.toml isxctl context add new --endpoint $address --ca shop/ca.pem --certificate shop/shop.pem --key shop/shop.key
+    ISX_CONFIG=shop.toml isxctl entity late put shop --data {}
+    curl -fsSK dev/s/curl -H "authorization: Bearer $(cat kept)" https://isx.internal/v1/late/shop
     says 'already promoted' isxctl standby promote --from b --yes
     fails 5 'promoted|not empty' isxctl standby follow --from b --yes"#;
 

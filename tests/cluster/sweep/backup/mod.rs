@@ -1,5 +1,6 @@
 //! `cargo xtask sweep backup`.
 mod continuous;
+mod in_place;
 mod kills;
 
 use crate::backup::{bank, on, recover};
@@ -14,8 +15,8 @@ fn a_bank_under_splits_moves_and_kills_is_restored_exactly() {
 #[test]
 #[ignore = "sweep"]
 fn two_of_three_disks_are_wiped_under_load() {
-    for lag in [0, 0, 500] {
-        recover::wipe_two_of_three(lag, 3);
+    for (lag, nodes) in [(0, 3), (0, 3), (50, 1), (500, 3)] {
+        recover::wipe_two_of_three(lag, nodes);
     }
 }
 

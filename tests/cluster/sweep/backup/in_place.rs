@@ -1,0 +1,82 @@
+//! Recovery in place with other sources than a survivor, and after it was interrupted.
+use crate::backup::{in_place, on};
+use crate::support::Sandbox;
+
+#[test]
+#[ignore = "sweep"]
+fn two_of_five_disks_are_wiped_under_load() {
+    for lag in [0, 500] {
+        in_place::wipe_two_of_five(lag);
+    }
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_range_without_survivors_comes_from_the_continuous_backup() {
+    let script = r#"
+        new_cluster a 5; settle
+        isxctl service create single --replicas 1
+        await 'isxctl entity single put early --data {}'
+        follow --to b
+        isxctl entity single put late --data {}
+        stop collector; isxctl backup follow --to b --once
+        node=$(holders "$(isxctl shard list -o name --service single)")
+        isxctl dev kill $node; rm -r dev/a/$node/data
+        isxctl backup create --to b --lost $node; isxctl backup prune --from b --keep 1 --yes
+        fails 13 'nothing has the keys' isxctl recover run --lost $node --to none --confirm $node
+        fails 10 'single .* none' isxctl backup create --to empty --lost $node
+        says 'single .* backup' isxctl recover plan --lost $node --from b
+        isxctl recover run --lost $node --from b --confirm $node
+        [ "$(isxctl entity single list -o name | xargs)" = "early late" ]
+        isxctl entity single put after --data {}
+        isxctl backup follow --to b --once
+        isxctl dev down; new_cluster c 1; isxctl restore run --from b --yes
+        [ "$(isxctl entity single list -o name | xargs)" = "after early late" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_recovery_that_is_killed_while_it_loads_continues() {
+    let script = r#"
+        new_cluster a 5; settle; fill 30000
+        await '[ "$(holders s-0 | wc -l)" = 5 ]'
+        for shard in $(isxctl shard list -o name --service campaign); do place $shard n3 n4 n5; done
+        before=$(contents); earlier=$(isxctl backup create --to earlier -o name)
+        isxctl dev kill n4; isxctl dev kill n5
+        isxctl recover run --lost n4,n5 --to b --confirm n4,n5 &> recover.log &
+        echo $! > recover.pid
+        await 'finding RESTORE_UNFINISHED'
+        stop recover KILL
+        fails 4 'being recovered' isxctl backup create --to other
+        says 'has not finished' isxctl recover plan --lost n4,n5
+        fails 3 'name an earlier one' isxctl recover run --lost n4,n5 --to earlier --confirm n4,n5
+        if ((starts_over)); then
+            rm -r b; isxctl recover run --lost n4,n5 --from earlier --backup $earlier --confirm n4,n5
+        fi
+        isxctl recover run --lost n4,n5 --to b --confirm n4,n5
+        [ "$(contents)" = "$before" ]
+        await '! finding RESTORE_UNFINISHED'
+        fails 1 'given up' isxctl dev start n4"#;
+    for starts_over in 0..2 {
+        on(&Sandbox::empty(), "a", &format!("starts_over={starts_over}{script}"));
+    }
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_collector_and_a_standby_with_the_old_key_stop() {
+    let script = r#"
+        new_cluster a 1
+        for key in old new; do openssl rand -hex 32 > $key.key; done
+        follow --to b --key-file old.key
+        new_cluster s 1
+        isxctl standby follow --from b --key-file old.key --yes &> standby.log &
+        await 'grep -q ^following standby.log'
+        use a; isxctl backup rekey --from b --key-file old.key --new-key-file new.key --yes
+        await 'isxctl campaign put c-1 --data {} > /dev/null; grep -q "key of b was changed" collector.log'
+        isxctl backup follow --to b --key-file new.key --once
+        await 'grep -q "key of b was changed" standby.log'
+        use s; isxctl standby promote --from b --key-file new.key --yes; isxctl campaign get c-1"#;
+    on(&Sandbox::empty(), "a", script);
+}
