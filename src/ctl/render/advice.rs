@@ -236,7 +236,8 @@ pub(crate) const CODES: [(&str, &str); 67] = [
     (
         "SHARD_FROZEN",
         "An operator ran `isxctl shard freeze`: the shard serves reads and refuses writes. Wait until the time in the \
-         finding, or run `isxctl shard thaw SHARD`.",
+         finding, or run `isxctl shard thaw SHARD`. A planned promotion freezes its source too: do not thaw that \
+         cluster, or two would take writes.",
     ),
     (
         "RULE_UNMET",

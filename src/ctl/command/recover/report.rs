@@ -118,6 +118,10 @@ impl Report {
                 }
             }
         }
+        let is_lost = |finding: &Finding| matches!(finding.damage, Damage::LostEffects | Damage::LostCauses);
+        if findings.iter().any(is_lost) {
+            text += "These counts include answers, such as replies and grants of reservations. Check both entities before you repeat anything.\n";
+        }
         let mut warnings = Vec::from_iter(survivors.iter().flat_map(|survivor| {
             survivor
                 .warnings
