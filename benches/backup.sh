@@ -10,7 +10,8 @@ PATH=$(realpath "${ISX_BIN:-target/release}"):$PATH
 source "$(dirname "$0")/../tests/cluster/backup/prelude.sh"
 scratch=$(mktemp -d)
 cd "$scratch"
-HOME=$scratch use bench
+HOME=$scratch
+use bench
 trap 'jobs -p | xargs -r kill; for name in bench standby; do use $name; isxctl dev down > /dev/null 2>&1 || true; done; rm -rf "$scratch"' EXIT
 
 timed() {
@@ -54,6 +55,7 @@ if [ "$mode" = standby ]; then
     last=$(date +%s%3N)
     isxctl profile put beat --data "{\"ms\":$last}" > /dev/null
   done
+  disown $collector
   kill -KILL $collector $(awk 1 "$ISX_DEV_DIR"/n?/pid)
   use standby
   timed standby promote --from b --yes -q
