@@ -144,6 +144,7 @@ fn value(id: &str) -> &'static str {
         "ca_key" => "dev/ca.key",
         "certificate" => "dev/admin.pem",
         "key" => "dev/admin.key",
+        "new_key_file" => "new.key",
         "from" | "to" => "backups",
         _ => "x",
     }
@@ -158,7 +159,10 @@ fn file_arguments(command: &clap::Command, path: &str, lines: &mut BTreeSet<Stri
         let words = command
             .get_arguments()
             .filter(|arg| {
-                arg.is_required_set() || *arg == input || ["from", "keep"].contains(&arg.get_long().unwrap_or(""))
+                // These are required unless another argument takes their place.
+                let is_alternative =
+                    ["from", "keep", "survivors"].contains(&arg.get_long().unwrap_or(arg.get_id().as_str()));
+                arg.is_required_set() || *arg == input || is_alternative
             })
             .map(|arg| {
                 let flag = arg.get_long().map(|long| format!("--{long} ")).unwrap_or_default();
@@ -202,7 +206,8 @@ fn oversize_files_are_refused_within_512_mb() {
     assert!(lines.len() > 25, "{lines:#?}");
     home.sh(
         r#"ISX_CONFIG=halted.toml isxctl dev up --nodes 1 --dir halted/dev; isxctl dev down --dir halted/dev
-        isxctl backup create --to backups; umask 077; truncate -s 2G zeros; printf '{"a":"' > record; truncate -s 2G record"#,
+        isxctl backup create --to backups; umask 077; truncate -s 2G zeros; printf '{"a":"' > record; truncate -s 2G record
+        printf %064d 1 > new.key"#,
     );
     let mut wrong = Vec::new();
     for (line, big) in lines.iter().flat_map(|line| [(line, "zeros"), (line, "record")]) {
