@@ -26,7 +26,7 @@ check_package() {
     (cd /usr/share && ls man/man1/isx{d,d-join,ctl,ctl-shard-split}.1.gz zsh/vendor-completions/_isx{d,ctl} fish/*/isx{d,ctl}.fish)
     bash -ec 'for name in isxd isxctl; do . /usr/share/bash-completion/completions/$name; complete -p $name; done'
     [ -z "$(grep -rl target/dist /usr/share/{bash-completion,zsh,fish} || true)" ]
-    [ -z "$(systemd-analyze verify /usr/lib/systemd/system/isx{d.service,-backup.*} 2>&1)" ]
+    [ -z "$(systemd-analyze verify /usr/lib/systemd/system/isx{d.service,-*} 2>&1)" ]
     (cd /usr/share/doc/isx && ls docs/deploy.md examples/monitoring/alerts.yml && zgrep -q 'Permission is hereby granted' THIRD-PARTY-NOTICES.md*)
     mount_volume 3
     mount_volume 4
@@ -46,6 +46,22 @@ check_backup() {
     on 1 'install -d -o isx /mnt/backups'
     . /test/backup.sh
     on 1 'systemctl is-active isx-backup.timer; isxctl backup verify --from /mnt/backups'
+    . /test/follow.sh
+    await 'has_logged isx-follow ^following'
+    check_standby
+}
+has_logged() { on 1 "journalctl --unit $1 --output cat | grep -q '$2'"; }
+
+# A local cluster on the host with the destination stands for the other region.
+check_standby() {
+    local standby='runuser -u isx -- env ISX_CONFIG=/var/lib/isx-standby/contexts.toml ISX_DEV_DIR=/var/lib/isx-standby/dev isxctl'
+    on 1 "cd /; install -d -o isx -g isx /var/lib/isx-standby; $standby dev up --nodes 1; systemctl start isx-standby"
+    await 'on 1 "systemctl is-failed isx-standby"'
+    on 1 "cd /; $standby standby follow --from /mnt/backups --once --yes; systemctl start isx-standby"
+    await 'has_logged isx-standby ^following'
+    on 1 "cd /; $standby standby promote --from /mnt/backups --yes; $standby campaign get c-1 | grep spring"
+    await '[ "$(on 1 "systemctl show --value --property ActiveState isx-standby")" = inactive ]'
+    on 1 "cd /; $standby dev down"
 }
 
 check_split() {
@@ -102,10 +118,12 @@ check_renewal() {
     await '[ "$(on 4 "cat /var/lib/isx/node.pem")" != "$(cat n4.pem)" ]'
     await serving
     isxctl cert rotate-ca --out new-ca --yes
-    on 1 'systemctl start isx-backup.service'
+    on 1 'systemctl start isx-backup.service; systemctl restart isx-follow.service'
     isxctl cert rotate-ca --finish --yes
     for n in 2 4; do on $n 'systemctl restart isxd'; check_nodes 1 2 3 4; done
     on 1 'systemctl start isx-backup.service'
+    local now; now=$(date -u +%FT%TZ)
+    await 'on 1 "ISX_CONFIG=/var/lib/isx-follow/contexts.toml isxctl restore plan --from /mnt/backups --at $now --service campaign"'
 }
 
 fetch_next_release() { pids > pids; rm isx_*.deb; cp /test/isx_*.deb .; }

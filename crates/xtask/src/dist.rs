@@ -15,12 +15,13 @@ const TOOLS: [(&str, &str, &str); 2] = [
 const STAGE: &str = "target/dist/stage";
 
 /// Files of the repository, and their paths in the tree. A path that ends with `/` keeps the file's name.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 14] = [
     ("packaging/systemd/isxd.service", "lib/systemd/system/"),
     ("packaging/systemd/isxd@.service", "lib/systemd/system/"),
     ("packaging/systemd/isx-backup.service", "lib/systemd/system/"),
     ("packaging/systemd/isx-backup.timer", "lib/systemd/system/"),
     ("packaging/systemd/isx-follow.service", "lib/systemd/system/"),
+    ("packaging/systemd/isx-standby.service", "lib/systemd/system/"),
     ("packaging/systemd/sysusers.conf", "lib/sysusers.d/isx.conf"),
     ("packaging/systemd/60-isx.conf", "lib/sysctl.d/"),
     ("packaging/systemd/backup.env", "share/doc/isx/"),
