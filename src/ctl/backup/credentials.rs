@@ -25,7 +25,7 @@ impl Repository {
         Ok(stored.map_or(newest, |stored| *stored))
     }
 
-    /// Takes tokens, revoked keys and removals of users from the cluster's newest catalog at the destination, and returns that.
+    /// Takes the CA, tokens, revoked keys and removals of users from the cluster's newest catalog at the destination, and returns that.
     pub(crate) async fn take_newest_credentials(
         &self,
         cluster: &str,
@@ -59,6 +59,7 @@ impl Repository {
             }
         }
         catalog.scopes.extend(newest.scopes.clone());
+        catalog.ca = newest.ca.clone().or(catalog.ca.take());
         catalog.tokens.clone_from(&newest.tokens);
         catalog.revoked.extend(newest.revoked.iter().cloned());
         catalog.node_keys.extend(newest.node_keys.iter().cloned());

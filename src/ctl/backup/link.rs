@@ -4,9 +4,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
+use isx_client::context::Context;
 use isx_client::{Client, ClientError};
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::request::{Request, Response};
+use isx_security::bundle;
+use isx_security::ca::Pin;
+use isx_security::files::read_credentials;
 use isx_state::backup::{Cluster, Survey, survey};
 
 use crate::environment::Environment;
@@ -20,18 +24,20 @@ pub(crate) struct Link {
     pub(crate) patience: Duration,
     /// Whether a request went unanswered for all that time.
     pub(crate) is_exhausted: Cell<bool>,
+    context: Context,
 }
 
 impl Link {
     pub(crate) async fn connect(env: &Environment) -> Result<(Self, Survey), CtlError> {
-        Self::over(env.connect().await?).await
+        Self::over(env.connect().await?, env.context(None)?.1).await
     }
 
-    pub(crate) async fn over(client: Client) -> Result<(Self, Survey), CtlError> {
+    pub(crate) async fn over(client: Client, context: Context) -> Result<(Self, Survey), CtlError> {
         let mut link = Self {
             patience: client.timeout(),
             client,
             is_exhausted: Cell::new(false),
+            context,
         };
         let survey = survey(&link).await?;
         link.patience *= PATIENCE;
@@ -65,5 +71,13 @@ impl Link {
 impl Cluster for Link {
     async fn ask_all(&self, requests: Vec<Request>, limit: Option<Duration>) -> Vec<Result<Response, WireError>> {
         join_all(requests.into_iter().map(|request| self.ask_within(request, limit))).await
+    }
+
+    /// Reads the files each time, because `cert renew` replaces them while a collector runs.
+    fn ca(&self) -> Option<String> {
+        let issuer = bundle::issuer(&read_credentials(&self.context.certificate).ok()?).ok()?;
+        let trusted = bundle::authorities(&read_credentials(&self.context.ca).ok()?).ok()?;
+        let ca = trusted.iter().find(|ca| ca.subject == issuer)?;
+        Some(Pin::of_pem(&ca.pem()).ok()?.to_string())
     }
 }

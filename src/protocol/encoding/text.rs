@@ -247,8 +247,9 @@ rules! {
     "Settlement::Refund" "resource": 0, NAME_BYTES_MAX, Line;
     "ShardStep::Load" "records": 0, crate::backup::RECORDS_BYTES_MAX, Any;
     "SourceService" "name": 1, POSITION_BYTES_MAX, Service;
-    "StandbyStep::Attach" "authorities": 1, VALUE_BYTES_MAX, Line;
+    "StandbyStep::Attach" "ca": 1, VALUE_BYTES_MAX, Line;
     "StandbyStep::Attach" "cluster": 1, WORD_BYTES_MAX, Word;
+    "StandbyStep::Catalog" "ca": 1, VALUE_BYTES_MAX, Line;
     "StandbyStep::Catalog" "unbuilt": 1, POSITION_BYTES_MAX, Service;
     "Tentative::Reserve" "resource": 0, NAME_BYTES_MAX, Line;
     "Timer" "action": 1, NAME_BYTES_MAX, Line;

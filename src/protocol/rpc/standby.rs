@@ -43,7 +43,7 @@ pub enum StandbyStep {
     Attach {
         cluster: String,
         journal: u64,
-        authorities: Vec<String>,
+        ca: Option<String>,
         services: Vec<SourceService>,
     },
     /// Precedes the first change of a cut. Once a promotion has begun, only that may aim.
@@ -58,6 +58,7 @@ pub enum StandbyStep {
         schemas: Vec<SchemaRecord>,
         unbuilt: Vec<String>,
         recheck: bool,
+        ca: Option<String>,
     },
     /// Follows the last change of a cut. Unit: ms since 1970.
     Reach {
@@ -76,8 +77,8 @@ pub struct StandbyState {
     pub restore: u64,
     pub cluster: String,
     pub journal: u64,
-    /// The fingerprints of the source's CAs, as in its base.
-    pub authorities: Vec<String>,
+    /// The fingerprint of the source's CA, as in its latest catalog.
+    pub ca: Option<String>,
     pub services: Vec<SourceService>,
     /// The shards hold exactly one cut if these two rounds are equal and not 0.
     pub aimed: u64,

@@ -12,7 +12,6 @@ use super::view::{heading, summary, warn_if_misdated};
 use crate::args::size_within;
 use crate::backup::{Access, Copier, Failure, Link, Lock, Purpose, Repository, Upload};
 use crate::command::recover::in_place;
-use crate::command::restore::remaining::authorities;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::render::table::Format;
@@ -87,7 +86,6 @@ pub(super) async fn take(
         let anchor = repository.begin_anchor(&cluster).await?;
         let mut manifest = copy_a_cut(env, link, &upload, rate).await?;
         (manifest.id, manifest.cluster) = (repository.next_id(manifest.cut_ms, fastrand::u32(..)).await?, cluster);
-        manifest.authorities = authorities(env);
         if let Some(anchor) = anchor {
             repository.finish_anchor(&manifest.id, anchor).await?;
         }

@@ -40,8 +40,11 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, Args)]
 pub struct RotateCa {
     /// Start a rotation, and write the new ca.pem and ca.key to this directory
-    #[arg(long, value_name = "DIR", required_unless_present = "finish")]
+    #[arg(long, value_name = "DIR", required_unless_present_any = ["finish", "ca"])]
     out: Option<PathBuf>,
+    /// Start a rotation to the existing ca.pem and ca.key in this directory, such as those of a standby's source
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["out", "permit", "finish", "lock_out"])]
+    ca: Option<PathBuf>,
     /// Also let the new CA name hosts in this domain or network (repeatable)
     #[arg(long, value_name = "DOMAIN|CIDR", value_delimiter = ',')]
     permit: Vec<Permitted>,
@@ -77,36 +80,42 @@ pub(super) async fn rotate(env: &Environment, args: RotateCa) -> Ended {
         .into());
     }
     let nodes = survey(&client).await?;
-    match &args.out {
-        Some(out) => start(env, &client, &nodes, out, args.permit).await,
+    match args.out.as_ref().or(args.ca.as_ref()) {
+        Some(directory) => start(env, &client, &nodes, directory, &args).await,
         None => finish(env, &client, nodes, args.lock_out).await,
     }
 }
 
-async fn start(
-    env: &Environment,
-    client: &Client,
-    nodes: &[NodeTrust],
-    out: &Path,
-    permitted: Vec<Permitted>,
-) -> Ended {
+async fn start(env: &Environment, client: &Client, nodes: &[NodeTrust], out: &Path, args: &RotateCa) -> Ended {
+    let adopts = args.ca.is_some();
     let (certificate, key) = (out.join("ca.pem"), out.join("ca.key"));
     // Marks files that no node may have received. If none has, a repeated run starts over.
     let marker = out.join("unfinished");
     let is_unused = marker.exists() && nodes.iter().all(|node| node.trusted.len() == 1);
-    let exists = (certificate.exists() || key.exists()) && !is_unused;
+    let exists = adopts || (certificate.exists() || key.exists()) && !is_unused;
     let authority = if exists {
         issue::authority(&certificate, &key, None)?
     } else {
-        create(nodes, permitted)?
+        create(nodes, args.permit.clone())?
     };
     let (old, new) = (&nodes[0].trusted[0], authority.certificate());
     if let Some(other) = incoming(nodes).filter(|other| other != new || other == old) {
         let text = format!("the rotation to `{}` has started already", other.subject);
         return Err(CtlError::new(exit::CONFLICT, text).next("isxctl cert rotate-ca --finish"));
     }
-    // An earlier CA, whose key may have leaked, must not return.
-    if exists && !nodes.iter().any(|node| node.trusted.get(1) == Some(new)) {
+    // Nodes and clients tell the two CAs of a rotation apart by their subjects.
+    if adopts && new.subject == old.subject {
+        let text = match new == old {
+            true => format!("`{}` holds this cluster's current CA", out.display()),
+            false => format!(
+                "both CAs are named `{}`; first complete a rotation with --out, which gives this cluster's CA another name",
+                new.subject
+            ),
+        };
+        return Err(CtlError::new(exit::REFUSED, text));
+    }
+    // An earlier CA, whose key may have leaked, must not return by accident.
+    if exists && !adopts && !nodes.iter().any(|node| node.trusted.get(1) == Some(new)) {
         return Err(CtlError::new(
             exit::REFUSED,
             format!("`{}` holds a CA already; choose an empty directory", out.display()),
@@ -134,7 +143,7 @@ async fn start(
         write_certificate(&certificate, &(old.pem() + &new.pem())).map_err(file_error)?;
     }
     let nodes = converge(client, &[old, new], false).await?;
-    if marker.exists() {
+    if marker.exists() && !adopts {
         std::fs::remove_file(marker).map_err(file_error)?;
     }
     for signer in nodes.iter().filter(|node| node.is_signer()) {
@@ -194,7 +203,7 @@ async fn finish(env: &Environment, client: &Client, nodes: Vec<NodeTrust>, may_l
         .find(|node| node.is_signer() && !node.state.signs_with.contains(&new.subject))
     {
         let text = format!(
-            "{} lacks the new CA's key: repeat the first step with the same --out",
+            "{} lacks the new CA's key: repeat the first step with the same --out or --ca",
             signer.node.name
         );
         return Err(CtlError::new(exit::REFUSED, text));

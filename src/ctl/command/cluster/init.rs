@@ -55,7 +55,10 @@ pub struct InitArgs {
 
 /// The CA whose files `cluster init` or `cert rotate-ca` has written into this directory.
 pub(crate) fn authority_in(directory: &Path) -> Result<Authority, CtlError> {
-    crate::command::cert::authority(&directory.join("ca.pem"), &directory.join("ca.key"), None)
+    let authority = crate::command::cert::authority(&directory.join("ca.pem"), &directory.join("ca.key"), None)?;
+    // The output of a rotation also lists the retired CA, whose key may have leaked.
+    Authority::load(&authority.certificate().pem(), &authority.key_pem())
+        .map_err(|error| CtlError::from_error(exit::USAGE, &error))
 }
 
 pub(crate) fn init(env: &Environment, args: InitArgs) -> Ended {

@@ -1,7 +1,7 @@
 //! Makes a backup from the replicas of stopped nodes, and restores it into a new cluster.
 use isx_protocol::level::FULL_BACKUP_FORMAT;
 use isx_state::backup::audit::Audit;
-use isx_state::backup::manifest::Manifest;
+use isx_state::backup::manifest::{Catalog, Manifest};
 use isx_state::backup::salvage::{Plan, Salvage};
 use isx_state::backup::{json, restore};
 
@@ -78,7 +78,7 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
     })
     .await?;
     let skipped = exact::load(env, &link, &repository, &manifest).await?;
-    report.finish(&manifest.id, skipped, exact::remaining_steps(env, &manifest));
+    report.finish(&manifest.id, skipped, exact::remaining_steps(&link, &manifest));
     link.client.close().await;
     report.print(env)
 }
@@ -103,8 +103,10 @@ fn manifest(survivors: &[Salvage], backup: Option<&Manifest>, plan: &Plan<'_>) -
         cut_ms,
         is_recovery: true,
         paused_ms: 0,
-        authorities: backup.map(|backup| backup.authorities.clone()).unwrap_or_default(),
-        catalog: plan.catalog.clone(),
+        catalog: Catalog {
+            ca: backup.and_then(|backup| backup.catalog.ca.clone()),
+            ..plan.catalog.clone()
+        },
         shards: plan.pieces.iter().map(|piece| piece.shard.clone()).collect(),
     })
 }

@@ -198,7 +198,7 @@ impl<'a> Damaged<'a> {
             }
             manifest.shards.sort_by(|a, b| a.range.start.cmp(&b.range.start));
             manifest.id = store.repository.next_id(manifest.cut_ms, fastrand::u32(..)).await?;
-            (manifest.cluster, manifest.authorities) = (self.cluster.clone(), remaining::authorities(self.env));
+            manifest.cluster = self.cluster.clone();
             (manifest.is_recovery, manifest.catalog.recheck) = (true, true);
             store.upload.finish(&manifest, store.lock).await?;
         }

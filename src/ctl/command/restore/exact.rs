@@ -19,8 +19,8 @@ use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{counted, span, timestamp};
 
-pub(crate) const OTHER_CA: &str =
-    "this cluster has another CA, so applications will need new certificates; `cluster init --ca` avoids that";
+pub(crate) const OTHER_CA: &str = "this cluster has another CA than its source, so applications will need new certificates; \
+    `cert rotate-ca --ca DIR` adopts the source's CA";
 
 pub(super) async fn run(
     env: &Environment,
@@ -67,7 +67,7 @@ pub(super) async fn run(
         Some(_) => vec!["this continues an unfinished restore".to_owned()],
         None => consequences(link, target, manifest),
     };
-    if earlier.is_none() && remaining::shares_authority(env, &manifest.authorities) == Some(false) {
+    if earlier.is_none() && remaining::has_ca(link, manifest.catalog.ca.as_deref()) == Some(false) {
         notes.push(OTHER_CA.to_owned());
     }
     let lines = |notes: &[String]| {
@@ -77,7 +77,7 @@ pub(super) async fn run(
             .collect::<String>()
     };
     let mut text = heading(manifest) + &lines(&notes);
-    let remaining = remaining_steps(env, manifest);
+    let remaining = remaining_steps(link, manifest);
     if !is_plan && !is_done {
         env.say(text.trim_end());
         env.consent(&format!("restore backup {} into this cluster", manifest.id))?;
@@ -97,8 +97,12 @@ pub(super) async fn run(
     env.print_either(&document, &text)
 }
 
-pub(crate) fn remaining_steps(env: &Environment, manifest: &Manifest) -> Vec<String> {
-    remaining::steps(env, &manifest.authorities, !manifest.catalog.node_keys.is_empty())
+pub(crate) fn remaining_steps(link: &Link, manifest: &Manifest) -> Vec<String> {
+    remaining::steps(
+        link,
+        manifest.catalog.ca.as_deref(),
+        !manifest.catalog.node_keys.is_empty(),
+    )
 }
 
 /// Refuses a backup that the cluster's feature level cannot store. The nodes would refuse it only after the restore has begun.

@@ -11,6 +11,7 @@ use isx_state::backup::follow::standby::{self, ID_PREFIX, Standby};
 use isx_state::backup::{Survey, survey};
 
 use crate::backup::{Chain, Link, Repository, invalid};
+use crate::command::restore::{exact, remaining};
 use crate::environment::Environment;
 use crate::error::CtlError;
 
@@ -127,8 +128,12 @@ impl<'a> Feed<'a> {
 
     async fn apply(&mut self, is_promotion: bool) -> Result<(), CtlError> {
         let (link, operator) = (self.link, self.env.own_name()?.unwrap_or_default());
-        let standby = &mut self.standby;
-        for refusal in patiently(link, async || standby.apply(link, &operator, is_promotion).await).await? {
+        let (ca_before, standby) = (self.standby.state.ca.clone(), &mut self.standby);
+        let refusals = patiently(link, async || standby.apply(link, &operator, is_promotion).await).await?;
+        if standby.state.ca != ca_before && remaining::has_ca(link, standby.state.ca.as_deref()) == Some(false) {
+            self.env.say_even_if_quiet(&format!("warning: {}", exact::OTHER_CA));
+        }
+        for refusal in refusals {
             if !self.warnings.contains(&refusal) {
                 self.env.say_even_if_quiet(&format!("warning: {refusal}"));
                 self.warnings.push(refusal);

@@ -121,7 +121,10 @@ impl Follower<'_> {
         else {
             return Err(self.repository.outside_spans(None).await);
         };
-        let base = self.repository.manifest(point.base()).await?;
+        let mut base = self.repository.manifest(point.base()).await?;
+        self.repository
+            .take_newest_credentials(&base.cluster, &mut base.catalog)
+            .await?;
         source::check_cluster(self.env, self.repository, &base, (named, &cluster)).await?;
         let refused = |text: &str| CtlError::new(exit::REFUSED, format!("{text}; nothing was changed"));
         if base.cluster == cluster {
@@ -136,7 +139,7 @@ impl Follower<'_> {
             Err(error) => return Err(error.into()),
         }
         self.env.say(heading(&base).trim_end());
-        if remaining::shares_authority(self.env, &base.authorities) == Some(false) {
+        if remaining::has_ca(self.link, base.catalog.ca.as_deref()) == Some(false) {
             self.env.say_even_if_quiet(&format!("warning: {}", exact::OTHER_CA));
         }
         let what = format!(

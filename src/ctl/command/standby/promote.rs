@@ -68,7 +68,7 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     let state = look_up(&link).await?.1.map_or(state, |(_, state)| state);
     link.client.close().await;
     let (time, is_promoted) = (timestamp(state.time_ms), was_done || !env.global.dry_run);
-    let remaining = remaining_steps(env, args.planned.as_deref(), &state);
+    let remaining = remaining_steps(&link, args.planned.as_deref(), &state);
     let mut text = match (was_done, is_promoted) {
         (true, _) => format!("the standby was already promoted, with the data of {time}\n"),
         (false, true) => format!("promoted  with the data of {time}; the cluster is serving\n"),
@@ -82,7 +82,7 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     env.print_either(&document, &text)
 }
 
-fn remaining_steps(env: &Environment, planned: Option<&str>, state: &StandbyState) -> Vec<String> {
+fn remaining_steps(link: &Link, planned: Option<&str>, state: &StandbyState) -> Vec<String> {
     let source = match planned {
         Some(context) => format!(
             "stop the nodes of {context}, whose freeze ends in {}",
@@ -90,7 +90,7 @@ fn remaining_steps(env: &Environment, planned: Option<&str>, state: &StandbyStat
         ),
         None => "keep applications and workers away from the old cluster, and stop its nodes".to_owned(),
     };
-    [vec![source], remaining::steps(env, &state.authorities, true)].concat()
+    [vec![source], remaining::steps(link, state.ca.as_deref(), true)].concat()
 }
 
 /// Makes the checks and asks for consent, before it changes either cluster.
@@ -126,11 +126,26 @@ async fn take_last_cut(
     if let Some((source, repository)) = source.as_ref().zip(repository) {
         freeze_and_wait(source, repository, &chain).await?;
     }
-    standby::ask(link, restore.number, StandbyStep::Promote).await?;
+    let applied = apply_last_cut(env, link, repository, (restore.number, &chain)).await;
+    applied.map_err(|mut error| {
+        if let Some(context) = &args.planned {
+            error.message += &format!("; {context} is still frozen, so neither cluster takes writes");
+        }
+        error
+    })
+}
+
+async fn apply_last_cut(
+    env: &Environment,
+    link: &Link,
+    repository: Option<&Repository>,
+    (restore, chain): (u64, &Chain),
+) -> Result<(), CtlError> {
+    standby::ask(link, restore, StandbyStep::Promote).await?;
     let (own, record) = look_up(link).await?;
     if let Some((repository, record)) = repository.zip(record) {
         let caught_up = async {
-            let last = repository.last_round(&chain).await?.unwrap_or(0);
+            let last = repository.last_round(chain).await?.unwrap_or(0);
             Feed::resume(env, (link, own), repository, record)
                 .await?
                 .catch_up(last, true)
@@ -150,7 +165,7 @@ async fn take_last_cut(
         if Instant::now() > deadline {
             let text =
                 "the standby holds only a part of its last cut, and needs the destination with that cut's rounds";
-            return Err(refused(text.to_owned()));
+            return Err(CtlError::new(exit::REFUSED, text));
         }
         sleep(POLL_EVERY).await;
     }
@@ -178,7 +193,7 @@ async fn connect_to_source(env: &Environment, name: &str, chain: &Chain) -> Resu
     let path = Contexts::path(|variable| std::env::var(variable).ok())?;
     let found = Contexts::read(&path).and_then(|contexts| contexts.find(Some(name), &path));
     let (_, context) = found.map_err(isx_client::ConnectError::from)?;
-    let (source, _) = Link::over(env.connect_with(context.into()).await?).await?;
+    let (source, _) = Link::over(env.connect_with(context.clone().into()).await?, context).await?;
     if source.client.cluster().to_string() != chain.cluster {
         let text = format!(
             "the context {name} is not cluster {}, which this standby follows",

@@ -311,8 +311,11 @@ impl ShardGroup {
         if let Some(replica) = self.shards.replicas.get_mut(&shard) {
             // The conductor lists a standby's keys to find where to split.
             let finds_split = is_own && replica.is_standby() && matches!(request, Request::List { .. });
-            let restoring =
+            let mut restoring =
                 freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard && !finds_split);
+            if let Some(error) = restoring.as_mut().filter(|_| replica.is_standby()) {
+                error.text = "this cluster is a standby, and serves nothing until it is promoted".to_owned();
+            }
             let refusal = restoring.or_else(|| intake::has_too_many(replica, &self.config, &self.cluster.map));
             if let Some(error) = refusal.or_else(|| quarantine::refusal(replica)) {
                 return self.reply(waiting, Response::Error(error), None, None, effects);

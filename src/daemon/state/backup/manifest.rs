@@ -27,9 +27,6 @@ pub struct Manifest {
     pub is_recovery: bool,
     /// The longest pause of one shard's messages.
     pub paused_ms: u64,
-    /// The fingerprints of the CAs that the cluster's clients trusted. Empty if they are unknown.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub authorities: Vec<String>,
     pub catalog: Catalog,
     /// In key order.
     pub shards: Vec<Shard>,
@@ -65,6 +62,9 @@ pub struct Catalog {
     /// The ids of the nodes' keys. Only a catalog of release 0.2.0 has none, and that lists no tokens or revoked keys either.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub node_keys: BTreeSet<String>,
+    /// The fingerprint of the CA that signs the clients' certificates. The directory does not store it, so `isxctl` adds it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
     /// When each service reclaims deleted entities.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub retention_ms: BTreeMap<String, u64>,

@@ -39,6 +39,11 @@ pub trait Cluster {
     async fn ask(&self, request: Request) -> Result<Response, WireError> {
         self.ask_all(vec![request], None).await.pop().ok_or_else(unexpected)?
     }
+
+    /// The fingerprint of the CA that signed the caller's current certificate.
+    fn ca(&self) -> Option<String> {
+        None
+    }
 }
 
 /// What the directory says at one moment.
@@ -67,7 +72,10 @@ pub async fn survey(cluster: &impl Cluster) -> Result<Survey, WireError> {
             restore,
             wall_ms,
         } => {
-            let catalog = serde_json::from_slice(&catalog).map_err(|_| unexpected())?;
+            let catalog = Catalog {
+                ca: cluster.ca(),
+                ..serde_json::from_slice(&catalog).map_err(|_| unexpected())?
+            };
             Ok(Survey {
                 catalog,
                 restore,

@@ -61,6 +61,7 @@ impl Directory {
             tokens: Vec::from_iter(map.policy.http_tokens.clone()),
             revoked: self.access.revoked.clone(),
             node_keys: BTreeSet::from_iter(map.nodes.values().flat_map(|node| &node.key).map(key_id)),
+            ca: None,
             retention_ms: self.retention.services.clone(),
             quota_bytes: self.quotas.bytes.clone(),
             quota_rates: self.quotas.rates.clone(),

@@ -58,14 +58,14 @@ impl Directory {
                 StandbyStep::Attach {
                     cluster,
                     journal,
-                    authorities,
+                    ca,
                     services,
                 },
             ) if is_loading => StandbyState {
                 restore,
                 cluster: cluster.clone(),
                 journal: *journal,
-                authorities: authorities.clone(),
+                ca: ca.clone(),
                 services: services.clone(),
                 ..StandbyState::default()
             },
@@ -89,10 +89,12 @@ impl Directory {
                 ref schemas,
                 ref unbuilt,
                 recheck,
+                ref ca,
                 ..
             } => {
                 self.follow_catalog(&own.services, (services, schemas), state);
                 (own.services, own.unbuilt, own.recheck) = (services.clone(), unbuilt.clone(), recheck);
+                own.ca = ca.clone().or(own.ca);
             }
             StandbyStep::Reach { round, time_ms } if (own.reached..=own.aimed).contains(&round) => {
                 (own.reached, own.time_ms) = (round, time_ms);

@@ -266,3 +266,56 @@ fn a_stopped_standby_gets_past_a_gap_and_a_prune() {
         [ "$(isxctl campaign list -o name)" = kept ]"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn a_standby_and_a_restore_notice_the_sources_new_ca() {
+    let script = r#"
+        new_cluster a 1; mkdir first; cp -p dev/a/ca.{pem,key} first
+        with_ca() { use $1; isxctl dev up --nodes 1 --ca $2 > /dev/null || [ $? = 7 ]; await serving; }
+        isxctl user create shop --role writer; isxctl backup follow --to b --once
+        base=$(isxctl backup list --from b -o name)
+        with_ca s first; isxctl standby follow --from b --once --yes
+        says 'certificates remain valid' isxctl standby promote --from b --dry-run
+
+        use a; isxctl cert rotate-ca --out second --yes; isxctl cert rotate-ca --finish --yes
+        isxctl cert issue shop --out shop; isxctl backup follow --to b --once
+        with_ca old first
+        says 'another CA' isxctl restore plan --from b
+        says 'another CA' isxctl restore plan --from b --backup $base
+        with_ca new second; [ $(grep -c BEGIN dev/new/n1/ca.pem) = 1 ]
+        says 'certificates remain valid' isxctl restore run --from b --yes
+
+        use s; says 'another CA' isxctl standby follow --from b --once
+        says 'new certificates' isxctl standby promote --from b --dry-run
+        fails 5 'current CA' isxctl cert rotate-ca --ca first --yes
+        fails 2 'cannot read' isxctl cert rotate-ca --ca nowhere --yes; [ ! -e nowhere ]
+        for _ in started repeated; do isxctl cert rotate-ca --ca second --yes; done
+        isxctl cert rotate-ca --finish --yes
+        says 'certificates remain valid' isxctl standby promote --from b --yes
+        address=$(isxctl dev status -o plain --columns ADDRESS)
+        export ISX_CONFIG=shop.toml
+        isxctl context add new --endpoint $address --ca shop/ca.pem --certificate shop/shop.pem --key shop/shop.key
+        isxctl campaign put c-1 --data {}"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_standby_splits_its_shards_as_they_grow() {
+    let script = r#"
+        new_cluster s 1; new_cluster a 1
+        isxctl service set campaign --split-size 1MiB --merge-size 64KiB --yes
+        follow --to b
+        use s; isxctl standby follow --from b --yes &> standby.log &
+        await 'grep -q ^following standby.log'
+        await '(isxctl campaign get c-1 --timeout 1s 2>&1 || true) | grep "is a standby"'
+        shards() { isxctl shard list -o name --service campaign | wc -l; }
+        before=$(shards)
+        use a; fill 20000; expected=$(contents)
+        stop collector; isxctl backup follow --to b --once
+        use s; await '(($(shards) > before))'
+        isxctl standby promote --from b --yes
+        [ "$(contents)" = "$expected" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}

@@ -18,7 +18,7 @@ use isx_protocol::{codec, level};
 const IDLE_ROUND_EVERY_MS: u64 = 5_000;
 /// A planned promotion freezes the shards, which changes the directory, and then waits for two rounds.
 const EAGER_MS: u64 = 4_000;
-/// Some changes of users leave the directory's version alone.
+/// A new CA and some changes of users leave the directory's version alone.
 const SURVEY_EVERY_MS: u64 = 60_000;
 
 /// Why a pass has made no round.

@@ -84,7 +84,7 @@ pub async fn attach(cluster: &impl Cluster, base: &Manifest, anchor: Anchor) -> 
     let attach = StandbyStep::Attach {
         cluster: base.cluster.clone(),
         journal: anchor.journal,
-        authorities: base.authorities.clone(),
+        ca: base.catalog.ca.clone(),
         services: services(&base.catalog),
     };
     ask(cluster, restore.number, attach).await.map(drop)
@@ -215,6 +215,7 @@ impl Standby {
             schemas,
             unbuilt: source.unbuilt.clone(),
             recheck: source.recheck,
+            ca: source.ca.clone(),
         };
         self.step(cluster, step).await?;
         let mut own = survey(cluster).await?.catalog;
