@@ -92,6 +92,7 @@ impl ShardGroup {
         shard: ShardId,
         waiting: Waiting,
         request: Request,
+        effects: &mut Effects,
     ) -> Result<Option<Response>, WireError> {
         if let Request::BackupShard {
             epoch,
@@ -105,7 +106,7 @@ impl ShardGroup {
                 self.shards.propose(shard, Command::Journal(command), waiting);
                 return Ok(None);
             }
-            if self.has_lease(shard) {
+            if self.check_lease(shard, effects) {
                 let by = String::new();
                 self.backups.confirmed.push((shard, Read { waiting, request, by }));
                 return Ok(None);

@@ -4,6 +4,7 @@ use crate::cluster::clockwork::is_due;
 use crate::effect::{Effect, Effects};
 use crate::group::request::serve;
 use crate::replica::{Replica, not_leader};
+use crate::turn::turn;
 use crate::waiting::{Waiter, Waiting};
 use isx_protocol::backup::{BackupResponse, ShardStep};
 use isx_protocol::error::{Code, WireError};
@@ -134,11 +135,16 @@ impl ShardGroup {
         Ok(Some(command))
     }
 
-    /// Whether this node may answer for the shard without waking it.
-    pub(super) fn has_lease(&mut self, shard: ShardId) -> bool {
+    /// Whether this node may answer for the shard without waking it. If not, a heartbeat renews the lease for the next request.
+    pub(super) fn check_lease(&mut self, shard: ShardId, effects: &mut Effects) -> bool {
         let now = self.clock.now;
         self.shards.replicas.get_mut(&shard).is_some_and(|replica| {
             replica.renew_lease(&self.shards.liveness, now);
+            if replica.lease().is_some_and(|until| until <= now) && replica.uses_pledges() {
+                self.shards
+                    .liveness
+                    .request_support(&replica.shard, &mut turn!(self, effects));
+            }
             replica.lease().is_some_and(|until| now < until) && replica.is_readable()
         })
     }
@@ -156,7 +162,8 @@ impl ShardGroup {
             .zip(&read.others)
             .map(|(at, &(id, epoch))| (id, Some((at, epoch))));
         for (shard, named) in [(first, None)].into_iter().chain(others) {
-            let is_confirmed = named.is_none() || spent < 2 * knobs::journal_page_bytes() && self.has_lease(shard);
+            let is_confirmed =
+                named.is_none() || spent < 2 * knobs::journal_page_bytes() && self.check_lease(shard, effects);
             let serves = |replica: &&Replica| {
                 let is_as_named = named.is_none_or(|(_, epoch)| replica.shard.epoch == epoch);
                 is_confirmed && is_as_named && shard != DIRECTORY_SHARD && refusal(replica).is_none()

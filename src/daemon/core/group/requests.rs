@@ -359,7 +359,7 @@ impl ShardGroup {
             }
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::BackupShard { .. } => {
-                if let Some(result) = self.backup_step(shard, waiting, request).transpose() {
+                if let Some(result) = self.backup_step(shard, waiting, request, effects).transpose() {
                     self.reply(waiting, result.unwrap_or_else(Response::Error), None, None, effects);
                 }
             }

@@ -1,5 +1,7 @@
 //! What heartbeats between nodes save, and that they delay no fail-over. The simulator checks their safety.
 use super::*;
+use isx_protocol::backup::{BackupResponse, ShardStep};
+use isx_protocol::journal::{self, JournalStep};
 
 const KEYS: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
@@ -65,6 +67,55 @@ fn reads_cost_no_message_of_their_shard() {
             .values()
             .all(|(node, _)| node.group.shards.liveness.is_idle(cluster.now))
     );
+}
+
+/// Reads the journals of all shards that a node leads. Returns the number of those that it could not answer for.
+fn read_journals(cluster: &mut Cluster, node: NodeId, round: u64) -> usize {
+    let replicas = cluster.nodes[&node].0.replicas();
+    let mut led = replicas.filter(|replica| replica.is_leader() && replica.shard.id != ShardId(0));
+    let at = led.next().unwrap().shard.range.start.clone();
+    let read = journal::Read {
+        journal: 1,
+        round,
+        wall_ms: 0,
+        uploaded: 0,
+        cursors: Vec::new(),
+        others: led.map(|replica| (replica.shard.id, replica.shard.epoch)).collect(),
+        wants_rows: true,
+    };
+    assert!(!read.others.is_empty());
+    let step = ShardStep::Journal(Box::new(JournalStep::Read(read)));
+    let response = cluster.ask(
+        node.0,
+        Request::BackupShard {
+            at,
+            epoch: Default::default(),
+            step,
+        },
+    );
+    match isx_state::backup::answer(Ok(response)) {
+        Ok(BackupResponse::Journals(pages)) => pages.skipped.len(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_collector_wakes_at_most_one_idle_shard_of_a_node() {
+    let mut cluster = busy_cluster(Hibernation::USUAL, 0);
+    cluster.run(200);
+    let node = leader(&cluster, "a").unwrap();
+    for round in 1..10 {
+        assert_eq!(read_journals(&mut cluster, node, round), 0);
+        let replicas = cluster.nodes[&node].0.replicas();
+        assert!(
+            replicas
+                .filter(|replica| !replica.is_asleep() && replica.shard.id != ShardId(0))
+                .count()
+                <= 1
+        );
+        cluster.run(40);
+        assert!(cluster.nodes[&node].0.group.shards.liveness.is_idle(cluster.now));
+    }
 }
 
 #[test]

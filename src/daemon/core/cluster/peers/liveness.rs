@@ -102,6 +102,18 @@ impl Liveness {
         }
     }
 
+    /// Renews the leases of idle shards once. Each peer of this shard gets a heartbeat, unless it has just had one.
+    pub(crate) fn request_support(&mut self, shard: &ShardDescriptor, turn: &mut Turn) {
+        let (now, own) = (turn.now(), turn.config.node);
+        for replica in shard.replicas.iter().filter(|replica| replica.node != own) {
+            let peer = self.followers.entry(replica.node).or_default();
+            if peer.heartbeats_until <= now {
+                peer.heartbeats_until = now + TICK;
+                turn.send(replica.node, peer.heartbeat(self.incarnation, now));
+            }
+        }
+    }
+
     /// Takes an answer. The caller must drop the peer's pledges for the returned shards.
     pub(crate) fn take_support<'a>(&mut self, from: NodeId, support: &'a Support, now: Time) -> &'a [ShardId] {
         let sent_at = Time(support.sent_at);

@@ -76,8 +76,21 @@ impl<'a> Pass<'a> {
         catalog: &Catalog,
         known: &BTreeMap<Position, Known>,
     ) -> Result<bool, Interruption> {
-        let mut by_leader = BTreeMap::<u64, Vec<&Known>>::new();
-        for shard in known.values() {
+        let skipped = self.read_batches(cluster, catalog, known.values().collect()).await?;
+        // A node skips the shards whose leases have expired, and renews those meanwhile.
+        self.read_batches(cluster, catalog, skipped).await?;
+        Ok(self.uncovered(catalog, (known, &[])).is_empty())
+    }
+
+    /// Returns the shards that the answering nodes have skipped.
+    async fn read_batches<'k>(
+        &mut self,
+        cluster: &impl Cluster,
+        catalog: &Catalog,
+        shards: Vec<&'k Known>,
+    ) -> Result<Vec<&'k Known>, Interruption> {
+        let (mut by_leader, mut skipped) = (BTreeMap::<u64, Vec<&Known>>::new(), Vec::new());
+        for shard in shards {
             by_leader.entry(shard.leader).or_default().push(shard);
         }
         let batches = Vec::from_iter(by_leader.values().flat_map(|led| led.chunks(READ_SHARDS_MAX)));
@@ -91,11 +104,17 @@ impl<'a> Pass<'a> {
                 .zip(cluster.ask_all(requests.collect(), Some(BATCH_LIMIT)).await)
             {
                 if let Ok(BackupResponse::Journals(pages)) = answer(result) {
+                    skipped.extend(
+                        pages
+                            .skipped
+                            .iter()
+                            .filter_map(|&at| batch[1..].get(at as usize).copied()),
+                    );
                     self.take(pages, &batch[1..], catalog)?;
                 }
             }
         }
-        Ok(self.uncovered(catalog, (known, &[])).is_empty())
+        Ok(skipped)
     }
 
     /// Reads the other ranges, and the rows that did not fit. `hints` are further positions at which shards may start.
