@@ -78,7 +78,7 @@ impl Wanted<'_> {
         invalid(match self.id {
             Some(id) => format!("backup {id} was not taken from the survivors' cluster, {cluster}"),
             None => format!(
-                "{name} has no backup that was taken from the survivors' cluster, {cluster}; one by --lost or a recovery does not count"
+                "{name} has no backup that was taken from the survivors' cluster, {cluster}; one by --lost or a recovery does not count. To use only the survivors, leave out --from"
             ),
         })
     }

@@ -7,6 +7,7 @@ use isx_protocol::error::Code;
 use isx_protocol::level;
 use isx_protocol::shard_map::{Membership, restored_copies};
 use isx_state::backup::Survey;
+use isx_state::backup::follow::standby;
 use isx_state::backup::manifest::{Manifest, Shard};
 use isx_state::backup::record::Record;
 use isx_state::backup::restore::{self, Restore};
@@ -132,8 +133,7 @@ async fn check_level(
     Ok(())
 }
 
-/// How the restored cluster will differ from the backup's, and from the present one.
-fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String> {
+pub(crate) fn replica_notes(link: &Link, manifest: &Manifest) -> Vec<String> {
     let nodes = link
         .client
         .cached_map()
@@ -142,22 +142,6 @@ fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String
         .filter(|node| node.membership == Membership::Active)
         .count();
     let mut notes = Vec::new();
-    if let Some(other) = target
-        .restore
-        .as_ref()
-        .filter(|other| other.phase != RestorePhase::Done)
-    {
-        notes.push(format!(
-            "the unfinished restore of backup {} is discarded",
-            other.backup
-        ));
-    } else if !target.catalog.services.is_empty() {
-        let names = Vec::from_iter(target.catalog.services.iter().map(|service| service.name.as_str()));
-        notes.push(format!(
-            "the backup's services and schemas replace these empty ones: {}",
-            names.join(", ")
-        ));
-    }
     let reduced = manifest
         .catalog
         .services
@@ -173,6 +157,29 @@ fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String
     if nodes >= 3 && manifest.catalog.services.iter().any(|service| service.replicas == 1) {
         notes.push("services with one replica keep one; `isxctl shard set-replicas` adds more".to_owned());
     }
+    notes
+}
+
+/// How the restored cluster will differ from the backup's, and from the present one.
+fn consequences(link: &Link, target: &Survey, manifest: &Manifest) -> Vec<String> {
+    let mut notes = Vec::new();
+    if let Some(other) = target
+        .restore
+        .as_ref()
+        .filter(|other| other.phase != RestorePhase::Done)
+    {
+        notes.push(match other.backup.starts_with(standby::ID_PREFIX) {
+            true => "this cluster stops being a standby, and its data is discarded".to_owned(),
+            false => format!("the unfinished restore of backup {} is discarded", other.backup),
+        });
+    } else if !target.catalog.services.is_empty() {
+        let names = Vec::from_iter(target.catalog.services.iter().map(|service| service.name.as_str()));
+        notes.push(format!(
+            "the backup's services and schemas replace these empty ones: {}",
+            names.join(", ")
+        ));
+    }
+    notes.extend(replica_notes(link, manifest));
     let age = span(target.wall_ms.saturating_sub(manifest.cut_ms));
     notes.push(format!(
         "expiries and reservations end later by the backup's age, now {age}"

@@ -66,9 +66,22 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
     };
     let (link, target) = Link::connect(env).await?;
     let (repository, cluster) = (args.origin.open(env).await?, link.client.cluster().to_string());
+    let check_cluster = async |manifest: &Manifest| {
+        let named = args
+            .cluster
+            .as_deref()
+            .or(args.backup.is_some().then_some(&manifest.cluster));
+        source::check_cluster(
+            env,
+            &repository,
+            (&manifest.cluster, manifest.cut_ms),
+            (named, &cluster),
+        )
+        .await
+    };
     let ended = if args.selection.only_missing || !args.selection.service.is_empty() {
         let manifest = source::for_documents(env, &repository, &args, &cluster).await?;
-        source::check_cluster(env, &repository, &manifest, (args.cluster.as_deref(), &cluster)).await?;
+        check_cluster(&manifest).await?;
         warn_if_misdated(env, &manifest);
         documents::run(
             env,
@@ -84,7 +97,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
             let Manifest { cluster, catalog, .. } = &mut manifest;
             repository.take_newest_credentials(cluster, catalog).await?;
         }
-        source::check_cluster(env, &repository, &manifest, (args.cluster.as_deref(), &cluster)).await?;
+        check_cluster(&manifest).await?;
         warn_if_misdated(env, &manifest);
         exact::run(env, (&link, &target), (&repository, &manifest), is_plan).await
     };

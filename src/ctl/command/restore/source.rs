@@ -1,5 +1,5 @@
 //! Chooses what a restore reads: a full backup, or a continuous backup as of some time.
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::units::{SPAN_FORM, millis, parse_instant, parse_span};
@@ -11,7 +11,7 @@ use crate::backup::{Point, Repository};
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
-use crate::render::text::{now_ms, span};
+use crate::render::text::{now_ms, span, timestamp};
 
 /// Even without faults, a cut can end some milliseconds before its time.
 const EARLY_MS_UNREPORTED: u64 = 100;
@@ -81,34 +81,48 @@ pub(crate) async fn point_at(
     }
 }
 
-/// Refuses a backup of another cluster than the `named` one. Without a name, it warns if it had a choice of continuous backups.
+/// Checks the choice of a cluster whose data of `time_ms` is to be loaded. Without a `named` one, the choice must be unambiguous.
 pub(crate) async fn check_cluster(
     env: &Environment,
     repository: &Repository,
-    manifest: &Manifest,
+    (chosen, time_ms): (&str, u64),
     (named, own): (Option<&str>, &str),
 ) -> Result<(), CtlError> {
-    match named {
-        Some(named) if named != manifest.cluster => {
-            let text = format!(
-                "{} has no such backup of cluster {named}; `backup list` names the clusters",
-                repository.name
-            );
-            return Err(CtlError::new(exit::NOT_FOUND, text));
+    let name = &repository.name;
+    if let Some(named) = named.filter(|named| *named != chosen) {
+        let text = format!("{name} has no such backup of cluster {named}; `backup list` names the clusters");
+        return Err(CtlError::new(exit::NOT_FOUND, text));
+    }
+    // Without continuous backups, the newest full backup wins, as in release 0.2.0.
+    if chosen == own || repository.chains().await?.is_empty() {
+        return Ok(());
+    }
+    let mut times = BTreeMap::<String, Vec<u64>>::new();
+    for id in repository.ids().await? {
+        // The loss of another backup must not prevent this restore.
+        if let Ok(manifest) = repository.manifest(&id).await {
+            times.entry(manifest.cluster).or_default().push(manifest.cut_ms);
         }
-        None if manifest.cluster != own => {
-            let mut others = BTreeSet::from_iter(repository.chains().await?.into_iter().map(|chain| chain.cluster));
-            others.retain(|other| *other != manifest.cluster && other != own);
-            if !others.is_empty() {
-                env.say_even_if_quiet(&format!(
-                    "warning: this uses cluster {}, but {} also has a continuous backup of {}; --cluster chooses",
-                    manifest.cluster,
-                    repository.name,
-                    Vec::from_iter(others).join(", ")
-                ));
-            }
+    }
+    let since_ms = times.remove(chosen).map_or(time_ms, |times| times[0]);
+    for (other, times) in times.iter().filter(|(other, _)| *other != own) {
+        let both = format!(
+            "{name} has backups of cluster {chosen} since {}, and of cluster {other} since {}",
+            timestamp(since_ms),
+            timestamp(times[0])
+        );
+        // The frozen source of a promotion keeps storing rounds, so the latest time need not have the latest data.
+        if named.is_none() && times.iter().any(|other_ms| (since_ms..=time_ms).contains(other_ms)) {
+            let text = format!("{both}; they ran at the same time, so choose one with --cluster");
+            return Err(CtlError::new(exit::REFUSED, text));
         }
-        _ => {}
+        if times.iter().any(|&other_ms| other_ms > since_ms) {
+            env.say_even_if_quiet(&format!(
+                "warning: {both}; this uses only the first, so it lacks the second's removals of users, tokens and keys"
+            ));
+        } else if named.is_none() {
+            env.say_even_if_quiet(&format!("warning: {both}; this uses the first, and --cluster chooses"));
+        }
     }
     Ok(())
 }

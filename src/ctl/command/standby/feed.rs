@@ -14,6 +14,8 @@ use crate::backup::{Chain, Link, Repository, invalid};
 use crate::command::restore::{exact, remaining};
 use crate::environment::Environment;
 use crate::error::CtlError;
+use crate::exit;
+use crate::render::text::timestamp;
 
 pub(super) const POLL_EVERY: Duration = Duration::from_millis(250);
 /// A standby that is far behind applies a cut whenever this much has changed. Unit: bytes.
@@ -37,6 +39,37 @@ pub(super) async fn look_up(link: &Link) -> Result<(Survey, Option<(RestoreState
     let state = standby::ask(link, 0, StandbyStep::Show).await?;
     let both = own.restore.clone().zip(state);
     Ok((own, both.filter(|(restore, state)| restore.number == state.restore)))
+}
+
+/// Describes a full backup of the source that no round has followed, as when the collector died before the daily backup.
+pub(super) async fn newer_full_backup(repository: &Repository, chain: &Chain) -> Result<Option<String>, CtlError> {
+    let newest = match repository
+        .choose(None, |manifest| manifest.cluster == chain.cluster)
+        .await
+    {
+        // A standby needs no full backup, so a damaged or missing one must not stop it.
+        Err(error) if [exit::INVALID, exit::NOT_FOUND].contains(&error.exit) => return Ok(None),
+        newest => newest?,
+    };
+    let Some(last) = repository
+        .last_round(chain)
+        .await?
+        .filter(|_| newest.cluster == chain.cluster)
+    else {
+        return Ok(None);
+    };
+    let frontier = repository.round(chain, last).await?.header.frontier;
+    // The two times come from different clocks, so an anchor is the better evidence.
+    let stored = repository.anchor(&newest.id).await.ok().flatten();
+    let is_included =
+        stored.is_some_and(|stored| stored.chain() == *chain && frontier.settled >= stored.anchor.needs());
+    Ok((!is_included && newest.cut_ms > frontier.time_ms).then(|| {
+        format!(
+            "the full backup {} is newer than the continuous backup, which ends at {}; `restore run` loads it",
+            newest.id,
+            timestamp(frontier.time_ms)
+        )
+    }))
 }
 
 /// Repeats work that a split, an election or a restart can interrupt.
@@ -98,6 +131,12 @@ impl<'a> Feed<'a> {
 
     pub(super) async fn has_next_round(&self) -> Result<bool, CtlError> {
         self.repository.has_round(&self.chain, self.next).await
+    }
+
+    /// Reads the rounds up to `last`, without applying them.
+    pub(super) async fn check_rounds(&self, last: u64) -> Result<(), CtlError> {
+        let rounds = self.repository.rounds(&self.chain, self.next..=last);
+        rounds.try_for_each(async |_| Ok(())).await
     }
 
     /// Applies the rounds up to `last`, and those that directly follow it.

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use isx_protocol::backup::RestorePhase;
@@ -11,7 +10,8 @@ use isx_protocol::error::Code;
 use isx_state::backup::follow::standby::{self, ID_PREFIX};
 use isx_state::backup::{Survey, restore};
 
-use super::feed::{Feed, POLL_EVERY, look_up};
+use super::feed::{Feed, POLL_EVERY, look_up, newer_full_backup};
+use super::signals::Signals;
 use crate::backup::{Link, Origin, Repository, invalid};
 use crate::command::backup::heading;
 use crate::command::restore::{exact, remaining, source};
@@ -69,20 +69,14 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
     // A standby that continues has had its consent.
     env.agreed();
     env.changes_here();
-    let mut terminate =
-        signal(SignalKind::terminate()).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))?;
-    let interrupted = || match args.once {
-        true => Err(CtlError::new(exit::INTERRUPTED, "interrupted")),
-        false => Ok(()),
+    let mut signals = Signals::catch()?;
+    let ended = match signals.interrupt(follower.follow(base)).await {
+        Err(error) if error.exit == exit::INTERRUPTED && !args.once => Ok(()),
+        ended => ended,
     };
-    let ended = tokio::select! {
-        ended = follower.follow(base) => ended,
-        _ = tokio::signal::ctrl_c() => interrupted(),
-        _ = terminate.recv() => interrupted(),
-    };
-    let state = match look_up(&link).await {
+    let state = match signals.interrupt(async { Ok(look_up(&link).await?) }).await {
         Ok((_, record)) => record.map(|(_, state)| state),
-        Err(error) => return Err(ended.err().unwrap_or(error.into())),
+        Err(error) => return Err(ended.err().unwrap_or(error)),
     };
     link.client.close().await;
     let is_promoting = state.as_ref().is_some_and(|state| state.is_promoting);
@@ -114,7 +108,7 @@ impl Follower<'_> {
         {
             return Ok(id.to_owned());
         }
-        let Some((point, _)) = self
+        let Some((point, time_ms)) = self
             .repository
             .find_point(None, |source| named.map_or(source != cluster, |named| named == source))
             .await?
@@ -125,7 +119,7 @@ impl Follower<'_> {
         self.repository
             .take_newest_credentials(&base.cluster, &mut base.catalog)
             .await?;
-        source::check_cluster(self.env, self.repository, &base, (named, &cluster)).await?;
+        source::check_cluster(self.env, self.repository, (&base.cluster, time_ms), (named, &cluster)).await?;
         let refused = |text: &str| CtlError::new(exit::REFUSED, format!("{text}; nothing was changed"));
         if base.cluster == cluster {
             return Err(refused(
@@ -139,6 +133,9 @@ impl Follower<'_> {
             Err(error) => return Err(error.into()),
         }
         self.env.say(heading(&base).trim_end());
+        for note in exact::replica_notes(self.link, &base) {
+            self.env.say(&format!("note      {note}"));
+        }
         if remaining::has_ca(self.link, base.catalog.ca.as_deref()) == Some(false) {
             self.env.say_even_if_quiet(&format!("warning: {}", exact::OTHER_CA));
         }
@@ -219,6 +216,9 @@ impl Follower<'_> {
                 self.env.say("following; the standby can be promoted from now on");
             }
             if self.once {
+                if let Some(text) = newer_full_backup(self.repository, &feed.chain).await? {
+                    self.env.say_even_if_quiet(&format!("warning: {text}"));
+                }
                 let text = "the destination has no cut that this standby can reach";
                 return is_whole
                     .then_some(())

@@ -1,7 +1,9 @@
 //! `isxctl standby`: keeps an empty cluster at the latest second of a continuous backup, and promotes it.
 mod feed;
 mod follow;
+mod handover;
 mod promote;
+mod signals;
 
 use clap::Subcommand;
 

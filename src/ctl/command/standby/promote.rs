@@ -3,14 +3,16 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use isx_client::context::Contexts;
-use isx_protocol::backup::{RestorePhase, RestoreState};
+use isx_protocol::backup::RestorePhase;
+use isx_protocol::schema::index;
 use isx_protocol::standby::{StandbyState, StandbyStep};
 use isx_protocol::units::FREEZE;
 use isx_state::backup::follow::standby;
-use isx_state::backup::restore::freeze_all;
+use isx_state::backup::manifest::Catalog;
 
-use super::feed::{Feed, POLL_EVERY, look_up, patiently};
+use super::feed::{Feed, POLL_EVERY, look_up, newer_full_backup, patiently};
+use super::handover::Handover;
+use super::signals::Signals;
 use crate::backup::{Access, Chain, Link, Repository};
 use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
@@ -51,24 +53,45 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
         return Err(CtlError::new(exit::REFUSED, text).next("isxctl status"));
     };
     let was_done = restore.phase == RestorePhase::Done;
-    if restore.phase == RestorePhase::Loading {
-        take_last_cut(env, args, &link, repository.as_ref(), (&restore, &state)).await?;
-    }
+    let is_loading = restore.phase == RestorePhase::Loading;
+    let handover = match is_loading {
+        true => prepare(env, args, &link, repository.as_ref(), &state).await?,
+        false => None,
+    };
     if !was_done && !env.global.dry_run {
         // A promotion that continues has had its consent.
         env.agreed();
         env.changes_here();
-        let opened = patiently(&link, async || standby::open(&link, restore.number).await).await;
-        opened.map_err(|error| {
-            let error = CtlError::from(error);
-            CtlError::new(error.exit, format!("{}; some shards may not serve yet", error.message))
-                .next(env.again(&[], &[]))
+        let (mut signals, chain) = (Signals::catch()?, chain_of(&state));
+        if let Some((handover, repository)) = handover.zip(repository.as_ref()) {
+            handover
+                .freeze_and_wait(env, (repository, &chain), &mut signals)
+                .await?;
+        }
+        let promoted = async {
+            if is_loading {
+                apply_last_cut(env, &link, repository.as_ref(), (restore.number, &chain)).await?;
+            }
+            Ok(patiently(&link, async || standby::open(&link, restore.number).await).await?)
+        };
+        signals.interrupt(promoted).await.map_err(|error| {
+            let mut text = format!(
+                "{}; the promotion has not finished, so shards may not serve yet",
+                error.message
+            );
+            text.extend(
+                args.planned
+                    .iter()
+                    .map(|context| format!(", and {context} is still frozen")),
+            );
+            CtlError::new(error.exit, text).next(env.again(&[], &[]))
         })?;
     }
-    let state = look_up(&link).await?.1.map_or(state, |(_, state)| state);
+    let (own, record) = look_up(&link).await?;
+    let state = record.map_or(state, |(_, state)| state);
     link.client.close().await;
     let (time, is_promoted) = (timestamp(state.time_ms), was_done || !env.global.dry_run);
-    let remaining = remaining_steps(&link, args.planned.as_deref(), &state);
+    let remaining = remaining_steps(&link, args.planned.as_deref(), &state, &own.catalog);
     let mut text = match (was_done, is_promoted) {
         (true, _) => format!("the standby was already promoted, with the data of {time}\n"),
         (false, true) => format!("promoted  with the data of {time}; the cluster is serving\n"),
@@ -82,33 +105,58 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     env.print_either(&document, &text)
 }
 
-fn remaining_steps(link: &Link, planned: Option<&str>, state: &StandbyState) -> Vec<String> {
+fn remaining_steps(link: &Link, planned: Option<&str>, state: &StandbyState, catalog: &Catalog) -> Vec<String> {
     let source = match planned {
         Some(context) => format!(
-            "stop the nodes of {context}, whose freeze ends in {}",
+            "stop the nodes and the collector of {context}, whose freeze ends in {}",
             span(FREEZE.most_ms)
         ),
         None => "keep applications and workers away from the old cluster, and stop its nodes".to_owned(),
     };
-    [vec![source], remaining::steps(link, state.ca.as_deref(), true)].concat()
+    let mut steps = [vec![source], remaining::steps(link, state.ca.as_deref(), true)].concat();
+    let services = catalog
+        .services
+        .iter()
+        .filter(|service| index::parts(&service.name).is_none());
+    let exposed = Vec::from_iter(
+        services
+            .filter(|service| service.replicas < 3)
+            .map(|service| service.name.as_str()),
+    );
+    if !exposed.is_empty() {
+        steps.push(format!(
+            "give these services three replicas with `isxctl service set`, unless they need fewer: {}",
+            exposed.join(", ")
+        ));
+    }
+    steps
 }
 
-/// Makes the checks and asks for consent, before it changes either cluster.
-async fn take_last_cut(
+/// Makes the checks and asks for consent. It changes neither cluster.
+async fn prepare<'a>(
     env: &Environment,
-    args: &PromoteArgs,
+    args: &'a PromoteArgs,
     link: &Link,
     repository: Option<&Repository>,
-    (restore, state): (&RestoreState, &StandbyState),
-) -> Result<(), CtlError> {
-    let (chain, refused) = (chain_of(state), |text: String| CtlError::new(exit::REFUSED, text));
+    state: &StandbyState,
+) -> Result<Option<Handover<'a>>, CtlError> {
+    let chain = chain_of(state);
     if let Some(repository) = repository {
-        check_destination(repository, &chain).await?;
+        check_destination(env, link, repository, &chain).await?;
+        // A planned promotion waits for rounds that are newer than any full backup.
+        if args.planned.is_none()
+            && let Some(text) = newer_full_backup(repository, &chain).await?
+        {
+            return Err(CtlError::new(exit::REFUSED, format!("{text}, and --as-is gives it up")));
+        }
     } else if state.reached == 0 {
-        return Err(refused("the standby has no cut yet; pass --from DEST".to_owned()));
+        return Err(CtlError::new(
+            exit::REFUSED,
+            "the standby has no cut yet; pass --from DEST",
+        ));
     }
-    let source = match &args.planned {
-        Some(context) => Some(connect_to_source(env, context, &chain).await?),
+    let handover = match &args.planned {
+        Some(context) => Some(Handover::prepare(env, context, &chain, state.is_promoting).await?),
         None => None,
     };
     env.consent(&match &args.planned {
@@ -119,20 +167,7 @@ async fn take_last_cut(
         ),
         None => "promote this standby, and give up the writes that have not reached the destination".to_owned(),
     })?;
-    if env.global.dry_run {
-        return Ok(());
-    }
-    env.changes_here();
-    if let Some((source, repository)) = source.as_ref().zip(repository) {
-        freeze_and_wait(source, repository, &chain).await?;
-    }
-    let applied = apply_last_cut(env, link, repository, (restore.number, &chain)).await;
-    applied.map_err(|mut error| {
-        if let Some(context) = &args.planned {
-            error.message += &format!("; {context} is still frozen, so neither cluster takes writes");
-        }
-        error
-    })
+    Ok(handover)
 }
 
 async fn apply_last_cut(
@@ -153,7 +188,7 @@ async fn apply_last_cut(
         };
         caught_up.await.map_err(|error| {
             let text = format!(
-                "{}; the standby does not serve yet, and --as-is promotes the cut that it has",
+                "{}; --as-is promotes the cut that the standby has, and gives up all later writes",
                 error.message
             );
             CtlError::new(error.exit, text)
@@ -172,71 +207,37 @@ async fn apply_last_cut(
     Ok(())
 }
 
-async fn check_destination(repository: &Repository, chain: &Chain) -> Result<(), CtlError> {
+/// Fails unless the standby can reach the destination's last cut.
+async fn check_destination(
+    env: &Environment,
+    link: &Link,
+    repository: &Repository,
+    chain: &Chain,
+) -> Result<(), CtlError> {
     if repository.newer_chain(chain).await?.is_some() {
         let text =
             "the destination has newer data after a gap; `standby follow --once` loads it, and --as-is gives it up";
         return Err(CtlError::new(exit::REFUSED, text));
     }
-    if repository.last_round(chain).await?.is_none() {
+    let Some(last) = repository.last_round(chain).await? else {
         let text = format!(
             "{} does not have the continuous backup that this standby follows",
             repository.name
         );
         return Err(CtlError::new(exit::NOT_FOUND, text));
-    }
-    Ok(())
-}
-
-async fn connect_to_source(env: &Environment, name: &str, chain: &Chain) -> Result<Link, CtlError> {
-    // `--endpoint` names nodes of the standby.
-    let path = Contexts::path(|variable| std::env::var(variable).ok())?;
-    let found = Contexts::read(&path).and_then(|contexts| contexts.find(Some(name), &path));
-    let (_, context) = found.map_err(isx_client::ConnectError::from)?;
-    let (source, _) = Link::over(env.connect_with(context.clone().into()).await?, context).await?;
-    if source.client.cluster().to_string() != chain.cluster {
-        let text = format!(
-            "the context {name} is not cluster {}, which this standby follows",
-            chain.cluster
-        );
-        return Err(CtlError::new(exit::REFUSED, text));
-    }
-    Ok(source)
-}
-
-/// Returns once the destination has a cut with the source's last write. After a failure, the source takes writes again.
-async fn freeze_and_wait(source: &Link, repository: &Repository, chain: &Chain) -> Result<(), CtlError> {
-    let waited = async {
-        patiently(source, async || freeze_all(source, FREEZE.most_ms).await).await?;
-        // The next round may have begun before the freeze.
-        let needs = repository.last_round(chain).await?.unwrap_or(0) + 2;
-        let (mut next, mut progressed) = (needs, Instant::now());
-        while progressed.elapsed() < source.patience {
-            if !repository.has_round(chain, next).await? {
-                sleep(POLL_EVERY).await;
-                continue;
-            }
-            let frontier = repository.round(chain, next).await?.header.frontier;
-            if frontier.is_cut && frontier.settled >= needs {
-                return Ok(());
-            }
-            (next, progressed) = (next + 1, Instant::now());
+    };
+    let (own, record) = look_up(link).await?;
+    let record = record.ok_or_else(|| CtlError::new(exit::CONFLICT, "a restore has replaced this standby"))?;
+    let checked = async {
+        Feed::resume(env, (link, own), repository, record)
+            .await?
+            .check_rounds(last)
+            .await
+    };
+    checked.await.map_err(|mut error| {
+        if error.exit == exit::INVALID {
+            error.message += "; `standby follow --once` loads all that can be restored, and --as-is gives up the rest";
         }
-        let text = "the source's last writes have not reached the destination: is `backup follow` running?";
-        Err(CtlError::new(exit::TIME_LIMIT, text))
-    };
-    let Err(error) = waited.await else {
-        return Ok(());
-    };
-    let outcome = match patiently(source, async || freeze_all(source, 0).await).await {
-        Ok(()) => "the source takes writes again".to_owned(),
-        Err(failure) => format!(
-            "the source may still be frozen ({}), and `shard thaw` ends that",
-            failure.text
-        ),
-    };
-    Err(CtlError::new(
-        error.exit,
-        format!("{}; nothing was promoted, and {outcome}", error.message),
-    ))
+        error
+    })
 }

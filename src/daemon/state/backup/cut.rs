@@ -35,7 +35,7 @@ pub(super) async fn take_around(
     {
         return Err(WireError::new(
             Code::OpConflict,
-            "the cluster has an unfinished restore",
+            "the cluster has an unfinished restore, or is a standby",
         ));
     }
     let shards = find_shards_around(cluster, &before, lost).await?;

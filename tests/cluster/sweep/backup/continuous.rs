@@ -217,12 +217,14 @@ fn damage_and_mistakes_get_clear_errors() {
         await 'grep -q "turned off" collector.log'
         await '! isxctl status | grep "^follow"'
 
-        # The latest second wins over the newest base.
+        # Neither the latest second nor the newest base shows which of two concurrent clusters is meant.
         new_cluster other 1; isxctl backup follow --to b --once
         other=$(isxctl backup list --from b -o plain --columns CLUSTER | tail -1)
         use a; isxctl backup follow --to b --once
         new_cluster new 1
-        says 'also has a continuous backup' isxctl restore plan --from b
+        fails 5 'choose one with --cluster' isxctl restore plan --from b
+        fails 5 'choose one with --cluster' isxctl standby follow --from b --once --yes
+        says 'removals of users' isxctl restore plan --from b --at $first
         says 'content +0 entities' isxctl restore plan --from b --cluster $other
         fails 3 'no such backup' isxctl restore plan --from b --cluster nowhere"#;
     on(&Sandbox::empty(), "a", script);
@@ -261,7 +263,11 @@ fn a_stopped_standby_gets_past_a_gap_and_a_prune() {
         isxctl campaign put kept --data {}; isxctl backup follow --to b --once
         isxctl backup create --to b; isxctl backup follow --to b --once; isxctl backup prune --from b --keep 1 --yes
         use s
+        fails 17 'is missing; `standby follow --once` loads' isxctl standby promote --from b --dry-run
         says 'is missing; loading backup' isxctl standby follow --from b --once
+        (use a; isxctl campaign put unfollowed --data {}; isxctl backup create --to b)
+        says 'newer than the continuous' isxctl standby follow --from b --once
+        fails 5 'newer than the continuous' isxctl standby promote --from b --yes
         isxctl standby promote --as-is --yes
         [ "$(isxctl campaign list -o name)" = kept ]"#;
     on(&Sandbox::empty(), "a", script);
@@ -317,5 +323,32 @@ fn a_standby_splits_its_shards_as_they_grow() {
         use s; await '(($(shards) > before))'
         isxctl standby promote --from b --yes
         [ "$(contents)" = "$expected" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_failed_planned_promotion_undoes_only_its_own_freeze() {
+    let script = r#"
+        new_cluster a 3; isxctl backup follow --to b --once
+        for name in second first; do
+            new_cluster $name 1; says 'at most 1 replica' isxctl standby follow --from b --once --yes
+            sed 's/^\[contexts\.dev/[contexts.old/' a.toml | sed -n '/^\[contexts\.old/,$p' >> $name.toml
+        done
+        promote='isxctl standby promote --from b --planned old --yes'
+        fails 5 'no collector' $promote
+        use a; follow --to b; stop collector KILL; use first
+        for signal in INT TERM; do
+            $promote &> $signal.log & echo $! > promote.pid
+            await 'grep -q "old is frozen" $signal.log'
+            stop promote $signal; grep 'old takes writes again' $signal.log
+            isxctl --context old campaign put $signal --data {}
+        done
+        use a; follow --to b; use first
+        says 'three replicas' $promote
+        [ "$(isxctl campaign list -o name | xargs)" = "INT TERM" ]
+        stop collector KILL; use second
+        fails 5 'frozen already' $promote
+        says 'frozen by an operator' isxctl --context old shard list"#;
     on(&Sandbox::empty(), "a", script);
 }

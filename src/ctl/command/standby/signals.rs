@@ -1,0 +1,29 @@
+//! Turns SIGINT and SIGTERM into errors, so that a command can clean up and report its state.
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::error::CtlError;
+use crate::exit;
+
+pub(super) struct Signals([Signal; 2]);
+
+impl Signals {
+    /// From here on, these signals no longer end the process.
+    pub(super) fn catch() -> Result<Self, CtlError> {
+        let catch = |kind| signal(kind).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error));
+        Ok(Self([catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?]))
+    }
+
+    /// Cancels the work at a signal, including one that has arrived since the last call.
+    pub(super) async fn interrupt<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, CtlError>>,
+    ) -> Result<T, CtlError> {
+        let [interrupt, terminate] = &mut self.0;
+        tokio::select! {
+            result = work => return result,
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+        Err(CtlError::new(exit::INTERRUPTED, "interrupted"))
+    }
+}
