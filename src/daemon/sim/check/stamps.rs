@@ -40,6 +40,8 @@ fn steps(service: &str, records: &[Record]) -> Vec<(Name, Step)> {
                     Data::Message { to: goal, number, .. } if other.key == record.key && goal == to => Some(*number),
                     _ => None,
                 });
+                // One entry can close a session and send the first message of the next.
+                let sent = sent.filter(|number| (state.acked + 1..state.next).contains(number));
                 steps.extend(sent.map(|number| (name(number), Step::Sent)));
                 steps.push((name(state.acked), Step::Acknowledged));
             }
