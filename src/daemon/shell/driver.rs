@@ -623,13 +623,20 @@ impl Driver {
                         self.ended = Some(StopReason::Disk(format!("reading {range} failed: {error}")));
                     }
                 },
-                Effect::KeepView { cut, shard, range } => self.keep_view(cut, shard, &range, Default::default()),
+                Effect::KeepView { cut, shard, range } => {
+                    self.keep_view(cut, (shard, shard), &range, Default::default())
+                }
                 Effect::KeepChangedView {
                     cut,
                     shard,
                     range,
                     changes,
-                } => self.keep_view(cut, shard, &range, changes),
+                } => self.keep_view(
+                    cut,
+                    (shard, isx_protocol::recovery::view_id(self.shared.node, shard)),
+                    &range,
+                    changes,
+                ),
                 Effect::HashSlice { shard, index } => {
                     if let Some(slice) = self.store.take_kept(shard, index) {
                         let shared = self.shared.clone();

@@ -10,6 +10,11 @@ use crate::id::{Epoch, NodeId, ShardId};
 use crate::key::KeyRange;
 use crate::shard_map::{NodeInfo, ShardDescriptor};
 
+/// The name under which a host serves the view of a surviving replica. Two of its lanes can have replicas of one shard.
+pub fn view_id(node: NodeId, shard: ShardId) -> ShardId {
+    ShardId(shard.0 ^ (u64::from(node.lane() + 1) << 54))
+}
+
 /// Asks one node for its replicas that overlap some ranges. Any node forwards it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Salvage {

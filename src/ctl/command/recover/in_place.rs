@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use isx_protocol::id::NodeId;
 use isx_protocol::key::KeyRange;
-use isx_protocol::recovery::{Overview, RecoveryState, RecoveryStep};
+use isx_protocol::recovery::{Overview, RecoveryState, RecoveryStep, view_id};
 use isx_state::backup::audit::{Audit, Finding};
 use isx_state::backup::in_place::{self, Loss, raise_counters};
 use isx_state::backup::json;
@@ -384,7 +384,7 @@ async fn download(copier: &Copier<'_>, survivor: &mut Salvage) -> Result<Salvage
     let mut draft = Draft::new()?;
     for replica in &mut survivor.replicas {
         let (start, is_dated) = (draft.length, replica.complete_ms > 0);
-        let view = (survivor.node, replica.shard.id);
+        let view = (survivor.node.host(), view_id(survivor.node, replica.shard.id));
         let take = async |lines: Bytes| {
             replica.checksum = crc32c::crc32c_append(replica.checksum, &lines);
             for line in json::lines(&lines).filter(|_| !is_dated) {

@@ -11,7 +11,13 @@ use super::{Driver, INTERNAL, Report, Session};
 use crate::shell::spool::{Job, Rows};
 
 impl Driver {
-    pub(super) fn keep_view(&mut self, cut: u64, shard: ShardId, range: &KeyRange, changes: RowChanges) {
+    pub(super) fn keep_view(
+        &mut self,
+        cut: u64,
+        (shard, view): (ShardId, ShardId),
+        range: &KeyRange,
+        changes: RowChanges,
+    ) {
         let shared = self.shared.clone();
         let rows: Rows = match self.store.snapshot(range) {
             // A damaged replica is replaced, so that a later cut can succeed.
@@ -25,7 +31,7 @@ impl Driver {
             })),
             Err(error) => Box::new(std::iter::once(Err(error))),
         };
-        self.shared.spool.send(cut, Job::Keep(shard, rows));
+        self.shared.spool.send(cut, Job::Keep(view, rows));
     }
 
     /// Returns false if the core is to answer: it refuses callers without the right, and ends the holds of a released cut.

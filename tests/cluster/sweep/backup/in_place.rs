@@ -82,3 +82,23 @@ fn a_collector_and_a_standby_with_the_old_key_stop() {
         use s; isxctl standby promote --from b --key-file new.key --yes; isxctl campaign get c-1"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn survivors_in_any_lane_and_a_lost_lane_are_recovered() {
+    let script = r#"
+        use a; isxctl dev up --nodes 5 --lanes 2 --presplit 10 > /dev/null || [ $? = 7 ]; await serving
+        await '[ "$(holders s-0 | wc -l)" = 5 ]'
+        isxctl rebalance auto off --yes; fill 2000; before=$(contents)
+        in_lane_1() { isxctl shard list -o plain --columns SHARD,LANES --service campaign | awk '$2 !~ /0/ { print $1 }'; }
+        await 'isxctl shard scatter --service campaign --goal load --yes --timeout 60s && [ "$(in_lane_1)" ]'
+        shard=$(in_lane_1 | sed -n 1p); read -r first second third <<< "$(holders $shard | xargs)"
+        isxctl dev kill $first; isxctl dev kill $second
+        rm -r dev/a/$second/data/lanes/1; isxd forget-lane 1 --config dev/a/$second/isxd.toml --yes
+        isxctl dev start $second || [ $? = 7 ]
+        lost=$first,$second/1
+        says "$third/1" isxctl recover plan --lost $lost
+        isxctl recover run --lost $lost --to b --confirm $lost
+        [ "$(contents)" = "$before" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
