@@ -13,7 +13,7 @@ fn a_new_cluster_with_the_old_ca_admits_exactly_the_old_callers() {
         first=$(isxctl backup create --to b -o name)
         isxctl cert revoke thief/thief.pem --yes; isxctl user remove gone --confirm gone
         isxctl token revoke "$(isxctl token list | awk '/thief/ { print $1 }')"
-        isxctl user create late --role writer --scope profile; isxctl cert issue late --out late
+        for user in late twin; do isxctl user create $user --role writer --scope profile; isxctl cert issue $user --out $user; done
         isxctl backup create --to b
         isxctl dev down
         [ -z "$(grep -rl PRIVATE b)" ]
@@ -22,6 +22,7 @@ fn a_new_cluster_with_the_old_ca_admits_exactly_the_old_callers() {
         says 'another CA' isxctl restore plan --from b
         isxctl dev down
         use new; isxctl dev up --nodes 1 --ca dev/a; await serving
+        isxctl user create twin --role viewer
         says 'certificates remain valid' isxctl restore run --from b --backup $first --yes
         address=$(isxctl dev status -o plain --columns ADDRESS)
         as() { local user=$1; shift; ISX_CONFIG=$user.toml isxctl "$@"; }
@@ -29,7 +30,7 @@ fn a_new_cluster_with_the_old_ca_admits_exactly_the_old_callers() {
         add shop; as shop campaign put c-1 --data {}
         fails 6 revoked add thief
         fails 6 removed add gone
-        add late; fails 6 scope as late campaign get c-1
+        for user in late twin; do add $user; fails 6 scope as $user campaign get c-1; done
         isxctl token list > tokens; grep shop tokens; [ -z "$(grep thief tokens)" ]
         isxctl audit | grep -c RevokeCertificate | grep -x 2"#;
     on(&Sandbox::empty(), "a", script);

@@ -12,6 +12,7 @@ use clap::Subcommand;
 
 use self::report::report;
 use crate::backup::Origin;
+use crate::command::restore::source;
 use crate::environment::{Ended, Environment};
 use isx_protocol::backup::BackupCommand as Reported;
 
@@ -30,6 +31,9 @@ pub enum BackupCommand {
         id: Option<String>,
         #[command(flatten)]
         origin: Origin,
+        /// Show a continuous backup as of a time (2027-01-03T09:10:00Z), a span ago (15m), or `latest`
+        #[arg(long, value_name = "TIME|SPAN", conflicts_with = "id", value_parser = source::parse_at)]
+        at: Option<source::At>,
         /// Print this service's schema instead, for `schema apply`
         #[arg(long, value_name = "SERVICE")]
         schema: Option<String>,
@@ -62,8 +66,15 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
             ended
         }
         BackupCommand::List(origin) => view::list(env, &origin.open(env).await?).await,
-        BackupCommand::Show { id, origin, schema } => {
-            let manifest = origin.open(env).await?.choose(id.as_deref(), |_| true).await?;
+        BackupCommand::Show { id, origin, at, schema } => {
+            let manifest = source::named(
+                env,
+                &origin.open(env).await?,
+                (id.as_deref(), at),
+                schema.as_slice(),
+                |_| true,
+            )
+            .await?;
             match schema {
                 Some(service) => view::schema(env, &manifest, &service),
                 None => view::show(env, &manifest),

@@ -55,7 +55,14 @@ pub struct InitArgs {
 
 /// The CA whose files `cluster init` or `cert rotate-ca` has written into this directory.
 pub(crate) fn authority_in(directory: &Path) -> Result<Authority, CtlError> {
-    let authority = crate::command::cert::authority(&directory.join("ca.pem"), &directory.join("ca.key"), None)?;
+    let authority = crate::command::cert::authority(&directory.join("ca.pem"), &directory.join("ca.key"), None);
+    let authority = authority.map_err(|mut error| {
+        error.message += &format!(
+            "; `{}` must be the output of `cluster init`, or of the last `cert rotate-ca`",
+            directory.display()
+        );
+        error
+    })?;
     // The output of a rotation also lists the retired CA, whose key may have leaked.
     Authority::load(&authority.certificate().pem(), &authority.key_pem())
         .map_err(|error| CtlError::from_error(exit::USAGE, &error))

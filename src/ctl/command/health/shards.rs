@@ -193,7 +193,7 @@ fn frozen(cluster: &Cluster, shard: &ShardDescriptor, found: &mut Found) {
     };
     let left = span(frozen.ends_ms - cluster.as_of_ms);
     let what = format!(
-        "{}: an operator froze it: writes are refused until {}, for {left}",
+        "{}: an operator froze it: writes are refused until {}, for {left}; do not thaw it if a standby was promoted",
         shard.id,
         timestamp(frozen.ends_ms)
     );

@@ -17,7 +17,7 @@ use crate::render::text::{now_ms, span, timestamp};
 const EARLY_MS_UNREPORTED: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum At {
+pub enum At {
     Latest,
     /// Unit: ms since 1970.
     Time(u64),
@@ -94,7 +94,8 @@ pub(crate) async fn check_cluster(
         return Err(CtlError::new(exit::NOT_FOUND, text));
     }
     // Without continuous backups, the newest full backup wins, as in release 0.2.0.
-    if chosen == own || repository.chains().await?.is_empty() {
+    let chains = repository.chains().await?;
+    if chosen == own || chains.is_empty() {
         return Ok(());
     }
     let mut times = BTreeMap::<String, Vec<u64>>::new();
@@ -104,6 +105,18 @@ pub(crate) async fn check_cluster(
             times.entry(manifest.cluster).or_default().push(manifest.cut_ms);
         }
     }
+    for chain in &chains {
+        if let Some(times) = times.get_mut(&chain.cluster)
+            && let Some(last) = repository.last_round(chain).await?
+        {
+            times.extend(
+                repository
+                    .round(chain, last)
+                    .await
+                    .map(|round| round.header.frontier.time_ms),
+            );
+        }
+    }
     let since_ms = times.remove(chosen).map_or(time_ms, |times| times[0]);
     for (other, times) in times.iter().filter(|(other, _)| *other != own) {
         let both = format!(
@@ -111,12 +124,13 @@ pub(crate) async fn check_cluster(
             timestamp(since_ms),
             timestamp(times[0])
         );
+        let is_later = times.iter().any(|&other_ms| other_ms > since_ms);
         // The frozen source of a promotion keeps storing rounds, so the latest time need not have the latest data.
-        if named.is_none() && times.iter().any(|other_ms| (since_ms..=time_ms).contains(other_ms)) {
+        if named.is_none() && is_later && times[0] <= time_ms {
             let text = format!("{both}; they ran at the same time, so choose one with --cluster");
             return Err(CtlError::new(exit::REFUSED, text));
         }
-        if times.iter().any(|&other_ms| other_ms > since_ms) {
+        if is_later {
             env.say_even_if_quiet(&format!(
                 "warning: {both}; this uses only the first, so it lacks the second's removals of users, tokens and keys"
             ));
@@ -135,16 +149,30 @@ pub(super) async fn for_documents(
     cluster: &str,
 ) -> Result<Manifest, CtlError> {
     let cluster = args.cluster.as_deref().unwrap_or(cluster);
-    let point = match (args.at, args.backup.as_deref().and_then(Point::parse)) {
-        (Some(at), _) => point_at(repository, at, |source| source == cluster).await?,
+    named(
+        env,
+        repository,
+        (args.backup.as_deref(), args.at),
+        &args.selection.service,
+        |source| source == cluster,
+    )
+    .await
+}
+
+/// The backup with this id or time, or else the newest full one. A cut has only the `services`, unless that is empty.
+pub(crate) async fn named(
+    env: &Environment,
+    repository: &Repository,
+    (id, at): (Option<&str>, Option<At>),
+    services: &[String],
+    is_preferred: impl Fn(&str) -> bool,
+) -> Result<Manifest, CtlError> {
+    let point = match (at, id.and_then(Point::parse)) {
+        (Some(at), _) => point_at(repository, at, is_preferred).await?,
         (None, Some(point)) => point,
-        (None, None) => {
-            return repository
-                .choose(args.backup.as_deref(), |manifest| manifest.cluster == cluster)
-                .await;
-        }
+        (None, None) => return repository.choose(id, |manifest| is_preferred(&manifest.cluster)).await,
     };
-    materialize(env, repository, &point, &args.selection.service).await
+    materialize(env, repository, &point, services).await
 }
 
 /// For a whole cluster. The default is the latest state that the destination has.

@@ -12,7 +12,7 @@ use isx_state::backup::manifest::Catalog;
 
 use super::feed::{Feed, POLL_EVERY, look_up, newer_full_backup, patiently};
 use super::handover::Handover;
-use super::signals::Signals;
+use super::signals::{Signals, ignore_hangups};
 use crate::backup::{Access, Chain, Link, Repository};
 use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
@@ -62,6 +62,7 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
         // A promotion that continues has had its consent.
         env.agreed();
         env.changes_here();
+        ignore_hangups()?;
         let (mut signals, chain) = (Signals::catch()?, chain_of(&state));
         if let Some((handover, repository)) = handover.zip(repository.as_ref()) {
             handover

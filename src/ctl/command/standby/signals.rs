@@ -4,12 +4,20 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::error::CtlError;
 use crate::exit;
 
+fn catch(kind: SignalKind) -> Result<Signal, CtlError> {
+    signal(kind).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))
+}
+
+/// Lets the process outlive its terminal. Tokio never removes a handler.
+pub(super) fn ignore_hangups() -> Result<(), CtlError> {
+    catch(SignalKind::hangup()).map(drop)
+}
+
 pub(super) struct Signals([Signal; 2]);
 
 impl Signals {
     /// From here on, these signals no longer end the process.
     pub(super) fn catch() -> Result<Self, CtlError> {
-        let catch = |kind| signal(kind).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error));
         Ok(Self([catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?]))
     }
 

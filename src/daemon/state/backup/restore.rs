@@ -408,11 +408,12 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
     for user in &source.users {
         let name = || user.name.clone();
         let (role, scope) = (user.role, source.scopes.get(&user.name).cloned());
-        let exists = target
-            .users
-            .iter()
-            .any(|known| (&known.name, known.role) == (&user.name, role));
-        let what = format!("user {}", user.name);
+        let own = target.users.iter().find(|known| known.name == user.name);
+        let (exists, what) = (own.is_some(), format!("user {}", user.name));
+        // The cluster refuses this, and says why. The source's certificates still work, so they must get their scope below.
+        if own.is_some_and(|own| own.role != role) {
+            order(what.clone(), Order::CreateUser { name: name(), role });
+        }
         match scope {
             Some(scope) if !exists => order(
                 what,
@@ -424,9 +425,10 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
             ),
             None if !exists => order(what, Order::CreateUser { name: name(), role }),
             // A restore never widens access.
-            Some(_) if !target.scopes.contains_key(&user.name) => {
-                order(what, Order::Access(AccessChange::SetScope { name: name(), scope }))
-            }
+            Some(_) if !target.scopes.contains_key(&user.name) => order(
+                format!("the scope of {what}"),
+                Order::Access(AccessChange::SetScope { name: name(), scope }),
+            ),
             _ => {}
         }
         if user.removed_ms.is_some() && user.name != operator {

@@ -284,8 +284,9 @@ fn a_standby_and_a_restore_notice_the_sources_new_ca() {
         with_ca s first; isxctl standby follow --from b --once --yes
         says 'certificates remain valid' isxctl standby promote --from b --dry-run
 
-        use a; isxctl cert rotate-ca --out second --yes; isxctl cert rotate-ca --finish --yes
-        isxctl cert issue shop --out shop; isxctl backup follow --to b --once
+        use a; follow --to b; isxctl cert rotate-ca --out second --yes; isxctl cert rotate-ca --finish --yes
+        isxctl cert issue shop --out shop; now=$(next_second)
+        await 'isxctl backup show --from b --at $now'; stop collector
         with_ca old first
         says 'another CA' isxctl restore plan --from b
         says 'another CA' isxctl restore plan --from b --backup $base
@@ -341,6 +342,7 @@ fn a_failed_planned_promotion_undoes_only_its_own_freeze() {
         for signal in INT TERM; do
             $promote &> $signal.log & echo $! > promote.pid
             await 'grep -q "old is frozen" $signal.log'
+            kill -HUP $(cat promote.pid)
             stop promote $signal; grep 'old takes writes again' $signal.log
             isxctl --context old campaign put $signal --data {}
         done
@@ -350,5 +352,23 @@ fn a_failed_planned_promotion_undoes_only_its_own_freeze() {
         stop collector KILL; use second
         fails 5 'frozen already' $promote
         says 'frozen by an operator' isxctl --context old shard list"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_dropped_service_that_no_base_has_returns_with_its_schema() {
+    let script = r#"
+        new_cluster a 1; follow --to b
+        isxctl service create late --replicas 1 --schema - <<< $'service = "late"\nfields.n.type = "integer"'
+        await 'isxctl entity late put k --data {}'
+        await 'isxctl backup show --from b --at latest | grep "1 entity"'
+        time=$(next_second); await 'isxctl backup show --from b --at $time'
+        isxctl service drop late --with-data --confirm late --timeout 60s
+        fails 3 'no schema' isxctl backup show --from b --schema late
+        isxctl backup show --from b --at $time --schema late > late.toml; grep integer late.toml
+        isxctl service create late --replicas 1 --schema late.toml
+        isxctl restore run --from b --at $time --service late --yes; isxctl entity late get k
+        stop collector"#;
     on(&Sandbox::empty(), "a", script);
 }

@@ -18,7 +18,7 @@ use isx_protocol::{codec, level};
 const IDLE_ROUND_EVERY_MS: u64 = 5_000;
 /// A planned promotion freezes the shards, which changes the directory, and then waits for two rounds.
 const EAGER_MS: u64 = 4_000;
-/// A new CA and some changes of users leave the directory's version alone.
+/// Some changes of users leave the directory's version alone.
 const SURVEY_EVERY_MS: u64 = 60_000;
 
 /// Why a pass has made no round.
@@ -185,6 +185,7 @@ impl Collector {
         if version != survey.catalog.version || began_ms >= surveyed_ms + SURVEY_EVERY_MS {
             (survey, surveyed_ms) = (survey_unless_restoring(cluster).await?, began_ms);
         }
+        survey.catalog.ca = cluster.ca().or(survey.catalog.ca);
         let (catalog, number) = (&survey.catalog, self.last.number + 1);
         let after = structure(catalog);
         let is_restructured = after != before || number > 1 && before != self.last.structure;
