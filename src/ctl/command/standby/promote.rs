@@ -126,7 +126,7 @@ fn remaining_steps(link: &Link, planned: Option<&str>, state: &StandbyState, cat
     );
     if !exposed.is_empty() {
         steps.push(format!(
-            "give these services three replicas with `isxctl service set`, unless they need fewer: {}",
+            "give these services three replicas with `service set --replicas`, unless they need fewer: {}",
             exposed.join(", ")
         ));
     }
