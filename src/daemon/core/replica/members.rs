@@ -6,12 +6,15 @@ use super::{Committed, Replica};
 use crate::waiting::Waiting;
 use isx_protocol::id::{Epoch, NodeId, ReplicaId};
 use isx_protocol::shard_map::ReplicaDescriptor;
+use isx_state::limits::PEER_SILENT_AFTER;
 use isx_state::marks::{Mark, reached};
+use isx_state::time::Time;
 
 impl Replica {
     /// The descriptor names other members, or other roles.
     pub(crate) fn members_changed(&mut self) {
         self.mark_changed();
+        self.voters_probed = None;
         let shard = &self.state.shard;
         self.sending.retain(|&id, _| shard.replica(id).is_some());
         self.draw_election_timeout();
@@ -66,6 +69,21 @@ impl Replica {
     /// Those whose change of the replicas is complete.
     pub fn take_change_waiters(&mut self) -> Vec<Waiting> {
         std::mem::take(&mut self.change_waiters)
+    }
+
+    /// Sends the other replicas a heartbeat. Returns the time of the first probe for the same change of voters.
+    pub(crate) fn probe_voters(&mut self, now: Time) -> Time {
+        self.stir();
+        self.raft.ping();
+        self.voters_probed
+            .take_if(|&mut since| now.since(since) > PEER_SILENT_AFTER);
+        *self.voters_probed.get_or_insert(now)
+    }
+
+    /// Whether a change of its replicas is unfinished, or may have been confirmed.
+    #[doc(hidden)]
+    pub fn is_changing_members(&self) -> bool {
+        self.shard.is_joint() || self.has_pending_change() || self.voters_probed.is_some()
     }
 
     /// Whether this leader has to end a joint configuration.

@@ -159,6 +159,8 @@ pub struct Replica {
     tail_max: usize,
     /// Who waits for a joint configuration to end.
     change_waiters: Vec<Waiting>,
+    /// See [`Self::probe_voters`].
+    voters_probed: Option<Time>,
     /// Set when an entry can't be applied because a merge's other half is not here: only a proof that this copy is not
     /// needed, or a snapshot after a restart, leads on from here.
     stalled: bool,
@@ -292,6 +294,7 @@ impl Replica {
             following: SmallMap::default(),
             tail_max: LOG_TAIL_ENTRIES_MAX,
             change_waiters: Vec::new(),
+            voters_probed: None,
             stalled: false,
             blocked: None,
             goes_on: false,

@@ -52,10 +52,12 @@ impl Shards {
         if is_done(&replica.shard, changes) {
             return Err(Response::Shard(Box::new(replica.shard.clone())));
         }
-        seen.check(replica, epoch, changes).map_err(Response::Error)?;
+        let voters_after = seen.check(replica, epoch, changes).map_err(Response::Error)?;
         let leaves: BTreeSet<ReplicaId> = changes.iter().filter_map(loses_vote).collect();
         if !leaves.contains(&replica.id) {
-            return Ok(());
+            let confirmed = seen.confirm_majority(replica, &voters_after);
+            self.touch(shard);
+            return confirmed.map_err(Response::Error);
         }
         // A leader does not remove itself: it hands over, and the next one is asked.
         let successor_among = |mut nodes: BTreeSet<NodeId>| {
@@ -84,8 +86,38 @@ impl Shards {
 }
 
 impl Seen<'_> {
-    /// Whether the leader may propose the step.
-    fn check(&self, replica: &Replica, epoch: Epoch, changes: &[ReplicaChange]) -> Result<(), WireError> {
+    /// A peer counts as alive for over a second after its death. If the new voters tolerate fewer failures, the change could
+    /// therefore end the majority of a shard that still serves. So a majority of them must answer after the first request.
+    fn confirm_majority(&self, replica: &mut Replica, voters_after: &BTreeSet<ReplicaId>) -> Result<(), WireError> {
+        let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
+        let voters = replica.shard.replicas.iter().filter(|voter| voter.role.votes());
+        if tolerated(voters_after.len()) >= tolerated(voters.count()) {
+            return Ok(());
+        }
+        let since = replica.probe_voters(self.now);
+        let has_answered = |voter: &&ReplicaDescriptor| {
+            voters_after.contains(&voter.id)
+                && (voter.id == replica.id || self.peers.heard_at(voter.node) > Some(since))
+        };
+        if 2 * replica.shard.replicas.iter().filter(has_answered).count() > voters_after.len() {
+            return Ok(());
+        }
+        let text = format!(
+            "the remaining voters of {} have not answered yet; nothing was changed",
+            replica.shard.id
+        );
+        let mut error = WireError::new(Code::NotCaughtUp, text);
+        error.retry_after_ms = 50;
+        Err(error)
+    }
+
+    /// Whether the leader may propose the step. Returns the voters after it.
+    fn check(
+        &self,
+        replica: &Replica,
+        epoch: Epoch,
+        changes: &[ReplicaChange],
+    ) -> Result<BTreeSet<ReplicaId>, WireError> {
         let shard = &replica.shard;
         if let Some(error) = busy(shard) {
             return Err(error);
@@ -171,7 +203,7 @@ impl Seen<'_> {
             );
             return Err(WireError::new(Code::TooFewReplicas, text));
         }
-        Ok(())
+        Ok(voters_after)
     }
 
     /// How many voters a shard should have at least.
