@@ -3,8 +3,6 @@
 //! Such a replica still votes, so a shard may be unable to commit without it. When its backlog is full it drops appends, and says so in
 //! its heartbeat responses. If the other voters are no majority, the leader *pauses*: it refuses writes, and marks its appends as
 //! repairs. The replica stores those beyond the limit, so the shard can still replace it.
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
@@ -77,14 +75,13 @@ impl Replica {
     }
 
     /// Decides whether a leader pauses.
-    pub(crate) fn review_backlogs(&mut self, silent: &BTreeSet<NodeId>) {
+    pub(crate) fn review_backlogs(&mut self, is_missed: impl Fn(NodeId) -> bool) {
         let (is_leader, shard) = (self.is_leader(), &self.state.shard);
         self.backlogs
             .full
             .retain(|&id| is_leader && shard.replica(id).is_some());
         let full = &self.backlogs.full;
-        let stores =
-            |id| !full.contains(&id) && shard.replica(id).is_some_and(|replica| !silent.contains(&replica.node));
+        let stores = |id| !full.contains(&id) && shard.replica(id).is_some_and(|replica| !is_missed(replica.node));
         self.backlogs.is_paused = !full.is_empty() && !self.has_quorum_among(stores);
     }
 

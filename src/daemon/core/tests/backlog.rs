@@ -6,11 +6,20 @@ const SHARD: ShardId = ShardId(1);
 
 /// Writes until the shard refuses. Returns the leader and the node of the quarantined replica.
 fn fill(cluster: &mut Cluster, document: &str) -> (NodeId, NodeId) {
+    lose_a_follower(cluster);
+    damage_and_fill(cluster, document)
+}
+
+fn lose_a_follower(cluster: &mut Cluster) {
     cluster.run(100);
     let leader = cluster.leader_node(SHARD);
-    let mut followers = (1..=3).map(NodeId).filter(|&node| node != leader);
-    let (lost, damaged) = (followers.next().unwrap(), followers.next().unwrap());
+    let lost = (1..=3).map(NodeId).find(|&node| node != leader).unwrap();
     cluster.nodes.remove(&lost);
+}
+
+fn damage_and_fill(cluster: &mut Cluster, document: &str) -> (NodeId, NodeId) {
+    let leader = cluster.leader_node(SHARD);
+    let damaged = *cluster.nodes.keys().find(|&&node| node != leader).unwrap();
     cluster.nodes.get_mut(&damaged).unwrap().1.1 = Some("broken");
     assert!(matches!(cluster.put(leader.0, 1, "broken"), Response::Written(_)));
     cluster.run(100);
@@ -68,4 +77,19 @@ fn a_backlog_is_bounded_in_bytes() {
         (BACKLOG_BYTES_MAX..BACKLOG_BYTES_MAX + (8 << 20)).contains(&bytes),
         "{bytes}"
     );
+}
+
+#[test]
+fn a_leader_that_never_heard_the_lost_node_pauses_too() {
+    let mut cluster = Cluster::configured(3, |config| config.log_tail_entries = 30);
+    cluster.holds_checkpoints = true;
+    lose_a_follower(&mut cluster);
+    let ids = Vec::from_iter(cluster.nodes.keys().copied());
+    for (id, peer) in [(ids[0], ids[1]), (ids[1], ids[0])] {
+        let restarted = super::turns::restarted(&mut cluster, id);
+        cluster.nodes.insert(id, restarted);
+        cluster.inbox.push_back((id, Input::Connected { peer, up: true }));
+    }
+    cluster.run(200);
+    damage_and_fill(&mut cluster, "{}");
 }

@@ -23,7 +23,7 @@ fn fill(cluster: &mut Cluster, key: String, id: u128, size: usize) {
 }
 
 /// Takes a node out of the cluster, and starts it with nothing but its log.
-fn restarted(cluster: &mut Cluster, id: NodeId) -> (Node, Rows) {
+pub(super) fn restarted(cluster: &mut Cluster, id: NodeId) -> (Node, Rows) {
     let (before, _) = cluster.nodes.remove(&id).expect("a member");
     let log = cluster.logs[&id].clone();
     let recovered = Recovered {

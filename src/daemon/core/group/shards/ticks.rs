@@ -25,7 +25,7 @@ impl Shards {
             let sync = disks.sync_of_majority(&replica.shard, now);
             replica.set_pace(peers.distances.pace(&replica.shard, peers.silent(), sync));
             replica.set_reluctant(is_reluctant);
-            replica.review_backlogs(peers.silent());
+            replica.review_backlogs(|node| peers.is_missed(node, now));
             replica.renew_lease(&self.liveness, now);
             replica.inherit_promise(&self.liveness);
             replica.tick_times(ticks, now);
