@@ -30,6 +30,10 @@ pub struct Recovered {
     /// The recovered messages that only state a child's membership, by sender, receiver and number. They may apply twice, because
     /// the check of all derived data follows a recovery.
     repeatable: BTreeSet<(Position, Position, u64)>,
+    /// The session of each recovered pair, before and after the repairs.
+    sessions: BTreeMap<(Position, Position), [u64; 2]>,
+    /// The pending messages that a recovery has kept, by sender, receiver and number.
+    kept: BTreeSet<(Position, Position, u64)>,
     /// Messages that were recorded since the stop, and are not delivered yet.
     owed: BTreeMap<Name, Bytes>,
 }
@@ -67,13 +71,29 @@ impl Recovered {
         }
     }
 
-    /// Takes a record that a recovery will load.
-    pub fn see_recovered(&mut self, service: &str, record: &Record) {
-        if let Data::Message { to, number, body, .. } = &record.data
-            && matches!(body, MessageBody::Inline(Body::Attach { .. } | Body::Leave { .. }))
-        {
-            let from = Position::new(service, &record.key);
-            self.repeatable.insert((from, to.name(), *number));
+    /// Takes a record of a lost range before the repairs, and again if they keep it.
+    pub fn see_recovered(&mut self, service: &str, record: &Record, is_repaired: bool) {
+        let from = Position::new(service, &record.key);
+        match &record.data {
+            Data::Sending { to, state } => {
+                self.sessions.entry((from, to.name())).or_default()[usize::from(is_repaired)] = state.session;
+            }
+            Data::Message { to, number, body, .. } if is_repaired => {
+                if matches!(body, MessageBody::Inline(Body::Attach { .. } | Body::Leave { .. })) {
+                    self.repeatable.insert((from.clone(), to.name(), *number));
+                }
+                self.kept.insert((from, to.name(), *number));
+            }
+            _ => {}
+        }
+    }
+
+    /// A kept message is the same message, even if the repairs have given it another session.
+    fn original_name(&self, (from, to, session, number): Name) -> Name {
+        let is_kept = self.kept.contains(&(from.clone(), to.clone(), number));
+        match self.sessions.get(&(from.clone(), to.clone())) {
+            Some(&[before, after]) if is_kept && after == session => (from, to, before, number),
+            _ => (from, to, session, number),
         }
     }
 
@@ -91,7 +111,7 @@ impl Recovered {
         else {
             return Ok(());
         };
-        let name = (from.name(), to.name(), *session, *number);
+        let name = self.original_name((from.name(), to.name(), *session, *number));
         if !delivered {
             if self.recorded.insert((name.clone(), *at)) && self.lost_ranges.is_some() {
                 self.owed.insert(name, letter.clone());
