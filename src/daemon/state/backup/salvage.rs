@@ -153,10 +153,11 @@ fn choose<'a>(
         if let (_, Source::Replica(_, replica), complete_ms) = best
             && backup.is_some_and(|cut| cut.is_cut() && cut.cut_ms > complete_ms + CUT_LEAD_MS)
             && !is_whole
-            && replica.uncommitted.is_empty()
+            && let Some(&&cut) = covering.iter().find(|other| matches!(other.1, Source::Backup(_)))
+            // The log's tail may be newer than its last committed entry. A shard's clock only rises along its log.
+            && (replica.uncommitted.is_empty() || cut.0.clock.at(start) > replica.shard.clock.at(start))
         {
-            let mut cuts = covering.iter().filter(|other| matches!(other.1, Source::Backup(_)));
-            best = cuts.next().map_or(best, |&&cut| cut);
+            best = cut;
         }
         let (shard, source, complete_ms) = best;
         Piece {

@@ -4,6 +4,8 @@
 pub mod collector;
 pub mod overlay;
 mod pass;
+#[cfg(test)]
+mod recovery_tests;
 pub mod replay;
 pub mod round;
 pub mod standby;

@@ -12,7 +12,8 @@ use crate::backup::manifest::{Catalog, Manifest, Shard};
 use crate::backup::record::Record;
 use crate::journal::row;
 use isx_protocol::codec;
-use isx_protocol::id::Epoch;
+use isx_protocol::generation::recovery_epoch;
+use isx_protocol::id::{Epoch, ShardId};
 use isx_protocol::key::{KeyOrder, KeyRange, Position, even_hashes};
 use isx_protocol::reclaim::Floors;
 use isx_protocol::shard_clock::ShardClock;
@@ -205,7 +206,9 @@ impl Overlay {
                 false => all.extend(self.new_shards(name)),
             }
             for (shard, changes) in all[first..].iter_mut().zip(self.services.get(name).into_iter().cycle()) {
-                (shard.clock, shard.epoch) = (changes.clock_of(shard), shard.epoch.max(changes.epoch));
+                // A restore needs the generation. With another shard's epoch, a recovery would prefer the cut to newer replicas.
+                let first_epoch = recovery_epoch(changes.epoch, 0);
+                (shard.clock, shard.epoch) = (changes.clock_of(shard), shard.epoch.max(first_epoch));
                 shard.floors.raise(changes.floors);
             }
         }
@@ -228,6 +231,8 @@ impl Overlay {
         bounds.sort();
         bounds.dedup();
         let shard = |pair: &[Position]| Shard {
+            // A lower id would belong to a dropped service of this name.
+            id: ShardId(self.catalog.dropped.get(service).copied().unwrap_or(0)),
             range: KeyRange {
                 start: pair[0].clone(),
                 end: pair[1].clone(),
