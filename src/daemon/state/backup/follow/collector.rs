@@ -174,7 +174,7 @@ impl Collector {
                 .await
         };
         let passed = passed.await;
-        let (unread, ended_ms) = (pass.lowest_unread(), now_ms().max(began_ms));
+        let unread = pass.lowest_unread();
         self.announced = pass.heard;
         passed?;
 
@@ -185,6 +185,8 @@ impl Collector {
         if version != survey.catalog.version || began_ms >= surveyed_ms + SURVEY_EVERY_MS {
             (survey, surveyed_ms) = (survey_unless_restoring(cluster).await?, began_ms);
         }
+        // The round includes each change of the catalog up to here.
+        let ended_ms = now_ms().max(began_ms);
         survey.catalog.ca = cluster.ca().or(survey.catalog.ca);
         let (catalog, number) = (&survey.catalog, self.last.number + 1);
         let after = structure(catalog);
