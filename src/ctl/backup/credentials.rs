@@ -48,11 +48,12 @@ impl Repository {
             catalog.users.retain(|user| user.name != removed.name);
             catalog.users.push(removed.clone());
         }
-        // For the same reason, a later user with a scope must not find itself without one.
+        // For the same reason, a later user with a scope must not find itself without one. A token needs its user.
+        let has_token = |name: &str| newest.tokens.iter().any(|(_, token)| token.user() == Some(name));
         for later in newest
             .users
             .iter()
-            .filter(|user| newest.scopes.contains_key(&user.name))
+            .filter(|user| newest.scopes.contains_key(&user.name) || has_token(&user.name))
         {
             if catalog.users.iter().all(|user| user.name != later.name) {
                 catalog.users.push(later.clone());

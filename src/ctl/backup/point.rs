@@ -53,10 +53,10 @@ impl Repository {
         until_ms: Option<u64>,
         is_preferred: impl Fn(&str) -> bool,
     ) -> Result<Option<(Point, u64)>, CtlError> {
-        let (mut found, mut damage) = (Vec::<(String, Point, u64)>::new(), None);
+        let (mut found, mut damage) = (Vec::<(Chain, Point, u64)>::new(), Vec::new());
         for (base, stored) in self.bases().await? {
             let (chain, anchor) = (stored.chain(), stored.anchor);
-            if found.iter().any(|(cluster, ..)| *cluster == chain.cluster) {
+            if found.iter().any(|(other, ..)| other.cluster == chain.cluster) {
                 continue;
             }
             let Some(last_round) = self.last_round(&chain).await? else {
@@ -65,7 +65,7 @@ impl Repository {
             let from_ms = match self.serves_from(&chain, anchor, last_round).await {
                 // An older base can serve the times before that round, and names it for the later ones.
                 Err(error) if error.exit == exit::INVALID => {
-                    damage = damage.or(Some(error));
+                    damage.push((chain, stored.time_ms, error));
                     continue;
                 }
                 from_ms => from_ms?,
@@ -90,19 +90,26 @@ impl Repository {
                 last_round,
                 until_ms,
             };
-            found.push((chain.cluster, point, frontier.time_ms));
+            found.push((chain, point, frontier.time_ms));
         }
+        let rank = |chain: &Chain, time_ms: u64| (is_preferred(&chain.cluster), time_ms);
         let best = found
             .into_iter()
             .rev()
-            .max_by_key(|(cluster, _, time_ms)| (is_preferred(cluster), *time_ms));
-        match (best, damage) {
-            (Some((_, point, time_ms)), _) => Ok(Some((point, time_ms))),
-            (None, Some(error)) => Err(invalid(format!(
+            .max_by_key(|(chain, _, time_ms)| rank(chain, *time_ms));
+        // The replay of the same chain meets the damage. Another chain must not silently stand in for newer data.
+        let matters = |(damaged, base_ms, _): &&(Chain, u64, CtlError)| {
+            best.as_ref().is_none_or(|(chain, _, time_ms)| {
+                let is_wanted = until_ms.is_none_or(|until_ms| until_ms >= *base_ms);
+                is_wanted && damaged != chain && rank(damaged, *base_ms) > rank(chain, *time_ms)
+            })
+        };
+        match damage.iter().find(matters) {
+            Some((.., error)) => Err(invalid(format!(
                 "{}; `--backup ID` restores a full backup",
                 error.message
             ))),
-            (None, None) => Ok(None),
+            None => Ok(best.map(|(_, point, time_ms)| (point, time_ms))),
         }
     }
 
@@ -160,9 +167,7 @@ impl Repository {
             self.merge(shard, &overlay, &upload).await?;
         }
         let mut catalog = overlay.catalog;
-        if point.until_ms.is_some()
-            && let Some(newest) = self.take_newest_credentials(&chain.cluster, &mut catalog).await?
-        {
+        if let Some(newest) = self.take_newest_credentials(&chain.cluster, &mut catalog).await? {
             (catalog.users, catalog.scopes) = (newest.users, newest.scopes);
         }
         Ok(Manifest {

@@ -452,11 +452,10 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
         let revoke = AccessChange::Revoke { key: key.clone() };
         order(format!("the revocation of key {key}"), Order::Access(revoke));
     }
-    requests.extend((!source.tokens.is_empty()).then(|| set_tokens(source)));
+    // An empty list removes the tokens that a standby or an unfinished restore has taken from the source.
+    if !source.tokens.is_empty() || !target.tokens.is_empty() {
+        let step = DirectoryStep::SetTokens(source.tokens.clone());
+        requests.push(("the list of tokens".to_owned(), directory_step(step)));
+    }
     requests
-}
-
-pub(super) fn set_tokens(source: &Catalog) -> (String, Request) {
-    let step = DirectoryStep::SetTokens(source.tokens.clone());
-    ("the list of tokens".to_owned(), directory_step(step))
 }

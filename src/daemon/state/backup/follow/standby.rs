@@ -303,9 +303,7 @@ fn removals(source: &Catalog, own: &Catalog) -> Vec<(String, Request)> {
             Request::Order { order, id },
         )
     };
-    let tokens =
-        (source.tokens.is_empty() && !own.tokens.is_empty()).then(|| crate::backup::restore::set_tokens(source));
-    orders.into_iter().map(request).chain(tokens).collect()
+    orders.into_iter().map(request).collect()
 }
 
 /// Ends a promotion: lets every shard serve the cut that it holds. It can be repeated.
