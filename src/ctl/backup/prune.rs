@@ -1,13 +1,13 @@
 //! Chooses the backups to delete, proves that a kept one can be restored, and only then deletes.
 //!
 //! Manifests go before chunks, so an interrupted run leaves only whole backups.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use isx_state::backup::manifest::Manifest;
 
-use super::{Lock, PARALLEL, Purpose, Repository, misdated};
+use super::{Chain, Lock, PARALLEL, Purpose, Repository, misdated};
 use crate::error::CtlError;
 use crate::exit;
 
@@ -41,6 +41,28 @@ struct Series {
     newest_ms: u64,
     count: u32,
     has_ordinary: bool,
+    chains: BTreeSet<Chain>,
+}
+
+impl Series {
+    /// Whether this backup is the newest base of rounds that end after the cluster's newest backup.
+    async fn needs_as_base(&mut self, repository: &Repository, id: &str) -> Result<bool, CtlError> {
+        let chain = match repository.anchor(id).await {
+            Err(error) if error.exit == exit::INVALID => None,
+            stored => stored?.map(|stored| stored.chain()),
+        };
+        let Some(chain) = chain.filter(|chain| self.chains.insert(chain.clone())) else {
+            return Ok(false);
+        };
+        let Some(last) = repository.last_round(&chain).await? else {
+            return Ok(false);
+        };
+        match repository.round(&chain, last).await {
+            // The rounds before a damaged one can be restored.
+            Err(error) if error.exit == exit::INVALID => Ok(true),
+            round => Ok(round?.header.frontier.time_ms > self.newest_ms),
+        }
+    }
 }
 
 impl Plan {
@@ -52,6 +74,7 @@ impl Plan {
         };
         // Retention is per cluster, so that the backups of a new, empty cluster cannot displace those of a lost one.
         let mut clusters: BTreeMap<String, Series> = BTreeMap::new();
+        let has_rounds = !repository.chains().await?.is_empty();
         for id in repository.ids().await?.into_iter().rev() {
             if retention.named.contains(&id) {
                 plan.deleted.push(id);
@@ -69,13 +92,15 @@ impl Plan {
                 newest_ms: manifest.cut_ms,
                 count: 0,
                 has_ordinary: false,
+                chains: BTreeSet::new(),
             });
             series.count += 1;
             let age_ms = series.newest_ms.saturating_sub(manifest.cut_ms);
             // A recovery cannot start from the backup of another one.
             let is_last_source = !manifest.is_recovery && !std::mem::replace(&mut series.has_ordinary, true);
+            let is_last_base = has_rounds && series.needs_as_base(repository, &id).await?;
             if Some(age_ms) <= retention.within_ms
-                || is_last_source && series.count > 1 && retention.count != Some(0)
+                || (is_last_source || is_last_base) && series.count > 1 && retention.count != Some(0)
                 || Some(series.count) <= retention.count
                 || !retention.named.is_empty()
             {
