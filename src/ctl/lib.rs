@@ -23,6 +23,7 @@ pub mod reference;
 mod render;
 mod roll_call;
 mod screen;
+mod signals;
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};

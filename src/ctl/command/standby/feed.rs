@@ -28,9 +28,16 @@ pub(super) struct Feed<'a> {
     pub(super) chain: Chain,
     pub(super) standby: Standby,
     /// The next round to read.
-    next: u64,
+    pub(super) next: u64,
     /// What has been printed, so that a standby that lives for months does not repeat it.
     warnings: Vec<String>,
+}
+
+pub(super) fn chain_of(state: &StandbyState) -> Chain {
+    Chain {
+        cluster: state.cluster.clone(),
+        journal: state.journal,
+    }
 }
 
 /// The cluster's restore and its record as a standby, if it is one or was promoted from one.
@@ -99,10 +106,7 @@ impl<'a> Feed<'a> {
         repository: &'a Repository,
         (restore, state): (RestoreState, StandbyState),
     ) -> Result<Self, CtlError> {
-        let chain = Chain {
-            cluster: state.cluster.clone(),
-            journal: state.journal,
-        };
+        let chain = chain_of(&state);
         let (next, standby) = if state.reached > 0 {
             let first = repository
                 .round(&chain, state.reached)

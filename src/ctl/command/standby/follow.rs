@@ -3,25 +3,27 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use isx_protocol::backup::RestorePhase;
 use isx_protocol::error::Code;
 use isx_state::backup::follow::standby::{self, ID_PREFIX};
 use isx_state::backup::{Survey, restore};
 
-use super::feed::{Feed, POLL_EVERY, look_up, newer_full_backup};
-use super::signals::Signals;
-use crate::backup::{Link, Origin, Repository, invalid};
+use super::feed::{Feed, POLL_EVERY, chain_of, look_up, newer_full_backup};
+use crate::backup::{Chain, Link, Origin, Repository, invalid};
 use crate::command::backup::heading;
 use crate::command::restore::{exact, remaining, source};
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::timestamp;
+use crate::signals::Signals;
 
 /// Without a new round for this long, the destination is searched for later rounds and for a new journal.
 const SEARCH_AFTER: Duration = Duration::from_secs(10);
+/// After a signal, the standby has this long to report its state.
+const STOP_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Args)]
 pub struct FollowArgs {
@@ -70,11 +72,15 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
     env.agreed();
     env.changes_here();
     let mut signals = Signals::catch()?;
-    let ended = match signals.interrupt(follower.follow(base)).await {
-        Err(error) if error.exit == exit::INTERRUPTED && !args.once => Ok(()),
-        ended => ended,
+    let ended = signals.interrupt(follower.follow(base)).await;
+    let is_stopped = ended.as_ref().is_err_and(|error| error.exit == exit::INTERRUPTED);
+    let ended = if is_stopped && !args.once { Ok(()) } else { ended };
+    let last_look = async {
+        let limit = if is_stopped { STOP_WITHIN } else { Duration::MAX };
+        let unknown = |_| CtlError::new(exit::UNREACHABLE, "stopped; the standby did not report its last cut");
+        Ok(timeout(limit, look_up(&link)).await.map_err(unknown)??)
     };
-    let state = match signals.interrupt(async { Ok(look_up(&link).await?) }).await {
+    let state = match signals.interrupt(last_look).await {
         Ok((_, record)) => record.map(|(_, state)| state),
         Err(error) => return Err(ended.err().unwrap_or(error)),
     };
@@ -155,26 +161,24 @@ impl Follower<'_> {
             let (own, record) = look_up(self.link).await?;
             let replaced = || CtlError::new(exit::CONFLICT, "a restore has replaced this standby");
             let (restore, state) = record.ok_or_else(replaced)?;
-            let (source, loaded) = (state.cluster.clone(), restore.backup.clone());
+            let (chain, loaded) = (chain_of(&state), restore.backup.clone());
+            let (mut missing, mut has_ms) = (state.reached, state.time_ms);
             let fed = async {
                 let mut feed = Feed::resume(self.env, (self.link, own), self.repository, (restore, state)).await?;
-                self.keep_feeding(&mut feed).await
+                let fed = self.keep_feeding(&mut feed).await;
+                (missing, has_ms) = (feed.next, feed.standby.state.time_ms);
+                fed
             };
             let gap = match fed.await {
                 Err(error) if error.exit == exit::INVALID => error,
                 ended => return ended,
             };
-            // Only a later base can lead past the gap.
-            let newest = self.repository.find_point(None, |cluster| cluster == source).await?;
-            let is_later = |id: &String| id.as_str() > loaded.trim_start_matches(ID_PREFIX);
-            let id = match newest.map(|(point, _)| point.base().to_owned()).filter(is_later) {
-                Some(id) if self.repository.manifest(&id).await?.cluster == source => id,
-                _ => {
-                    return Err(invalid(format!(
-                        "{}; the standby is unchanged, and needs a newer full backup of its source",
-                        gap.message
-                    )));
-                }
+            let later = self.base_after(&chain, missing, has_ms).await?;
+            let Some(id) = later.filter(|id| id.as_str() > loaded.trim_start_matches(ID_PREFIX)) else {
+                return Err(invalid(format!(
+                    "{}; the standby is unchanged, and needs a newer full backup of its source",
+                    gap.message
+                )));
             };
             let text = format!(
                 "warning: {}; loading backup {id}, and until that is done the standby cannot be promoted",
@@ -183,6 +187,18 @@ impl Follower<'_> {
             self.env.say_even_if_quiet(&text);
             base = Some(id);
         }
+    }
+
+    /// The newest base, if it does not need the `missing` round and leads to later data than the standby has.
+    async fn base_after(&self, chain: &Chain, missing: u64, has_ms: u64) -> Result<Option<String>, CtlError> {
+        let newest = self.repository.find_point(None, |cluster| cluster == chain.cluster);
+        let Some((point, _)) = newest.await?.filter(|&(_, time_ms)| time_ms > has_ms) else {
+            return Ok(None);
+        };
+        let stored = self.repository.anchor(point.base()).await?;
+        let stored = stored.filter(|stored| stored.chain().cluster == chain.cluster);
+        let is_after = stored.is_some_and(|stored| (&stored.chain(), stored.anchor.first) > (chain, missing));
+        Ok(is_after.then(|| point.base().to_owned()))
     }
 
     async fn load(&self, id: &str) -> Result<(), CtlError> {

@@ -8,13 +8,13 @@ use isx_state::backup::follow::ask_directory;
 use isx_state::backup::restore::freeze_all;
 
 use super::feed::{POLL_EVERY, patiently};
-use super::signals::Signals;
 use crate::backup::{Chain, Link, Repository};
 use crate::environment::Environment;
 use crate::error::CtlError;
 use crate::exit;
 use crate::link::Cluster;
 use crate::render::shell::command;
+use crate::signals::Signals;
 
 pub(super) struct Handover<'a> {
     context: &'a str,

@@ -3,7 +3,6 @@ mod feed;
 mod follow;
 mod handover;
 mod promote;
-mod signals;
 
 use clap::Subcommand;
 

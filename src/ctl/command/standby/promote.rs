@@ -10,15 +10,15 @@ use isx_protocol::units::FREEZE;
 use isx_state::backup::follow::standby;
 use isx_state::backup::manifest::Catalog;
 
-use super::feed::{Feed, POLL_EVERY, look_up, newer_full_backup, patiently};
+use super::feed::{Feed, POLL_EVERY, chain_of, look_up, newer_full_backup, patiently};
 use super::handover::Handover;
-use super::signals::{Signals, ignore_hangups};
 use crate::backup::{Access, Chain, Link, Repository};
 use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{span, timestamp};
+use crate::signals::{Signals, ignore_hangups};
 
 #[derive(Debug, Clone, Args)]
 pub struct PromoteArgs {
@@ -33,13 +33,6 @@ pub struct PromoteArgs {
     /// Promote the data that the standby has, without reading a destination
     #[arg(long, conflicts_with = "from")]
     as_is: bool,
-}
-
-fn chain_of(state: &StandbyState) -> Chain {
-    Chain {
-        cluster: state.cluster.clone(),
-        journal: state.journal,
-    }
 }
 
 pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {

@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::TryStreamExt;
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use isx_protocol::backup::{BackupCommand, RestorePhase};
@@ -27,6 +26,7 @@ use crate::environment::{Ended, Environment};
 use crate::error::CtlError;
 use crate::exit;
 use crate::render::text::{now_ms, timestamp};
+use crate::signals::Signals;
 
 pub(super) use self::claim::unfollow;
 
@@ -70,6 +70,8 @@ struct Follower<'a> {
     stored: RefCell<Option<(Chain, Frontier)>>,
     /// A journal, and the round that must be settled before one of its bases can be restored.
     base_needs: Cell<Option<(u64, u64)>>,
+    /// The first round of that chain that this process stores.
+    first_round: Cell<u64>,
     round_error: RefCell<Option<CtlError>>,
     base_error: RefCell<Option<CtlError>>,
 }
@@ -97,20 +99,20 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         name: &name,
         stored: RefCell::default(),
         base_needs: Cell::default(),
+        first_round: Cell::default(),
         round_error: RefCell::default(),
         base_error: RefCell::default(),
     };
-    let mut terminate =
-        signal(SignalKind::terminate()).map_err(|error| CtlError::from_error(exit::UNEXPECTED, &error))?;
-    let interrupted = || args.once.then(|| CtlError::new(exit::INTERRUPTED, "interrupted"));
-    let failure = tokio::select! {
-        Err(error) = follower.collect() => Some(error),
-        Err(error) = follower.keep_reporting() => Some(error),
-        ended = follower.catch_up(), if args.once => ended.err(),
-        never = follower.take_bases() => match never {},
-        _ = tokio::signal::ctrl_c() => interrupted(),
-        _ = terminate.recv() => interrupted(),
+    let following = async {
+        tokio::select! {
+            Err(error) = follower.collect() => Err(error),
+            Err(error) = follower.keep_reporting() => Err(error),
+            ended = follower.catch_up(), if args.once => ended,
+            never = follower.take_bases() => match never {},
+        }
     };
+    let ended = Signals::catch()?.interrupt(following).await;
+    let failure = ended.err().filter(|error| args.once || error.exit != exit::INTERRUPTED);
     *follower.round_error.borrow_mut() = failure.clone();
     // If this report is lost, the claim expires.
     _ = timeout(Duration::from_secs(2), follower.report(true)).await;
@@ -137,9 +139,13 @@ impl Follower<'_> {
     async fn catch_up(&self) -> Result<(), CtlError> {
         let (mut wanted_ms, mut worked) = (None, Instant::now());
         loop {
+            // The times of earlier rounds may be ahead of this machine's clock.
+            let is_current =
+                |(_, frontier): &(Chain, Frontier)| frontier.is_cut && frontier.settled >= self.first_round.get();
             // The listed spans begin and end at whole seconds.
             if let Some(time_ms) = self.restorable_ms()
                 && time_ms >= *wanted_ms.get_or_insert(now_ms().next_multiple_of(1_000))
+                && self.stored.borrow().as_ref().is_some_and(is_current)
             {
                 return Ok(());
             }
@@ -250,6 +256,7 @@ impl Follower<'_> {
     /// Returns the reason why the journal cannot be continued.
     async fn store_rounds(&self, mut collector: Collector) -> Result<String, CtlError> {
         let (chain, mut was_restorable) = (self.chain(collector.last().journal), false);
+        self.first_round.set(collector.last().number + 1);
         loop {
             if collector.last().ended_ms > now_ms() + CLOCK_STEP_MS_MAX {
                 let time = timestamp(collector.last().ended_ms);

@@ -9,20 +9,20 @@ fn catch(kind: SignalKind) -> Result<Signal, CtlError> {
 }
 
 /// Lets the process outlive its terminal. Tokio never removes a handler.
-pub(super) fn ignore_hangups() -> Result<(), CtlError> {
+pub(crate) fn ignore_hangups() -> Result<(), CtlError> {
     catch(SignalKind::hangup()).map(drop)
 }
 
-pub(super) struct Signals([Signal; 2]);
+pub(crate) struct Signals([Signal; 2]);
 
 impl Signals {
     /// From here on, these signals no longer end the process.
-    pub(super) fn catch() -> Result<Self, CtlError> {
+    pub(crate) fn catch() -> Result<Self, CtlError> {
         Ok(Self([catch(SignalKind::interrupt())?, catch(SignalKind::terminate())?]))
     }
 
     /// Cancels the work at a signal, including one that has arrived since the last call.
-    pub(super) async fn interrupt<T>(
+    pub(crate) async fn interrupt<T>(
         &mut self,
         work: impl Future<Output = Result<T, CtlError>>,
     ) -> Result<T, CtlError> {
