@@ -34,6 +34,9 @@ pub enum BackupCommand {
         /// Show a continuous backup as of a time (2027-01-03T09:10:00Z), a span ago (15m), or `latest`
         #[arg(long, value_name = "TIME|SPAN", conflicts_with = "id", value_parser = source::parse_at)]
         at: Option<source::At>,
+        /// Show a backup of this cluster, if the destination has several
+        #[arg(long, value_name = "ID")]
+        cluster: Option<String>,
         /// Print this service's schema instead, for `schema apply`
         #[arg(long, value_name = "SERVICE")]
         schema: Option<String>,
@@ -66,15 +69,17 @@ pub(crate) async fn run(env: &Environment, command: BackupCommand) -> Ended {
             ended
         }
         BackupCommand::List(origin) => view::list(env, &origin.open(env).await?).await,
-        BackupCommand::Show { id, origin, at, schema } => {
-            let manifest = source::named(
-                env,
-                &origin.open(env).await?,
-                (id.as_deref(), at),
-                schema.as_slice(),
-                |_| true,
-            )
-            .await?;
+        BackupCommand::Show {
+            id,
+            origin,
+            at,
+            cluster,
+            schema,
+        } => {
+            let (repository, cluster) = (origin.open(env).await?, cluster.as_deref());
+            let is_named = |source: &str| cluster.is_none_or(|named| named == source);
+            let manifest = source::named(env, &repository, (id.as_deref(), at), schema.as_slice(), is_named).await?;
+            source::check_named(&repository, &manifest.cluster, cluster)?;
             match schema {
                 Some(service) => view::schema(env, &manifest, &service),
                 None => view::show(env, &manifest),

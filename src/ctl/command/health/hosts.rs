@@ -4,7 +4,7 @@ use crate::link::Cluster;
 use crate::render::shell::command;
 use crate::render::text::span;
 use isx_protocol::id::NodeId;
-use isx_protocol::member::{is_loopback, is_same_address};
+use isx_protocol::member::{GIVEN_UP_STORE, is_loopback, is_same_address};
 use isx_protocol::observation::{ASKED_TO_STOP, Observation, Reach};
 use isx_protocol::shard_map::{Membership, NodeInfo};
 use isx_protocol::waits::{Object, WaitCode, some_of};
@@ -65,9 +65,14 @@ fn is_refused(cluster: &Cluster, node: NodeId) -> bool {
     waits.any(|(_, wait)| wait.code == WaitCode::NodeRefused && wait.of == Object::Node(node))
 }
 
-/// Whether the node itself has shown that it lacks its data. Silence never does.
+fn is_given_up(cluster: &Cluster, node: NodeId) -> bool {
+    let mut nodes = cluster.nodes.iter();
+    nodes.any(|info| info.id == node && info.store_id == GIVEN_UP_STORE)
+}
+
+/// Whether the node itself has shown that it lacks its data, or an operator has given it up. Silence shows neither.
 fn has_lost_data(cluster: &Cluster, node: NodeId) -> bool {
-    is_refused(cluster, node) || finding_about(cluster, "DATA_MISSING", node).is_some()
+    is_given_up(cluster, node) || is_refused(cluster, node) || finding_about(cluster, "DATA_MISSING", node).is_some()
 }
 
 /// What to do about a node whose data is lost.
@@ -97,6 +102,7 @@ pub(crate) fn restore_quorum(cluster: &Cluster) -> String {
             "put the lost lane's files back and restart its node; only if they are gone, use `isxctl recover`"
                 .to_owned()
         }
+        true if lost.iter().all(|&&node| is_given_up(cluster, node)) => "finish `isxctl recover run`".to_owned(),
         true => "mount the missing volumes and start their nodes; only if those disks are lost, use `isxctl recover`"
             .to_owned(),
         false => format!(
@@ -167,15 +173,19 @@ pub(crate) fn silence(cluster: &Cluster, node: NodeId, why: &str) -> Diagnosis {
     let name = cluster.node_name(node);
     let info = cluster.nodes.iter().find(|info| info.id == node);
     let findings = cluster.answered.values().flat_map(|status| &status.findings);
-    let is_given_up = findings
+    let is_loss_accepted = findings
         .filter(|text| text.starts_with("LOSS_ACCEPTED"))
         .any(|text| text.split([' ', ',']).any(|word| word == node.to_string()));
     let plain = |remedy: String| (String::new(), remedy);
     let (cause, remedy) = match (reported(cluster, node), info) {
-        _ if is_given_up => plain("isxctl health LOSS_ACCEPTED".to_owned()),
+        _ if is_loss_accepted => plain("isxctl health LOSS_ACCEPTED".to_owned()),
         (_, Some(old)) if let Some(new) = successor(cluster, old) => (
             format!("; {} has joined in its place", new.name),
             next_for_newcomer(new),
+        ),
+        _ if is_given_up(cluster, node) => (
+            "; it was given up, and the cluster refuses its data".to_owned(),
+            replacement(cluster, &name),
         ),
         _ if cluster.waiting_containers.contains(&node) => (
             "; a container that has not started isxd answers at its address".to_owned(),

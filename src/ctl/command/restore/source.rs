@@ -81,6 +81,15 @@ pub(crate) async fn point_at(
     }
 }
 
+/// Fails if `--cluster` names another cluster than the one whose backup was found.
+pub(crate) fn check_named(repository: &Repository, chosen: &str, named: Option<&str>) -> Result<(), CtlError> {
+    named.filter(|named| *named != chosen).map_or(Ok(()), |named| {
+        let name = &repository.name;
+        let text = format!("{name} has no such backup of cluster {named}; `backup list` names the clusters");
+        Err(CtlError::new(exit::NOT_FOUND, text))
+    })
+}
+
 /// Checks the choice of a cluster whose data of `time_ms` is to be loaded. Without a `named` one, the choice must be unambiguous.
 pub(crate) async fn check_cluster(
     env: &Environment,
@@ -88,11 +97,8 @@ pub(crate) async fn check_cluster(
     (chosen, time_ms): (&str, u64),
     (named, own): (Option<&str>, &str),
 ) -> Result<(), CtlError> {
+    check_named(repository, chosen, named)?;
     let name = &repository.name;
-    if let Some(named) = named.filter(|named| *named != chosen) {
-        let text = format!("{name} has no such backup of cluster {named}; `backup list` names the clusters");
-        return Err(CtlError::new(exit::NOT_FOUND, text));
-    }
     // Without continuous backups, the newest full backup wins, as in release 0.2.0.
     let chains = repository.chains().await?;
     if chosen == own || chains.is_empty() {

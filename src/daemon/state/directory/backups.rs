@@ -205,6 +205,8 @@ impl Directory {
                 self.backups.last = known.max(Some((*cut_ms, backup.clone())));
                 self.backups.max_age_ms = max_age_ms.or(self.backups.max_age_ms);
             }
+            // A standby refuses backups, so a failure is no fault.
+            DirectoryStep::Report { .. } if self.standby().is_some() => {}
             DirectoryStep::Report {
                 command,
                 destination,

@@ -153,7 +153,10 @@ fn changes(see: &Seen<'_>, shards: &[&ShardDescriptor]) -> Vec<OpBlocker> {
             let next = format!("isxctl shard show {id}");
             blockers.push(blocker("OP_UNDER_WAY", &id.to_string(), text, next));
         }
-        if shard.is_frozen(see.clock.wall_ms) {
+        if shard.is_restoring() {
+            let text = format!("{id} belongs to a standby, or to an unfinished restore or recovery");
+            blockers.push(blocker("FROZEN", &id.to_string(), text, "isxctl status".to_owned()));
+        } else if shard.is_frozen(see.clock.wall_ms) {
             let text = format!("an operator has frozen {id}");
             let next = format!("isxctl shard thaw {id}");
             blockers.push(blocker("FROZEN", &id.to_string(), text, next));
