@@ -256,6 +256,8 @@ fn a_stopped_standby_gets_past_a_gap_and_a_prune() {
         isxctl campaign put deleted --data {}; isxctl backup follow --to b --once
         on_standby isxctl standby follow --from b --once --yes
         on_standby fails 5 'is a standby' isxctl backup follow --to other --once
+        on_standby fails 4 'is a standby' isxctl backup create --to other; on_standby eval '! finding BACKUP_FAILED'
+        on_standby fails 5 'belongs to a standby' isxctl service drop campaign --dry-run
         isxctl backup unfollow --yes; says 'is not on' isxctl backup unfollow
         isxctl campaign delete deleted --yes; isxctl backup follow --to b --once
         on_standby fails 5 'newer data' isxctl standby promote --from b --yes
@@ -366,6 +368,7 @@ fn a_dropped_service_that_no_base_has_returns_with_its_schema() {
         time=$(next_second); await 'isxctl backup show --from b --at $time'
         isxctl service drop late --with-data --confirm late --timeout 60s
         fails 3 'no schema' isxctl backup show --from b --schema late
+        fails 3 'no such backup' isxctl backup show --from b --at $time --cluster nowhere
         isxctl backup show --from b --at $time --schema late > late.toml; grep integer late.toml
         isxctl service create late --replicas 1 --schema late.toml
         isxctl restore run --from b --at $time --service late --yes; isxctl entity late get k

@@ -57,6 +57,7 @@ fn a_recovery_that_is_killed_while_it_loads_continues() {
         isxctl recover run --lost n4,n5 --to b --confirm n4,n5
         [ "$(contents)" = "$before" ]
         await '! finding RESTORE_UNFINISHED'
+        (isxctl health || true) | grep 'n4 .*was given up'
         # The node may still be running when the command returns.
         isxctl dev start n4 || true
         await 'grep -q "n4 was given up" $ISX_DEV_DIR/n4/log'"#;

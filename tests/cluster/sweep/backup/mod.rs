@@ -2,6 +2,7 @@
 mod continuous;
 mod in_place;
 mod kills;
+mod seams;
 
 use crate::backup::{bank, on, recover};
 use crate::support::Sandbox;

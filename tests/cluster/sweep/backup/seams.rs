@@ -1,0 +1,67 @@
+//! Continuous backups together with damaged destinations, pruning and removed credentials.
+use crate::backup::on;
+use crate::support::Sandbox;
+
+#[test]
+#[ignore = "sweep"]
+fn a_standby_keeps_its_data_unless_a_base_leads_past_the_gap() {
+    let script = r#"
+        new_cluster s 1; new_cluster a 1
+        collect() { isxctl backup follow --to b --once; }
+        collect; (use s; isxctl standby follow --from b --once --yes)
+        isxctl backup create --to b; collect; collect; cp -r b copy
+        isxctl campaign put only-here --data {}; collect; (use s; isxctl standby follow --from b --once)
+        collect; round=$(ls b/rounds/*/*/* | tail -1); collect; rm $round
+        use s
+        for damaged in copy b; do
+            fails 17 'standby is unchanged' isxctl standby follow --from $damaged --once
+        done
+        isxctl standby promote --as-is --yes; isxctl campaign get only-here"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn an_older_chain_does_not_hide_damage_to_the_newest() {
+    let script = r#"
+        new_cluster a 1
+        isxctl backup follow --to b --once; isxctl backup unfollow --yes; isxctl backup follow --to b --once
+        isxctl backup verify --from b
+        newest=$(ls -d b/rounds/* | tail -1)
+        for round in $(ls $newest/*/* | head -n -1); do printf x | dd of=$round bs=1 seek=20 conv=notrunc status=none; done
+        fails 17 altered isxctl backup verify --from b
+        new_cluster c 1; fails 17 altered isxctl restore run --from b --yes"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_prune_keeps_the_base_of_rounds_that_are_newer_than_all_backups() {
+    let script = r#"
+        new_cluster a 1; isxctl backup follow --to b --once
+        # As if release 0.2.0 had taken it.
+        rm b/anchors/$(isxctl backup create --to b -o name)
+        isxctl campaign put late --data {}; isxctl backup follow --to b --once
+        isxctl backup prune --from b --keep 1 --yes
+        says '1 entity' isxctl backup show --from b --at latest
+        isxctl backup create --to b; isxctl backup prune --from b --keep 1 --yes
+        [ $(isxctl backup list --from b -o name | wc -l) = 1 ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn every_restore_takes_the_newest_tokens() {
+    let script = r#"
+        new_cluster s 1; new_cluster c 1; new_cluster a 1
+        isxctl user create thief --role writer; isxctl token create --http --user thief --out ended
+        isxctl backup follow --to b --once; base=$(isxctl backup list --from b -o name)
+        cut=$(isxctl backup show --from b --at latest -o json | grep -oE -m1 "$base\.[0-9]+")
+        (use s; isxctl standby follow --from b --once --yes; isxctl token list | grep thief)
+        isxctl token revoke "$(isxctl token list | awk '/thief/ { print $1 }')"; isxctl backup follow --to b --once
+        (use s; isxctl restore run --from b --backup $cut --yes; [ -z "$(isxctl token list | grep thief)" ])
+        isxctl user create late --role writer; isxctl token create --http --user late --out kept
+        isxctl backup follow --to b --once
+        use c; isxctl restore run --from b --backup $base --yes; isxctl token list | grep late"#;
+    on(&Sandbox::empty(), "a", script);
+}
