@@ -30,10 +30,9 @@ pub struct Recovered {
     /// The recovered messages that only state a child's membership, by sender, receiver and number. They may apply twice, because
     /// the check of all derived data follows a recovery.
     repeatable: BTreeSet<(Position, Position, u64)>,
-    /// The session of each recovered pair, before and after the repairs.
-    sessions: BTreeMap<(Position, Position), [u64; 2]>,
-    /// The pending messages that a recovery has kept, by sender, receiver and number.
-    kept: BTreeSet<(Position, Position, u64)>,
+    /// The recovered sessions without an acknowledgement. If the receiver has closed one, nothing shows how many of its messages
+    /// the sender has lost. So a new message can get the number of a delivered one, and is not a repeat of it.
+    continued: BTreeSet<(Position, Position, u64)>,
     /// Messages that were recorded since the stop, and are not delivered yet.
     owed: BTreeMap<Name, Bytes>,
 }
@@ -71,29 +70,20 @@ impl Recovered {
         }
     }
 
-    /// Takes a record of a lost range before the repairs, and again if they keep it.
-    pub fn see_recovered(&mut self, service: &str, record: &Record, is_repaired: bool) {
+    /// Takes a record that a recovery will load.
+    pub fn see_recovered(&mut self, service: &str, record: &Record) {
         let from = Position::new(service, &record.key);
         match &record.data {
-            Data::Sending { to, state } => {
-                self.sessions.entry((from, to.name())).or_default()[usize::from(is_repaired)] = state.session;
-            }
-            Data::Message { to, number, body, .. } if is_repaired => {
-                if matches!(body, MessageBody::Inline(Body::Attach { .. } | Body::Leave { .. })) {
-                    self.repeatable.insert((from.clone(), to.name(), *number));
-                }
-                self.kept.insert((from, to.name(), *number));
+            Data::Message {
+                to,
+                number,
+                body: MessageBody::Inline(Body::Attach { .. } | Body::Leave { .. }),
+                ..
+            } => _ = self.repeatable.insert((from, to.name(), *number)),
+            Data::Sending { to, state } if state.acked == 0 => {
+                _ = self.continued.insert((from, to.name(), state.session))
             }
             _ => {}
-        }
-    }
-
-    /// A kept message is the same message, even if the repairs have given it another session.
-    fn original_name(&self, (from, to, session, number): Name) -> Name {
-        let is_kept = self.kept.contains(&(from.clone(), to.clone(), number));
-        match self.sessions.get(&(from.clone(), to.clone())) {
-            Some(&[before, after]) if is_kept && after == session => (from, to, before, number),
-            _ => (from, to, session, number),
         }
     }
 
@@ -111,9 +101,12 @@ impl Recovered {
         else {
             return Ok(());
         };
-        let name = self.original_name((from.name(), to.name(), *session, *number));
+        let name = (from.name(), to.name(), *session, *number);
         if !delivered {
             if self.recorded.insert((name.clone(), *at)) && self.lost_ranges.is_some() {
+                if self.continued.contains(&(from.name(), to.name(), *session)) {
+                    self.delivered.remove(&name);
+                }
                 self.owed.insert(name, letter.clone());
             }
             return Ok(());

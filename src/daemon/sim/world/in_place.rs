@@ -280,13 +280,11 @@ impl World {
         shards.sort_by(|a, b| a.0.range.start.cmp(&b.0.range.start));
         for (shard, all, is_lost) in &mut shards {
             if *is_lost {
-                let (service, judge) = (shard.range.service(), &mut self.in_place().judge);
-                all.iter()
-                    .for_each(|record| judge.see_recovered(service, record, false));
-                all.retain_mut(|record| repairs.apply(service, record));
-                all.iter().for_each(|record| judge.see_recovered(service, record, true));
+                all.retain_mut(|record| repairs.apply(shard.range.service(), record));
                 all.extend(repairs.take_added(&shard.range));
                 loss.renumber(shard);
+                all.iter()
+                    .for_each(|record| self.in_place().judge.see_recovered(shard.range.service(), record));
                 all.iter_mut()
                     .for_each(|record| in_place::raise_counters(record, shard));
                 self.judges

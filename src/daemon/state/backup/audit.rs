@@ -217,9 +217,6 @@ impl Audit {
             match (ends.lost_causes() + ends.lost_effects() > 0, is_receiver_fixed) {
                 (true, true) => repairs.move_sender(pair, ends),
                 (true, false) => repairs.move_mark(pair, ends),
-                (false, _) if is_in_place && !is_complete(from) && ends.receiver.is_none() => {
-                    repairs.renew_session(pair, ends)
-                }
                 (false, _) => {}
             }
             // A receiver that has closed a session looks like one that has never seen it.
@@ -249,11 +246,6 @@ impl Audit {
 
 /// Why a recovery parks a pair.
 pub(super) const DOUBT: &str = "the receiver may have applied these messages";
-
-/// A number above the lost sessions, and below those that the recovered sender will open.
-fn unused_session(sender: &Partner) -> u64 {
-    sender.session + RECOVERY_JUMP / 2
-}
 
 fn is_index(entity: &Position) -> bool {
     index::parts(entity.parts().0).is_some()
@@ -291,7 +283,8 @@ impl Repairs {
         let sender = ends.sender.clone().unwrap_or_default();
         let (session, acked) = match ends.receiver.filter(|_| ends.lost_causes() > 0) {
             Some(mark) => (mark.session, mark.last),
-            None => (unused_session(&sender), 0),
+            // This is above the lost sessions, and below those that the sender will open.
+            None => (sender.session + RECOVERY_JUMP / 2, 0),
         };
         let moved = Partner {
             session,
@@ -304,14 +297,6 @@ impl Repairs {
         self.applied.insert(pair.clone());
         self.unused_bodies
             .extend(ends.bodies.iter().map(|&body| (from.clone(), body)));
-    }
-
-    /// The receiver may have applied later messages of this session, and closed it. New messages must not get their numbers again.
-    fn renew_session(&mut self, pair: &Pair, ends: &Ends) {
-        if let Some(sender) = ends.sender.clone().filter(|sender| !sender.closing) {
-            let session = unused_session(&sender);
-            self.senders.insert(pair.clone(), Partner { session, ..sender });
-        }
     }
 
     /// The reservations for whose end the requester would wait for ever.

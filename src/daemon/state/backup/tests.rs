@@ -377,13 +377,3 @@ fn a_session_that_began_to_close_during_the_outage_shows_its_lost_effects() {
     let mut records = vec![sending_row("served", "lost", (3, 2, 3), true)];
     assert_eq!(repair_in_place(&mut records), [(Damage::LostEffects, 2)]);
 }
-
-#[test]
-fn a_session_that_the_receiver_may_have_closed_is_not_continued() {
-    let pending = outbox_row("served", 1, MessageBody::Inline(Body::Delete));
-    let mut records = vec![sending_row("lost", "served", (3, 0, 2), false), pending.clone()];
-    assert_eq!(repair_in_place(&mut records), [(Damage::InDoubt, 1)]);
-    let is_renewed = |state: &Partner| state.session > 3 && (state.acked, state.next) == (0, 2) && state.held.is_some();
-    assert!(matches!(&records[0].data, Data::Sending { state, .. } if is_renewed(state)));
-    assert_eq!(records[1..], [pending]);
-}
