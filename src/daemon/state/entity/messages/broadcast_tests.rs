@@ -203,3 +203,22 @@ fn parked_messages_stop_pages_only_below_level_3() {
         assert!(!sends_a_page(2, count, bytes) && sends_a_page(3, count, bytes));
     }
 }
+
+#[test]
+fn a_repeated_refusal_is_parked_once_and_replaces_no_other() {
+    let (rows, delta) = (&mut Rows::default(), &mut Delta::default());
+    let (sender, receiver) = (Position::new("parent", "p"), Position::new("child", "c"));
+    let mut subject = Subject::load(sender.clone(), &crate::entity::write::effects::NoRules, rows).unwrap();
+    for action in ["first", "first", "second", "second"] {
+        let message = Parked {
+            code: Code::NotAccepted,
+            reason: String::new(),
+            wall_ms: 0,
+            body: Body::named(action, "{}".into()),
+        };
+        outbox::park(&mut subject, &receiver, (1, 5), message, 3, rows, delta).unwrap();
+    }
+    let tally: Tally = read_row(&tally_row(&sender), rows).unwrap().unwrap();
+    assert_eq!(tally.parked, 2);
+    assert_eq!(Vec::from_iter(delta.parked.iter().map(|news| news.number)), [5, 6]);
+}

@@ -498,15 +498,23 @@ pub(crate) fn park(
     delta: &mut Delta,
 ) -> Result<(), StateError> {
     let from = subject.position.clone();
-    let row = partner_row(&from, to);
-    let mut partner = open_session(subject, &row, state)?;
-    let mut tally: Tally = read_row(&tally_row(&from), state)?.unwrap_or_default();
     if session == 0 {
         number = parked.wall_ms;
         while state.get(&parked_row(&from, to, session, number))?.is_some() {
             number += 1;
         }
+    } else if level >= level::RECOVERY_IN_PLACE {
+        // After a recovery, a refusal can arrive twice, and two messages can have one number.
+        while let Some(other) = read_row::<Parked>(&parked_row(&from, to, session, number), state)? {
+            if other.body == parked.body {
+                return Ok(());
+            }
+            number += 1;
+        }
     }
+    let row = partner_row(&from, to);
+    let mut partner = open_session(subject, &row, state)?;
+    let mut tally: Tally = read_row(&tally_row(&from), state)?.unwrap_or_default();
     partner.parked += 1;
     tally.parked += 1;
     let (parked_at, value) = (parked_row(&from, to, session, number), codec::encode(&parked));
