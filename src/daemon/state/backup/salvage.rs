@@ -196,8 +196,9 @@ fn newest<'a>(covering: &[&Candidate<'a>]) -> Option<Candidate<'a>> {
             .all(|(other, ..)| other.id != shard.id || other.position <= shard.position)
     };
     let newest = covering.iter().filter(|(shard, ..)| is_newest(shard));
+    // A cut has no log position for a service that is newer than its base.
     newest
-        .max_by_key(|(shard, _, complete_ms)| (shard.epoch, *complete_ms))
+        .max_by_key(|(shard, _, complete_ms)| (shard.epoch, shard.position != (0, 0), *complete_ms))
         .map(|&&best| best)
 }
 

@@ -98,7 +98,12 @@ fn splits_of_a_neighbour_do_not_make_a_cut_newer() {
 
 #[test]
 fn a_cut_has_a_service_that_was_created_again_after_its_base() {
-    assert!(is_chosen(&cut(&shard(7, 1_000_000_000, 10), Some(7)), &[]));
+    let cut = cut(&shard(8, 1_000_000_000, 10), Some(7));
+    assert!(is_chosen(&cut, &[]));
+    assert!(!is_chosen(
+        &cut,
+        &[survivor(shard(8, 1_000_000_000, 20), CUT_MS - 1, &["k"])]
+    ));
 }
 
 #[test]

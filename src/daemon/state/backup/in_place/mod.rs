@@ -196,6 +196,12 @@ impl Loss {
         salvages(&self.found)
     }
 
+    /// Whether the latest recovery has left shards that it has not opened. Only its backup has their data.
+    pub fn has_closed_shards(&self) -> bool {
+        let mut replicas = self.found.iter().flat_map(|(_, replicas)| replicas);
+        self.overview.latest.is_loading || replicas.any(|survivor| survivor.shard.is_restoring())
+    }
+
     /// Makes all nodes refuse the lost ones for good.
     pub async fn fence(&self, cluster: &impl Cluster) -> Result<(), WireError> {
         let nodes = self.lost.clone();
