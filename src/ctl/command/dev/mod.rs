@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::args::Global;
 use crate::command::cluster::first::{FirstCuts, Validities, services};
-use crate::command::token::line::join_line;
+use crate::command::token::line::{join_line, signer_answers};
 use crate::dev::readiness::{Readiness, start_and_wait};
 use crate::dev::{DEV, DevError, LocalNode, NewService, Started};
 use crate::environment::{Ended, Environment};
@@ -298,6 +298,10 @@ async fn add(env: &Environment, zone: Option<String>, place: &DevPlace) -> Ended
     let known = client.map().await?.nodes.into_iter().map(|info| info.id.0);
     let next = nodes.iter().map(|node| node.id.0).chain(known).max().unwrap_or(0) + 1;
     let node = dev::new_node(&directory, next as u32, zone)?;
+    if !signer_answers(&client).await {
+        let text = "no node with the CA key answers, so no node can join; nothing was changed";
+        return Err(CtlError::new(exit::UNREACHABLE, text).next("isxctl health SIGNERS_FEW"));
+    }
     env.changes_here();
     let (line, _) = join_line(&client, &ca, Duration::from_secs(600), allowed, None).await?;
     dev::join(&directory, &node, &line.to_string())?;

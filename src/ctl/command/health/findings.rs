@@ -10,6 +10,7 @@ use crate::render::shell::{Typed, command};
 use crate::render::table::Listing;
 use crate::render::text::{span, timestamp};
 use isx_protocol::id::NodeId;
+use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::op::{OpState, OpView};
 use isx_protocol::request::NodeStatus;
 use isx_protocol::shard_map::{Membership, NodeInfo};
@@ -350,7 +351,7 @@ fn signers(cluster: &Cluster, found: &mut Found) {
         cluster.nodes.iter().filter(is_member)
     };
     let (signing, silent): (Vec<&NodeInfo>, Vec<&NodeInfo>) = members()
-        .filter(|info| info.signs)
+        .filter(|info| info.signs && info.store_id != GIVEN_UP_STORE)
         .partition(|info| cluster.answered.contains_key(&info.id));
     // Members that have not told yet whether they hold the key are new.
     if members().count() > 1 && signing.len() < 2 && members().all(|info| info.store_id != 0) {

@@ -12,6 +12,7 @@ use isx_client::Client;
 use isx_protocol::endpoint::Endpoint;
 use isx_protocol::id::NodeId;
 use isx_protocol::id::RequestId;
+use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::operator::{Order, Told};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::shard_map::Membership;
@@ -70,7 +71,7 @@ pub(crate) async fn join_line(
     let mut nodes = client.cached_map().nodes;
     // One that joins has never been heard where it says that it is.
     nodes.retain(|node| matches!(node.membership, Membership::Active | Membership::Leaving));
-    nodes.retain(|node| Some(node.id) != replaces);
+    nodes.retain(|node| Some(node.id) != replaces && node.store_id != GIVEN_UP_STORE);
     // Those with the authority's key first: the others can only name them.
     nodes.sort_by_key(|node| !node.signs);
     let line = JoinLine {
@@ -83,15 +84,19 @@ pub(crate) async fn join_line(
     Ok((line, token))
 }
 
-/// A host would wait until a signer runs.
-pub(crate) async fn warn_without_signer(env: &Environment, client: &Client) {
+pub(crate) async fn signer_answers(client: &Client) -> bool {
     let nodes = client.cached_map().nodes;
     // A founder that has not registered may turn out to be one.
     let signers = nodes
         .iter()
         .filter(|node| node.membership.is_member() && (node.signs || node.key.is_none()));
     let requests = Vec::from_iter(signers.map(|node| Box::pin(client.ask(node.id, Request::Certificates))));
-    if requests.is_empty() || futures_util::future::select_ok(requests).await.is_err() {
+    !requests.is_empty() && futures_util::future::select_ok(requests).await.is_ok()
+}
+
+/// A host would wait until a signer runs.
+pub(crate) async fn warn_without_signer(env: &Environment, client: &Client) {
+    if !signer_answers(client).await {
         env.say_even_if_quiet(
             "warning: no node with the CA key answers, so the host will wait; see `isxctl health SIGNERS_FEW`",
         );
