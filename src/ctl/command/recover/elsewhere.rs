@@ -24,8 +24,9 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
     let bar = env.progress(None, "{spinner} reading the survivors");
     let (files, survivors) = survivors::open_all(&inputs.survivors, secret).await?;
     bar.finish_and_clear();
-    let (backups, mut backup) = (inputs.open_backups(env).await?, None);
-    if let Some(repository) = &backups {
+    let (mut backups, mut backup) = (None, None);
+    if let Some(from) = &inputs.from {
+        let repository = &*backups.insert(Repository::open(from, &inputs.access, false, env.notifier()).await?);
         let wanted = Wanted {
             id: inputs.backup.as_deref(),
             cluster: &survivors[0].cluster,
@@ -42,6 +43,10 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
     let (mut plan, mut audit) = (Plan::new(&survivors, backup.as_ref()), Audit::default());
     sources.audit(env, &mut plan, &mut audit).await?;
     let mut manifest = manifest(&survivors, backup.as_ref(), &plan)?;
+    if let Some(repository) = &backups {
+        let Manifest { cluster, catalog, .. } = &mut manifest;
+        repository.take_newest_credentials(cluster, catalog).await?;
+    }
     let mut repairs = audit.repairs(|entity| plan.is_complete(entity), manifest.cut_ms);
     let mut report = Report::new(&manifest.cluster, &survivors, &plan, &repairs.findings);
     let Some((to, (link, target))) = destination else {

@@ -1,21 +1,24 @@
 //! Recovers the shards without a majority while the others serve, or only backs up what is left.
 use std::cell::RefCell;
+use std::rc::Rc;
 
 use bytes::Bytes;
 
 use isx_protocol::id::NodeId;
 use isx_protocol::key::KeyRange;
+use isx_protocol::member::GIVEN_UP_STORE;
 use isx_protocol::recovery::{Overview, RecoveryState, RecoveryStep, view_id};
 use isx_state::backup::audit::{Audit, Finding};
 use isx_state::backup::in_place::{self, Loss, raise_counters};
 use isx_state::backup::json;
 use isx_state::backup::manifest::Manifest;
 use isx_state::backup::record::Record;
-use isx_state::backup::salvage::{CUT_LEAD_MS, Piece, Plan, Salvage, Source};
+use isx_state::backup::salvage::{Piece, Plan, Salvage, Source};
 
 use super::Inputs;
+use super::fallback::{Fallback, Search};
 use super::report::Report;
-use super::sources::{Sources, Wanted, gap, refuse_gap};
+use super::sources::{Sources, gap, refuse_gap};
 use super::survivors::{Draft, SalvageFile};
 use crate::backup::{Access, Copier, Failure, Link, Lock, Purpose, Repository, Upload, invalid};
 use crate::command::restore::{exact, remaining};
@@ -34,8 +37,8 @@ struct Damaged<'a> {
     cluster: String,
     overview: Overview,
     named: Vec<NodeId>,
-    /// An earlier backup, and where it is.
-    backup: Option<(Repository, Manifest)>,
+    search: Search<'a>,
+    fallback: RefCell<Option<Rc<Fallback>>>,
 }
 
 /// Where and why what is left is stored.
@@ -76,7 +79,7 @@ fn find_lost(overview: &Overview, wanted: &str) -> Result<NodeId, CtlError> {
 }
 
 impl<'a> Damaged<'a> {
-    async fn connect(env: &'a Environment, lost: &[String]) -> Result<Self, CtlError> {
+    async fn connect(env: &'a Environment, lost: &[String], search: Search<'a>) -> Result<Self, CtlError> {
         let (link, _) = Link::connect(env).await.map_err(|mut error| {
             if [exit::UNREACHABLE, exit::TIME_LIMIT].contains(&error.exit) {
                 error.message += "; --lost needs a directory with a majority, and without one the survivors must be stopped and named";
@@ -92,7 +95,8 @@ impl<'a> Damaged<'a> {
             named: named.collect::<Result<_, _>>()?,
             link,
             overview,
-            backup: None,
+            search,
+            fallback: RefCell::default(),
         })
     }
 
@@ -105,38 +109,26 @@ impl<'a> Damaged<'a> {
         Ok(loss?)
     }
 
-    /// Returns an error for `is_required` if the cluster has no backup there.
-    async fn choose_backup(
-        &mut self,
-        loss: &Loss,
-        repository: Repository,
-        (id, is_required): (Option<&str>, bool),
-    ) -> Result<(), CtlError> {
-        let mut services = Vec::from_iter(loss.ranges.iter().map(|range| range.service().to_owned()));
-        services.dedup();
-        let wanted = Wanted {
-            id,
-            cluster: &self.cluster,
-            loaded: Some(&self.overview.latest.backup),
-            services: &services,
+    async fn fallback(&self, loss: &Loss, survivors: &[Salvage]) -> Result<Rc<Fallback>, CtlError> {
+        let chosen = match self.fallback.take().filter(|known| known.suffices(loss, survivors)) {
+            Some(known) => known,
+            None => Rc::new(self.search.choose(self.env, &self.cluster, (loss, survivors)).await?),
         };
-        let survivors = loss.survivors();
-        let plan = Plan::within(&loss.ranges, &loss.catalog, &survivors, None);
-        // Replaying the rounds takes time, and gains nothing if the survivors are as new.
-        let needs_cut = |time_ms| {
-            let mut losses = plan.pieces.iter().flat_map(|piece| piece.loss_from_ms);
-            losses.any(|from_ms| from_ms + CUT_LEAD_MS < time_ms)
-        };
-        match wanted.find(self.env, &repository, needs_cut).await? {
-            None if is_required => return Err(wanted.missing(&repository)),
-            found => self.backup = found.map(|manifest| (repository, manifest)),
-        }
-        Ok(())
+        self.fallback.replace(Some(Rc::clone(&chosen)));
+        Ok(chosen)
     }
 
-    fn plan<'p>(&'p self, loss: &Loss, survivors: &'p [Salvage]) -> Plan<'p> {
-        let backup = self.backup.as_ref().map(|(_, manifest)| manifest);
-        Plan::within(&loss.ranges, &loss.catalog, survivors, backup)
+    fn check_gaps(&self, plan: &Plan<'_>) -> Result<(), CtlError> {
+        match self.search.allow_gaps {
+            true => Ok(()),
+            false => refuse_gap(self.env, plan),
+        }
+    }
+
+    /// Fails early if the replicas that the search has found leave a range without a source.
+    async fn check_sources(&self, loss: &Loss) -> Result<(), CtlError> {
+        let survivors = loss.survivors();
+        self.check_gaps(&self.fallback(loss, &survivors).await?.plan(loss, &survivors))
     }
 
     /// Reads all that is left, and stores it with its repairs if there is a `store`.
@@ -158,11 +150,14 @@ impl<'a> Damaged<'a> {
             files.push(download(copier, survivor).await?);
         }
         copier.bar.finish_and_clear();
+        // An export can find a replica damaged that the search took for sound.
+        let fallback = self.fallback(loss, &views.survivors).await?;
         let sources = Sources {
             files: &files,
-            backups: self.backup.as_ref().map(|(repository, _)| repository),
+            backups: fallback.backup.as_ref().map(|(repository, _)| repository),
         };
-        let (mut plan, mut audit) = (self.plan(loss, &views.survivors), audit.into_inner());
+        let (mut plan, mut audit) = (fallback.plan(loss, &views.survivors), audit.into_inner());
+        self.check_gaps(&plan)?;
         sources.audit(self.env, &mut plan, &mut audit).await?;
         let mut repairs = audit.repairs_in_place(|entity| plan.is_complete(entity), manifest.cut_ms);
         let mut report = Report::new(&self.cluster, &views.survivors, &plan, &repairs.findings);
@@ -248,13 +243,22 @@ impl<'a> Damaged<'a> {
         loaded.await.map_err(|error| exact::unfinished(self.env, error, state))
     }
 
-    fn remaining_steps(&self) -> Vec<String> {
-        let is_named = |node: &&isx_protocol::shard_map::NodeInfo| node.id.lane() == 0 && self.named.contains(&node.id);
-        let hosts = self.overview.nodes.iter().filter(is_named);
+    fn replacement_steps(&self) -> Vec<String> {
+        let hosts = self.overview.nodes.iter().filter(|node| node.id.lane() == 0);
+        let (lost, left): (Vec<_>, Vec<_>) = hosts.partition(|node| self.named.contains(&node.id));
+        let has_signer = left.iter().any(|node| node.signs && node.store_id != GIVEN_UP_STORE);
+        let signer = (!has_signer && !lost.is_empty()).then(|| {
+            "give a remaining node the CA key, so that new nodes can join: isxctl health SIGNERS_FEW".to_owned()
+        });
         let replace = |name: &str| command!("isxctl node add --replaces {}", name);
-        let mut steps = Vec::from_iter(
-            hosts.map(|node| format!("replace {}, unless that has begun: {}", node.name, replace(&node.name))),
-        );
+        let replacements = lost
+            .iter()
+            .map(|node| format!("replace {}, unless that has begun: {}", node.name, replace(&node.name)));
+        signer.into_iter().chain(replacements).collect()
+    }
+
+    fn remaining_steps(&self) -> Vec<String> {
+        let mut steps = self.replacement_steps();
         steps.push("start the watches of the recovered ranges again, and check your application's totals".to_owned());
         steps
     }
@@ -269,7 +273,7 @@ impl<'a> Damaged<'a> {
 
     /// Continues the recovery that has replaced the shards. Returns `None` if its backup is gone, and the operator has named what to
     /// use instead.
-    async fn resume(&self, inputs: &Inputs, to: Option<&str>, allow_gaps: bool) -> Result<Option<Report>, CtlError> {
+    async fn resume(&self, inputs: &Inputs, to: Option<&str>) -> Result<Option<Report>, CtlError> {
         let (RecoveryState { number, backup, .. }, env) = (&self.overview.latest, self.env);
         let mut report = self.report_without_ranges();
         report.text =
@@ -280,7 +284,7 @@ impl<'a> Damaged<'a> {
             Ok::<_, CtlError>((repository.manifest(backup).await?, repository))
         };
         let (manifest, repository) = match found.await {
-            Err(error) if error.exit == exit::NOT_FOUND && (inputs.backup.is_some() || allow_gaps) => {
+            Err(error) if error.exit == exit::NOT_FOUND && (inputs.backup.is_some() || self.search.allow_gaps) => {
                 env.say_even_if_quiet(&format!(
                     "warning: {}, which has the survivors' data; this recovery starts over without it",
                     error.message
@@ -309,31 +313,20 @@ impl<'a> Damaged<'a> {
         Ok(Some(report))
     }
 
-    async fn recover(&mut self, inputs: &Inputs, to: Option<&str>, allow_gaps: bool) -> Result<Report, CtlError> {
+    async fn recover(&self, inputs: &Inputs, to: Option<&str>) -> Result<Report, CtlError> {
         let (env, unchanged) = (self.env, failed("nothing was changed"));
-        let backups = match (inputs.open_backups(env).await?, to) {
-            (None, Some(to)) => match Repository::open(to, &inputs.access, false, env.notifier()).await {
-                Err(error) if error.exit == exit::NOT_FOUND => None,
-                opened => Some(opened?),
-            },
-            (backups, _) => backups,
-        };
+        // A mistyped destination must not cost the time of a search.
+        if let Some(from) = &inputs.from {
+            Repository::open(from, &inputs.access, false, env.notifier()).await?;
+        }
         let loss = self.find_loss().await.map_err(&unchanged)?;
         if loss.ranges.is_empty() {
             let mut report = self.report_without_ranges();
             report.text = "every shard has a majority, so there is nothing to recover\n".to_owned();
-            report.text += &remaining::lines(&self.remaining_steps()[..self.remaining_steps().len() - 1]);
+            report.text += &remaining::lines(&self.replacement_steps());
             return Ok(report);
         }
-        if let Some(repository) = backups {
-            self.choose_backup(&loss, repository, (inputs.backup.as_deref(), inputs.from.is_some()))
-                .await?;
-        }
-        let check = |loss: &Loss| match allow_gaps {
-            true => Ok(()),
-            false => refuse_gap(env, &self.plan(loss, &loss.survivors())),
-        };
-        check(&loss)?;
+        self.check_sources(&loss).await?;
         let mut loss = Some(loss);
         // With the consent at hand, reading all data twice would only lengthen the outage.
         if to.is_none() || env.global.dry_run || env.global.confirm.is_none() {
@@ -356,7 +349,7 @@ impl<'a> Damaged<'a> {
                 let text = "every shard has a majority again, so there is nothing to recover";
                 return Err(CtlError::new(exit::CONFLICT, text).into());
             }
-            check(loss)?;
+            self.check_sources(loss).await?;
             Ok(loss.fence(&self.link).await?)
         };
         let replaced = Lock::during(repository, Purpose::Backup, async |lock| {
@@ -401,14 +394,21 @@ async fn download(copier: &Copier<'_>, survivor: &mut Salvage) -> Result<Salvage
 /// Without a destination, it only prints the plan.
 pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, allow_gaps: bool) -> Ended {
     inputs.access.secret()?;
-    let mut damaged = Damaged::connect(env, &inputs.lost).await?;
+    let search = Search {
+        access: &inputs.access,
+        from: inputs.from.as_deref(),
+        id: inputs.backup.as_deref(),
+        to,
+        allow_gaps,
+    };
+    let damaged = Damaged::connect(env, &inputs.lost, search).await?;
     let resumed = match in_place::is_unfinished(&damaged.overview, &damaged.named) {
-        true => damaged.resume(inputs, to, allow_gaps).await?,
+        true => damaged.resume(inputs, to).await?,
         false => None,
     };
     let report = match resumed {
         Some(report) => report,
-        None => damaged.recover(inputs, to, allow_gaps).await?,
+        None => damaged.recover(inputs, to).await?,
     };
     damaged.link.client.close().await;
     report.print(env)
@@ -422,17 +422,23 @@ pub(crate) async fn save(
     rate: u64,
 ) -> Result<(Manifest, u64, bool), CtlError> {
     access.secret()?;
-    let (mut damaged, no_backup) = (Damaged::connect(env, lost).await?, failed("no backup was made"));
+    let search = Search {
+        access,
+        from: None,
+        id: None,
+        to: Some(to),
+        allow_gaps: true,
+    };
+    let (damaged, no_backup) = (Damaged::connect(env, lost, search).await?, failed("no backup was made"));
     let loss = damaged.find_loss().await.map_err(&no_backup)?;
     if loss.ranges.is_empty() {
         let text = "every shard has a majority, so an ordinary backup works; no backup was made";
         return Err(CtlError::new(exit::REFUSED, text).next(env.again(&["--lost="], &[])));
     }
-    let open = async || Repository::open(to, access, true, env.notifier()).await;
-    let repository = &open().await?;
+    let repository = &Repository::open(to, access, true, env.notifier()).await?;
     env.changes_here();
     let saved = Lock::during(repository, Purpose::Backup, async |lock| {
-        damaged.choose_backup(&loss, open().await?, (None, false)).await?;
+        damaged.check_sources(&loss).await?;
         let store = Store {
             repository,
             upload: &Upload::begin(repository).await?,

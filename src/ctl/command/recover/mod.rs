@@ -1,5 +1,6 @@
 //! `isxctl recover`: brings back the shards that have lost their majority, in place or in a new cluster.
 mod elsewhere;
+mod fallback;
 pub(super) mod in_place;
 mod report;
 mod sources;
@@ -9,9 +10,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::backup::{Access, Repository};
+use crate::backup::Access;
 use crate::environment::{Ended, Environment};
-use crate::error::CtlError;
 
 /// Verbs of a recovery.
 #[derive(Debug, Clone, Subcommand)]
@@ -47,17 +47,6 @@ pub struct Inputs {
     backup: Option<String>,
     #[command(flatten)]
     access: Access,
-}
-
-impl Inputs {
-    async fn open_backups(&self, env: &Environment) -> Result<Option<Repository>, CtlError> {
-        match &self.from {
-            Some(from) => Repository::open(from, &self.access, false, env.notifier())
-                .await
-                .map(Some),
-            None => Ok(None),
-        }
-    }
 }
 
 pub(crate) async fn run(env: &Environment, command: RecoverCommand) -> Ended {

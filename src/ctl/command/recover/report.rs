@@ -131,6 +131,12 @@ impl Report {
         if plan.catalog.version == 0 && !survivors.is_empty() {
             warnings.push("no source has the directory: users, rules, settings and services without a surviving replica are unknown".to_owned());
         }
+        let mut losses = plan.pieces.iter().filter(|piece| piece.loss_from_ms.is_some());
+        if losses.any(|piece| index::parts(piece.shard.range.service()).is_none()) {
+            warnings.push(
+                "if a range lacks more than its last five seconds, not all affected pairs are listed: check your application's totals".to_owned(),
+            );
+        }
         text.extend(warnings.iter().map(|warning| format!("warning: {warning}\n")));
         let document = json!({"schema": "isx.recover/1", "cluster": cluster, "ranges": ranges.items(), "pairs": pairs, "warnings": warnings, "backup": null, "remaining": []});
         Self {

@@ -26,6 +26,7 @@ fn a_range_without_survivors_comes_from_the_continuous_backup() {
         fails 13 'nothing has the keys' isxctl recover run --lost $node --to none --confirm $node
         fails 10 'single .* none' isxctl backup create --to empty --lost $node
         says 'single .* backup' isxctl recover plan --lost $node --from b
+        says 'not all affected pairs' isxctl recover plan --lost $node --from b
         isxctl recover run --lost $node --from b --confirm $node
         [ "$(isxctl entity single list -o name | xargs)" = "early late" ]
         isxctl entity single put after --data {}
@@ -101,5 +102,44 @@ fn survivors_in_any_lane_and_a_lost_lane_are_recovered() {
         says "$third/1" isxctl recover plan --lost $lost
         isxctl recover run --lost $lost --to b --confirm $lost
         [ "$(contents)" = "$before" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_loss_during_a_recovery_is_recovered_from_its_backup() {
+    let script = r#"
+        new_cluster a 5; settle
+        await '[ "$(holders s-0 | wc -l)" = 5 ]'
+        isxctl service create single --replicas 1; await 'isxctl entity single put early --data {}'
+        isxctl backup create --to earlier
+        campaigns 30000 > rows.jsonl; isxctl entity single import rows.jsonl -q --timeout 60s > /dev/null
+        rows() { isxctl entity single export -q --timeout 60s | cksum; }
+        holder() { holders "$(isxctl shard list -o name --service single)"; }
+        before=$(rows); isxctl backup create --to b
+        first=$(holder); isxctl dev kill $first; await 'isxctl user list'
+        isxctl recover run --lost $first --to b --confirm $first &> recover.log &
+        echo $! > recover.pid
+        await 'finding RESTORE_UNFINISHED'
+        stop recover KILL
+        next=$(holder); isxctl dev kill $next; await 'isxctl user list'
+        fails 3 'has saved the survivors' isxctl recover run --lost $next --from earlier --confirm $next
+        isxctl recover run --lost $next --from earlier --to b --confirm $next
+        [ "$(rows)" = "$before" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn the_loss_of_all_signers_is_reported_before_a_join_can_hang() {
+    let script = r#"
+        new_cluster a 5; settle
+        await '[ "$(holders s-0 | wc -l)" = 5 ]'
+        place $(isxctl shard list -o name --service campaign | sed -n 1p) n1 n2 n3
+        isxctl dev kill n1; isxctl dev kill n2; await 'isxctl user list'
+        says 'give a remaining node the CA key' isxctl recover run --lost n1,n2 --to b --confirm n1,n2
+        (isxctl health || true) | grep 'SIGNERS_FEW.*copy ca.key'
+        fails 7 'no node with the CA key' isxctl dev add
+        says 'without it, no node can sign' isxctl node add --replaces n1"#;
     on(&Sandbox::empty(), "a", script);
 }
