@@ -378,8 +378,12 @@ impl ShardMap {
 
     /// Whether a service is known to be hashed.
     pub fn is_hashed(&self, service: &str) -> bool {
-        let first = self.find(&Position::new(service, ""));
-        first.is_some_and(|first| first.range.order() == KeyOrder::Hashed)
+        // The map can lack the first shard, for example until the left half of a split has reported.
+        let mut known = self
+            .by_start
+            .range(Position::new(service, "")..Position::end_of(service));
+        let any = known.find_map(|(_, id)| self.shards.get(id));
+        any.is_some_and(|shard| shard.range.order() == KeyOrder::Hashed)
     }
 
     /// The shard with this id.
@@ -738,6 +742,16 @@ mod tests {
         assert_eq!(find("a"), Some(1));
         assert_eq!(find("m"), Some(2));
         assert_eq!(map.find(&Position::new("profile", "a")), None);
+    }
+
+    #[test]
+    fn a_service_is_hashed_without_its_first_shard() {
+        let (mut map, mut right) = (ShardMap::default(), shard(2, 2, "", None));
+        let service = right.range.service().to_owned();
+        assert!(!map.is_hashed(&service));
+        right.range.start = KeyOrder::Hashed.cut(&service, &crate::key::even_hashes(2)[0]);
+        map.learn_shard(&right);
+        assert!(map.is_hashed(&service) && !map.is_hashed("a"));
     }
 
     #[test]
