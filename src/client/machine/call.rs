@@ -40,7 +40,7 @@ pub struct Call {
     /// The last failure, for the error message.
     last: Option<String>,
     /// What a node last answered. It explains more than the failures that follow it.
-    answered: Option<String>,
+    answered: Option<(Code, String)>,
     redirects: u32,
     backoff: Duration,
     /// The timer of the last effect.
@@ -189,8 +189,8 @@ impl Call {
         self.last = Some(format!("{node} says: {error}"));
         // A retry that expired on the node must not hide why it was needed.
         let has_expired = error.code == Code::OutcomeUnknown || now.monotonic + BACKOFF_MIN >= self.deadline;
-        if self.answered.is_none() || !has_expired {
-            self.answered.clone_from(&self.last);
+        if !has_expired || self.answered.as_ref().is_none_or(|(code, _)| *code == error.code) {
+            self.answered = self.last.clone().map(|text| (error.code, text));
         }
         self.code = Some(error.code);
         let retry_after = Duration::from_millis(error.retry_after_ms.into());
@@ -230,7 +230,7 @@ impl Call {
 
     fn give_up(&mut self) -> Effect {
         let mut last = self.last.take().unwrap_or_else(|| "no node is connected".to_owned());
-        if let Some(answered) = self.answered.take().filter(|answered| !last.ends_with(answered)) {
+        if let Some((_, answered)) = self.answered.take().filter(|(_, answered)| !last.ends_with(answered)) {
             last += &format!("; before that, {answered}");
         }
         Effect::Done(if self.may_change && self.known.may_be_done() {

@@ -227,6 +227,18 @@ fn a_retry_that_meets_the_deadline_keeps_the_earlier_reason() {
 }
 
 #[test]
+fn a_reason_whose_text_changes_is_reported_once() {
+    let (mut rig, later) = (Rig::started(), WireError::new(Code::Busy, "for 1 s more"));
+    rig.step(error(0, Code::Busy));
+    rig.wake_at(DEADLINE - Duration::from_millis(1));
+    rig.step(answer(1, Response::Error(later.clone()), None));
+    let Effect::Done(Outcome::Unknown { last } | Outcome::TimedOut { last, .. }) = rig.wake_at(DEADLINE) else {
+        panic!("the call has not timed out");
+    };
+    assert_eq!(last, format!("n1 says: {later}"));
+}
+
+#[test]
 fn a_retry_that_expires_on_the_node_keeps_the_earlier_reason() {
     for (code, left_ms) in [(Code::OutcomeUnknown, 30), (Code::Busy, 1)] {
         let mut rig = Rig::started();
