@@ -365,7 +365,11 @@ pub(super) async fn request_all(
 ) -> Result<Vec<String>, WireError> {
     let mut skipped = Vec::new();
     for (what, request) in requests {
+        let only_removes_tokens = matches!(&request, Request::BackupDirectory(step)
+            if matches!(&**step, DirectoryStep::SetTokens(tokens) if tokens.is_empty()));
         match cluster.ask(request).await {
+            // A cluster that cannot restore tokens has no restored ones to remove.
+            Err(error) if only_removes_tokens && error.code == Code::ProtocolVersion => {}
             Err(error) if error.class() == Class::Refused => {
                 skipped.push(format!("{what} was not restored: {}", error.text))
             }

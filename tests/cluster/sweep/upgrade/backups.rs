@@ -27,3 +27,26 @@ fn a_pending_index_update_is_restored_only_at_level_3() {
     );
     on(&home, "old", &script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn a_restore_at_level_2_warns_only_of_tokens_that_the_source_has() {
+    let old_programs = Release::named("6edffc8").path("");
+    for is_upgraded in 0..2 {
+        let script = format!(
+            r#"trap 'isxctl dev down' EXIT; restore() {{
+                   PATH={old_programs:?}:$PATH new_cluster $1 1
+                   if (({is_upgraded})); then isxctl dev down; new_cluster $1 1; fi
+                   isxctl token create --http --role viewer --out $1.token
+                   isxctl restore run --from backups --backup $2 --yes > $1.log; isxctl dev down
+               }}
+               PATH={old_programs:?}:$PATH new_cluster source 1; isxctl dev down; new_cluster source 1
+               plain=$(isxctl backup create --to backups -o name)
+               isxctl token create --http --role viewer --out source.token
+               with_token=$(isxctl backup create --to backups -o name); isxctl dev down
+               restore first $plain; fails 1 '' grep 'not restored' first.log
+               restore second $with_token; grep 'tokens was not restored' second.log"#
+        );
+        on(&Sandbox::empty(), "source", &script);
+    }
+}
