@@ -73,6 +73,7 @@ impl Inspection {
                 .unreadable()
                 .iter()
                 .map(lacks_rows)
+                .chain(self.lanes.iter().find_map(|lane| lane.log_warning.clone()))
                 .chain(self.missing.clone())
                 .collect(),
             ..Salvage::default()
@@ -114,7 +115,7 @@ impl Inspection {
                 }
             }
         }
-        out.write_all(&json::line(&salvage))?;
+        out.write_all(&salvage.to_line())?;
         Ok(out.flush()?)
     }
 }
@@ -162,7 +163,7 @@ impl Lane {
             shard: Shard::from(&replica.backup_state()),
             voters: shard
                 .settled_nodes()
-                .filter(|_| is_replayed && shard.sealed.is_none())
+                .filter(|_| is_replayed && shard.sealed.is_none() && self.log_warning.is_none())
                 // A replica that has moved to another lane must not vote in that lane's place.
                 .filter(|voters| voters.iter().all(|&voter| voter == me || voter.host() != me.host()))
                 .unwrap_or_default(),

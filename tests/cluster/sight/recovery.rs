@@ -86,6 +86,9 @@ fn an_operator_can_give_up_on_the_missing_voter() {
 fn a_loss_accepted_before_any_restart_protects_the_missing_voter() {
     let place = after_a_power_cut();
     damage_log(&place, "n2", true);
+    // n1 and n2 are a majority, but neither has `c-2`.
+    place.sh(r#"isxctl recover plan dev/n1/isxd.toml dev/n2/isxd.toml > plan
+        grep '^campaign.* writes from' plan; grep 'n2: this node may lack its latest acknowledged writes' plan"#);
     place.sh(
         r#"for run in 1 2; do says 'will vote' isxd accept-loss --yes --config dev/n2/isxd.toml; done
         isxctl dev start n1; isxctl dev start n2; isxctl campaign put c-2 --data '{}' --timeout 60s

@@ -83,10 +83,12 @@ pub(super) async fn open_all(
     let mut all: Vec<(SalvageFile, Salvage)> = Vec::new();
     for path in paths {
         let file = SalvageFile::open(path, secret.as_ref()).await?;
-        let salvage: Salvage = parse_versioned(
-            &file.last_line().map_err(|error| unreadable(&file.name, &error))?,
-            &format!("the salvage file {}", file.name),
-        )?;
+        let line = file.last_line().map_err(|error| unreadable(&file.name, &error))?;
+        let what = format!("the salvage file {}", file.name);
+        let salvage: Salvage = parse_versioned(&line, &what)?;
+        if Salvage::fails_checksum(&line) {
+            return Err(invalid(format!("{what} is damaged: its last line fails its checksum")));
+        }
         if let Some((other, known)) = all
             .iter()
             .find(|(_, known)| known.cluster != salvage.cluster || known.node == salvage.node)

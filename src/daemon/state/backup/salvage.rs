@@ -27,11 +27,33 @@ pub struct Salvage {
     pub warnings: Vec<String>,
 }
 
+/// Starts the last member of the line, which is the CRC-32C of all bytes before it.
+const LINE_CHECKSUM: &str = r#","line_checksum":"#;
+
+impl Salvage {
+    #[doc(hidden)]
+    pub fn to_line(&self) -> Vec<u8> {
+        let mut line = super::json::line(self);
+        line.truncate(line.len() - "}\n".len());
+        line.extend(format!("{LINE_CHECKSUM}{}}}\n", crc32c::crc32c(&line)).bytes());
+        line
+    }
+
+    /// Salvages of 0.2.0 have no checksum in this line.
+    #[doc(hidden)]
+    pub fn fails_checksum(line: &[u8]) -> bool {
+        let text = String::from_utf8_lossy(line);
+        text.rsplit_once(LINE_CHECKSUM).is_some_and(|(covered, rest)| {
+            rest.trim_end().trim_end_matches('}').parse() != Ok(crc32c::crc32c(covered.as_bytes()))
+        })
+    }
+}
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct SalvagedReplica {
     /// With its whole log applied.
     pub shard: Shard,
-    /// Empty during a merge or a change of voters.
+    /// Empty during a merge or a change of voters, and if its log may lack entries that it has acknowledged.
     pub voters: Vec<NodeId>,
     /// It has every write that its leaders accepted before this time, in ms since 1970.
     pub complete_ms: u64,
