@@ -527,10 +527,15 @@ impl Environment {
 
     /// For a remark without which the data would mislead.
     pub(crate) fn say_even_if_quiet(&self, text: &str) {
+        if self.global.watch.is_none() && !matches!(self.format(), Format::Json | Format::Yaml) {
+            self.say_in_any_format(text);
+        }
+    }
+
+    /// For a warning or a report that the command's document does not repeat.
+    pub(crate) fn say_in_any_format(&self, text: &str) {
         match self.format() {
-            _ if self.global.watch.is_some() => {}
-            Format::Json | Format::Yaml => {}
-            Format::Jsonl => tell(&format!(
+            Format::Json | Format::Yaml | Format::Jsonl => tell(&format!(
                 "{}\n",
                 self.global.typed.json_here(json::message(&self.here(text)))
             )),

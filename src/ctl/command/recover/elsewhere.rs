@@ -67,7 +67,7 @@ pub(super) async fn run(env: &Environment, inputs: &Inputs, to: Option<&str>, al
     if env.global.dry_run {
         return report.print(env);
     }
-    env.say(report.text.trim_end());
+    env.say_even_if_quiet(report.text.trim_end());
     env.consent("restore this into the new cluster; the old nodes must never start again")?;
     let repository = Repository::open(to, &inputs.access, true, env.notifier()).await?;
     env.changes_here();

@@ -84,7 +84,7 @@ impl Search<'_> {
                 let remedy = "name its destination, or if it is gone, name an earlier one with --from and --backup";
                 return Err(CtlError::new(exit::NOT_FOUND, format!("{text}: {remedy}")));
             }
-            env.say_even_if_quiet(&format!("warning: {text}, which is not used here"));
+            env.say_in_any_format(&format!("warning: {text}, which is not used here"));
         }
         Ok(Fallback {
             chosen_for: needs,

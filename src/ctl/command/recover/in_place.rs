@@ -223,7 +223,7 @@ impl<'a> Damaged<'a> {
             let gathered = self.gather(&loss, copier, store).await?;
             if store.is_some_and(|store| store.is_final) {
                 // The operator must get this even if the command is killed later, because a repeated one only loads.
-                self.env.say_even_if_quiet(gathered.report.text.trim_end());
+                self.env.say_in_any_format(gathered.report.text.trim_end());
                 loss.replace(&self.link, (&gathered.manifest, copier.cut.0), &gathered.findings)
                     .await?;
             }
@@ -285,7 +285,7 @@ impl<'a> Damaged<'a> {
         };
         let (manifest, repository) = match found.await {
             Err(error) if error.exit == exit::NOT_FOUND && (inputs.backup.is_some() || self.search.allow_gaps) => {
-                env.say_even_if_quiet(&format!(
+                env.say_in_any_format(&format!(
                     "warning: {}, which has the survivors' data; this recovery starts over without it",
                     error.message
                 ));
@@ -335,7 +335,7 @@ impl<'a> Damaged<'a> {
             if to.is_none() || env.global.dry_run {
                 return Ok(report);
             }
-            env.say_even_if_quiet(report.text.trim_end());
+            env.say_in_any_format(report.text.trim_end());
         }
         let names = inputs.lost.join(",");
         env.type_name(
@@ -452,6 +452,6 @@ pub(crate) async fn save(
     });
     let (gathered, written) = saved.await?;
     damaged.link.client.close().await;
-    env.say_even_if_quiet(gathered.report.text.trim_end());
+    env.say_in_any_format(gathered.report.text.trim_end());
     Ok((gathered.manifest, written, gathered.has_gaps))
 }

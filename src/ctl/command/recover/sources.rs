@@ -63,7 +63,7 @@ impl Wanted<'_> {
         };
         match latest.await {
             Err(error) if error.exit == exit::INVALID => {
-                env.say_even_if_quiet(&format!(
+                env.say_in_any_format(&format!(
                     "warning: the continuous backup is not used: {}",
                     error.message
                 ));

@@ -60,7 +60,7 @@ pub(crate) async fn materialize(
     let manifest = manifest?;
     let early_ms = point.until_ms.map_or(0, |until_ms| until_ms - manifest.cut_ms);
     if early_ms > EARLY_MS_UNREPORTED {
-        env.say_even_if_quiet(&format!(
+        env.say_in_any_format(&format!(
             "warning: the nearest consistent state is {} before that time, and lacks the writes in between",
             span(early_ms)
         ));
@@ -137,11 +137,11 @@ pub(crate) async fn check_cluster(
             return Err(CtlError::new(exit::REFUSED, text));
         }
         if is_later {
-            env.say_even_if_quiet(&format!(
+            env.say_in_any_format(&format!(
                 "warning: {both}; this uses only the first, so it lacks the second's removals of users, tokens and keys"
             ));
         } else if named.is_none() {
-            env.say_even_if_quiet(&format!("warning: {both}; this uses the first, and --cluster chooses"));
+            env.say_in_any_format(&format!("warning: {both}; this uses the first, and --cluster chooses"));
         }
     }
     Ok(())

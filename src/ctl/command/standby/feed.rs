@@ -174,11 +174,11 @@ impl<'a> Feed<'a> {
         let (ca_before, standby) = (self.standby.state.ca.clone(), &mut self.standby);
         let refusals = patiently(link, async || standby.apply(link, &operator, is_promotion).await).await?;
         if standby.state.ca != ca_before && remaining::has_ca(link, standby.state.ca.as_deref()) == Some(false) {
-            self.env.say_even_if_quiet(&format!("warning: {}", exact::OTHER_CA));
+            self.env.say_in_any_format(&format!("warning: {}", exact::OTHER_CA));
         }
         for refusal in refusals {
             if !self.warnings.contains(&refusal) {
-                self.env.say_even_if_quiet(&format!("warning: {refusal}"));
+                self.env.say_in_any_format(&format!("warning: {refusal}"));
                 self.warnings.push(refusal);
             }
         }

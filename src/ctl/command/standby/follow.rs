@@ -64,9 +64,9 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         Some(_) => None,
         None => Some(follower.first_base(&own, args.cluster.as_deref()).await?),
     };
+    let without_time = json!({"schema": "isx.standby.follow/1", "time": null});
     if env.global.dry_run {
-        let document = json!({"schema": "isx.standby.follow/1", "time": null});
-        return env.print_either(&document, "this cluster can follow as a standby\n");
+        return env.print_either(&without_time, "this cluster can follow as a standby\n");
     }
     // A standby that continues has had its consent.
     env.agreed();
@@ -75,14 +75,15 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
     let ended = signals.interrupt(follower.follow(base)).await;
     let is_stopped = ended.as_ref().is_err_and(|error| error.exit == exit::INTERRUPTED);
     let ended = if is_stopped && !args.once { Ok(()) } else { ended };
-    let last_look = async {
-        let limit = if is_stopped { STOP_WITHIN } else { Duration::MAX };
-        let unknown = |_| CtlError::new(exit::UNREACHABLE, "stopped; the standby did not report its last cut");
-        Ok(timeout(limit, look_up(&link)).await.map_err(unknown)??)
-    };
+    let limit = if is_stopped { STOP_WITHIN } else { Duration::MAX };
+    let last_look = async { Ok(timeout(limit, look_up(&link)).await.ok().transpose()?) };
     let state = match signals.interrupt(last_look).await {
-        Ok((_, record)) => record.map(|(_, state)| state),
-        Err(error) => return Err(ended.err().unwrap_or(error)),
+        Ok(Some((_, record))) => record.map(|(_, state)| state),
+        Err(error) if !is_stopped => return Err(ended.err().unwrap_or(error)),
+        _ => {
+            ended?;
+            return env.print_either(&without_time, "stopped; the standby did not report its last cut\n");
+        }
     };
     link.client.close().await;
     let is_promoting = state.as_ref().is_some_and(|state| state.is_promoting);
@@ -143,7 +144,7 @@ impl Follower<'_> {
             self.env.say(&format!("note      {note}"));
         }
         if remaining::has_ca(self.link, base.catalog.ca.as_deref()) == Some(false) {
-            self.env.say_even_if_quiet(&format!("warning: {}", exact::OTHER_CA));
+            self.env.say_in_any_format(&format!("warning: {}", exact::OTHER_CA));
         }
         let what = format!(
             "make this cluster a standby of cluster {}; it serves nothing until it is promoted",
@@ -184,7 +185,7 @@ impl Follower<'_> {
                 "warning: {}; loading backup {id}, and until that is done the standby cannot be promoted",
                 gap.message
             );
-            self.env.say_even_if_quiet(&text);
+            self.env.say_in_any_format(&text);
             base = Some(id);
         }
     }
@@ -233,7 +234,7 @@ impl Follower<'_> {
             }
             if self.once {
                 if let Some(text) = newer_full_backup(self.repository, &feed.chain).await? {
-                    self.env.say_even_if_quiet(&format!("warning: {text}"));
+                    self.env.say_in_any_format(&format!("warning: {text}"));
                 }
                 let text = "the destination has no cut that this standby can reach";
                 return is_whole

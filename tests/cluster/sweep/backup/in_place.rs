@@ -45,10 +45,11 @@ fn a_recovery_that_is_killed_while_it_loads_continues() {
         for shard in $(isxctl shard list -o name --service campaign); do place $shard n3 n4 n5; done
         before=$(contents); earlier=$(isxctl backup create --to earlier -o name)
         isxctl dev kill n4; isxctl dev kill n5
-        isxctl recover run --lost n4,n5 --to b --confirm n4,n5 &> recover.log &
+        isxctl recover run --lost n4,n5 --to b --confirm n4,n5 -o json &> recover.log &
         echo $! > recover.pid
         await 'finding RESTORE_UNFINISHED'
         stop recover KILL
+        grep 'isx.message.*MAY BE LOST' recover.log
         fails 4 'being recovered' isxctl backup create --to other
         says 'has not finished' isxctl recover plan --lost n4,n5
         fails 3 'name an earlier one' isxctl recover run --lost n4,n5 --to earlier --confirm n4,n5

@@ -65,3 +65,32 @@ fn every_restore_takes_the_newest_tokens() {
         use c; isxctl restore run --from b --backup $base --yes; isxctl token list | grep late"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn a_recovery_from_a_salvage_checks_it_and_takes_the_newest_tokens() {
+    let script = r#"
+        new_cluster c 1; new_cluster a 1; fill 10
+        isxctl user create thief --role writer; isxctl token create --http --user thief --out ended
+        base=$(isxctl backup create --to b -o name)
+        isxctl dev kill n1; isxd inspect --salvage --config dev/a/n1/isxd.toml --out whole; isxctl dev start n1
+        sed -E '$s/"complete_ms":/&1/' whole > altered; fails 17 'last line fails' isxctl recover plan altered
+        sed -E '$s/,"line_checksum":[0-9]+//' whole > without; fails 1 . cmp whole without; isxctl recover plan without
+        isxctl token revoke "$(isxctl token list | awk '/thief/ { print $1 }')"; isxctl backup follow --to b --once
+        use c; says 'MAY BE LOST' isxctl recover run whole --from b --backup $base --yes --quiet
+        isxctl user list | grep thief; [ -z "$(isxctl token list | grep thief)" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_standby_stops_while_its_cluster_is_down() {
+    let script = r#"
+        new_cluster s 1; new_cluster a 1; isxctl backup follow --to b --once
+        use s; isxctl standby follow --from b --yes &> standby.log &
+        standby=$!
+        await 'grep -q "can be promoted" standby.log'
+        isxctl dev down; use a; fill 10; isxctl backup follow --to b --once
+        kill $standby; wait $standby"#;
+    on(&Sandbox::empty(), "a", script);
+}

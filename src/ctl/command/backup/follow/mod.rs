@@ -167,7 +167,7 @@ impl Follower<'_> {
         match (slot.replace(error.clone()), error) {
             (None, Some(error)) => self
                 .env
-                .say_even_if_quiet(&format!("warning: {what} failed, retrying: {}", error.message)),
+                .say_in_any_format(&format!("warning: {what} failed, retrying: {}", error.message)),
             (Some(_), None) => self.env.say(&format!("{what} succeeded again")),
             _ => {}
         }
@@ -202,7 +202,7 @@ impl Follower<'_> {
 
     fn warn_of_gap(&self, why: &str) {
         let text = format!("warning: the continuous backup has a gap, and begins again with a full backup: {why}");
-        self.env.say_even_if_quiet(&text);
+        self.env.say_in_any_format(&text);
     }
 
     fn chain(&self, journal: u64) -> Chain {
