@@ -55,7 +55,7 @@ pub(crate) async fn add(
     }
     say_how(env, ttl, &token, None);
     if let Some(NodeInfo { name: old, address, .. }) = replaces {
-        env.say(&format!("the host may use {address}; once it runs, it receives the replicas of {old}, and the old node is removed permanently"));
+        env.say(&format!("the host may use {address}; once it runs, it receives the replicas that {old} still has, and the old node is removed permanently"));
     }
     env.print(&format!("{line}\n")).map_err(|error| unread(error, token.id))
 }
