@@ -71,7 +71,7 @@ impl Replica {
         std::mem::take(&mut self.change_waiters)
     }
 
-    /// Sends the other replicas a heartbeat. Returns the time of the first probe for the same change of voters.
+    /// Sends the other replicas a heartbeat. Returns the time of the first recent probe, whichever change of voters caused it.
     pub(crate) fn probe_voters(&mut self, now: Time) -> Time {
         self.stir();
         self.raft.ping();
