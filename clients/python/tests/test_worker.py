@@ -3,7 +3,6 @@ import json
 import queue
 import signal
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from decimal import Decimal
@@ -222,15 +221,15 @@ def test_a_signal_lets_the_running_message_commit_and_returns_the_other_tasks(nu
 
     def before_pull():
         if len(work.pulls) == 2 and started.wait(30):
-            catching = signal.getsignal(number)
+            # Python may run the signal's handler only when the reply to this pull wakes the event loop.
             signal.pthread_kill(threading.main_thread().ident, number)
-            while signal.getsignal(number) is catching:
-                time.sleep(0.001)
             work.tasks.append(task({}, key="late"))
 
     def handle(*_):
         started.set()
-        return work.extensions.get(timeout=30)
+        returned = work.extensions.get(timeout=30)
+        assert signal.getsignal(number) is before, "a second signal is not caught"
+        return returned
 
     work = Work(task({}, {}, lease=600), before_pull=before_pull)
     worker_for(handle, work).run()
