@@ -1,9 +1,10 @@
 //! A temporary home folder in which scripts run the programs of this build.
+use std::cell::RefCell;
 use std::io::Write as _;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Mutex, Once, OnceLock};
 
 use isx::client::context::{Context, Contexts};
 use serde_json::Value;
@@ -37,6 +38,20 @@ impl Ran {
     }
 }
 
+thread_local!(static PANIC: RefCell<String> = const { RefCell::new(String::new()) });
+
+/// Keeps each panic's message, so that it can be repeated after the nodes' logs. A CI service may show only the end of the output.
+fn remember_panics() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            PANIC.set(info.to_string());
+            print(info);
+        }));
+    });
+}
+
 /// Dropping it kills the nodes that `isxctl dev` started in it. With `ISX_KEEP` set, a failed test keeps its files.
 pub struct Sandbox {
     dir: TempDir,
@@ -46,6 +61,7 @@ pub struct Sandbox {
 
 impl Sandbox {
     pub fn empty() -> Self {
+        remember_panics();
         // `isxctl dev` prefers these ports for new nodes. If they were free, two tests could choose the same one.
         static PREFERRED: OnceLock<Vec<UdpSocket>> = OnceLock::new();
         PREFERRED.get_or_init(|| {
@@ -201,6 +217,7 @@ impl Drop for Sandbox {
         );
         if std::thread::panicking() {
             eprintln!("{}", self.run("find . -name log -type f -exec tail -vn 15 {} +").out);
+            eprintln!("{}", PANIC.take());
             if std::env::var_os("ISX_KEEP").is_some() {
                 self.dir.disable_cleanup(true);
                 eprintln!("kept: {}", self.root().display());

@@ -52,7 +52,7 @@ fn check(name: &str) {
     };
     if let Some(at) = difference {
         let (wanted, found) = (context(&wanted, at), context(&found, at));
-        panic!("{name}:{}: wanted\n{wanted}\n\nfound\n{found}\n", at + 1);
+        panic!("wanted\n{wanted}\n\nfound\n{found}\nat {name}:{}", at + 1);
     }
     assert_eq!(wanted, found, "{name}");
 }
