@@ -28,6 +28,7 @@ use isx_protocol::codec;
 use isx_protocol::error::Code;
 use isx_protocol::key::{Position, RowKind, message_rest};
 use isx_protocol::level;
+use isx_protocol::reservation::Settlement;
 use isx_protocol::schema::document::Document;
 use isx_protocol::schema::number;
 use isx_protocol::tentative::*;
@@ -243,6 +244,14 @@ pub(crate) fn receive(
             amount,
             ttl_ms,
         } => set_aside(from, *operation, resource, *amount, *ttl_ms, rules, draft)?,
+        // A recovery stands in for a lost reservation with one of nothing, whose timer may not have fired yet.
+        Body::Confirm { operation } | Body::Settlement(Settlement::Confirm { operation, .. })
+            if rules.level() >= level::RECOVERY_IN_PLACE
+                && read::<Reservation>(draft, &reservation_rest(from, *operation))?
+                    .is_some_and(|held| held.amount == 0) =>
+        {
+            expire(from, *operation, draft)?;
+        }
         Body::Confirm { operation } => settlement::take(from, *operation, None, draft)?,
         Body::Settlement(message) => settlement::receive(from, message, draft)?,
         Body::Cancel { operation } => release(from, *operation, OperationState::Cancelled, draft)?,

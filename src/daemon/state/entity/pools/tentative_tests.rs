@@ -29,9 +29,14 @@ use isx_protocol::tentative::*;
 use isx_protocol::units::ENTITY_TTL;
 
 /// A budget that others may reserve of, and nothing else.
-struct Budget;
+struct Budget {
+    level: Option<u32>,
+}
 
 impl Rules for Budget {
+    fn level(&self) -> u32 {
+        self.level.unwrap_or(isx_protocol::level::BASE)
+    }
     fn follow(&self, draft: &mut Draft<'_>) -> Result<(), Stop> {
         NoRules.follow(draft)
     }
@@ -48,6 +53,7 @@ struct World {
     rows: Rows,
     clock_ms: u64,
     requests: u64,
+    level: Option<u32>,
 }
 
 fn entity(name: &str) -> Position {
@@ -87,7 +93,14 @@ impl World {
         };
         let context = self.context();
         let mut delta = Delta::default();
-        let outcome = machine::apply(&write, context, &Budget, &mut self.rows, &mut delta).expect("rows");
+        let outcome = machine::apply(
+            &write,
+            context,
+            &Budget { level: self.level },
+            &mut self.rows,
+            &mut delta,
+        )
+        .expect("rows");
         outcome.map_err(|error| error.code)
     }
 
@@ -171,7 +184,14 @@ impl World {
         };
         let context = self.context();
         let mut delta = Delta::default();
-        let delivered = deliver(&parcel, context, &Budget, &mut self.rows, &mut delta).expect("rows");
+        let delivered = deliver(
+            &parcel,
+            context,
+            &Budget { level: self.level },
+            &mut self.rows,
+            &mut delta,
+        )
+        .expect("rows");
         let Receipt::Applied { last } = delivered.receipt else {
             panic!("{from} to {to}: {:?}", delivered.receipt)
         };
@@ -218,7 +238,14 @@ impl World {
     fn fire_all(&mut self) {
         for timer in self.timers() {
             let context = self.context();
-            due::fire(&timer, context, &Budget, &mut self.rows, &mut Delta::default()).expect("rows");
+            due::fire(
+                &timer,
+                context,
+                &Budget { level: self.level },
+                &mut self.rows,
+                &mut Delta::default(),
+            )
+            .expect("rows");
         }
     }
 
@@ -253,7 +280,7 @@ impl World {
                 clock: &ShardClock::default(),
                 now_ms: self.clock_ms,
             };
-            let page = pool::page(&query, &Budget, &Budgeted::new(&self.rows)).expect("rows");
+            let page = pool::page(&query, &Budget { level: self.level }, &Budgeted::new(&self.rows)).expect("rows");
             assert!(page.items.len() <= limit);
             pages += 1;
             all.items.extend(page.items);
@@ -364,6 +391,26 @@ fn after_the_deadline_the_holder_gives_back_and_never_confirms() {
     assert_eq!(world.stage("p", one), Some(Stage::Ended(OperationState::Expired)));
     assert_eq!(world.confirm("p", one), Err(Code::OperationIsOver));
     assert_eq!((world.sums().reserved, world.sums().confirmed), (0, 30));
+}
+
+#[test]
+fn a_reservation_that_a_recovery_has_lost_is_never_confirmed() {
+    let mut world = World::with_budget(100);
+    world.level = Some(isx_protocol::level::RECOVERY_IN_PLACE);
+    let lost = world.reserve("p", 60, 1_000).expect("asked");
+    world.pass_all();
+    let stand_in = Reservation {
+        resource: String::new(),
+        amount: 0,
+        due_ms: 0,
+        since_ms: 0,
+        until_ms: 0,
+    };
+    let row = row_key(&entity("c"), RowKind::Tentative, &reservation_rest(&entity("p"), lost));
+    world.rows.put(row, Some(codec::encode(&stand_in)));
+    world.confirm("p", lost).expect("a decision");
+    world.pass_all();
+    assert_eq!(world.stage("p", lost), Some(Stage::Ended(OperationState::Expired)));
 }
 
 #[test]
@@ -482,7 +529,14 @@ fn an_entity_ends_when_its_time_has_come() {
     world.clock_ms = 1_000;
     for timer in old {
         let context = world.context();
-        due::fire(&timer, context, &Budget, &mut world.rows, &mut Delta::default()).expect("rows");
+        due::fire(
+            &timer,
+            context,
+            &Budget { level: world.level },
+            &mut world.rows,
+            &mut Delta::default(),
+        )
+        .expect("rows");
     }
     assert_eq!(world.read("a"), None);
     assert!(world.read("b").is_some() && world.read("d").is_some());
