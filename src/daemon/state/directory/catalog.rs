@@ -288,17 +288,7 @@ impl Directory {
             return Response::Error(WireError::new(Code::VersionConflict, text));
         }
         for record in &news {
-            let schema = &record.schema;
-            put(state, b'h', &version_row(&schema.service, schema.version), record);
-            self.map.schemas.insert(schema.service.clone(), schema.clone());
-            self.catalog.load(record.clone());
-            let Some(versions) = self.catalog.versions.get_mut(&schema.service) else {
-                continue;
-            };
-            let surplus = versions.len().saturating_sub(VERSIONS_KEPT);
-            for old in versions.drain(..surplus) {
-                remove(state, b'h', &version_row(&old.schema.service, old.schema.version));
-            }
+            self.store_schema(record, state);
         }
         for index in &command.indexes {
             if !self.map.services.contains_key(&index.name) && !index.nodes.is_empty() {
@@ -311,6 +301,20 @@ impl Directory {
         }
         self.changed(state);
         Response::Schemas(command.records.clone())
+    }
+
+    /// Makes this version the current one, and removes those that are too old to keep.
+    pub(super) fn store_schema(&mut self, record: &SchemaRecord, state: &mut dyn State) {
+        let schema = &record.schema;
+        put(state, b'h', &version_row(&schema.service, schema.version), record);
+        self.map.schemas.insert(schema.service.clone(), schema.clone());
+        self.catalog.load(record.clone());
+        if let Some(versions) = self.catalog.versions.get_mut(&schema.service) {
+            let surplus = versions.len().saturating_sub(VERSIONS_KEPT);
+            for old in versions.drain(..surplus) {
+                remove(state, b'h', &version_row(&old.schema.service, old.schema.version));
+            }
+        }
     }
 }
 

@@ -104,6 +104,8 @@ pub struct Directory {
     recovery: isx_protocol::recovery::RecoveryState,
     /// The bearer tokens that the latest restore has taken from its source.
     restored_tokens: Vec<TokenHash>,
+    /// The rebuilds that the latest recovery in place has begun, except those of data from level 1.
+    rechecks: Vec<String>,
     pub access: AccessList,
     pub retention: isx_protocol::reclaim::Retention,
     pub quotas: isx_protocol::quota::Quotas,
@@ -146,7 +148,7 @@ impl Directory {
         let (mut level, mut standby) = (None, None);
         let (mut backups, mut backup_health, mut access, mut retention, mut replacements) = Default::default();
         let (mut rebuilds, mut quotas, mut follower) = (BTreeMap::new(), Default::default(), Default::default());
-        let (mut recovery, mut restored_tokens) = Default::default();
+        let (mut recovery, mut restored_tokens, mut rechecks) = Default::default();
         let mut ledger = Ledger::default();
         let mut catalog = Catalog::default();
         let mut history = History::default();
@@ -171,6 +173,7 @@ impl Directory {
                 Some(&rebuilds::TABLE) => codec::decode(value).map(|(name, rebuild)| {
                     rebuilds.insert(name, rebuild);
                 }),
+                Some(&rebuilds::RECHECKS_TABLE) => codec::decode(value).map(|stored| rechecks = stored),
                 Some(&backups::TABLE) => codec::decode(value).map(|stored| backups = stored),
                 Some(&backup_health::TABLE) => codec::decode(value).map(|stored| backup_health = stored),
                 Some(&follower::TABLE) => codec::decode(value).map(|stored| follower = stored),
@@ -245,6 +248,7 @@ impl Directory {
             standby,
             recovery,
             restored_tokens,
+            rechecks,
             wall_ms: 0,
         })
     }

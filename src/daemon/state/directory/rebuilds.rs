@@ -6,16 +6,17 @@ use super::rows::{put, remove};
 use crate::rows::State;
 use isx_protocol::level;
 use isx_protocol::schema::index;
-use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links};
+use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links, timers_name};
 
 pub(super) const TABLE: u8 = b'w';
+pub(super) const RECHECKS_TABLE: u8 = b'W';
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
     /// The directory's version when it began. Another schema change starts it again under a new number.
     pub number: u64,
     pub cursor: Cursor,
-    /// It checks data from level 1, which stays in use meanwhile.
+    /// It checks data from level 1 or from a recovery, which stays in use meanwhile.
     pub is_upgrade: bool,
 }
 
@@ -43,6 +44,13 @@ impl Directory {
                     .map(|field| index::service_of(&schema.service, &field.name)),
             );
             names.extend(outdated_links(None, &schema));
+            // A recovered range may be older than the schema's timers.
+            if self.level() >= level::LASTING_TIMERS && schema.timers().next().is_some() {
+                names.push(timers_name(&schema.service));
+            }
+        }
+        if !std::mem::take(&mut self.rechecks).is_empty() {
+            remove(state, RECHECKS_TABLE, b"");
         }
         for name in &names {
             self.begin_rebuild(name, true, state);
@@ -50,6 +58,22 @@ impl Directory {
         if !names.is_empty() {
             self.changed(state);
         }
+    }
+
+    /// Checks all derived data after a recovery in place. Indexes that already have instants keep serving queries by time.
+    pub(super) fn begin_rechecks(&mut self, state: &mut dyn State) {
+        let upgrades = Vec::from_iter(self.upgrades().cloned());
+        self.begin_upgrade_rebuilds(state);
+        self.rechecks = Vec::from_iter(self.upgrades().filter(|name| !upgrades.contains(name)).cloned());
+        put(state, RECHECKS_TABLE, b"", &self.rechecks);
+    }
+
+    /// The rebuilds of data that may be from level 1.
+    fn upgrades(&self) -> impl Iterator<Item = &String> {
+        let checks = self.rebuilds.iter().filter(|(_, rebuild)| rebuild.is_upgrade);
+        checks
+            .map(|(name, _)| name)
+            .filter(|name| !self.rechecks.contains(name))
     }
 
     /// Records a checkpoint, or without a cursor the end.
@@ -70,12 +94,11 @@ impl Directory {
 
     pub fn index_state(&self, service: &str) -> IndexState {
         let is_own = |name: &&String| index::parts(name).is_some_and(|(of, _)| of == service);
-        let upgrades = self.rebuilds.iter().filter(|(_, rebuild)| rebuild.is_upgrade);
         let mut state = IndexState::default();
         state.schema = self.map.schemas.get(service).cloned();
         state.level = self.level();
         state.unbuilt = self.map.policy.unbuilt.iter().filter(is_own).cloned().collect();
-        state.upgrading = upgrades.map(|(name, _)| name).filter(is_own).cloned().collect();
+        state.upgrading = self.upgrades().filter(is_own).cloned().collect();
         state
     }
 }

@@ -61,7 +61,7 @@ impl Directory {
             }
             RecoveryStep::Finish { number } => {
                 if self.recovery.number == *number && std::mem::take(&mut self.recovery.is_loading) {
-                    self.begin_rebuilds(&[], true, state);
+                    self.begin_rechecks(state);
                     self.configured("the recovered shards are serving".to_owned(), state);
                 }
             }

@@ -1,6 +1,5 @@
 //! The directory's record of a standby: which cut its shards hold, and which services and schemas belong to that.
 use super::Directory;
-use super::catalog::version_row;
 use super::rows::put;
 use crate::rows::State;
 use isx_protocol::backup::{BackupResponse, RestorePhase};
@@ -142,9 +141,7 @@ impl Directory {
                 .get(&schema.service)
                 .is_none_or(|own| own.version < schema.version)
             {
-                put(state, b'h', &version_row(&schema.service, schema.version), record);
-                self.map.schemas.insert(schema.service.clone(), schema.clone());
-                self.catalog.load(record.clone());
+                self.store_schema(record, state);
             }
         }
         self.changed(state);

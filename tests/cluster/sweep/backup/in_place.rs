@@ -144,3 +144,23 @@ fn the_loss_of_all_signers_is_reported_before_a_join_can_hang() {
         says 'without it, no node can sign' isxctl node add --replaces n1"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn queries_by_time_work_while_a_recovery_checks_the_indexes() {
+    let script = r#"
+        new_cluster a 3; settle
+        isxctl service create single --replicas 1
+        isxctl service create event --schema - <<< 'service = "event"
+            fields.at = { type = "timestamp", index = true }'
+        isxctl entity event put e --data '{"at":"2027-01-02T00:00:00Z"}'; await delivered
+        # The check cannot pass a frozen shard.
+        isxctl shard freeze "$(isxctl shard list -o name --service event)" --for 1h --yes
+        node=$(holders "$(isxctl shard list -o name --service single)")
+        isxctl dev kill $node
+        isxctl recover run --lost $node --to b --allow-gaps --confirm $node
+        says '^e$' isxctl entity event list --where 'at>2027-01-01T00:00:00Z' -o name
+        for other in $(printf 'n%d\n' 1 2 3 | grep -v $node); do isxctl dev kill $other; isxctl dev start $other || [ $? = 7 ]; done
+        says '^e$' isxctl entity event list --where 'at>2027-01-01T00:00:00Z' -o name --timeout 60s"#;
+    on(&Sandbox::empty(), "a", script);
+}
