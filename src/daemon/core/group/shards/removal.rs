@@ -88,9 +88,9 @@ impl Shards {
             return gone.then_some("its shard is no more");
         }
         let holder = told.find(&shard.range.start)?;
-        // No neighbour can absorb an unsealed replica that a recovery has replaced.
+        // No neighbour can absorb a replica that a recovery has replaced, unless it is sealed for a merge.
         let is_replaced = recovery_of(holder.epoch) > recovery_of(shard.epoch) && !holder.absorbed.contains(&shard.id);
-        if is_replaced && holder.has_taken(shard) && shard.sealed.is_none() {
+        if is_replaced && holder.has_taken(shard) && shard.sealed.is_none_or(|sealed| sealed.into == DIRECTORY_SHARD) {
             return Some("a recovery has replaced its shard");
         }
         let is_here = |id: ShardId| self.replicas.get(&id).is_some_and(Replica::is_initialized);
