@@ -1,5 +1,5 @@
 //! Keeps the restore of an earlier state from reviving access that was taken away since.
-use isx_state::backup::manifest::Catalog;
+use isx_state::backup::manifest::{Catalog, Manifest};
 
 use super::Repository;
 use crate::error::CtlError;
@@ -7,7 +7,16 @@ use crate::exit;
 
 impl Repository {
     async fn newest_catalog(&self, cluster: &str) -> Result<Catalog, CtlError> {
-        let newest = self.choose(None, |manifest| manifest.cluster == cluster).await?.catalog;
+        let mut newest = self.choose(None, |manifest| manifest.cluster == cluster).await?;
+        // A recovery may have had only an old catalog, or none.
+        if newest.is_recovery {
+            let is_taken = |manifest: &Manifest| manifest.cluster == cluster && !manifest.is_recovery;
+            let taken = self.choose(None, is_taken).await?;
+            if is_taken(&taken) && taken.catalog.version > newest.catalog.version {
+                newest = taken;
+            }
+        }
+        let newest = newest.catalog;
         let chains = self.chains().await?;
         let Some(chain) = chains.iter().rfind(|chain| chain.cluster == cluster) else {
             return Ok(newest);

@@ -50,8 +50,13 @@ impl<'a> Lock<'a> {
                 _ = lock.renew().await;
             }
         };
+        let locked = async {
+            lock.exclude(own).await?;
+            repository.check_key().await?;
+            work(&lock).await
+        };
         let result = tokio::select! {
-            result = async { lock.exclude(own).await?; work(&lock).await } => result,
+            result = locked => result,
             never = renewing => never,
         };
         _ = repository.delete(&path(&lock.name)).await;

@@ -1,5 +1,5 @@
 //! Restores selected documents into a live cluster, as ordinary conditional writes.
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
@@ -229,6 +229,8 @@ impl Job<'_> {
                 is_plan,
             };
             let (mut chunks, mut batch) = (self.repository.records(shard), Vec::<Saved>::new());
+            // A shard's outboxes come before its entities.
+            let mut with_own_messages = BTreeSet::new();
             while let Some(records) = chunks.try_next().await? {
                 bar.inc(records.len() as u64);
                 for record in records
@@ -246,12 +248,12 @@ impl Job<'_> {
                         ) => {
                             absent.retain(|key| *key != record.key);
                             batch.push(Saved {
+                                had_inbox: with_own_messages.remove(&record.key),
                                 key: record.key,
                                 document,
                                 expires_ms: expires.map(|expires| expires.wall_ms),
                                 spent: Vec::new(),
                                 timers: Vec::new(),
-                                had_inbox: false,
                             });
                         }
                         (Data::Pool { resource, sums }, Some(saved))
@@ -261,10 +263,13 @@ impl Job<'_> {
                         }
                         (Data::NamedTimers(timers), Some(saved)) => saved.timers = timers,
                         (Data::InboxMessage { .. }, Some(saved)) => saved.had_inbox = true,
-                        (Data::Parked { to, .. } | Data::Message { to, .. }, Some(saved))
+                        (Data::Parked { to, .. } | Data::Message { to, .. }, saved)
                             if to.parts() == (shard.range.service(), Some(&record.key)) =>
                         {
-                            saved.had_inbox = true;
+                            match saved {
+                                Some(saved) => saved.had_inbox = true,
+                                None => drop(with_own_messages.insert(record.key)),
+                            }
                         }
                         _ => {}
                     }

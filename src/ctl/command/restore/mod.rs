@@ -13,6 +13,7 @@ use super::backup::warn_if_misdated;
 
 use crate::backup::{Link, Origin};
 use crate::environment::{Ended, Environment};
+use crate::error::CtlError;
 
 /// Verbs of a restore.
 #[derive(Debug, Clone, Subcommand)]
@@ -79,6 +80,15 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         )
         .await
     };
+    // A span ago is another time when the command is repeated.
+    let pin_time = |mut error: CtlError, manifest: &Manifest| {
+        let is_repeat =
+            |next: &&mut String| matches!(args.at, Some(source::At::Ago(_))) && **next == env.again(&[], &[]);
+        if let Some(next) = error.next.iter_mut().find(is_repeat) {
+            *next = env.again(&["--at="], &["--backup", &manifest.id]);
+        }
+        error
+    };
     let ended = if args.selection.only_missing || !args.selection.service.is_empty() {
         let manifest = source::for_documents(env, &repository, &args, &cluster).await?;
         check_cluster(&manifest).await?;
@@ -91,6 +101,7 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
             is_plan,
         )
         .await
+        .map_err(|error| pin_time(error, &manifest))
     } else {
         let mut manifest = source::for_cluster(env, &repository, &args, (&target, &cluster)).await?;
         if !manifest.is_cut() {
@@ -99,7 +110,9 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
         }
         check_cluster(&manifest).await?;
         warn_if_misdated(env, &manifest);
-        exact::run(env, (&link, &target), (&repository, &manifest), is_plan).await
+        exact::run(env, (&link, &target), (&repository, &manifest), is_plan)
+            .await
+            .map_err(|error| pin_time(error, &manifest))
     };
     link.client.close().await;
     ended

@@ -53,6 +53,7 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
         repository: &args.origin.open(env).await?,
         once: args.once,
     };
+    let was_promoting = record.as_ref().is_some_and(|(_, state)| state.is_promoting);
     let base = match record.filter(|(restore, _)| restore.phase == RestorePhase::Loading) {
         Some((_, state)) if args.cluster.as_ref().is_some_and(|named| *named != state.cluster) => {
             let text = format!(
@@ -89,6 +90,11 @@ pub(super) async fn run(env: &Environment, args: &FollowArgs) -> Ended {
     let is_promoting = state.as_ref().is_some_and(|state| state.is_promoting);
     if !is_promoting {
         ended?;
+    } else if was_promoting {
+        let text = "a promotion of this standby has begun, so it no longer follows: run `standby promote` again, or start over with `restore run`";
+        let mut error = CtlError::new(exit::REFUSED, text);
+        error.causes.extend(ended.err().map(|cause| cause.message));
+        return Err(error);
     }
     let time = state
         .filter(|state| state.reached > 0)

@@ -2,6 +2,7 @@
 use tokio::time::{Instant, sleep};
 
 use isx_client::context::Contexts;
+use isx_protocol::id::{DIRECTORY_SHARD, ShardId};
 use isx_protocol::journal::FollowStep;
 use isx_protocol::units::FREEZE;
 use isx_state::backup::follow::ask_directory;
@@ -27,6 +28,39 @@ fn thaw_command(context: &str) -> String {
     command!("isxctl --context {} shard thaw SHARD", context)
 }
 
+async fn connect(env: &Environment, name: &str) -> Result<Link, CtlError> {
+    // `--endpoint` names nodes of the standby.
+    let path = Contexts::path(|variable| std::env::var(variable).ok())?;
+    let found = Contexts::read(&path).and_then(|contexts| contexts.find(Some(name), &path));
+    let (_, context) = found.map_err(isx_client::ConnectError::from)?;
+    Ok(Link::over(env.connect_with(context.clone().into()).await?, context)
+        .await?
+        .0)
+}
+
+/// The first shard that is frozen, or with `is_frozen` false, the first that takes writes.
+async fn find_shard(env: &Environment, source: &Link, is_frozen: bool) -> Result<Option<ShardId>, CtlError> {
+    let status = Cluster::poll(env, &source.client).await?;
+    let mut shards = status.shards.values().filter(|shard| shard.id != DIRECTORY_SHARD);
+    let found = shards.find(|shard| shard.is_frozen(status.as_of_ms) == is_frozen);
+    Ok(found.map(|shard| shard.id))
+}
+
+/// A shard of the source that takes writes, although it should be frozen.
+pub(super) async fn find_thawed(env: &Environment, name: &str) -> Result<Option<ShardId>, CtlError> {
+    let source = connect(env, name).await?;
+    let found = find_shard(env, &source, false).await;
+    source.client.close().await;
+    found
+}
+
+fn frozen_already(name: &str, shard: ShardId) -> CtlError {
+    let text = format!(
+        "{shard} of {name} is frozen already, so another standby may have taken over; if none has and no promotion is running, thaw each frozen shard first"
+    );
+    CtlError::new(exit::REFUSED, text).next(thaw_command(name))
+}
+
 impl<'a> Handover<'a> {
     /// Changes nothing. A frozen source is accepted only if the standby `is_promoting` already.
     pub(super) async fn prepare(
@@ -35,11 +69,7 @@ impl<'a> Handover<'a> {
         chain: &Chain,
         is_promoting: bool,
     ) -> Result<Self, CtlError> {
-        // `--endpoint` names nodes of the standby.
-        let path = Contexts::path(|variable| std::env::var(variable).ok())?;
-        let found = Contexts::read(&path).and_then(|contexts| contexts.find(Some(name), &path));
-        let (_, context) = found.map_err(isx_client::ConnectError::from)?;
-        let (source, _) = Link::over(env.connect_with(context.clone().into()).await?, context).await?;
+        let source = connect(env, name).await?;
         let refused = |text: String| CtlError::new(exit::REFUSED, text);
         if source.client.cluster().to_string() != chain.cluster {
             return Err(refused(format!(
@@ -47,14 +77,9 @@ impl<'a> Handover<'a> {
                 chain.cluster
             )));
         }
-        let status = Cluster::poll(env, &source.client).await?;
-        let frozen = status.shards.values().find(|shard| shard.is_frozen(status.as_of_ms));
+        let frozen = find_shard(env, &source, true).await?;
         if let Some(shard) = frozen.filter(|_| !is_promoting) {
-            let text = format!(
-                "{} of {name} is frozen already, so another standby may have taken over; if none has, thaw each frozen shard first",
-                shard.id
-            );
-            return Err(refused(text).next(thaw_command(name)));
+            return Err(frozen_already(name, shard));
         }
         let (follower, _) = ask_directory(&source, FollowStep::Show).await?;
         if follower.collector.is_none() || follower.journal != chain.journal {
@@ -77,11 +102,22 @@ impl<'a> Handover<'a> {
         signals: &mut Signals,
     ) -> Result<(), CtlError> {
         let name = self.context;
+        // Another promotion may have begun while this one waited for consent.
+        if !self.was_frozen
+            && let Some(shard) = signals.interrupt(find_shard(env, &self.source, true)).await?
+        {
+            return Err(frozen_already(name, shard));
+        }
         let waited = async {
             // No signal cancels this, because a freeze that is still under way could arrive after the thaw.
             self.freeze(FREEZE.most_ms).await?;
             env.say(&format!("{name} is frozen; waiting for its last write"));
-            signals.interrupt(self.wait_for_last_write(repository, chain)).await
+            signals.interrupt(self.wait_for_last_write(repository, chain)).await?;
+            let thawed = signals.interrupt(find_shard(env, &self.source, false)).await?;
+            thawed.map_or(Ok(()), |shard| {
+                let text = format!("{shard} of {name} was thawed or created meanwhile, so it may have newer writes");
+                Err(CtlError::new(exit::CONFLICT, text))
+            })
         };
         let Err(error) = waited.await else {
             return Ok(());

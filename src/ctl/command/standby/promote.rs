@@ -11,7 +11,7 @@ use isx_state::backup::follow::standby;
 use isx_state::backup::manifest::Catalog;
 
 use super::feed::{Feed, POLL_EVERY, chain_of, look_up, newer_full_backup, patiently};
-use super::handover::Handover;
+use super::handover::{Handover, find_thawed};
 use crate::backup::{Access, Chain, Link, Repository};
 use crate::command::restore::remaining;
 use crate::environment::{Ended, Environment};
@@ -85,7 +85,26 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     let state = record.map_or(state, |(_, state)| state);
     link.client.close().await;
     let (time, is_promoted) = (timestamp(state.time_ms), was_done || !env.global.dry_run);
-    let remaining = remaining_steps(&link, args.planned.as_deref(), &state, &own.catalog);
+    let (mut frozen, mut code) = (args.planned.as_deref().filter(|_| !was_done), exit::OK);
+    if let Some(context) = frozen.filter(|_| is_promoted) {
+        match find_thawed(env, context).await {
+            Ok(None) => {}
+            Ok(Some(shard)) => {
+                let text =
+                    format!("warning: {shard} of {context} is not frozen, so this cluster may lack its last writes");
+                env.say_in_any_format(&text);
+                (frozen, code) = (None, exit::PARTLY);
+            }
+            Err(error) => {
+                let why = error.message;
+                env.say_in_any_format(&format!(
+                    "warning: cannot tell whether {context} is still frozen: {why}"
+                ));
+                frozen = None;
+            }
+        }
+    }
+    let remaining = remaining_steps(&link, frozen, &state, &own.catalog);
     let mut text = match (was_done, is_promoted) {
         (true, _) => format!("the standby was already promoted, with the data of {time}\n"),
         (false, true) => format!("promoted  with the data of {time}; the cluster is serving\n"),
@@ -96,11 +115,11 @@ pub(super) async fn run(env: &Environment, args: &PromoteArgs) -> Ended {
     }
     let document =
         json!({"schema": "isx.standby.promote/1", "time": time, "promoted": is_promoted, "remaining": remaining});
-    env.print_either(&document, &text)
+    env.print_either(&document, &text).map(|_| code)
 }
 
-fn remaining_steps(link: &Link, planned: Option<&str>, state: &StandbyState, catalog: &Catalog) -> Vec<String> {
-    let source = match planned {
+fn remaining_steps(link: &Link, frozen: Option<&str>, state: &StandbyState, catalog: &Catalog) -> Vec<String> {
+    let source = match frozen {
         Some(context) => format!(
             "stop the nodes and the collector of {context}, whose freeze ends in {}",
             span(FREEZE.most_ms)
@@ -148,6 +167,9 @@ async fn prepare<'a>(
             exit::REFUSED,
             "the standby has no cut yet; pass --from DEST",
         ));
+    } else {
+        // A promotion that has begun cannot be undone, so it must not begin if it cannot finish.
+        wait_for_cut(link, |now| now.is_whole() || now.reached > state.reached).await?;
     }
     let handover = match &args.planned {
         Some(context) => Some(Handover::prepare(env, context, &chain, state.is_promoting).await?),
@@ -188,9 +210,13 @@ async fn apply_last_cut(
             CtlError::new(error.exit, text)
         })?;
     }
-    // A follower may be finishing its last cut.
+    wait_for_cut(link, StandbyState::is_whole).await
+}
+
+/// A follower may be finishing its last cut.
+async fn wait_for_cut(link: &Link, is_finished: impl Fn(&StandbyState) -> bool) -> Result<(), CtlError> {
     let deadline = Instant::now() + link.client.timeout();
-    while !look_up(link).await?.1.is_some_and(|(_, state)| state.is_whole()) {
+    while !look_up(link).await?.1.is_some_and(|(_, state)| is_finished(&state)) {
         if Instant::now() > deadline {
             let text =
                 "the standby holds only a part of its last cut, and needs the destination with that cut's rounds";

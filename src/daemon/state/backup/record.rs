@@ -315,7 +315,7 @@ impl Record {
         };
         match &self.data {
             Data::IndexUpdate { .. } => level::INDEX_UPDATES,
-            Data::CallDeadline { .. } => level::CALL_CONTROL,
+            Data::CallDeadline { .. } | Data::NumberedCall { .. } => level::CALL_CONTROL,
             Data::InboxMessage { queued, .. } => match &queued.kind {
                 Kind::FirstCall => level::UNMARKED_CALLS,
                 Kind::CallWithDeadline | Kind::Cancelled => level::CALL_CONTROL,

@@ -313,6 +313,7 @@ impl<'a, C: Cluster> Restore<'a, C> {
         if self.state.phase == RestorePhase::Loading {
             let target = survey(self.cluster).await?.catalog;
             skipped = request_all(self.cluster, configuration(&self.manifest.catalog, &target, operator)).await?;
+            skipped.extend(kept_user(&self.manifest.catalog, operator));
         }
         let advance = |phase| {
             self.cluster.ask(directory_step(DirectoryStep::Advance {
@@ -377,6 +378,16 @@ pub(super) async fn request_all(
         }
     }
     Ok(skipped)
+}
+
+/// A warning if the source has removed the user who runs the restore.
+pub(super) fn kept_user(source: &Catalog, operator: &str) -> Option<String> {
+    let mut removed = source.users.iter().filter(|user| user.removed_ms.is_some());
+    removed.any(|user| user.name == operator).then(|| {
+        format!(
+            "the removal of user {operator} was not restored, because that user runs this command; its old certificates may work here, so remove it as another admin"
+        )
+    })
 }
 
 /// The requests that give `target` the configuration of `source`.

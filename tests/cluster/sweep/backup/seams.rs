@@ -94,3 +94,80 @@ fn a_standby_stops_while_its_cluster_is_down() {
         kill $standby; wait $standby"#;
     on(&Sandbox::empty(), "a", script);
 }
+
+#[test]
+#[ignore = "sweep"]
+fn a_planned_promotion_notices_a_thaw() {
+    let script = r#"
+        new_cluster s 1; new_cluster a 1; follow --to b
+        use s; isxctl standby follow --from b --once --yes
+        sed 's/^\[contexts\.dev/[contexts.old/' a.toml | sed -n '/^\[contexts\.old/,$p' >> s.toml
+        promote='isxctl standby promote --from b --planned old --yes --timeout 60s'
+        kill -STOP $(cat collector.pid)
+        $promote &> promote.log &
+        first=$!
+        await 'grep -q "old is frozen" promote.log'
+        isxctl --context old shard list -o name --service campaign | xargs -n1 isxctl --context old shard thaw
+        kill -CONT $(cat collector.pid)
+        code=0; wait $first || code=$?; [ $code = 4 ]; grep 'thawed or created meanwhile' promote.log
+        isxctl --context old campaign put late --data {}
+        says 'whose freeze ends' $promote; isxctl campaign get late
+        stop collector; (use a; isxctl dev down)
+        $promote -o json > again.json; fails 1 '' grep 'freeze ends' again.json"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_promotion_that_cannot_finish_does_not_begin() {
+    let script = r#"
+        new_cluster s 3; new_cluster a 1; isxctl backup follow --to b --once
+        use s; settle; isxctl standby follow --from b --once --yes; await 'idle && serving'
+        use a; fill 100; isxctl backup follow --to b --once
+        use s; node=$(holders "$(isxctl shard list -o name --service campaign | sed -n 1p)")
+        isxctl dev kill $node; await 'isxctl op list'
+        if isxctl standby follow --from b --once --timeout 2s; then exit 1; fi
+        fails 5 'only a part' isxctl standby promote --as-is --dry-run --timeout 2s
+        fails 5 'only a part' isxctl standby promote --as-is --yes --timeout 2s
+        isxctl dev start $node; await serving
+        isxctl standby follow --from b --once; isxctl standby promote --as-is --yes
+        [ "$(contents)" = "$(use a; contents)" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_failed_restore_to_a_span_ago_suggests_the_same_state() {
+    let script = r#"
+        new_cluster a 1; isxctl campaign put c --data '{"n":1}'; isxctl service create copy --replicas 1; follow --to b
+        await 'isxctl restore plan --from b --at 5s --service campaign'
+        shard=$(isxctl shard list -o name --service copy); isxctl shard freeze $shard --for 1h --yes
+        if isxctl restore run --from b --at 5s --service campaign --as copy --yes --timeout 1s 2> failed; then exit 1; fi
+        isxctl shard thaw $shard; fails 1 '' grep -e --at failed
+        eval "$(grep -oE 'isxctl restore run .*--backup .*@.*' failed | sed 's/--timeout 1s//')"
+        says '"n": 1' isxctl entity copy get c
+        stop collector"#;
+    on(&Sandbox::empty(), "a", script);
+}
+
+#[test]
+#[ignore = "sweep"]
+fn a_recovery_without_a_catalog_hides_no_removal_and_a_kept_user_is_reported() {
+    let script = r#"
+        new_cluster c 1; new_cluster d 1; new_cluster a 1; fill 10
+        isxctl user create thief --role writer; isxctl token create --http --user thief --out ended
+        isxctl dev kill n1; isxd inspect --salvage --config dev/a/n1/isxd.toml --out stale; isxctl dev start n1
+        isxctl token create --http --user thief --out other; second=$(isxctl backup create --to b -o name)
+        isxctl user create root --role admin; isxctl cert issue root --out root
+        address=$(isxctl dev status -o plain --columns ADDRESS); export ISX_CONFIG=root.toml
+        isxctl context add a --endpoint $address --ca root/ca.pem --certificate root/root.pem --key root/root.key
+        isxctl user remove thief --confirm thief
+        isxctl user create operator --role admin; isxctl user remove operator --confirm operator
+        isxctl backup create --to b
+        # Its id is after that of each backup at the destination, and its catalog is older.
+        sed -E '$s/"complete_ms":[0-9]+/"complete_ms":'$(date +%s%3N)'/; $s/,"line_checksum":[0-9]+//' stale > late
+        (use c; isxctl recover run late --to b --yes)
+        use d; says 'removal of user operator was not restored' isxctl restore run --from b --backup $second --yes
+        [ -z "$(isxctl token list | grep thief)" ]"#;
+    on(&Sandbox::empty(), "a", script);
+}

@@ -75,6 +75,7 @@ fn structure(catalog: &Catalog) -> u64 {
         &catalog.dropped,
         catalog.revision,
         &catalog.unbuilt,
+        catalog.recheck,
     )))
 }
 

@@ -102,7 +102,9 @@ impl Replay {
         let unread = header.unread.map(|(stamp, _)| stamp);
         let found = entries.iter().map(|&(stamp, _)| stamp).chain(unread).min();
         self.release_below(found);
-        self.released.catalog = header.catalog.or(self.released.catalog.take());
+        // A setting may have changed at any time since the last round, so it counts from the end of this one.
+        let catalog = header.catalog.filter(|_| header.ended_ms <= self.until_ms);
+        self.released.catalog = catalog.or(self.released.catalog.take());
         self.last = Some((number, digest));
         let is_complete = unread.is_none();
         self.rounds_past += u32::from(self.rounds_past > 0 || is_complete && header.began_ms > self.until_ms);

@@ -6,7 +6,7 @@ use super::replay::Replay;
 use super::round::{Anchor, Round};
 use crate::backup::cut::find_shards;
 use crate::backup::manifest::{Catalog, Manifest};
-use crate::backup::restore::{configuration, request_all};
+use crate::backup::restore::{configuration, kept_user, request_all};
 use crate::backup::{
     Cluster, answer, directory_step, in_rounds, interrupted, shard_state, shard_step, survey, unexpected,
 };
@@ -233,7 +233,9 @@ impl Standby {
         own.scopes
             .retain(|name, scope| name == operator || source.scopes.get(name) == Some(scope));
         let requests = [configuration(&source, &own, operator), removals].concat();
-        request_all(cluster, requests).await
+        let mut skipped = request_all(cluster, requests).await?;
+        skipped.extend(kept_user(&source, operator));
+        Ok(skipped)
     }
 
     async fn apply_rows(

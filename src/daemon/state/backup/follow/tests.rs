@@ -9,6 +9,7 @@ use isx_protocol::journal::Stamp;
 struct Rounds {
     replay: Replay,
     last: Round,
+    has_catalog: bool,
 }
 
 impl Rounds {
@@ -16,6 +17,7 @@ impl Rounds {
         Self {
             replay: Replay::until(until_ms),
             last: Round::default(),
+            has_catalog: false,
         }
     }
 
@@ -48,6 +50,7 @@ impl Rounds {
             entries: entries.iter().map(entry).collect(),
         };
         let cut = self.replay.add(Round::decode(&self.last.encode()).unwrap()).unwrap()?;
+        self.has_catalog |= cut.catalog.is_some();
         Some(cut.entries.iter().map(|entry| entry.time_ms).collect())
     }
 
@@ -94,6 +97,17 @@ fn no_cut_has_services_from_after_its_time() {
     assert_eq!(rounds.add(&[(1, 1_200)], |header| header.restructured_in = 2), None);
     assert_eq!(rounds.plain(&[]), None);
     assert!(rounds.replay.is_done() && rounds.replay.frontier.time_ms == 1_000);
+}
+
+#[test]
+fn no_cut_has_settings_from_after_its_time() {
+    for (until_ms, has_catalog) in [(1_800, false), (2_000, true)] {
+        let mut rounds = Rounds::until(until_ms);
+        rounds.plain(&[]);
+        rounds.add(&[(1, 1_200)], |header| header.catalog = Some(Box::default()));
+        assert_eq!(rounds.plain(&[]), Some(vec![1_200]));
+        assert_eq!(rounds.has_catalog, has_catalog);
+    }
 }
 
 #[test]
