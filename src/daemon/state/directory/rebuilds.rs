@@ -6,7 +6,7 @@ use super::rows::{put, remove};
 use crate::rows::State;
 use isx_protocol::level;
 use isx_protocol::schema::index;
-use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links, timers_name};
+use isx_protocol::schema::rebuild::{Cursor, IndexState, outdated_links};
 
 pub(super) const TABLE: u8 = b'w';
 pub(super) const RECHECKS_TABLE: u8 = b'W';
@@ -44,10 +44,6 @@ impl Directory {
                     .map(|field| index::service_of(&schema.service, &field.name)),
             );
             names.extend(outdated_links(None, &schema));
-            // A recovered range may be older than the schema's timers.
-            if self.level() >= level::LASTING_TIMERS && schema.timers().next().is_some() {
-                names.push(timers_name(&schema.service));
-            }
         }
         if !std::mem::take(&mut self.rechecks).is_empty() {
             remove(state, RECHECKS_TABLE, b"");
