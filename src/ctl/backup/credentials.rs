@@ -11,9 +11,10 @@ impl Repository {
         // A recovery may have had only an old catalog, or none.
         if newest.is_recovery {
             let is_taken = |manifest: &Manifest| manifest.cluster == cluster && !manifest.is_recovery;
-            let taken = self.choose(None, is_taken).await?;
-            if is_taken(&taken) && taken.catalog.version > newest.catalog.version {
-                newest = taken;
+            match self.choose(None, is_taken).await {
+                Ok(taken) if is_taken(&taken) && taken.catalog.version > newest.catalog.version => newest = taken,
+                Err(error) if error.exit == exit::INVALID => self.warn_of_revival(&error),
+                other => drop(other?),
             }
         }
         let newest = newest.catalog;
@@ -34,6 +35,13 @@ impl Repository {
         Ok(stored.map_or(newest, |stored| *stored))
     }
 
+    fn warn_of_revival(&self, damage: &CtlError) {
+        let why = &damage.message;
+        self.retries.warn(&format!(
+            "{why}; users, keys and tokens that were removed later may return"
+        ));
+    }
+
     /// Takes the CA, tokens, revoked keys and removals of users from the cluster's newest catalog at the destination, and returns that.
     pub(crate) async fn take_newest_credentials(
         &self,
@@ -43,11 +51,7 @@ impl Repository {
         let newest = match self.newest_catalog(cluster).await {
             Ok(newest) if newest.version >= catalog.version => newest,
             Err(error) if error.exit == exit::INVALID => {
-                let text = format!(
-                    "{}; users, keys and tokens that were removed later may return",
-                    error.message
-                );
-                self.retries.warn(&text);
+                self.warn_of_revival(&error);
                 return Ok(None);
             }
             other => return other.map(|_| None),
