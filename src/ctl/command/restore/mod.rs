@@ -82,10 +82,21 @@ pub(crate) async fn run(env: &Environment, command: RestoreCommand) -> Ended {
     };
     // A span ago is another time when the command is repeated.
     let pin_time = |mut error: CtlError, manifest: &Manifest| {
-        let is_repeat =
-            |next: &&mut String| matches!(args.at, Some(source::At::Ago(_))) && **next == env.again(&[], &[]);
-        if let Some(next) = error.next.iter_mut().find(is_repeat) {
-            *next = env.again(&["--at="], &["--backup", &manifest.id]);
+        if matches!(args.at, Some(source::At::Ago(_))) {
+            let name = env.protected().ok().flatten().unwrap_or_default();
+            let repeats = [
+                (&[][..], &[][..]),
+                (&["--no-input"], &["--yes"]),
+                (&["--no-input", "--yes", "--confirm="], &["--confirm", &name]),
+            ];
+            for (without, with) in repeats {
+                if let Some(next) = error.next.iter_mut().find(|next| **next == env.again(without, with)) {
+                    *next = env.again(
+                        &[without, &["--at="]].concat(),
+                        &[&["--backup", &manifest.id], with].concat(),
+                    );
+                }
+            }
         }
         error
     };

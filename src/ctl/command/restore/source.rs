@@ -203,6 +203,18 @@ pub(super) async fn for_cluster(
         };
         is_here && is_same
     });
+    // The same span ago is another time by now, so it is unclear whether the operator wants to continue.
+    if let (None, Some(At::Ago(_)), Some(unfinished)) = (earlier, args.at, &target.restore)
+        && unfinished.phase != RestorePhase::Done
+        && let Some(time_ms) = Point::parse(&unfinished.backup).and_then(|point| point.until_ms)
+    {
+        let text = format!(
+            "a restore to {} is unfinished: continue it, or start over with a full time in place of the span",
+            timestamp(time_ms)
+        );
+        let next = env.again(&["--at="], &["--backup", &unfinished.backup]);
+        return Err(CtlError::new(exit::CONFLICT, text).next(next));
+    }
     let id = args
         .backup
         .as_deref()

@@ -137,15 +137,18 @@ fn a_promotion_that_cannot_finish_does_not_begin() {
 
 #[test]
 #[ignore = "sweep"]
-fn a_failed_restore_to_a_span_ago_suggests_the_same_state() {
+fn a_restore_to_a_span_ago_suggests_commands_for_the_same_state() {
     let script = r#"
-        new_cluster a 1; isxctl campaign put c --data '{"n":1}'; isxctl service create copy --replicas 1; follow --to b
-        await 'isxctl restore plan --from b --at 5s --service campaign'
-        shard=$(isxctl shard list -o name --service copy); isxctl shard freeze $shard --for 1h --yes
-        if isxctl restore run --from b --at 5s --service campaign --as copy --yes --timeout 1s 2> failed; then exit 1; fi
-        isxctl shard thaw $shard; fails 1 '' grep -e --at failed
-        eval "$(grep -oE 'isxctl restore run .*--backup .*@.*' failed | sed 's/--timeout 1s//')"
-        says '"n": 1' isxctl entity copy get c
+        new_cluster c 1; new_cluster a 1; fill 10; follow --to b
+        restore='isxctl restore run --from b --at 20s'
+        await '$restore --service campaign --dry-run 2> /dev/null'
+        suggested() { ("$@" 2>&1 || true) | sed -n 's/^try *//p' | grep -e '--backup .*@' | grep -v -e --at; }
+        copy=$(suggested $restore --service campaign --key a-0000000 --as copy)
+        cp -r b/chunks sound; find b/chunks -type f -exec truncate -s -1 {} +
+        use c; after_failure=$(suggested $restore --yes)
+        after_refusal=$(suggested isxctl restore run --from b --at 1h --yes); [ "$after_refusal" = "$after_failure" ]
+        cp -r sound/. b/chunks; eval "$after_failure"; [ "$(contents)" = "$(use a; contents)" ]
+        use a; eval "$copy"; isxctl entity copy get a-0000000
         stop collector"#;
     on(&Sandbox::empty(), "a", script);
 }
