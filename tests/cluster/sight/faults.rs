@@ -222,7 +222,9 @@ fn what_load_causes() {
 #[test]
 #[ignore = "slow"]
 fn what_placement_causes() {
-    cause(&up("isxctl dev add"), &OF_PLACEMENT);
+    // A gentle drain begins 16 moves at a time, and the slow disk holds those up. So others are left for the faults to block.
+    let setup = "seq -f n%g 10 45 | isxctl shard split s-4 --keys-from - --yes --timeout 60s; isxctl dev add";
+    cause(&up(setup), &OF_PLACEMENT);
 }
 
 #[test]
