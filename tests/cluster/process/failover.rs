@@ -84,6 +84,20 @@ mod sweep {
 
     #[test]
     #[ignore = "sweep"]
+    fn a_service_is_created_although_the_directorys_leader_freezes() {
+        crate::support::Sandbox::with_nodes(3, "").sh(r#"settle
+            for node in n1 n2 n3; do isxctl dev chaos slow-disk $node --delay 700ms; done
+            for name in a b c; do
+                pid=$(isxctl dev status | awk -v node="$(leader s-0)" '$1 == node { print $3 }')
+                isxctl service create $name --timeout 60s &
+                # The fault aims at the time in which the disks sync the entry. The command must succeed wherever it strikes.
+                sleep 0.4; kill -STOP $pid; wait $!; kill -CONT $pid; await serving
+            done
+            fails 4 'exists already' isxctl service create a --timeout 60s"#);
+    }
+
+    #[test]
+    #[ignore = "sweep"]
     fn a_killed_node_holds_nobody_up_for_long() {
         kill_each_node(RESUMED_WITHIN);
     }

@@ -120,7 +120,18 @@ pub(crate) async fn make(
         dry_run,
         id: RequestId::random(),
     };
-    client.request(request).await?;
+    let is_new = client.cached_map().services.iter().all(|known| known.name != name);
+    match client.request(request).await {
+        // If the answer is slow, the client asks again, and is told that the service exists.
+        Err(error @ ClientError::Undecided { .. }) if is_new => {
+            let services = client.map().await.map(|map| map.services).unwrap_or_default();
+            let made = services.iter().find(|known| known.name == name);
+            if made.is_none_or(|made| (made.replicas, made.presplit as usize) != (replicas, cuts.len() + 1)) {
+                return Err(error.into());
+            }
+        }
+        answer => drop(answer?),
+    }
     Ok(dry_run || wait(client, name, &cuts, client.timeout()).await)
 }
 
