@@ -38,14 +38,15 @@ fn a_restore_at_level_2_warns_only_of_tokens_that_the_source_has() {
                    PATH={old_programs:?}:$PATH new_cluster $1 1
                    if (({is_upgraded})); then isxctl dev down; new_cluster $1 1; fi
                    isxctl token create --http --role viewer --out $1.token
-                   isxctl restore run --from backups --backup $2 --yes > $1.log; isxctl dev down
+                   isxctl restore run --from $2 --yes > $1.log; isxctl dev down
                }}
                PATH={old_programs:?}:$PATH new_cluster source 1; isxctl dev down; new_cluster source 1
-               plain=$(isxctl backup create --to backups -o name)
+               # A restore takes the newest tokens at its destination, so each backup has its own.
+               isxctl backup create --to plain
                isxctl token create --http --role viewer --out source.token
-               with_token=$(isxctl backup create --to backups -o name); isxctl dev down
-               restore first $plain; fails 1 '' grep 'not restored' first.log
-               restore second $with_token; grep 'tokens was not restored' second.log"#
+               isxctl backup create --to with_token; isxctl dev down
+               restore first plain; fails 1 '' grep 'not restored' first.log
+               restore second with_token; grep 'tokens was not restored' second.log"#
         );
         on(&Sandbox::empty(), "source", &script);
     }
