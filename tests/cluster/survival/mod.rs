@@ -170,6 +170,10 @@ fn check(group: usize, founder: Option<Release>) {
         }
         for ((state, cell), before) in table[event].iter().zip(&before) {
             await_probe(&home, (event, state), |found| match &**cell {
+                // This recovery renumbers the current version, and with it the answer of the request that made it.
+                "kept" if (event, &**state) == ("recovery_in_place", "request_ids") => {
+                    found.trim() == r#""version": 1000000000"#
+                }
                 "kept" => found == before,
                 "may_be_lost" => found == before || found.is_empty(),
                 _ => found.is_empty(),
