@@ -28,6 +28,13 @@ follow() {
 }
 # `stop NAME [SIGNAL]` ends the process in NAME.pid. A zombie counts as ended.
 stop() { local pid; pid=$(cat "$1.pid"); kill "-${2:-TERM}" "$pid"; wait "$pid" 2> /dev/null || true; await "! grep -qs '^State:.[^Z]' /proc/$pid/status"; }
+# Kills the recovery in recover.pid while it loads. It is suspended during each health check, which can take longer than the whole load.
+kill_loading_recovery() {
+    local pid; pid=$(cat recover.pid)
+    until grep -qs 'MAY BE LOST' recover.log; do sleep 0.005; done
+    until kill -STOP "$pid"; finding RESTORE_UNFINISHED; do kill -CONT "$pid"; sleep 0.01; done
+    stop recover KILL
+}
 # Prints the next whole second, once it has passed.
 next_second() { local next=$(($(date +%s) + 1)); await '(($(date +%s%3N) > next * 1000 + 50))'; date -u -d "@$next" +%FT%TZ; }
 holders() { isxctl shard list -o plain --columns replicas --filter "SHARD=$1" | grep -oE 'n[0-9]'; }

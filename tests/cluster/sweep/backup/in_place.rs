@@ -47,8 +47,7 @@ fn a_recovery_that_is_killed_while_it_loads_continues() {
         isxctl dev kill n4; isxctl dev kill n5
         isxctl recover run --lost n4,n5 --to b --confirm n4,n5 -o json &> recover.log &
         echo $! > recover.pid
-        await 'finding RESTORE_UNFINISHED'
-        stop recover KILL
+        kill_loading_recovery
         grep 'isx.message.*MAY BE LOST' recover.log
         fails 4 'being recovered' isxctl backup create --to other
         says 'has not finished' isxctl recover plan --lost n4,n5
@@ -121,8 +120,7 @@ fn a_loss_during_a_recovery_is_recovered_from_its_backup() {
         first=$(holder); isxctl dev kill $first; await 'isxctl user list'
         isxctl recover run --lost $first --to b --confirm $first &> recover.log &
         echo $! > recover.pid
-        await 'finding RESTORE_UNFINISHED'
-        stop recover KILL
+        kill_loading_recovery
         next=$(holder); isxctl dev kill $next; await 'isxctl user list'
         fails 3 'has saved the survivors' isxctl recover run --lost $next --from earlier --confirm $next
         isxctl recover run --lost $next --from earlier --to b --confirm $next
