@@ -37,6 +37,7 @@ pub mod context;
 mod details;
 mod dialler;
 mod error;
+mod history;
 mod index;
 mod links;
 mod list;
@@ -69,6 +70,7 @@ pub use call_handle::{CallHandle, PendingCall};
 pub use calls::{Call, CallError, Reply, ScheduledTimer};
 use dialler::Dialler;
 pub use error::{ClientError, ConnectError};
+pub use history::TimelineQuery;
 pub use index::{FindPage, FindQuery, IndexLag};
 /// The types that requests and responses are made of.
 pub use isx_protocol as protocol;
@@ -79,7 +81,7 @@ pub use list::{ListPage, ListQuery};
 pub use options::{ConnectOptions, Identity};
 use route::Earlier;
 pub use sent::Delivery;
-pub use watch::{Scope, Watch, WatchEvent};
+pub use watch::{Scope, VersionEvent, Watch, WatchEvent};
 
 use isx_protocol::change::{History, Version};
 use isx_protocol::client_record::RequestIds;

@@ -15,8 +15,9 @@ use isx_protocol::change::{
     CHANGES_MAX, CHANGES_WAIT_MS_MAX, Change, Changed, Cursor, TokenError, key_range, prefix_range,
 };
 use isx_protocol::error::{Class, Code};
+use isx_protocol::history::VersionChange;
 use isx_protocol::key::{KeyRange, Position};
-use isx_protocol::request::{Request, Response};
+use isx_protocol::request::Request;
 
 /// A question for changes waits for this long at a shard, then it is asked again.
 const WAIT: Duration = Duration::from_secs(25);
@@ -58,22 +59,42 @@ pub enum WatchEvent {
     Trouble(String),
 }
 
+/// What [`Watch::next_version`] returns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum VersionEvent {
+    /// An entity has a new version.
+    #[non_exhaustive]
+    Changed {
+        /// The version, with its predecessor.
+        change: Box<VersionChange>,
+        /// It is the last of its batch, so [`Watch::token`] now includes it.
+        is_last: bool,
+    },
+    /// A part of the cluster does not answer. The watch keeps trying.
+    Trouble(String),
+}
+
+/// A shard's answer, and its changes.
+type Batch = (Changed, Vec<VersionChange>);
+
 /// A stream of changes. Each key's changes come in order, at least once; the last one is never missed.
 pub struct Watch {
     client: Client,
     service: String,
     cursor: Cursor,
     documents: bool,
+    versions: bool,
     /// Questions under way, by the first position that they are about.
     polls: BTreeMap<Position, Poll>,
-    tasks: JoinSet<(u64, Result<Changed, ClientError>)>,
+    tasks: JoinSet<(u64, Result<Batch, ClientError>)>,
     next_poll: u64,
     /// Where shards that answered end, by where they begin.
     shards: BTreeMap<Position, Position>,
     /// Where to go on asking when there are more shards than may be asked at once.
     turn: Position,
     /// An answer that the caller has not had all of.
-    taken: Option<(VecDeque<Change>, Changed)>,
+    taken: Option<(VecDeque<VersionChange>, Changed)>,
 }
 
 struct Poll {
@@ -113,6 +134,7 @@ impl Watch {
             turn: cursor.scope().start.clone(),
             cursor,
             documents: false,
+            versions: false,
             polls: BTreeMap::new(),
             tasks: JoinSet::new(),
             next_poll: 0,
@@ -130,6 +152,14 @@ impl Watch {
     #[must_use]
     pub fn documents(mut self) -> Self {
         self.documents = true;
+        self
+    }
+
+    /// Brings every version that the service's history retains, with its document and its predecessor. Read them with
+    /// [`Watch::next_version`]. A version that follows a missing one has `after_gap` set, also in a service without history.
+    #[must_use]
+    pub fn versions(mut self) -> Self {
+        self.versions = true;
         self
     }
 
@@ -161,7 +191,7 @@ impl Watch {
     pub async fn begin(&mut self) -> Result<(), ClientError> {
         while self.cursor.has_unread() {
             self.ask();
-            if let Some(WatchEvent::Trouble(text)) = self.hear().await? {
+            if let Some(text) = self.hear().await? {
                 tracing::debug!("a watch begins late: {text}");
             }
         }
@@ -170,30 +200,38 @@ impl Watch {
 
     /// What happened next. Waits for as long as it takes; may be dropped while it waits, and called again.
     pub async fn next(&mut self) -> Result<WatchEvent, ClientError> {
+        Ok(match self.next_version().await? {
+            VersionEvent::Changed { change, is_last } => WatchEvent::Changed {
+                change: change.change,
+                after_gap: change.after_gap,
+                is_last,
+            },
+            VersionEvent::Trouble(text) => WatchEvent::Trouble(text),
+        })
+    }
+
+    /// Like [`Watch::next`], with the predecessor and the user of each change. Those are present only after [`Watch::versions`].
+    pub async fn next_version(&mut self) -> Result<VersionEvent, ClientError> {
         loop {
-            if let Some((changes, answer)) = &mut self.taken {
-                let (change, after_gap) = (changes.pop_front(), answer.is_resync);
+            if let Some((changes, _)) = &mut self.taken {
+                let change = changes.pop_front().map(Box::new);
                 let is_last = changes.is_empty();
                 if is_last && let Some((_, answer)) = self.taken.take() {
                     self.cursor.took(&answer);
                 }
                 if let Some(change) = change {
-                    return Ok(WatchEvent::Changed {
-                        change,
-                        after_gap,
-                        is_last,
-                    });
+                    return Ok(VersionEvent::Changed { change, is_last });
                 }
             }
             self.ask();
             if let Some(trouble) = self.hear().await? {
-                return Ok(trouble);
+                return Ok(VersionEvent::Trouble(trouble));
             }
         }
     }
 
-    /// Takes in the next answer to a question.
-    async fn hear(&mut self) -> Result<Option<WatchEvent>, ClientError> {
+    /// Takes in the next answer to a question. Returns the error if it has failed and will be repeated.
+    async fn hear(&mut self) -> Result<Option<String>, ClientError> {
         let Some(ended) = self.tasks.join_next().await else {
             return Ok(None);
         };
@@ -207,7 +245,7 @@ impl Watch {
             return Ok(None);
         };
         self.polls.remove(&start);
-        let mut answer = match result {
+        let (answer, mut items) = match result {
             Ok(answer) => answer,
             Err(ClientError::Refused(error))
                 if error.code == Code::OtherKeyOrder
@@ -225,17 +263,16 @@ impl Watch {
             Err(error @ (ClientError::Encode(_) | ClientError::Unexpected { .. })) => return Err(error),
             Err(error) => {
                 let asked = KeyRange { start, end };
-                return Ok(Some(WatchEvent::Trouble(format!("{asked}: {error}"))));
+                return Ok(Some(format!("{asked}: {error}")));
             }
         };
         self.cursor.check_generation(&answer).map_err(ClientError::Refused)?;
         self.learn(&answer.shard);
-        self.cursor.filter(&mut answer);
-        let items = VecDeque::from(std::mem::take(&mut answer.items));
+        items.retain(|item| self.cursor.wants(&item.change));
         if items.is_empty() {
             self.cursor.took(&answer);
         } else {
-            self.taken = Some((items, answer));
+            self.taken = Some((items.into(), answer));
         }
         Ok(None)
     }
@@ -283,11 +320,17 @@ impl Watch {
 
     fn poll(&mut self, part: KeyRange, changes: u32, wait: Duration) {
         let ranges = self.cursor.since(&part);
-        let request = Request::Changes {
-            ranges,
-            limit: changes,
-            documents: self.documents,
-            wait_ms: wait.as_millis() as u32,
+        // A question has a limited number of ranges. Changes in the others must not wait behind it.
+        let is_whole = ranges.last().is_none_or(|last| last.range.end >= part.end);
+        let (limit, wait_ms) = (changes, if is_whole { wait.as_millis() as u32 } else { 0 });
+        let request = match self.versions {
+            true => Request::Versions { ranges, limit, wait_ms },
+            false => Request::Changes {
+                ranges,
+                limit,
+                documents: self.documents,
+                wait_ms,
+            },
         };
         self.next_poll += 1;
         let (number, client) = (self.next_poll, self.client.clone());
@@ -295,8 +338,7 @@ impl Watch {
         let task = self.tasks.spawn(async move {
             // Not among the requests that are limited in number: it may wait for long.
             let result = match client.route(&request, Earlier::Never, limit).await {
-                Ok(Response::Changed(changed)) => Ok(*changed),
-                Ok(_) => Err(unexpected("changes")),
+                Ok(response) => response.into_changes().ok_or_else(|| unexpected("changes")),
                 Err(error) => Err(error),
             };
             if result.is_err() {

@@ -283,6 +283,9 @@ codes! {
     /// A part of a commit does not fit the entity.
     BadOperation = 1241, Refused, Never, "the operation cannot be applied" => "the operation cannot be applied",
         "A part of the commit does not fit the entity: an unknown field, a wrong type, an overflow, or an amount that the reservation does not have. The message names the part.";
+    /// Outside the retained history.
+    NotRetained = 1210, Refused, ThisAttempt, "the history does not reach that far" => "outside the retained history",
+        "The service keeps no history, or the time or version is older than its history. The message says how far back the history reaches. `isxctl service set --keep-history` sets the retention for future changes.";
 }
 
 impl fmt::Display for Code {

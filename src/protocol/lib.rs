@@ -36,7 +36,7 @@ pub use self::encoding::{codec, decode, sample, text, walk};
 #[doc(hidden)]
 pub use self::entity::grammar;
 pub use self::entity::{activity, change, export, json, key, listing, parcel, tentative};
-pub use self::entity::{commit, generation, outcome, path, predicate, reclaim, reservation, timer};
+pub use self::entity::{commit, generation, history, outcome, path, predicate, reclaim, reservation, timer};
 use self::entity::{scan, write};
 #[doc(hidden)]
 pub use self::monitoring::observation;

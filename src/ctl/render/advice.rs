@@ -2,7 +2,7 @@
 use isx_protocol::waits::WaitCode;
 
 /// Every code, with what it means.
-pub(crate) const CODES: [(&str, &str); 67] = [
+pub(crate) const CODES: [(&str, &str); 68] = [
     (
         "WRITES_LOST",
         "A shard elected a leader that lacks committed entries, so acknowledged writes are missing. The cause is an \
@@ -205,6 +205,11 @@ pub(crate) const CODES: [(&str, &str); 67] = [
         "A service has reached its quota. It serves reads and deletes, and its handlers go on. Other writes are refused \
          (ISX-1601), and messages that would add to it wait. Other services continue. Delete entities, or raise the quota with \
          `isxctl quota set`.",
+    ),
+    (
+        "HISTORY_SHORT",
+        "A service's history has reached `--history-max`, so its oldest versions go before `--keep-history` has passed. Raise the \
+         first or lower the second with `isxctl service set`.",
     ),
     (
         "QUOTA_NEAR",

@@ -3,6 +3,7 @@ mod feed;
 mod layout;
 pub(super) mod shared;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
@@ -10,17 +11,17 @@ use hyper::{Response as HttpResponse, StatusCode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use self::feed::{Feed, poll_request};
+use self::feed::{Documents, Feed, poll_request};
 use self::layout::Layout;
+use self::shared::Batch;
 use super::Node;
 use super::body::Body;
 use super::call::Call;
-use super::entity::{Answer, unexpected};
+use super::entity::Answer;
 use super::problem::Problem;
 use super::target::Target;
-use isx_protocol::change::{Changed, Cursor, key_range, prefix_range};
+use isx_protocol::change::{Cursor, key_range, prefix_range};
 use isx_protocol::error::Code;
-use isx_protocol::request::Response;
 use isx_protocol::schema::index::ENTRY_KEY_BYTES_MAX;
 
 pub(super) const EVENTS: &str = "text/event-stream";
@@ -48,9 +49,12 @@ pub(super) async fn follow<N: Node>(call: &mut Call<'_, N>, service: &str, targe
         Some("start") => Some(0),
         Some(other) => return Err(invalid(format!("begin is `now` or `start`, and not `{other}`"))),
     };
-    if let Some(other) = document.filter(|&value| value != "latest") {
-        return Err(invalid(format!("document can only be `latest`, not `{other}`")));
-    }
+    let documents = match document {
+        None => Documents::IfCurrent,
+        Some("latest") => Documents::Latest,
+        Some("both") => Documents::Both,
+        Some(other) => return Err(invalid(format!("document is `latest` or `both`, and not `{other}`"))),
+    };
     let mut layout = Layout::default();
     if key.is_none() {
         layout.load(call.node(), service).await;
@@ -67,7 +71,7 @@ pub(super) async fn follow<N: Node>(call: &mut Call<'_, N>, service: &str, targe
         }
         cursor = resumed;
     }
-    let first = first_answer(call, &mut cursor)
+    let first = first_answer(call, &mut cursor, documents)
         .await
         .map_err(|problem| match problem.code() {
             Code::NoService if last_id.is_some() => problem.under(StatusCode::GONE),
@@ -76,14 +80,7 @@ pub(super) async fn follow<N: Node>(call: &mut Call<'_, N>, service: &str, targe
 
     let (pieces, body) = mpsc::channel(PIECES_MAX);
     let (begun, has_begun) = oneshot::channel();
-    let feed = Feed::new(
-        call.node().clone(),
-        cursor,
-        layout,
-        document.is_some(),
-        pieces.clone(),
-        begun,
-    );
+    let feed = Feed::new(call.node().clone(), cursor, layout, documents, pieces.clone(), begun);
     tokio::spawn(async move {
         tokio::select! {
             _ = feed.run(first) => {}
@@ -101,14 +98,18 @@ pub(super) async fn follow<N: Node>(call: &mut Call<'_, N>, service: &str, targe
 }
 
 /// Shows whether the service exists and the caller may read it. Converts the cursor if the service is hashed.
-async fn first_answer(call: &mut Call<'_, impl Node>, cursor: &mut Cursor) -> Result<Changed, Problem> {
+async fn first_answer(
+    call: &mut Call<'_, impl Node>,
+    cursor: &mut Cursor,
+    documents: Documents,
+) -> Result<Arc<Batch>, Problem> {
     loop {
-        match call.ask(poll_request(cursor, cursor.scope(), 0)).await {
-            Ok(Response::Changed(changed)) => {
-                cursor.check_generation(&changed).map_err(Problem::refused)?;
-                return Ok(*changed);
+        match call.ask(poll_request(cursor, cursor.scope(), documents, 0)).await {
+            Ok(response) => {
+                let batch = Batch::of(response).map_err(Problem::refused)?;
+                cursor.check_generation(&batch.changed).map_err(Problem::refused)?;
+                return Ok(batch);
             }
-            Ok(other) => return Err(unexpected(&other)),
             Err(problem) => match cursor.hashed() {
                 Some(hashed) if problem.code() == Code::OtherKeyOrder => *cursor = hashed,
                 _ => return Err(problem),

@@ -20,6 +20,7 @@
 //! | `list.rs` | `GET /v1/{service}` |
 //! | `find.rs` | the same with `where`: by way of an index |
 //! | `events.rs` | the same with `Accept: text/event-stream`: changes as they happen |
+//! | `history.rs` | an entity's earlier versions and its timeline |
 //! | `openapi.rs` | `/openapi.json`, made from the services' schemas |
 //! | `console/` | `/console`: a page for operators, and its figures |
 //! | `/metrics` | the text that `crate::metrics` makes |
@@ -38,6 +39,7 @@ mod details;
 mod entity;
 mod events;
 mod find;
+mod history;
 mod inbox;
 mod list;
 mod openapi;
@@ -268,6 +270,12 @@ async fn below(
             return Err(not_allowed("GET, HEAD"));
         }
         (["history"], &Method::GET | &Method::HEAD) => return entity::history(call, service, key).await,
+        (["history"], &Method::DELETE) => return history::erase(call, (service, key), target).await,
+        (["timeline"], &Method::GET | &Method::HEAD) => return history::timeline(call, (service, key), target).await,
+        (["at", time], &Method::GET | &Method::HEAD) => return history::at_time(call, (service, key), time).await,
+        (["versions", version], &Method::GET | &Method::HEAD) => {
+            return history::at_version(call, (service, key), version).await;
+        }
         (["messages"], &Method::GET | &Method::HEAD) => return activity::messages(call, service, key, target).await,
         (["reservations"], &Method::GET | &Method::HEAD) => return activity::reservations(call, service, key).await,
         (["commit"], &Method::POST) => return commit::commit(call, service, key, body).await,
@@ -277,7 +285,8 @@ async fn below(
         (["reservations", number, verb @ ("confirm" | "cancel")], &Method::POST) => {
             activity::decide(number, verb, body)
         }
-        (["history"], _) => return Err(not_allowed("GET, HEAD")),
+        (["history"], _) => return Err(not_allowed("GET, HEAD, DELETE")),
+        (["timeline"] | ["at" | "versions", _], _) => return Err(not_allowed("GET, HEAD")),
         (["messages" | "reservations"], _) => return Err(not_allowed("GET, HEAD, POST")),
         (["reservations", _, "confirm" | "cancel"], _) => return Err(not_allowed("POST")),
         _ => return Err(not_found(call.uri)),

@@ -2,6 +2,7 @@
 mod bodies;
 mod commit;
 mod handlers;
+mod history;
 mod paths;
 
 use std::collections::BTreeMap;
@@ -63,6 +64,7 @@ fn document<'a>(services: impl Iterator<Item = (&'a str, Option<&'a Schema>)>) -
             ("stored", stored),
             ("page", bodies::page(&own("stored"))),
             ("details", bodies::details(&own("stored"))),
+            ("revision", history::revision(&own("stored"))),
             ("commit", commit::schema(&own("document"), &own("patch"))),
             ("committed", bodies::written(&own("stored"))),
         ] {

@@ -27,6 +27,7 @@ const STATUSES: &[(Code, u16)] = &[
     (Code::VersionConflict, 412),
     (Code::Exists, 412),
     (Code::ConditionFailed, 412),
+    (Code::NotRetained, 410),
     (Code::BadOperation, 422),
     (Code::NotFound, 404),
     (Code::RequestIdReused, 422),

@@ -304,7 +304,7 @@ fn rows_of_entries(batches: &[(LogSeq, LogBatch)]) -> Vec<Load> {
     let mut rows = Vec::new();
     for command in payloads.flat_map(|payload| payload.commands) {
         match command {
-            Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => {
+            _ if let Some(write) = command.as_write() => {
                 let entity = Position::new(&write.service, &write.key);
                 rows.push(match write.change {
                     Change::Inbox(_) => Load::Inbox(entity),

@@ -162,6 +162,22 @@ pub enum Command {
     /// Changes the rows of a standby.
     #[doc(hidden)]
     ApplyCut(Box<crate::backup::load::CutRows>),
+    /// A write of any kind to a shard with history, which needs the caller's name.
+    #[doc(hidden)]
+    UserWrite(Box<UserWrite>),
+    /// Sets, trims or erases retained history.
+    #[doc(hidden)]
+    History(crate::history::HistoryCommand),
+}
+
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserWrite {
+    pub write: Write,
+    pub trace: Option<TraceParent>,
+    /// See [`Command::ChosenIdWrite`].
+    pub has_chosen_id: bool,
+    pub user: String,
 }
 
 impl Payload {
@@ -187,6 +203,16 @@ impl Payload {
 }
 
 impl Command {
+    /// The write of a client or a worker, in any of its forms.
+    #[doc(hidden)]
+    pub fn as_write(&self) -> Option<&Write> {
+        match self {
+            Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _) => Some(write),
+            Command::UserWrite(named) => Some(&named.write),
+            _ => None,
+        }
+    }
+
     /// Whether it changes nothing of who serves the shard's keys: a leader may answer reads before it has applied it.
     pub fn keeps_who_serves(&self) -> bool {
         match self {
@@ -199,6 +225,8 @@ impl Command {
             | Command::Due(_)
             | Command::Journal(_)
             | Command::ApplyCut(_)
+            | Command::UserWrite(_)
+            | Command::History(_)
             | Command::Legacy
             | Command::Level(_)
             | Command::Load { .. }
@@ -284,6 +312,8 @@ impl Command {
             | Command::Tick(_)
             | Command::Journal(_)
             | Command::ApplyCut(_)
+            | Command::UserWrite(_)
+            | Command::History(_)
             | Command::Due(_) => false,
         }
     }
@@ -302,7 +332,12 @@ impl Command {
             | Command::Reclaim { .. }
             | Command::Tick(_)
             | Command::Journal(_)
+            | Command::History(_)
             | Command::ApplyCut(_) => codec::length(self),
+            Command::UserWrite(named) => {
+                let UserWrite { write, user, .. } = &**named;
+                write.change.size() + write.key.len() + write.service.len() + user.len() + 70
+            }
             Command::Level(_) | Command::Legacy => 10,
             Command::ChangeReplicas { .. } | Command::LeaveJoint => 300,
             Command::Seal { .. } | Command::Freeze { .. } | Command::BumpEpoch { .. } | Command::Quarantine { .. } => {

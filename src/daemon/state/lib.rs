@@ -13,6 +13,7 @@ pub mod cron;
 pub mod directory;
 pub mod entity;
 pub mod founding;
+pub mod history;
 pub mod journal;
 pub mod knobs;
 pub mod limits;

@@ -35,8 +35,8 @@ use super::runs::{Reading, Sizes};
 use super::snapshot::slice::KeptSlice;
 use super::snapshot::staging::Staging;
 use super::snapshot::{Layers, SnapshotRows};
+use isx_protocol::extension;
 use isx_protocol::id::ShardId;
-use isx_protocol::journal;
 use isx_protocol::key::KeyRange;
 use isx_state::rows::{RowVisitor, State, StateError, Undo};
 use isx_state::slice::{SLICES_AT_ONCE, Slice};
@@ -264,7 +264,7 @@ impl Store {
         clear.push(range.clone());
         let rows: Vec<(Bytes, Bytes)> = clear
             .iter()
-            .flat_map(|range| journal::row_ranges(range, true))
+            .flat_map(|range| extension::row_ranges(range, true))
             .collect();
         for (start, end) in &rows {
             self.active.forget(start, end);
@@ -306,7 +306,7 @@ impl Store {
         self.snapshot_of(&range.row_ranges_sorted())
     }
 
-    /// The same for the row ranges of a snapshot's manifest, which can include the shard's journal.
+    /// The same for the row ranges of a snapshot's manifest, which can include the shard's journal and history.
     #[doc(hidden)]
     pub fn snapshot_of(&self, ranges: &[(Bytes, Bytes)]) -> Result<SnapshotRows, StateError> {
         self.readable()?;
@@ -451,7 +451,7 @@ impl State for Store {
             let waited_us = &self.reader.counts.waited_us;
             waited_us.fetch_add(waited.as_micros() as u64, Ordering::Relaxed);
         }
-        if key.first() == Some(&journal::KEY_SPACE) {
+        if extension::is_side_row(key) {
             return Ok(value);
         }
         let mut cache = self.reader.cache();
@@ -521,8 +521,8 @@ impl State for Store {
         let length = value.as_ref().map_or(0, Bytes::len);
         let hash = hash(&key);
         let before = self.active.put(&key, value.as_deref(), hash);
-        // A journal row is read once, soon after this, and must not evict the rows of entities.
-        let cached = value.as_deref().filter(|_| key.first() != Some(&journal::KEY_SPACE));
+        // Rows of journals and history are rarely read, and must not evict the rows of entities.
+        let cached = value.as_deref().filter(|_| !extension::is_side_row(&key));
         self.reader.cache().changed(&key, cached, hash);
         self.undo.note(key, length, before);
     }

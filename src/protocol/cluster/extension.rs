@@ -5,7 +5,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, CodecError};
+use crate::history::wire::{self as history, ShardHistory};
 use crate::journal::{self, Journal};
+use crate::key::{KeyRange, Position};
 use crate::level;
 use crate::message::SnapshotManifest;
 use crate::reclaim::{Floors, Residue};
@@ -27,6 +29,8 @@ pub struct ShardExtension {
     /// In a standby, the round of the latest cut that has changed the shard. Otherwise 0.
     #[doc(hidden)]
     pub standby_round: u64,
+    #[doc(hidden)]
+    pub history: Option<Box<ShardHistory>>,
 }
 
 impl Default for ShardExtension {
@@ -38,6 +42,7 @@ impl Default for ShardExtension {
             residue: Residue::default(),
             journal: None,
             standby_round: 0,
+            history: None,
         }
     }
 }
@@ -51,9 +56,35 @@ enum Attribute {
     Residue(Residue),
     Journal(Box<Journal>),
     StandbyRound(u64),
+    History(Box<ShardHistory>),
+}
+
+/// The first bytes of the keys of side rows: copies of data in journals and history. Levels 1 and 2 have none.
+const SIDE_SPACES: [u8; 2] = [journal::KEY_SPACE, history::KEY_SPACE];
+
+#[doc(hidden)]
+pub fn is_side_row(key: &[u8]) -> bool {
+    key.first().is_some_and(|first| SIDE_SPACES.contains(first))
+}
+
+/// Where the rows of a range lie, in key order and without empty ranges.
+#[doc(hidden)]
+pub fn row_ranges(range: &KeyRange, with_side_rows: bool) -> Vec<(Bytes, Bytes)> {
+    let mut ranges = range.row_ranges_sorted();
+    if with_side_rows && range.start < range.end {
+        let bound = |space: u8, position: &Position| Bytes::from([&[space], &position.0[..]].concat());
+        ranges.extend(SIDE_SPACES.map(|space| (bound(space, &range.start), bound(space, &range.end))));
+        ranges.sort();
+    }
+    ranges
 }
 
 impl ShardExtension {
+    #[doc(hidden)]
+    pub fn has_side_rows(&self) -> bool {
+        self.journal.is_some() || self.history.is_some()
+    }
+
     /// Encodes `value`, followed by this extension.
     pub fn encode_after<T: Serialize>(&self, value: &T) -> Bytes {
         if *self == Self::default() {
@@ -65,6 +96,7 @@ impl ShardExtension {
         attributes.extend((self.residue != Residue::default()).then_some(Attribute::Residue(self.residue)));
         attributes.extend(self.journal.clone().map(Attribute::Journal));
         attributes.extend((self.standby_round > 0).then_some(Attribute::StandbyRound(self.standby_round)));
+        attributes.extend(self.history.clone().map(Attribute::History));
         codec::encode(&(value, attributes))
     }
 
@@ -83,6 +115,7 @@ impl ShardExtension {
                 Attribute::Residue(residue) => extension.residue = residue,
                 Attribute::Journal(journal) => extension.journal = Some(journal),
                 Attribute::StandbyRound(round) => extension.standby_round = round,
+                Attribute::History(history) => extension.history = Some(history),
             }
         }
         Ok((value, extension))
@@ -98,7 +131,7 @@ impl SnapshotManifest {
     /// Where the snapshot's rows lie, in key order.
     #[doc(hidden)]
     pub fn row_ranges(&self) -> Vec<(Bytes, Bytes)> {
-        journal::row_ranges(&self.shard.range, self.clients.extension.journal.is_some())
+        row_ranges(&self.shard.range, self.clients.extension.has_side_rows())
     }
 
     /// Decodes a manifest of any level.

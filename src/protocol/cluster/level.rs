@@ -116,6 +116,8 @@ pub const JOURNALS: u32 = 3;
 pub const RECOVERY_IN_PLACE: u32 = 3;
 /// A restore keeps the bearer tokens of its source.
 pub const RESTORED_TOKENS: u32 = 3;
+/// A service can retain earlier versions, and a timeline of each entity.
+pub const HISTORY: u32 = 3;
 
 /// The newest format of backups, which adds the rounds of continuous backup. This build reads all earlier ones.
 pub const BACKUP_FORMAT: u32 = 2;
@@ -210,7 +212,7 @@ impl Request {
         }
     }
 
-    /// The name and the level of a feature of commits or handlers that came after level 2, if the request uses one.
+    /// The name and the level of a feature of entities that came after level 2, if the request uses one.
     #[doc(hidden)]
     pub fn recent_feature(&self) -> Option<(&'static str, u32)> {
         let restores = |commit: &Commit| {
@@ -237,6 +239,10 @@ impl Request {
                 ..
             } => Some(("a call's progress", CALL_CONTROL)),
             Request::PullAssignments { .. } => Some(("a worker", LASTING_LEASES)),
+            Request::Retained { .. }
+            | Request::SearchHistory(_)
+            | Request::Versions { .. }
+            | Request::EraseHistory { .. } => Some(("retained history", HISTORY)),
             _ => None,
         }
     }

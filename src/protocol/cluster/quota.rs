@@ -1,4 +1,4 @@
-//! Quotas: the bytes that a service may store, and the requests per second that a user may make.
+//! Quotas: the bytes and the history that a service may store, and the requests per second that a user may make.
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Code, WireError};
 use crate::id::ShardId;
-use crate::units::size_text;
+use crate::units::{size_text, span_text};
 
-/// The most quotas of both kinds together.
+/// The most quotas of all kinds together.
 pub const QUOTAS_MAX: usize = 2_000;
 /// The highest rate. Unit: requests per second.
 pub const RATE_MAX: u32 = 10_000_000;
@@ -24,6 +24,63 @@ pub struct Quotas {
     pub bytes: BTreeMap<String, u64>,
     /// By user. Unit: requests per second, over all nodes.
     pub rates: BTreeMap<String, u32>,
+    /// The services that keep history. Each has the `version` at which it got its setting.
+    pub history: BTreeMap<String, (u64, HistoryLimit)>,
+}
+
+/// How much history a service keeps.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HistoryLimit {
+    /// How long a version stays after it was replaced. Unit: ms.
+    pub keep_ms: u64,
+    /// Above this size the oldest history goes early. Unit: bytes of one replica.
+    pub max_bytes: Option<u64>,
+}
+
+impl HistoryLimit {
+    /// Keeps history for `keep_ms`, and below `max_bytes` if given.
+    pub fn new(keep_ms: u64, max_bytes: Option<u64>) -> Self {
+        Self { keep_ms, max_bytes }
+    }
+}
+
+impl fmt::Display for HistoryLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&span_text(self.keep_ms))?;
+        self.max_bytes
+            .map_or(Ok(()), |bytes| write!(f, ", at most {}", size_text(bytes)))
+    }
+}
+
+/// The history that a shard holds, or all shards of a service.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct HistoryUsage {
+    /// Every shard has applied this version of the setting, or a later one.
+    pub setting: u64,
+    /// Unit: bytes of one replica.
+    pub bytes: u64,
+    /// The history of every shard is complete from this time on. Unit: ms since 1970.
+    pub reaches_ms: u64,
+    /// The size limit has removed history that the time limit would have kept.
+    pub is_shortened: bool,
+    /// No history is older than this. Unit: ms.
+    pub age_ms: u64,
+}
+
+impl HistoryUsage {
+    /// Adds the usage of another shard.
+    #[doc(hidden)]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            setting: self.setting.min(other.setting),
+            bytes: self.bytes.saturating_add(other.bytes),
+            reaches_ms: self.reaches_ms.max(other.reaches_ms),
+            is_shortened: self.is_shortened || other.is_shortened,
+            age_ms: self.age_ms.max(other.age_ms),
+        }
+    }
 }
 
 /// Sets one quota. `None` removes it.
@@ -31,8 +88,18 @@ pub struct Quotas {
 #[non_exhaustive]
 #[allow(missing_docs, reason = "the fields are those of `Quotas`")]
 pub enum QuotaChange {
-    Bytes { service: String, bytes: Option<u64> },
-    Rate { user: String, rate: Option<u32> },
+    Bytes {
+        service: String,
+        bytes: Option<u64>,
+    },
+    Rate {
+        user: String,
+        rate: Option<u32>,
+    },
+    History {
+        service: String,
+        limit: Option<HistoryLimit>,
+    },
 }
 
 impl fmt::Display for QuotaChange {
@@ -40,6 +107,10 @@ impl fmt::Display for QuotaChange {
         let (kind, name, limit) = match self {
             Self::Bytes { service, bytes } => ("service", service, bytes.map(size_text)),
             Self::Rate { user, rate } => ("user", user, rate.map(|rate| format!("{rate} requests per second"))),
+            Self::History { service, limit } => {
+                let limit = limit.map_or_else(|| "off".to_owned(), |limit| limit.to_string());
+                return write!(f, "the history of {service}: {limit}");
+            }
         };
         write!(f, "{kind} {name}: {}", limit.as_deref().unwrap_or("no quota"))
     }
@@ -53,6 +124,8 @@ pub struct QuotaStatus {
     pub quotas: Quotas,
     /// By service with a quota, once its shards have reported. Unit: bytes.
     pub used: BTreeMap<String, u64>,
+    /// By service with history, once all its shards have reported.
+    pub history: BTreeMap<String, HistoryUsage>,
 }
 
 impl QuotaStatus {
@@ -68,12 +141,29 @@ impl QuotaStatus {
         quota.is_some_and(|quota| self.used.get(service).is_some_and(|used| used >= quota))
     }
 
+    /// While a service's history is over its size limit, the age from which its shards remove history. Unit: ms.
+    ///
+    /// It aims at nine tenths of the limit, as if the history were spread evenly over its age.
+    #[doc(hidden)]
+    pub fn shortened_ms(&self, service: &str) -> Option<u64> {
+        let (max_bytes, usage) = (
+            self.quotas.history.get(service)?.1.max_bytes?,
+            self.history.get(service)?,
+        );
+        let age_ms = || u128::from(usage.age_ms) * u128::from(max_bytes) / u128::from(usage.bytes) * 9 / 10;
+        (usage.bytes > max_bytes).then(|| age_ms() as u64)
+    }
+
     /// The answer to a write that would add to a full service. Released clients cannot decode a new code.
     #[doc(hidden)]
     pub fn refusal(&self, service: &str) -> Option<WireError> {
         let quota = *self.quotas.bytes.get(service).filter(|_| self.is_full(service))?;
+        let remedy = match self.quotas.history.contains_key(service) {
+            true => "its history counts, so delete entities and shorten that",
+            false => "delete entities",
+        };
         let text = format!(
-            "{service}{REFUSAL} of {}; delete entities, or ask an admin to raise it with `isxctl quota set`",
+            "{service}{REFUSAL} of {}; {remedy}, or ask an admin to raise it with `isxctl quota set`",
             size_text(quota)
         );
         Some(WireError::new(Code::DiskFull, text))
@@ -93,4 +183,6 @@ pub struct Usage {
     pub shards: Vec<(ShardId, u64)>,
     /// The requests per second that users with a rate send to it, including those that it refuses.
     pub demand: Vec<(String, u32)>,
+    /// Like `shards`, for those of services with history.
+    pub history: Vec<(ShardId, HistoryUsage)>,
 }

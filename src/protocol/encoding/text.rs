@@ -144,6 +144,11 @@ rules! {
     "Grant" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "HandlerName" "handler": 1, WORD_BYTES_MAX, Word;
     "HandlerName" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
+    "HistoryCommand::Erase" "resume": 0, RESUME_BYTES_MAX, Any;
+    "HistoryCommand::Erase" "user": 0, REASON_BYTES_MAX, Line;
+    "HistorySearch" "resume": 0, RESUME_BYTES_MAX, Any;
+    "HistorySearch" "user": 1, REASON_BYTES_MAX, Line;
+    "HistoryTrim" "rows": 1, RESUME_BYTES_MAX, Any;
     "HttpToken" "by": 0, REASON_BYTES_MAX, Line;
     "InboxWrite::Call" "data": 0, crate::inbox::DATA_BYTES_MAX, Any;
     "InboxWrite::Call" "handler": 1, WORD_BYTES_MAX, Word;
@@ -189,6 +194,7 @@ rules! {
     "Predicate" "value": 1, DOCUMENT_BYTES_MAX, Any;
     "Question::Users" "name": 1, USER_NAME_BYTES_MAX, Word;
     "QuotaChange::Bytes" "service": 1, POSITION_BYTES_MAX, Service;
+    "QuotaChange::History" "service": 1, POSITION_BYTES_MAX, Service;
     "QuotaChange::Rate" "user": 1, USER_NAME_BYTES_MAX, Word;
     "RebuildStep" "name": 1, POSITION_BYTES_MAX, Service;
     "RebuildTask" "other": 0, index::ENTRY_KEY_BYTES_MAX, Any;
@@ -202,6 +208,9 @@ rules! {
     "Request::Children" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::CreateService" "name": 0, SERVICE_NAME_BYTES_MAX, Service;
     "Request::DropService" "name": 0, SERVICE_NAME_BYTES_MAX, Service;
+    "Request::EraseHistory" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::EraseHistory" "resume": 0, RESUME_BYTES_MAX, Any;
+    "Request::EraseHistory" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Get" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::Get" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::History" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
@@ -220,6 +229,8 @@ rules! {
     "Request::Operations" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::Reservations" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::Reservations" "service": 1, POSITION_BYTES_MAX, Service;
+    "Request::Retained" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
+    "Request::Retained" "service": 1, POSITION_BYTES_MAX, Service;
     "Request::SchemaRevision" "key": 1, index::ENTRY_KEY_BYTES_MAX, Key;
     "Request::SchemaRevision" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
     "Request::SetSchemas" "because": 0, REASON_BYTES_MAX, Line;
@@ -260,6 +271,7 @@ rules! {
     "TrustStep::AddKey" "key": 1, PEM_BYTES_MAX, Lines;
     "TrustStep::SetAuthorities" "authorities": 1, 4 * PEM_BYTES_MAX, Lines;
     "TrustStep::SetAuthorities" "expected": 1, 4 * PEM_BYTES_MAX, Lines;
+    "UserWrite" "user": 0, REASON_BYTES_MAX, Line;
     "Write" "key": 0, key::ENTITY_KEY_BYTES_MAX, Key;
     "Write" "service": 1, SERVICE_NAME_BYTES_MAX, Service;
 }

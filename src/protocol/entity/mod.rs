@@ -6,6 +6,7 @@ pub mod export;
 pub mod generation;
 #[doc(hidden)]
 pub mod grammar;
+pub mod history;
 pub mod json;
 pub mod key;
 pub mod listing;

@@ -158,6 +158,10 @@ calls! {
     Routes(_): Local, Viewer, Target::Any, None, "routes";
     SchemaRevision { service, key }: Read, Viewer, at(service, key), None, "schema_revision";
     Salvage(_): Local, Admin, Target::Any, None, "admin";
+    Retained { service, key, .. }: Read, Viewer, at(service, key), None, "history";
+    SearchHistory(search): Read, Viewer, Target::Position(search.from.clone()), None, "history";
+    Versions { ranges, .. }: Read, Viewer, Target::Position(first_position(ranges)), None, "changes";
+    EraseHistory { service, key, id, .. }: Shard, Admin, at(service, key), Some(*id), "admin";
 }
 
 impl Request {
@@ -276,6 +280,8 @@ impl Request {
             | Request::List { .. }
             | Request::Scan { .. }
             | Request::Children { .. }
+            | Request::Retained { .. }
+            | Request::SearchHistory(_)
             | Request::History { .. } => true,
             Request::Write(write) | Request::TracedWrite(write, _) | Request::ChosenIdWrite(write, _) => {
                 !matches!(write.change, Change::Reindex { .. } | Change::Activity { .. })

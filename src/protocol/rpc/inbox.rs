@@ -456,6 +456,7 @@ impl Request {
     pub fn wait_ms(&self) -> u32 {
         match self {
             Request::Changes { wait_ms, .. }
+            | Request::Versions { wait_ms, .. }
             | Request::Inbox {
                 query: InboxQuery::Reply { wait_ms, .. },
                 ..

@@ -83,17 +83,6 @@ pub fn row_key(start: &Position, number: u64) -> Bytes {
         .into()
 }
 
-/// Where the rows of a range lie, in key order and without empty ranges.
-pub fn row_ranges(range: &KeyRange, with_journal: bool) -> Vec<(Bytes, Bytes)> {
-    let mut ranges = range.row_ranges_sorted();
-    if with_journal && range.start < range.end {
-        let bound = |position: &Position| Bytes::from([&[KEY_SPACE], &position.0[..]].concat());
-        ranges.push((bound(&range.start), bound(&range.end)));
-        ranges.sort();
-    }
-    ranges
-}
-
 /// A step at the leader of one shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JournalStep {

@@ -572,6 +572,31 @@ pub enum Request {
     /// A step of a recovery in place, at one node.
     #[doc(hidden)]
     Salvage(Box<crate::recovery::Salvage>),
+    /// A read of one entity's retained history.
+    #[doc(hidden)]
+    Retained {
+        service: String,
+        key: String,
+        query: crate::history::wire::HistoryQuery,
+    },
+    /// A page of a search through the history of one shard.
+    #[doc(hidden)]
+    SearchHistory(Box<crate::history::wire::HistorySearch>),
+    /// Like `Changes`, with the old and the new document of each. An answer without changes may be a `Response::Changed`.
+    #[doc(hidden)]
+    Versions {
+        ranges: Vec<Since>,
+        limit: u32,
+        wait_ms: u32,
+    },
+    /// Removes a bounded part of an entity's history, oldest first. `resume` is empty, or from the previous answer.
+    #[doc(hidden)]
+    EraseHistory {
+        service: String,
+        key: String,
+        resume: Bytes,
+        id: RequestId,
+    },
 }
 
 /// One change of a shard's replicas. Replica ids come from `AllocateIds` and are never used twice.
@@ -735,6 +760,9 @@ pub enum Response {
     /// To `SchemaRevision`; 0 without a schema.
     #[doc(hidden)]
     SchemaRevision(u64),
+    /// The answer to a request about retained history.
+    #[doc(hidden)]
+    Retained(Box<crate::history::wire::HistoryResponse>),
 }
 
 /// What a joining host gets.

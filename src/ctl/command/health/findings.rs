@@ -233,9 +233,15 @@ fn class_of(text: &str, name: &str) -> (&'static str, Severity, String) {
 /// A finding about a token or a quota, which is not the reporting node's own: its code, its text and its remedy.
 fn of_cluster(text: &str) -> Option<(&'static str, &str, String)> {
     let (code, what) = text.split_once(' ')?;
-    let code = ["TOKEN_EXPIRES", "TOKEN_EXPIRED", "QUOTA_NEAR", "QUOTA_REACHED"]
-        .into_iter()
-        .find(|known| *known == code)?;
+    let code = [
+        "TOKEN_EXPIRES",
+        "TOKEN_EXPIRED",
+        "QUOTA_NEAR",
+        "QUOTA_REACHED",
+        "HISTORY_SHORT",
+    ]
+    .into_iter()
+    .find(|known| *known == code)?;
     let (subject, rest) = what.split_once(' ')?;
     let next = match rest.strip_prefix('(').and_then(|rest| rest.split_once(')')) {
         Some((whose, _)) => match whose.strip_prefix("user ") {
@@ -245,6 +251,7 @@ fn of_cluster(text: &str) -> Option<(&'static str, &str, String)> {
                 whose
             ),
         },
+        None if code == "HISTORY_SHORT" => command!("isxctl service set {} --history-max SIZE", subject),
         None => super::raise_quota(subject),
     };
     Some((code, what, next))

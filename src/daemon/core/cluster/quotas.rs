@@ -8,7 +8,7 @@ use crate::waits::Reasons;
 use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::NodeId;
 use isx_protocol::quota::QuotaStatus;
-use isx_protocol::units::size_text;
+use isx_protocol::units::{instant_text, size_text};
 use isx_protocol::waits::{Object, WaitCode};
 use isx_state::limits::REPORT_EVERY;
 use isx_state::time::{Span, Time};
@@ -162,7 +162,14 @@ impl QuotaControl {
     }
 
     pub(crate) fn findings(&self) -> impl Iterator<Item = String> {
-        self.status.usage().filter_map(|(service, used, quota)| {
+        let shortened = self.status.history.iter().filter(|(_, usage)| usage.is_shortened);
+        let short = shortened.filter_map(|(service, usage)| {
+            let ((_, limit), reach) = (self.status.quotas.history.get(service)?, instant_text(usage.reaches_ms));
+            Some(format!(
+                "HISTORY_SHORT {service} has history only since {reach}, because it has reached its size limit ({limit})"
+            ))
+        });
+        short.chain(self.status.usage().filter_map(|(service, used, quota)| {
             let (code, effect) = match u128::from(used) * 100 / u128::from(quota.max(1)) {
                 100.. => ("QUOTA_REACHED", ", and refuses writes other than deletes"),
                 NEARLY_FULL_PERCENT.. => ("QUOTA_NEAR", ""),
@@ -170,7 +177,7 @@ impl QuotaControl {
             };
             let (used, quota) = (size_text(used), size_text(quota));
             Some(format!("{code} {service} uses {used} of its quota of {quota}{effect}"))
-        })
+        }))
     }
 }
 

@@ -218,6 +218,7 @@ impl Control {
                     && let Told::Quotas(status) = &mut **told
                 {
                     status.used.clone_from(&group.cluster.quotas.status().used);
+                    status.history.clone_from(&group.cluster.quotas.status().history);
                 }
                 group.reply(waiting, response, None, None, effects)
             }

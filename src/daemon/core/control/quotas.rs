@@ -9,19 +9,21 @@ use crate::turn::turn;
 use isx_protocol::id::{DIRECTORY_SHARD, NodeId, ShardId};
 use isx_protocol::key::Position;
 use isx_protocol::message::Message;
-use isx_protocol::quota::{QuotaStatus, Usage};
+use isx_protocol::quota::{HistoryUsage, QuotaStatus, Usage};
 use isx_protocol::shard_map::{ShardDescriptor, ShardMap};
 
-/// The last size that each shard's leader has reported to this node, while it leads the directory.
+/// The last size and history that each shard's leader has reported to this node, while it leads the directory.
 #[derive(Debug, Default)]
-pub(crate) struct ShardSizes(BTreeMap<ShardId, u64>);
+pub(crate) struct ShardSizes(BTreeMap<ShardId, u64>, BTreeMap<ShardId, HistoryUsage>);
 
 impl Control {
     /// Accompanies each report. It sends nothing until a quota is set, which needs feature level 3.
     pub(super) fn report_usage(&mut self, group: &mut ShardGroup, directory: Option<NodeId>, effects: &mut Effects) {
         let (shards, demand) = (group.quota_usage(), group.cluster.quotas.demand(group.clock.now));
-        let status = self.add_up(group, &shards);
-        if status.is_none() && shards.is_empty() && demand.is_empty() {
+        let history = group.history_usage();
+        let mut status = self.add_up(group, &shards);
+        self.add_up_history(group, &history, status.as_mut());
+        if status.is_none() && shards.is_empty() && history.is_empty() && demand.is_empty() {
             return;
         }
         // In a large cluster the directory's leader adds up the demand, and tells each node that of all others.
@@ -33,14 +35,21 @@ impl Control {
                 None if has_relays && directory != Some(node) => Vec::new(),
                 None => demand.clone(),
             };
-            let shards = if directory == Some(node) {
-                shards.clone()
+            let (shards, history) = if directory == Some(node) {
+                (shards.clone(), history.clone())
             } else {
-                Vec::new()
+                Default::default()
             };
             let mut turn = turn!(group, effects);
-            if !shards.is_empty() || !demand.is_empty() {
-                turn.send(node, Message::Usage(Box::new(Usage { shards, demand })));
+            if !shards.is_empty() || !history.is_empty() || !demand.is_empty() {
+                turn.send(
+                    node,
+                    Message::Usage(Box::new(Usage {
+                        shards,
+                        demand,
+                        history,
+                    })),
+                );
             }
             if let Some(status) = &status {
                 turn.send(node, Message::Quotas(Box::new(status.clone())));
@@ -86,10 +95,36 @@ impl Control {
         Some(status)
     }
 
+    /// `status` is `None` unless this node leads the directory. A service has no usage until all its shards have reported.
+    fn add_up_history(
+        &mut self,
+        group: &ShardGroup,
+        own: &[(ShardId, HistoryUsage)],
+        status: Option<&mut QuotaStatus>,
+    ) {
+        let mut reported = std::mem::take(&mut self.shard_sizes.1);
+        let Some(status) = status else { return };
+        reported.extend(own.iter().copied());
+        for service in status.quotas.history.keys() {
+            let shards = owned_by(&group.cluster.map, service).filter(|shard| shard.range.service() == service);
+            let parts = Vec::from_iter(shards.map(|shard| Some((shard.id, *reported.get(&shard.id)?))));
+            self.shard_sizes.1.extend(parts.iter().flatten().copied());
+            let total = parts
+                .iter()
+                .flatten()
+                .map(|&(_, usage)| usage)
+                .reduce(HistoryUsage::plus);
+            if let Some(total) = total.filter(|_| parts.iter().all(Option::is_some)) {
+                status.history.insert(service.clone(), total);
+            }
+        }
+    }
+
     pub(crate) fn usage_reported(&mut self, group: &mut ShardGroup, from: NodeId, usage: &Usage) {
         group.cluster.quotas.learn_demand(from, &usage.demand, group.clock.now);
         if group.shards.lead_directory() {
             self.shard_sizes.0.extend(usage.shards.iter().copied());
+            self.shard_sizes.1.extend(usage.history.iter().copied());
         }
     }
 }

@@ -28,9 +28,11 @@ impl ShardGroup {
     /// Starts the scans that are due in these shards.
     pub(crate) fn plan_cleanups(&mut self, shards: &BTreeSet<ShardId>) {
         for &shard in shards {
+            let history = self.history_bounds(shard);
             if let Some(replica) = self.shards.replicas.get_mut(&shard)
                 && replica.plan_cleanup(
                     self.cleanups.retention.of(replica.shard.range.service()),
+                    history,
                     self.clock.now,
                 )
             {
@@ -40,21 +42,19 @@ impl ShardGroup {
     }
 
     pub(crate) fn clean_up(&mut self, state: &dyn State, effects: &mut Effects) {
-        let Cleanups {
-            retention,
-            running,
-            next,
-        } = &mut self.cleanups;
+        let Cleanups { running, next, .. } = &mut self.cleanups;
         let Some(&shard) = running.range(*next..).next().or(running.first()) else {
             return;
         };
         running.remove(&shard);
         *next = ShardId(shard.0 + 1);
+        let history = self.history_bounds(shard);
+        let Cleanups { retention, running, .. } = &mut self.cleanups;
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
         let retention_ms = retention.of(replica.shard.range.service());
-        if !replica.plan_cleanup(retention_ms, self.clock.now) {
+        if !replica.plan_cleanup(retention_ms, history, self.clock.now) {
             return;
         }
         match replica.clean_up(retention_ms, self.clock, state) {

@@ -8,6 +8,7 @@ pub(crate) mod changes;
 pub(crate) mod checkpoint;
 mod commit_indexes;
 pub(crate) mod handlers;
+mod history;
 pub(crate) mod integrity;
 pub(crate) mod messages;
 pub(crate) mod recovery;

@@ -87,6 +87,7 @@ impl ShardGroup {
     pub(crate) fn tend_replicas(&mut self, effects: &mut Effects) {
         let now = self.clock.now;
         self.schemas.tend(&self.cluster.map, &mut self.shards, now);
+        self.tend_history();
         let told = self.cluster.registry.told();
         self.shards.find_condemned(told, &self.cluster.map);
         self.shards.unload_abandoned(told);

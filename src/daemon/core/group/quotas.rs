@@ -16,9 +16,9 @@ pub(crate) fn owner(shard: &ShardDescriptor) -> &str {
 }
 
 impl ShardGroup {
-    /// The bytes of keys, documents and inboxes. `None` while a new leader counts the inboxes.
+    /// The bytes of keys, documents, history and inboxes. `None` while a new leader counts the inboxes.
     pub(crate) fn stored_bytes(&self, replica: &Replica) -> Option<u64> {
-        Some(replica.bytes + self.handlers.index.bytes(replica.shard.id)?)
+        Some(replica.bytes + replica.history_bytes() + self.handlers.index.bytes(replica.shard.id)?)
     }
 
     /// The sizes of the shards that this node leads and that have a quota.

@@ -66,7 +66,7 @@ impl ShardGroup {
         effects: &mut Effects,
     ) {
         let waiting = read.waiting;
-        if matches!(read.request, Request::Changes { .. }) {
+        if read.request.is_watch() {
             let Some(replica) = self.shards.replicas.remove(&shard) else {
                 return;
             };
@@ -184,7 +184,7 @@ impl ShardGroup {
             self.requests.confirm(read);
             return Ok(());
         }
-        if matches!(read.request, Request::Changes { .. }) {
+        if read.request.is_watch() {
             let (map, requests) = (&self.cluster.map, &mut self.requests);
             return self
                 .watchers

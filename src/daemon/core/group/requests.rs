@@ -19,13 +19,15 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::DIRECTORY_SHARD;
 use isx_protocol::id::{NodeId, ShardId};
 use isx_protocol::inbox::{self, InboxResponse, InboxWrite};
+use isx_protocol::key::Position;
 use isx_protocol::level;
 use isx_protocol::message::{Principal, Role};
 use isx_protocol::request::{Change, Request, Response, Write};
 use isx_protocol::trace::TraceParent;
 use isx_state::apply::known_or;
-use isx_state::command::Command;
+use isx_state::command::{Command, UserWrite};
 use isx_state::directory::DirectoryCommand;
+use isx_state::history::HistoryCommand;
 use isx_state::marks::{Mark, reached};
 use isx_state::rows::State;
 use isx_state::shape::{split, unseal};
@@ -190,8 +192,7 @@ impl ShardGroup {
                         if let Some(replica) = self.shards.replicas.get_mut(&shard).filter(|_| is_traffic) {
                             replica.count_traffic();
                         }
-                        let is_own = asked.principal.role == Role::Node;
-                        return self.asked_here(shard, waiting, (asked.request, is_own), state, effects);
+                        return self.asked_here(shard, waiting, (asked.request, asked.principal), state, effects);
                     }
                     Err(error) => Err(error),
                 },
@@ -290,7 +291,7 @@ impl ShardGroup {
                 checked.err().filter(|error| error.code == Code::NotFrozenYet)
             }
             // A watch has nothing to wait for while nothing is written.
-            Request::Changes { .. } => None,
+            Request::Changes { .. } | Request::Versions { .. } => None,
             _ => match request.call().kind {
                 Kind::Read | Kind::Write => replica.shard.sealed.is_some().then(|| seal::refusal(&replica.shard)),
                 Kind::Shard | Kind::Operator | Kind::Local => None,
@@ -304,13 +305,14 @@ impl ShardGroup {
         &mut self,
         shard: ShardId,
         waiting: Waiting,
-        (request, is_own): (Request, bool),
+        (request, principal): (Request, Principal),
         state: &mut dyn State,
         effects: &mut Effects,
     ) {
         if let Some(replica) = self.shards.replicas.get_mut(&shard) {
             // The conductor lists a standby's keys to find where to split.
-            let finds_split = is_own && replica.is_standby() && matches!(request, Request::List { .. });
+            let finds_split =
+                principal.role == Role::Node && replica.is_standby() && matches!(request, Request::List { .. });
             let mut restoring =
                 freeze::restoring(&replica.shard).filter(|_| request.call().kind != Kind::Shard && !finds_split);
             if let Some(error) = restoring.as_mut().filter(|_| replica.is_standby()) {
@@ -324,7 +326,7 @@ impl ShardGroup {
         }
         // A watch of an idle shard must not keep heartbeats going.
         let reads_journal = matches!(&request, Request::BackupShard { step, .. } if step.journal_read().is_some());
-        if !matches!(request, Request::Changes { .. }) && !reads_journal {
+        if !request.is_watch() && !reads_journal {
             self.shards.note_request(shard, &mut turn!(self, effects));
         }
         if let Some((feature, needed)) = request
@@ -350,13 +352,30 @@ impl ShardGroup {
             return;
         }
         match request {
-            Request::Write(write) => self.write_here(shard, waiting, (write, None), false, state, effects),
+            Request::Write(write) => self.write_here(shard, waiting, (write, None, principal), false, state, effects),
             Request::TracedWrite(write, parent) => {
-                self.write_here(shard, waiting, (write, Some(parent)), false, state, effects)
+                self.write_here(shard, waiting, (write, Some(parent), principal), false, state, effects)
             }
             Request::ChosenIdWrite(write, trace) => {
-                self.write_here(shard, waiting, (write, trace), true, state, effects)
+                self.write_here(shard, waiting, (write, trace, principal), true, state, effects)
             }
+            Request::EraseHistory {
+                service,
+                key,
+                resume,
+                id,
+            } => match self.require_level(shard, "retained history", level::HISTORY) {
+                Ok(()) => {
+                    let command = HistoryCommand::Erase {
+                        entity: Position::new(&service, &key),
+                        resume,
+                        id,
+                        user: principal.name,
+                    };
+                    self.shards.propose(shard, Command::History(command), waiting)
+                }
+                Err(error) => self.reply(waiting, Response::Error(error), None, None, effects),
+            },
             request if request.call().kind == Kind::Read => self.read_here(shard, waiting, request, state, effects),
             Request::BackupShard { .. } => {
                 if let Some(result) = self.backup_step(shard, waiting, request, effects).transpose() {
@@ -502,7 +521,7 @@ impl ShardGroup {
         &mut self,
         shard: ShardId,
         waiting: Waiting,
-        (write, trace): (Write, Option<TraceParent>),
+        (write, trace, principal): (Write, Option<TraceParent>, Principal),
         has_chosen_id: bool,
         state: &mut dyn State,
         effects: &mut Effects,
@@ -525,6 +544,7 @@ impl ShardGroup {
                 return self.reply(waiting, response, None, None, effects);
             }
         }
+        let names_user = self.propose_history_setting(shard);
         let Some(replica) = self.shards.replicas.get_mut(&shard) else {
             return;
         };
@@ -537,6 +557,12 @@ impl ShardGroup {
             return self.reply(waiting, Response::Error(error), None, None, effects);
         }
         let command = match trace {
+            _ if names_user => Command::UserWrite(Box::new(UserWrite {
+                write,
+                trace,
+                has_chosen_id: is_declared,
+                user: principal.name,
+            })),
             _ if is_declared => Command::ChosenIdWrite(write, trace),
             Some(parent) => Command::TracedWrite(write, parent),
             None => Command::Write(write),

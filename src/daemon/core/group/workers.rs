@@ -315,10 +315,7 @@ impl ShardGroup {
         waiting: Waiting,
         response: &Response,
     ) -> Option<Caller> {
-        let (Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _)) = command
-        else {
-            return None;
-        };
+        let write = command.as_write()?;
         let wait_ms = write.change.wait_ms();
         let is_queued =
             matches!(response, Response::Inbox(answer) if **answer == InboxResponse::Call(CallState::Queued));

@@ -1,5 +1,5 @@
-//! A leader's background scans. One finds [gaps](super::gaps) before a listing meets them. The other nominates rows for
-//! [reclaiming](isx_state::entity::document::reclaim). Both live in memory, and a new leader starts them again.
+//! A leader's background scans. One finds [gaps](super::gaps) before a listing meets them, one nominates rows for
+//! [reclaiming](isx_state::entity::document::reclaim), and one trims [history](super::history). All live in memory, and a new leader starts them again.
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -8,6 +8,7 @@ use isx_protocol::key::{KeyRange, Position, RowKind, split_row_key};
 use isx_protocol::reclaim::Residue;
 
 use super::Replica;
+use super::history::{HistoryBounds, Trimming};
 use crate::waiting::{Waiter, Waiting};
 use isx_state::budget::Budgeted;
 use isx_state::command::Command;
@@ -24,10 +25,10 @@ const STEP_BYTES: usize = 100 << 10;
 /// What one step nominates.
 const STEP_ROWS: usize = 1_000;
 /// The longest interval between two passes that a retention time asks for. Unit: ms.
-const INTERVAL_MS_MAX: u64 = 3_600_000;
+pub(super) const INTERVAL_MS_MAX: u64 = 3_600_000;
 /// A pass is followed by a rest of 1 ms for each so many bytes that it read in vain.
 const BYTES_PER_REST_MS: usize = 2 << 10;
-const PROPOSAL_TIMEOUT: Span = Span::secs(2);
+pub(super) const PROPOSAL_TIMEOUT: Span = Span::secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
@@ -36,6 +37,8 @@ pub(super) struct Cleanup {
     pass: Option<Pass>,
     /// The interval to the next pass counts from here.
     rested: Time,
+    /// Only a shard with history has this.
+    pub(super) trimming: Option<Box<Trimming>>,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +55,7 @@ struct Pass {
 
 impl Replica {
     /// Starts the scans that are due. Returns whether one is running.
-    pub(crate) fn plan_cleanup(&mut self, retention_ms: Option<u64>, now: Time) -> bool {
+    pub(crate) fn plan_cleanup(&mut self, retention_ms: Option<u64>, history: HistoryBounds, now: Time) -> bool {
         let is_whole = !self.is_quarantined() && self.damage.is_none() && self.blocked.is_none() && !self.stalled;
         if !self.is_leader() || !is_whole || self.shard.sealed.is_some() || self.shard.is_restoring() {
             return false;
@@ -81,11 +84,13 @@ impl Replica {
                 ..Pass::default()
             });
         }
+        self.plan_trim(history, now);
         self.is_cleaning_up()
     }
 
     pub(crate) fn is_cleaning_up(&self) -> bool {
-        self.cleanup.gap_search.is_some() || self.cleanup.pass.is_some()
+        let is_trimming = self.cleanup.trimming.as_deref().is_some_and(Trimming::is_running);
+        self.cleanup.gap_search.is_some() || self.cleanup.pass.is_some() || is_trimming
     }
 
     /// Does one step of each running scan.
@@ -95,6 +100,7 @@ impl Replica {
         clock: Clock,
         state: &dyn State,
     ) -> Result<(), StateError> {
+        self.trim(clock, state)?;
         if let Some(start) = self.cleanup.gap_search.take() {
             let (range, mut recent) = (
                 KeyRange {
@@ -130,6 +136,7 @@ impl Replica {
             clock: &shard_clock,
             clients: &self.clients,
             deleted_before_ms,
+            has_history: self.retained().is_some(),
         };
         let rows = pass.nominate(&self.shard.range.end.0, &criteria, state)?;
         if !rows.is_empty() {

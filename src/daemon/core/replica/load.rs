@@ -27,7 +27,7 @@ impl Replica {
         };
         Some(ShardLoad {
             shard: self.shard.id,
-            bytes: self.bytes,
+            bytes: self.bytes + self.history_bytes(),
             entities: self.entities,
             requests_per_s: self.requests_per_s,
             behind: others().filter(is_behind).map(|replica| replica.id).collect(),

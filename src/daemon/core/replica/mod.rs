@@ -23,6 +23,7 @@ mod expiry;
 pub(crate) mod gaps;
 mod heads;
 pub mod hibernate;
+pub(crate) mod history;
 mod hold;
 mod load;
 pub mod log_view;
@@ -212,6 +213,8 @@ pub struct Replica {
     pledges: pledge::Pledges,
     backlogs: backlog::Backlogs,
     cleanup: cleanup::Cleanup,
+    /// The log index at which this replica last proposed a history setting, at the earliest.
+    pub(crate) history_proposed: u64,
     /// Raft's clock moves every so many ticks.
     pace: u32,
     /// Counted ticks for which this copy does not come forward, see [`Self::give_way`].
@@ -321,6 +324,7 @@ impl Replica {
             pledges: Default::default(),
             backlogs: Default::default(),
             cleanup: Default::default(),
+            history_proposed: 0,
             pace: 1,
             way_given: 0,
             probed: SmallMap::default(),

@@ -36,7 +36,7 @@ impl Replica {
     /// A read at the leader: answered at once where the lease allows (`Ok` with the lease's end), or queued.
     pub fn read(&mut self, now: Time, lease_allowed: bool, read: Read) -> Option<(Read, Time)> {
         // A watcher that waits for changes asks again and again, and can wait for a round: no lease is kept up for it.
-        if !matches!(read.request, Request::Changes { .. }) {
+        if !read.request.is_watch() {
             self.last_read = now;
         }
         let lease = self.lease().filter(|&until| lease_allowed && now < until);

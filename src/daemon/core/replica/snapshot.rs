@@ -74,7 +74,7 @@ impl Replica {
             };
             let index = log.applied.0;
             message.set_snapshot(snapshot);
-            let (moved, total_bytes) = (now, self.bytes);
+            let (moved, total_bytes) = (now, self.bytes + self.history_bytes());
             self.attempts += 1;
             let attempt = self.attempts;
             self.sending.insert(

@@ -13,7 +13,7 @@ use super::layout::Layout;
 use super::shared::{Batch, Outcome};
 use crate::http::Node;
 use crate::http::body::{Held, Piece};
-use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX, Changed, Cursor};
+use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX, Cursor};
 use isx_protocol::error::{Class, WireError};
 use isx_protocol::key::{KeyRange, Position};
 use isx_protocol::request::Request;
@@ -40,8 +40,7 @@ pub(super) struct Feed<N> {
     cursor: Cursor,
     layout: Layout,
     layout_loaded: Instant,
-    /// Leaves out changes whose document has been replaced. The change that replaced it follows.
-    latest_only: bool,
+    documents: Documents,
     reader: mpsc::Sender<Piece>,
     /// Dropped when the stream begins: every shard has answered, or one has stalled.
     opening: Option<oneshot::Sender<()>>,
@@ -54,6 +53,17 @@ pub(super) struct Feed<N> {
     last_id: String,
     /// The starts of the ranges that have stalled.
     stalled: BTreeSet<Position>,
+}
+
+/// Which documents a stream carries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Documents {
+    /// A change has its document while that is the current one.
+    IfCurrent,
+    /// Leaves out changes whose document has been replaced. The change that replaced it follows.
+    Latest,
+    /// Each change has its document, and its predecessor if that is retained.
+    Both,
 }
 
 /// How far the reader has come in one range.
@@ -77,12 +87,16 @@ struct Polled {
 /// The reader has left, or has been sent a final error.
 pub(super) struct Ended;
 
-pub(super) fn poll_request(cursor: &Cursor, range: &KeyRange, wait_ms: u32) -> Request {
-    Request::Changes {
-        ranges: cursor.since(range),
-        limit: CHANGES_MAX,
-        documents: true,
-        wait_ms,
+pub(super) fn poll_request(cursor: &Cursor, range: &KeyRange, documents: Documents, wait_ms: u32) -> Request {
+    let (ranges, limit) = (cursor.since(range), CHANGES_MAX);
+    match documents {
+        Documents::Both => Request::Versions { ranges, limit, wait_ms },
+        Documents::IfCurrent | Documents::Latest => Request::Changes {
+            ranges,
+            limit,
+            documents: true,
+            wait_ms,
+        },
     }
 }
 
@@ -91,7 +105,7 @@ impl<N: Node> Feed<N> {
         node: N,
         cursor: Cursor,
         layout: Layout,
-        latest_only: bool,
+        documents: Documents,
         reader: mpsc::Sender<Piece>,
         opening: oneshot::Sender<()>,
     ) -> Self {
@@ -100,7 +114,7 @@ impl<N: Node> Feed<N> {
             cursor,
             layout,
             layout_loaded: Instant::now(),
-            latest_only,
+            documents,
             reader,
             opening: Some(opening),
             ready: Vec::new(),
@@ -113,10 +127,11 @@ impl<N: Node> Feed<N> {
         }
     }
 
-    pub(super) async fn run(mut self, first: Changed) -> Result<Infallible, Ended> {
+    pub(super) async fn run(mut self, first: Arc<Batch>) -> Result<Infallible, Ended> {
         let ranges = self.layout.divide(self.cursor.scope());
         self.range_count = ranges.len();
-        self.publish(&Batch::new(first), None).await?;
+        self.publish(&first, None).await?;
+        drop(first);
         for range in ranges {
             self.poll(range, Progress::Behind);
         }
@@ -149,7 +164,7 @@ impl<N: Node> Feed<N> {
             Progress::CaughtUp => (&self.permits, TURN, 0),
             Progress::Failing { pause, .. } => (&self.permits, pause, 0),
         };
-        let request = poll_request(&self.cursor, &range, wait_ms);
+        let request = poll_request(&self.cursor, &range, self.documents, wait_ms);
         let (node, permits) = (self.node.clone(), permits.clone());
         self.polls.spawn(async move {
             if !pause.is_zero() {
@@ -234,7 +249,8 @@ impl<N: Node> Feed<N> {
 
     async fn publish(&mut self, batch: &Batch, held: Held) -> Result<(), Ended> {
         let wanted = batch.events().filter(|(change, _)| {
-            self.cursor.wants(change) && (!self.latest_only || change.deleted || change.document.is_some())
+            self.cursor.wants(change)
+                && (self.documents != Documents::Latest || change.deleted || change.document.is_some())
         });
         let events: Vec<&str> = wanted.map(|(_, event)| event).collect();
         let was_incomplete = self.opening.is_some() || self.cursor.has_unread();

@@ -10,16 +10,18 @@ use tokio::sync::OnceCell;
 
 use crate::http::Node;
 use crate::http::body::Held;
-use crate::http::list::document_line;
 use isx_protocol::change::{Change, Changed};
 use isx_protocol::codec;
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::history::VersionChange;
+use isx_protocol::history::json::{Object, with_previous};
 use isx_protocol::request::{Request, Response};
 use isx_protocol::units::instant_text;
 
 /// The changes of one answer.
 pub(super) struct Batch {
     pub(super) changed: Changed,
+    items: Vec<VersionChange>,
     events: OnceLock<Vec<String>>,
 }
 
@@ -30,31 +32,20 @@ pub(super) type Outcome = Result<Arc<Batch>, WireError>;
 pub(crate) struct SharedFeeds(Mutex<HashMap<Bytes, Weak<OnceCell<Outcome>>>>);
 
 impl Batch {
-    pub(super) fn new(changed: Changed) -> Self {
-        Self {
-            changed,
-            events: OnceLock::new(),
-        }
-    }
-
     pub(super) fn of(response: Response) -> Outcome {
-        match response {
-            Response::Changed(changed) => Ok(Arc::new(Self::new(*changed))),
-            Response::Error(error) => Err(error),
-            _ => Err(WireError::new(
-                Code::Internal,
-                "unexpected answer to a request for changes",
-            )),
+        if let Response::Error(error) = response {
+            return Err(error);
         }
+        let unexpected = || WireError::new(Code::Internal, "unexpected answer to a request for changes");
+        let (changed, items) = response.into_changes().ok_or_else(unexpected)?;
+        let events = OnceLock::new();
+        Ok(Arc::new(Self { changed, items, events }))
     }
 
     /// Each change with its event.
     pub(super) fn events(&self) -> impl Iterator<Item = (&Change, &str)> {
-        let Changed { items, is_resync, .. } = &self.changed;
-        let events = self
-            .events
-            .get_or_init(|| items.iter().map(|change| event(change, *is_resync)).collect());
-        items.iter().zip(events.iter().map(String::as_str))
+        let events = self.events.get_or_init(|| self.items.iter().map(event).collect());
+        (self.items.iter().map(|item| &item.change)).zip(events.iter().map(String::as_str))
     }
 }
 
@@ -88,7 +79,7 @@ impl SharedFeeds {
     fn join(&self, key: Bytes) -> Arc<OnceCell<Outcome>> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         // A stream that lags a little can still use an answer, if that takes it forward.
-        let has_changes = |outcome: &Outcome| outcome.as_ref().is_ok_and(|batch| !batch.changed.items.is_empty());
+        let has_changes = |outcome: &Outcome| outcome.as_ref().is_ok_and(|batch| !batch.items.is_empty());
         if let Some(shared) = all
             .get(&key)
             .and_then(Weak::upgrade)
@@ -108,19 +99,16 @@ impl SharedFeeds {
 }
 
 /// A change, without the empty line behind it.
-fn event(change: &Change, after_gap: bool) -> String {
-    let mut data = json!({
+fn event(item: &VersionChange) -> String {
+    let change = &item.change;
+    let members = json!({
         "key": change.key,
         "version": change.version,
         "deleted": change.deleted,
         "updated": instant_text(change.updated_ms),
-        "afterGap": after_gap,
+        "afterGap": item.after_gap,
         "cause": change.cause.as_ref().map(|cause| cause.to_string()),
-    })
-    .to_string();
-    if let Some(document) = &change.document {
-        data.pop();
-        data += &format!(",\"document\":{}}}", String::from_utf8_lossy(&document_line(document)));
-    }
-    format!("event: change\ndata: {data}\n")
+    });
+    let data = with_previous(Object::new(&members), item).optional("document", change.document.as_ref());
+    format!("event: change\ndata: {}\n", data.finish())
 }

@@ -1,7 +1,7 @@
 //! Schemas of the bodies that are the same for every service.
 use serde_json::{Value, json};
 
-use super::{commit, handlers, reference};
+use super::{commit, handlers, history, reference};
 use crate::http::batch::ITEMS_MAX;
 use isx_protocol::commit::RESERVATION_TTL_S;
 use isx_protocol::units::ENTITY_TTL;
@@ -114,6 +114,7 @@ pub(super) fn all() -> Value {
         of_state(),
         of_cluster(),
         handlers::all(),
+        history::all(),
         Value::from_iter(commit::parts()),
     ];
     groups
@@ -170,8 +171,8 @@ fn of_state() -> Value {
         }), &[]),
         "ChangeEvent": object(&json!({
             "key": text, "version": integer, "deleted": boolean, "updated": time, "afterGap": boolean, "cause": maybe,
-            "document": any_object(),
-        }), &["document"]),
+            "document": any_object(), "user": text, "previousVersion": integer, "old": {"anyOf": [any_object(), {"type": "null"}]},
+        }), &["document", "user", "previousVersion", "old"]),
         "StreamProblem": object(&json!({"code": text, "detail": text}), &[]),
     })
 }

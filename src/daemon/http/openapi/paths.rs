@@ -4,7 +4,8 @@ use serde_json::{Map, Value, json};
 use super::{bodies, reference};
 use crate::http::call::{KEY_BYTES_MAX, LIMIT_S_MAX};
 use crate::http::events::EVENTS;
-use crate::http::inbox;
+use crate::http::{history, inbox};
+use isx_protocol::history::ENTRIES_MAX;
 use isx_protocol::inbox::LIST_MAX;
 use isx_protocol::key::ENTITY_KEY_BYTES_MAX;
 use isx_protocol::request::LIST_ITEMS_MAX;
@@ -19,7 +20,7 @@ const CALL: &str = "call.";
 type Route<'a> = [&'a str; 6];
 
 #[rustfmt::skip]
-const OF_SERVICE: [Route<'static>; 18] = [
+const OF_SERVICE: [Route<'static>; 22] = [
     ["get", "", "list", "Lists or queries entities; with `Accept: text/event-stream` it follows their changes", "", ".page"],
     ["post", "", "post", "Creates an entity; the answer has its key", ".document", "Written"],
     ["get", "/{key}", "get", "Reads an entity; its ETag is its version", "", ".stored"],
@@ -32,6 +33,10 @@ const OF_SERVICE: [Route<'static>; 18] = [
     ["get", "/{key}/ledger", "ledger", "Lists the open reservations of its pools", "", "Ledger"],
     ["get", "/{key}/requests/{id}", "request", "Shows the outcome of a write", "", "Written"],
     ["get", "/{key}/history", "history", "Shows how its latest versions were made", "", "History"],
+    ["delete", "/{key}/history", "eraseHistory", "Removes its retained versions and its timeline for good", "", "Erased"],
+    ["get", "/{key}/timeline", "timeline", "Lists its retained writes, messages and timers, newest first", "", "Timeline"],
+    ["get", "/{key}/at/{time}", "getAt", "Reads the retained version that was current at a time", "", ".revision"],
+    ["get", "/{key}/versions/{version}", "getVersion", "Reads a retained version", "", ".revision"],
     ["get", "/{key}/messages", "messages", "Shows what it sends to others and has received", "", "Messages"],
     ["post", "/{key}/messages", "send", "Sends `put`, `merge`, `delete`, or an action of the receivers' schema", "Send", "Written"],
     ["get", "/{key}/reservations", "reservations", "Lists the reservations that it has requested", "", "Reservations"],
@@ -182,10 +187,10 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     let is_call = name.starts_with(CALL);
     let (is_list, is_write, has_key) = (
         name == "list",
-        method != "get" && !is_call && !["getMany", "work", "cancelCall"].contains(&name),
+        method != "get" && !is_call && !["getMany", "work", "cancelCall", "eraseHistory"].contains(&name),
         path.contains("{key}"),
     );
-    let has_pages = ["list", "messages", "children", "ledger"].contains(&name);
+    let has_pages = ["list", "messages", "children", "ledger", "timeline"].contains(&name);
     let (text, one_of) = (
         &json!({"type": "string"}),
         |words: &[&str]| json!({"type": "string", "enum": words}),
@@ -193,6 +198,7 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     let key = &json!({"type": "string", "minLength": 1, "maxLength": ENTITY_KEY_BYTES_MAX, "examples": ["c-1"]});
     let limit = &json!({"type": "integer", "minimum": 1, "maximum": LIST_ITEMS_MAX, "default": 100});
     let messages = &json!({"type": "integer", "minimum": 1, "maximum": LIST_MAX, "default": inbox::LIMIT});
+    let entries = &json!({"type": "integer", "minimum": 1, "maximum": ENTRIES_MAX, "default": history::LIMIT});
     let own_key = &json!({"type": "string", "minLength": 1, "maxLength": KEY_BYTES_MAX});
     let etag = &json!({"type": "string", "pattern": r#"^((W/)?"[^,]*"(\s*,\s*(W/)?"[^,]*")*|\*)$"#});
     let conditions = &json!({"anyOf": [{"type": "array", "items": text}, text]});
@@ -202,6 +208,8 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
     let all = [
         (has_key, "path", "key", key, "Percent-encoded as one segment, whatever it holds"),
         (path.contains("{number}"), "path", "number", &json!({"type": "integer", "minimum": 1}), "Of the reservation"),
+        (name == "getVersion", "path", "version", &json!({"type": "integer", "minimum": 1}), "The version's number"),
+        (name == "getAt", "path", "time", &json!({"type": "string", "examples": ["2h"]}), "An RFC 3339 instant, or a duration that counts back from now"),
         (["request", "reply", "cancelCall"].contains(&name), "path", "id", own_key, "The request id or Idempotency-Key of the write"),
         (is_list, "query", "prefix", text, "Only keys that begin with this"),
         (is_list, "query", "from", text, "Only keys from this one on"),
@@ -212,10 +220,13 @@ fn parameters(method: &str, path: &str, name: &str) -> Value {
         (is_list, "query", "indexOnly", &json!({"type": "boolean"}), "Answer from the fields that an index includes, which may lag"),
         (is_list, "query", "limit", limit, "Entities in one answer at most"),
         (name == "inbox", "query", "limit", messages, "Messages in the answer at most"),
+        (name == "timeline", "query", "limit", entries, "Entries in the answer at most"),
+        (name == "timeline", "query", "documents", &json!({"type": "boolean"}), "Add the old and the new document of each version"),
+        (name == "timeline", "query", "diff", &json!({"type": "boolean"}), "Add the fields that each version has changed"),
         (has_pages, "query", "continue", text, "Where the answer before ended"),
         (is_list, "query", "key", text, "Streams only: follow this entity"),
         (is_list, "query", "begin", &one_of(&["now", "start"]), "Streams only: `start` begins with the latest change of every entity"),
-        (is_list, "query", "document", &one_of(&["latest"]), "Streams only: leave out superseded changes, which have no document"),
+        (is_list, "query", "document", &one_of(&["latest", "both"]), "Streams only: `latest` leaves out superseded changes; `both` brings every retained version, with `old`"),
         (is_list, "header", "Last-Event-ID", text, "Streams only: resume after this event"),
         (name == "cluster", "query", "service", text, "Only the shards of this service"),
         (is_write, "query", "dryRun", &json!({"type": "boolean"}), "Answer as the write would, and change nothing"),

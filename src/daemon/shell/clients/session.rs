@@ -417,6 +417,7 @@ fn can_be_asked_again(response: &Response) -> bool {
             | Response::Listed { .. }
             | Response::Changed(_)
             | Response::History(_)
+            | Response::Retained(_)
             | Response::Operations(_)
             | Response::Reservations(_)
             | Response::Ledger(_)

@@ -142,7 +142,11 @@ impl Driver {
             bytes: bytes as u32,
             is_range: matches!(
                 request,
-                Request::List { .. } | Request::Changes { .. } | Request::ListActivities { .. }
+                Request::List { .. }
+                    | Request::Changes { .. }
+                    | Request::Versions { .. }
+                    | Request::SearchHistory(_)
+                    | Request::ListActivities { .. }
             ),
             is_write: request.is_remembered(),
             is_traffic: request.is_traffic(),
@@ -369,13 +373,17 @@ fn service_of(request: &Request) -> &str {
         Request::Get { service, .. }
         | Request::Children { service, .. }
         | Request::History { service, .. }
+        | Request::Retained { service, .. }
         | Request::Inbox { service, .. } => service,
         Request::Write(write)
         | Request::TracedWrite(write, _)
         | Request::ChosenIdWrite(write, _)
         | Request::TryWrite(write) => &write.service,
         Request::List { from, .. } => from.parts().0,
-        Request::Changes { ranges, .. } => ranges.first().map_or("", |first| first.range.service()),
+        Request::SearchHistory(search) => search.from.parts().0,
+        Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => {
+            ranges.first().map_or("", |first| first.range.service())
+        }
         _ => "",
     }
 }

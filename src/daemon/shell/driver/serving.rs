@@ -276,7 +276,7 @@ const _: () = assert!(
 fn weight(request: &Request) -> u32 {
     match request {
         // They wait as long as their caller likes, and have bounds of their own.
-        Request::Changes { .. } | Request::VerifyShard { .. } => 0,
+        Request::Changes { .. } | Request::Versions { .. } | Request::VerifyShard { .. } => 0,
         // Calls that wait must not hold back the results of a worker with the same name.
         _ if request.wait_ms() > 0 => 0,
         Request::List { .. }
@@ -288,6 +288,8 @@ fn weight(request: &Request) -> u32 {
         | Request::ListActivities { .. }
         | Request::Ledger { .. }
         | Request::Children { .. }
+        | Request::Retained { .. }
+        | Request::SearchHistory(_)
         | Request::BackupNode { .. } => WEIGHT_OF_LISTINGS,
         _ => 1,
     }

@@ -223,7 +223,7 @@ pub(in crate::shell) fn response_bytes(response: &isx_protocol::request::Respons
     use isx_protocol::request::Response;
     match response {
         Response::Entity(Some(entity)) => entity.document.len(),
-        Response::Backup(_) | Response::Inbox(_) => isx_protocol::codec::length(response),
+        Response::Backup(_) | Response::Inbox(_) | Response::Retained(_) => isx_protocol::codec::length(response),
         Response::Committed(committed) => committed.document.as_ref().map_or(0, bytes::Bytes::len),
         Response::Changed(changed) => changed
             .items

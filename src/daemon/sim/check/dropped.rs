@@ -34,7 +34,7 @@ pub(crate) fn remains<'a>(
             return Some(format!("{id} still has a copy of {}", copy.shard.id));
         }
         let mut found = None;
-        for (start, end) in isx_protocol::journal::row_ranges(&KeyRange::all_of(service), true) {
+        for (start, end) in isx_protocol::extension::row_ranges(&KeyRange::all_of(service), true) {
             let scanned = process.store.scan(&start, &end, &mut |row, _| {
                 found = Some(row.escape_ascii().to_string());
                 ControlFlow::Break(())

@@ -10,8 +10,8 @@ use isx_protocol::shard_map::ShardDescriptor;
 ///
 /// A damaged last block makes all later keys unreadable, including the place of a journal. A shard without a journal has no rows
 /// there and never reads them, so that is no damage of its replica.
-pub(crate) fn scan_error(store: &impl State, shard: &ShardDescriptor, has_journal: bool) -> Option<String> {
-    isx_protocol::journal::row_ranges(&shard.range, has_journal)
+pub(crate) fn scan_error(store: &impl State, shard: &ShardDescriptor, has_side_rows: bool) -> Option<String> {
+    isx_protocol::extension::row_ranges(&shard.range, has_side_rows)
         .iter()
         .find_map(|(start, end)| {
             let scanned = store.scan(start, end, &mut |_, _| ControlFlow::Continue(()));

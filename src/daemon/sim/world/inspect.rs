@@ -9,8 +9,8 @@ use crate::check::{Property, Violation, Voters, judge_leases, replicas};
 use isx_core::limits::CAUGHT_UP_WITHIN;
 use isx_core::state::{State, StateError};
 use isx_core::time::Span;
+use isx_protocol::extension;
 use isx_protocol::id::{NodeId, ShardId};
-use isx_protocol::journal;
 
 impl World {
     /// Every checker looks at a node.
@@ -139,7 +139,7 @@ impl World {
                     hash ^= u64::from(crc32c::crc32c(bytes)) << 16;
                     hash = hash.wrapping_mul(0x0000_0100_0000_01b3).rotate_left(31);
                 };
-                let scanned = journal::row_ranges(&shard.range, true)
+                let scanned = extension::row_ranges(&shard.range, true)
                     .iter()
                     .try_for_each(|(start, end)| {
                         process.store.scan(start, end, &mut |key, value| {
@@ -184,7 +184,7 @@ impl World {
                 .find(|machine| machine.id == id)
                 .and_then(|m| m.process.as_ref());
             if let Some(process) = process {
-                for (start, end) in journal::row_ranges(range, true) {
+                for (start, end) in extension::row_ranges(range, true) {
                     let _ = process.store.scan(&start, &end, &mut |key, value| {
                         rows.insert(key.clone(), value.clone());
                         ControlFlow::Continue(())

@@ -45,6 +45,7 @@ impl<'e> Applier<'_, 'e, '_> {
                 receipts.push((parcel.slot, Receipt::Later));
                 continue;
             }
+            delta.history.is_on = self.shard.keeps_history();
             let delivered = inbox::deliver(parcel, context, &rules, self.rows, &mut delta)?;
             receipts.push((parcel.slot, delivered.receipt.clone()));
             all.push((parcel, delivered));
@@ -90,6 +91,7 @@ impl<'e> Applier<'_, 'e, '_> {
                 continue;
             }
             let context = self.shard.context(&due.entity, self.entry.payload.wall_ms);
+            delta.history.is_on = self.records(&due.entity);
             due::fire(due, context, &rules, self.rows, &mut delta)?;
         }
         Ok(self.fired(delta))
@@ -104,6 +106,7 @@ impl<'e> Applier<'_, 'e, '_> {
         for tick in ticks {
             if self.shard.shard.range.contains(&tick.due.entity) && !self.is_full() {
                 let context = self.shard.context(&tick.due.entity, self.entry.payload.wall_ms);
+                delta.history.is_on = self.records(&tick.due.entity);
                 schedule::fire((&tick.due, Some(tick)), context, &rules, self.rows, &mut delta)?;
             }
         }

@@ -3,6 +3,7 @@
 //! The result is a stored format: every release must compute the same rows and answers from the same log.
 mod consequence;
 mod entry;
+mod history;
 mod journal;
 mod messages;
 mod restore;
@@ -135,11 +136,15 @@ impl<'e> Applier<'_, 'e, '_> {
 
     fn command(&mut self, command: &'e Command) -> Result<Option<Response>, StateError> {
         Ok(Some(match command {
-            Command::Write(write) => self.write(write, None, false)?,
-            Command::TracedWrite(write, parent) => self.write(write, Some(*parent), false)?,
+            Command::Write(write) => self.write(write, None, false, None)?,
+            Command::TracedWrite(write, parent) => self.write(write, Some(*parent), false, None)?,
             Command::ChosenIdWrite(write, trace) => {
-                self.write(write, *trace, self.shard.level() >= level::CHOSEN_IDS)?
+                self.write(write, *trace, self.shard.level() >= level::CHOSEN_IDS, None)?
             }
+            Command::UserWrite(named) => {
+                self.write(&named.write, named.trace, named.has_chosen_id, Some(&named.user))?
+            }
+            Command::History(command) => self.change_history(command)?,
             Command::Deliver(parcels) => self.deliver(parcels)?,
             Command::Acknowledge(all) => self.acknowledge(all)?,
             Command::Due(timers) => self.fire(timers)?,
@@ -202,6 +207,7 @@ impl<'e> Applier<'_, 'e, '_> {
         self.shard.entities = self.shard.entities.saturating_add_signed(delta.entities);
         self.shard.bytes = self.shard.bytes.saturating_add_signed(delta.bytes);
         self.shard.add_residue(delta.residue);
+        self.shard.edit_history(|history| history.bytes += delta.history.bytes);
         self.report(Consequence::Changed(delta));
     }
 

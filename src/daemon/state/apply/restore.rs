@@ -61,6 +61,8 @@ impl Applier<'_, '_, '_> {
             state.history = state.history.max(place);
             state.enter_epoch(Epoch(state.shard.epoch.0 + 1));
             state.clock.adopt(clock, &state.shard.range);
+            // Backups have no history.
+            state.edit_history(|history| history.since_ms = self.entry.payload.wall_ms);
             self.report(Consequence::Opened);
         }
         self.progress()

@@ -1,5 +1,6 @@
 //! Adds to an answer what only the answering node knows. None of it reaches the rows.
 use crate::command::Command;
+use crate::history::HistoryCommand;
 use crate::shape::split;
 use isx_protocol::backup::BackupResponse;
 use isx_protocol::error::Code;
@@ -25,12 +26,17 @@ impl Routing<'_> {
     pub fn complete(&self, command: &Command, mut response: Response) -> Answer {
         let mut hint = None;
         match (command, &mut response) {
-            (
-                Command::Write(write) | Command::TracedWrite(write, _) | Command::ChosenIdWrite(write, _),
-                Response::Error(error),
-            ) if error.code == Code::StaleRoute => {
+            (_, Response::Error(error))
+                if error.code == Code::StaleRoute
+                    && let Some(write) = command.as_write() =>
+            {
                 let position = self.shard.range.order().position(&write.service, &write.key);
                 hint = RouteHint::find(self.map, &position);
+            }
+            (Command::History(HistoryCommand::Erase { entity, .. }), Response::Error(error))
+                if error.code == Code::StaleRoute =>
+            {
+                hint = RouteHint::find(self.map, entity);
             }
             (Command::Deliver(parcels), Response::Receipts(receipts)) => {
                 for (parcel, (_, receipt)) in parcels.iter().zip(receipts) {

@@ -79,6 +79,7 @@ impl<'e> Applier<'_, 'e, '_> {
             self.report(Consequence::Stalled);
             return None;
         };
+        self.shard.merge_history(neighbour, self.entry.payload.wall_ms);
         self.shard.merge(neighbour);
         self.host.is_written_off |= is_written_off;
         self.report(Consequence::Merged(right));

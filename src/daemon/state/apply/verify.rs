@@ -3,9 +3,10 @@ use bytes::Bytes;
 
 use super::{Applier, Consequence};
 use crate::slice::{SLICE_ROWS, Slice, clip, mix};
+use isx_protocol::history::wire::ShardHistory;
 use isx_protocol::id::NodeId;
 use isx_protocol::request::Response;
-use isx_protocol::{codec, journal, level};
+use isx_protocol::{codec, extension, level};
 
 impl<'e> Applier<'_, 'e, '_> {
     pub(super) fn verify(&mut self, by: NodeId, from: &'e Bytes, rows: u32) -> Response {
@@ -23,10 +24,16 @@ impl<'e> Applier<'_, 'e, '_> {
             if let Some(journal) = state.journal() {
                 bookkeeping.extend(codec::encode(journal));
             }
+            if let Some(history) = state.retained() {
+                bookkeeping.extend(codec::encode(&ShardHistory { bytes: 0, ..*history }));
+            }
             self.rows.keep(Slice {
                 shard: shard.id,
                 index: self.entry.index,
-                ranges: clip(journal::row_ranges(&shard.range, state.journal().is_some()), from),
+                ranges: clip(
+                    extension::row_ranges(&shard.range, state.clients.extension.has_side_rows()),
+                    from,
+                ),
                 rows: rows.clamp(1, SLICE_ROWS),
                 seed: mix(u64::from(state.level() - level::BASE), &bookkeeping),
             });

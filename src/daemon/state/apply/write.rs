@@ -23,6 +23,7 @@ impl Applier<'_, '_, '_> {
         write: &Write,
         trace: Option<TraceParent>,
         has_chosen_id: bool,
+        user: Option<&str>,
     ) -> Result<Response, StateError> {
         let wall_ms = self.entry.payload.wall_ms;
         let position = self.shard.order().position(&write.service, &write.key);
@@ -44,6 +45,9 @@ impl Applier<'_, '_, '_> {
         }
         let context = self.shard.context(&position, wall_ms);
         let mut delta = Delta::default();
+        if self.records(&position) {
+            (delta.history.is_on, delta.history.user) = (true, user.map(str::to_owned));
+        }
         if let Change::Inbox(change) = &write.change
             && let Some((version, results)) = change.as_results()
         {

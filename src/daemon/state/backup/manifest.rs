@@ -72,6 +72,9 @@ pub struct Catalog {
     pub quota_bytes: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub quota_rates: BTreeMap<String, u32>,
+    /// The settings only. A backup has no history.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub history: BTreeMap<String, isx_protocol::quota::HistoryLimit>,
     pub rules: Vec<PlacementRule>,
     pub settings: Settings,
     pub router: RouterSettings,

@@ -457,6 +457,10 @@ pub(super) fn configuration(source: &Catalog, target: &Catalog, operator: &str) 
         let (what, service, bytes) = (format!("the quota of {service}"), service.clone(), Some(bytes));
         order(what, Order::SetQuota(QuotaChange::Bytes { service, bytes }));
     }
+    for (service, &limit) in &source.history {
+        let (what, service, limit) = (format!("the history of {service}"), service.clone(), Some(limit));
+        order(what, Order::SetQuota(QuotaChange::History { service, limit }));
+    }
     for (user, &rate) in &source.quota_rates {
         let (what, user, rate) = (format!("the quota of user {user}"), user.clone(), Some(rate));
         order(what, Order::SetQuota(QuotaChange::Rate { user, rate }));

@@ -65,6 +65,13 @@ impl Directory {
             retention_ms: self.retention.services.clone(),
             quota_bytes: self.quotas.bytes.clone(),
             quota_rates: self.quotas.rates.clone(),
+            history: self
+                .quotas
+                .history
+                .clone()
+                .into_iter()
+                .map(|(service, (_, limit))| (service, limit))
+                .collect(),
             rules: map.policy.rules.values().cloned().collect(),
             settings: self.ledger.settings.clone(),
             router: map.policy.router,

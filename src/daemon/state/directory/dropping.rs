@@ -154,6 +154,8 @@ impl Directory {
         self.set_retention(name, None, state);
         let (service, bytes) = (name.to_owned(), None);
         self.set_quota(&isx_protocol::quota::QuotaChange::Bytes { service, bytes }, state);
+        let (service, limit) = (name.to_owned(), None);
+        self.set_quota(&isx_protocol::quota::QuotaChange::History { service, limit }, state);
         self.map.learn_dropped(name, dropped);
         self.configured(format!("service {name} was dropped"), state);
     }

@@ -5,6 +5,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::quota::{QUOTAS_MAX, QuotaChange, RATE_MAX};
 use isx_protocol::request::Response;
 use isx_protocol::schema::index;
+use isx_protocol::units::RETENTION;
 
 use super::Directory;
 use super::rows::put;
@@ -26,7 +27,12 @@ impl Directory {
                     "{service} is an index, and counts towards the quota of {owner}"
                 ));
             }
-            QuotaChange::Bytes { service, .. } if !self.map.services.contains_key(service) => {
+            QuotaChange::History { service, .. } if index::parts(service).is_some() => {
+                return bad(format!("{service} is an index, and indexes keep no history"));
+            }
+            QuotaChange::Bytes { service, .. } | QuotaChange::History { service, .. }
+                if !self.map.services.contains_key(service) =>
+            {
                 return Err(WireError::new(
                     Code::NoService,
                     format!("there is no service `{service}`"),
@@ -41,16 +47,29 @@ impl Directory {
                 self.token_role(user, None)?;
                 rate.is_some() && !self.quotas.rates.contains_key(user)
             }
+            QuotaChange::History { service, limit } => {
+                if let Some(Err(why)) = limit.map(|limit| RETENTION.check(limit.keep_ms)) {
+                    return bad(format!("keep-history: {why}"));
+                }
+                if limit.is_some_and(|limit| limit.max_bytes == Some(0)) {
+                    return bad("history-max is at least 1 byte".to_owned());
+                }
+                limit.is_some() && !self.quotas.history.contains_key(service)
+            }
             _ => return bad("this kind of quota is unknown".to_owned()),
         };
-        if is_new && self.quotas.bytes.len() + self.quotas.rates.len() >= QUOTAS_MAX {
+        if is_new && self.quotas.bytes.len() + self.quotas.rates.len() + self.quotas.history.len() >= QUOTAS_MAX {
             return Err(WireError::new(
                 Code::BadRequest,
                 format!("there are {QUOTAS_MAX} quotas already"),
             ));
         }
         if self.set_quota(change, state) {
-            self.configured(format!("{by} set the quota of {change}"), state);
+            let what = match change {
+                QuotaChange::History { .. } => "",
+                _ => "the quota of ",
+            };
+            self.configured(format!("{by} set {what}{change}"), state);
         }
         Ok(Response::Asked)
     }
@@ -60,11 +79,16 @@ impl Directory {
         let is_change = match change {
             QuotaChange::Bytes { service, bytes } => set(&mut self.quotas.bytes, service, *bytes),
             QuotaChange::Rate { user, rate } => set(&mut self.quotas.rates, user, *rate),
+            QuotaChange::History { service, limit } => self.quotas.history.get(service).map(|old| old.1) != *limit,
             _ => false,
         };
         if is_change {
             self.changed(state);
             self.quotas.version = self.map.version;
+            if let QuotaChange::History { service, limit } = change {
+                let setting = limit.map(|limit| (self.map.version, limit));
+                set(&mut self.quotas.history, service, setting);
+            }
             put(state, TABLE, b"", &self.quotas);
         }
         is_change

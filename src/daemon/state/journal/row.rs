@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::rows::{RowVisitor, State, StateError};
 use crate::shard::ShardState;
 use crate::slice::Slice;
-use isx_protocol::journal::{KEY_SPACE, Stamp};
+use isx_protocol::extension::is_side_row;
+use isx_protocol::journal::Stamp;
 use isx_protocol::key::KeyRange;
 use isx_protocol::reclaim::Floors;
 use isx_protocol::shard_clock::ShardClock;
@@ -71,7 +72,7 @@ impl<'a> Recorder<'a> {
 
 impl State for Recorder<'_> {
     fn put(&mut self, key: Bytes, value: Option<Bytes>) {
-        if key.first() != Some(&KEY_SPACE) {
+        if !is_side_row(&key) {
             let length = key.len() + value.as_ref().map_or(0, Bytes::len);
             let part = self.parts.pop_if(|part| part.len() + length <= ROW_BYTES);
             let part = part.unwrap_or_else(|| Vec::with_capacity(2 * length));

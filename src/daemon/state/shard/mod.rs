@@ -209,6 +209,7 @@ impl ShardState {
             clock: &self.clock,
             clients: &self.clients,
             deleted_before_ms,
+            has_history: self.retained().is_some(),
         };
         let done = reclaim::apply(rows, &self.shard.range, &criteria, state)?;
         self.clients.extension.floors.raise(done.floors);

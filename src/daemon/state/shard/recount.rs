@@ -9,8 +9,10 @@ use bytes::Bytes;
 use super::ShardState;
 use crate::entity::document::subject::residue;
 use crate::entity::write::machine::decode_current;
+use crate::history;
 use crate::rows::{RowVisitor, State, StateError};
 use crate::slice::Slice;
+use isx_protocol::history::wire::KEY_SPACE;
 use isx_protocol::key::{RowKind, split_row_key};
 use isx_protocol::level;
 use isx_protocol::reclaim::Residue;
@@ -25,11 +27,17 @@ pub(crate) struct Recount {
     entities: u64,
     bytes: u64,
     residue: Residue,
+    history_bytes: u64,
 }
 
 impl Recount {
     /// Adds a row to the sums, or subtracts it if `sign` is -1.
     fn add(&mut self, sign: i64, row: &Bytes, value: &Bytes) {
+        if row.first() == Some(&KEY_SPACE) {
+            let bytes = sign * (row.len() + value.len()) as i64;
+            self.history_bytes = self.history_bytes.saturating_add_signed(bytes);
+            return;
+        }
         let Some((position, kind, _)) = split_row_key(row) else {
             return;
         };
@@ -61,27 +69,41 @@ impl ShardState {
     pub fn recount_some(&mut self, budget: &mut usize, state: &dyn State) -> Result<(), StateError> {
         let range = &self.shard.range;
         let mut recount = self.recount.take().unwrap_or_else(|| Recount {
-            next: range.start.0.clone(),
+            next: match self.retained() {
+                Some(_) => history::row::start(&range.start),
+                None => range.start.0.clone(),
+            },
+            history_bytes: 0,
             entities: 0,
             bytes: 0,
             residue: Residue::default(),
         });
         let mut next = None;
-        state.scan_with_removed(&recount.next.clone(), &range.end.0, &mut |row, value| {
-            if *budget == 0 {
-                next = Some(Bytes::copy_from_slice(row));
-                return ControlFlow::Break(());
+        // History rows lie before those of entities.
+        let history = (recount.next.clone(), history::row::start(&range.end));
+        let entities = ((&recount.next).max(&range.start.0).clone(), range.end.0.clone());
+        let history = self.retained().map(|_| history).filter(|(start, end)| start < end);
+        for (start, end) in history.into_iter().chain([entities]) {
+            state.scan_with_removed(&start, &end, &mut |row, value| {
+                if *budget == 0 {
+                    next = Some(Bytes::copy_from_slice(row));
+                    return ControlFlow::Break(());
+                }
+                *budget = budget.saturating_sub(ROW_COST + value.map_or(0, Bytes::len));
+                value.iter().for_each(|value| recount.add(1, row, value));
+                ControlFlow::Continue(())
+            })?;
+            if next.is_some() {
+                break;
             }
-            *budget = budget.saturating_sub(ROW_COST + value.map_or(0, Bytes::len));
-            value.iter().for_each(|value| recount.add(1, row, value));
-            ControlFlow::Continue(())
-        })?;
+        }
         match next {
             Some(next) => self.recount = Some(Recount { next, ..recount }),
             None => {
                 (self.entities, self.bytes) = (recount.entities, recount.bytes);
                 self.clients.extension.needs_recount = false;
                 self.clients.extension.residue = recount.residue;
+                self.edit_history(|history| history.bytes = recount.history_bytes);
             }
         }
         Ok(())

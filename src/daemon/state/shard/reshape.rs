@@ -101,6 +101,7 @@ impl ShardState {
         self.entities -= half.0;
         self.bytes -= half.1;
         self.clients.extension.residue = self.residue().map(|count| count / 2);
+        self.edit_history(|history| history.bytes = history.bytes.div_ceil(2));
         self.start_recount();
         half
     }

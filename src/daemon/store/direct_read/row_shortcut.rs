@@ -182,8 +182,12 @@ impl RowShortcuts {
         let (mut left, mut rows) = (all, Vec::with_capacity(all.len() / 256));
         let (mut start, mut added) = (offset, 0);
         while let Some(row) = Sealed::next(&mut left, run) {
-            let (end, hash) = (offset + (all.len() - left.len()) as u64, hash(row.key));
-            rows.extend(RowNote::new(start..end, run, hash).map(|note| (hash, note)));
+            let end = offset + (all.len() - left.len()) as u64;
+            // Rows of journals and history would displace the notes of entities.
+            if !isx_protocol::extension::is_side_row(row.key) {
+                let hash = hash(row.key);
+                rows.extend(RowNote::new(start..end, run, hash).map(|note| (hash, note)));
+            }
             start = end;
         }
         for rows in rows.chunks(TOUCHED_ROWS) {

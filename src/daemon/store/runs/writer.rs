@@ -20,8 +20,8 @@ use crate::pages::tables::{File, Tables};
 use crate::runs::{RunWriter, Sizes, block_key};
 use crate::snapshot::staging::Staging;
 use crate::{FileKind, Trim, WriteError, fence};
+use isx_protocol::extension;
 use isx_protocol::id::ShardId;
-use isx_protocol::journal;
 use isx_protocol::key::KeyRange;
 use isx_state::stored::{LogSeq, StagedCopy};
 
@@ -63,11 +63,11 @@ impl InstallJob {
         replicas: Vec<StoredReplica>,
     ) -> Self {
         let mut clears = Ranges::default();
-        for (start, end) in clear.iter().flat_map(|range| journal::row_ranges(range, true)) {
+        for (start, end) in clear.iter().flat_map(|range| extension::row_ranges(range, true)) {
             clears.add(&start, &end);
         }
-        let has_journal = |replica: &StoredReplica| replica.meta.clients.extension.journal.is_some();
-        let ranges = journal::row_ranges(range, replicas.first().is_some_and(has_journal));
+        let has_side_rows = |replica: &StoredReplica| replica.meta.clients.extension.has_side_rows();
+        let ranges = extension::row_ranges(range, replicas.first().is_some_and(has_side_rows));
         let first = ranges.first().map(|(start, _)| start.clone());
         Self {
             replicas,
@@ -550,11 +550,17 @@ impl StateWriter {
     }
 }
 
-/// About what a replica's entities take in the file, deleted ones included. Unit: bytes.
+/// About what a replica's entities take in the file, with deleted ones and history. Unit: bytes.
 fn stored_bytes(StoredReplica { meta, .. }: &StoredReplica) -> u64 {
     let bytes =
         meta.bytes + ENTITY_OVERHEAD * meta.entities + meta.clients.extension.residue.deleted_bytes.max(0) as u64;
-    if meta.destroyed { 0 } else { bytes }
+    let history = meta
+        .clients
+        .extension
+        .history
+        .as_ref()
+        .map_or(0, |history| history.bytes);
+    if meta.destroyed { 0 } else { bytes + history }
 }
 
 fn trim_of(replicas: &[StoredReplica], generation: u64) -> Trim {

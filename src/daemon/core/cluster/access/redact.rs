@@ -28,6 +28,8 @@ pub fn redact(scope: &UserScope, response: &mut Response) {
             if let Told::Quotas(status) = &mut **told {
                 status.quotas.bytes.retain(|service, _| scope.covers(service, ""));
                 status.used.retain(|service, _| scope.covers(service, ""));
+                status.quotas.history.retain(|service, _| scope.overlaps(service));
+                status.history.retain(|service, _| scope.covers(service, ""));
                 status.quotas.rates.clear();
             }
         }

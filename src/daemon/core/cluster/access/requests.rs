@@ -29,6 +29,7 @@ pub(super) fn check<'r>(
         }
         Request::Get { .. }
         | Request::History { .. }
+        | Request::Retained { .. }
         | Request::Children { .. }
         | Request::ShowPair { .. }
         | Request::Activities { .. }
@@ -60,7 +61,8 @@ pub(super) fn check<'r>(
                 range(scope, &order.place(sender.clone()), &order.place(to.clone()), map)?;
             }
         }
-        Request::Changes { ranges, .. } => ranges
+        Request::SearchHistory(search) => range(scope, &search.from, &search.to, map)?,
+        Request::Changes { ranges, .. } | Request::Versions { ranges, .. } => ranges
             .iter()
             .try_for_each(|since| range(scope, &since.range.start, &since.range.end, map))?,
         Request::ShowSchemas { service: Some(service) }

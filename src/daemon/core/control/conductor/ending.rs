@@ -14,7 +14,10 @@ impl Conductor {
     pub(super) fn left_of(&self, see: &Seen<'_>, goal: &Goal) -> (u64, u64) {
         let bytes = |shard: ShardId| {
             let known = self.loads.get(&shard).map(|(_, load)| load.bytes);
-            let own = see.replicas.get(&shard).map(|replica| replica.bytes);
+            let own = see
+                .replicas
+                .get(&shard)
+                .map(|replica| replica.bytes + replica.history_bytes());
             own.or(known).unwrap_or(0)
         };
         match *goal {

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::versions;
 use crate::effect::Answer;
 use crate::group::shards::seal;
 use crate::replica::{self, Replica};
@@ -34,15 +35,11 @@ pub(super) fn news(
     state: &dyn State,
     known: &mut Documents,
 ) -> Result<Option<Answer>, StateError> {
-    let Request::Changes {
-        ranges,
-        limit,
-        documents,
-        ..
-    } = request
-    else {
+    let (Request::Changes { ranges, limit, .. } | Request::Versions { ranges, limit, .. }) = request else {
         return Ok(None);
     };
+    let documents = matches!(request, Request::Changes { documents: true, .. });
+    let wants_versions = matches!(request, Request::Versions { .. });
     if replica.is_quarantined() {
         return Ok(Some((Response::Error(replica::not_leader()), None)));
     }
@@ -85,6 +82,7 @@ pub(super) fn news(
         if since
             .after
             .is_some_and(|after| generation::origin(after) < after && after < replica.floors().place)
+            && !(wants_versions && versions::is_one_entity(&since.range, state)?)
         {
             let text = format!(
                 "`{}` has reclaimed entities that were deleted after this position, or was recovered since: watch it again from its start",
@@ -93,8 +91,16 @@ pub(super) fn news(
             // Released clients know this code as the end of a history.
             return Ok(Some((Response::Error(WireError::new(Code::NoService, text)), None)));
         }
-        let changed = resync(replica, since, limit, *documents, state)?;
-        return Ok(Some((Response::Changed(Box::new(changed)), None)));
+        let response = match wants_versions {
+            true => versions::Answer::new(replica, limit, state).by_entity(since)?,
+            false => Response::Changed(Box::new(resync(replica, since, limit, documents, state)?)),
+        };
+        return Ok(Some((response, None)));
+    }
+    if wants_versions
+        && let Some(response) = versions::Answer::new(replica, limit, state).recent(&wanted, range.clone())?
+    {
+        return Ok(Some((response, None)));
     }
     let mut changed = Changed {
         items: Vec::new(),

@@ -6,6 +6,7 @@ use isx_protocol::change::{CHANGE_RANGES_MAX, Since};
 use isx_protocol::change::{CHANGES_MAX, CHANGES_WAIT_MS_MAX};
 use isx_protocol::commit::{Commit, ITEMS_MAX};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::history::{self, wire::HistoryQuery};
 use isx_protocol::inbox::{self, InboxQuery, InboxWrite, Outcome, Pull};
 use isx_protocol::key::{self, Position};
 use isx_protocol::message::{Principal, Role};
@@ -187,7 +188,15 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
         | Request::ShowPair { service, key, .. }
         | Request::Operations { service, key }
         | Request::Children { service, key, .. }
+        | Request::EraseHistory { service, key, .. }
         | Request::History { service, key } => services.check_entity(service, key),
+        Request::Retained { service, key, query } => {
+            if let HistoryQuery::Timeline { limit, .. } = query {
+                *limit = (*limit).clamp(1, history::ENTRIES_MAX);
+            }
+            services.check_entity(service, key)
+        }
+        Request::SearchHistory(search) => services.check_range(&search.from, &search.to),
         Request::Activities {
             service, key, limit, ..
         } => {
@@ -228,7 +237,8 @@ fn check_content(request: &mut Request, services: Services<'_>) -> Result<(), Wi
         }
         Request::Changes {
             ranges, limit, wait_ms, ..
-        } => {
+        }
+        | Request::Versions { ranges, limit, wait_ms } => {
             *limit = (*limit).clamp(1, CHANGES_MAX);
             *wait_ms = (*wait_ms).min(CHANGES_WAIT_MS_MAX);
             services.check(check_ranges(ranges)?)

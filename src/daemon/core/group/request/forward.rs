@@ -98,7 +98,7 @@ impl Requests {
             course,
             may_change: asked.request.may_change(),
             reason: match asked.request {
-                Request::Changes { .. } => WaitCode::Watch,
+                Request::Changes { .. } | Request::Versions { .. } => WaitCode::Watch,
                 Request::VerifyShard { .. } => WaitCode::Verify,
                 Request::Pull(_) | Request::PullAssignments { .. } => WaitCode::Forward,
                 _ if asked.request.wait_ms() > 0 => WaitCode::Watch,

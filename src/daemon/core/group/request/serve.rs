@@ -17,6 +17,7 @@ use isx_protocol::error::{Code, WireError};
 use isx_protocol::id::RequestId;
 use isx_protocol::key::{self, Position, RowKind};
 use isx_protocol::request::{CHILDREN_PER_ANSWER, Child, Request, Response, Write};
+use isx_state::history::read;
 use isx_state::rows::{State, StateError};
 use isx_state::rules::judge_to_read;
 use isx_state::sketch::Sketch;
@@ -72,6 +73,8 @@ impl Reader<'_> {
                 after,
             } => self.children(&at(service, key), relation, after)?,
             Request::History { service, key } => self.history(&at(service, key))?,
+            Request::Retained { service, key, query } => self.retained().answer(&at(service, key), *query)?,
+            Request::SearchHistory(search) => self.retained().search(search)?,
             Request::ShowRequest { service, key, id } => self.show_request(service, key, *id)?,
             Request::List {
                 from,
@@ -197,6 +200,14 @@ impl Reader<'_> {
             messages,
             has_more,
         })))
+    }
+
+    fn retained(&self) -> read::Reader<'_> {
+        read::Reader {
+            shard: self.replica,
+            wall_ms: self.clock.wall_ms,
+            rows: self.rows,
+        }
     }
 
     fn show_request(&self, service: &str, key: &str, id: RequestId) -> Result<Response, StateError> {

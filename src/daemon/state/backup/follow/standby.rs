@@ -289,7 +289,8 @@ fn removals(source: &Catalog, own: &Catalog) -> Vec<(String, Request)> {
     );
     let bytes = gone(&own.quota_bytes, &source.quota_bytes).map(|service| QuotaChange::Bytes { service, bytes: None });
     let rates = gone(&own.quota_rates, &source.quota_rates).map(|user| QuotaChange::Rate { user, rate: None });
-    orders.extend(bytes.chain(rates).map(Order::SetQuota));
+    let history = gone(&own.history, &source.history).map(|service| QuotaChange::History { service, limit: None });
+    orders.extend(bytes.chain(rates).chain(history).map(Order::SetQuota));
     let is_user = |name: &String| {
         source
             .users

@@ -14,6 +14,7 @@ use super::head::{Head, Remembered};
 use super::subject::residue;
 use crate::entity::pools::tentative::Requests;
 use crate::entity::write::machine::{BUCKET_MS, bucket_counts, decode_head};
+use crate::history;
 use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
 
@@ -28,6 +29,8 @@ pub struct Criteria<'a> {
     pub clients: &'a ClientRecords,
     /// By the wall clock, on which only the length of the history depends. 0 keeps all entities. Unit: ms since 1970.
     pub deleted_before_ms: u64,
+    /// Whether the shard may have history rows. They hold their entity.
+    pub has_history: bool,
 }
 
 /// What a command has done to its shard's bookkeeping.
@@ -99,8 +102,13 @@ pub fn apply(
         .map(|entity| (work_start(entity), work_start(&entity.successor())));
     let has_work = are_occupied(&Vec::from_iter(work), state)?;
     let has_rows = are_occupied(&Vec::from_iter(deleted.keys().map(other_rows)), state)?;
+    let histories = deleted
+        .keys()
+        .filter(|_| criteria.has_history)
+        .map(history::row::range_of);
+    let has_history = are_occupied(&Vec::from_iter(histories), state)?;
     for (at, (entity, (head, residue))) in deleted.into_iter().enumerate() {
-        let is_held = has_work[at] || state.made() >= MADE_BYTES_MAX;
+        let is_held = has_work[at] || has_history.get(at) == Some(&true) || state.made() >= MADE_BYTES_MAX;
         if is_held || has_rows[at] && !remove_outcomes(&entity, &mut done.floors, state)? {
             continue;
         }

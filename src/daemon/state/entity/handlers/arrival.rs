@@ -327,6 +327,7 @@ pub(super) fn call(
         let due_ms = context.shard_time_ms.saturating_add(deadline_ms);
         timer::set(&subject.position, timer::of_call(request), Some(due_ms), state, delta);
     }
+    delta.history.note_call(&subject.position, request, context, state);
     let mut queued = Queued::new(&inbox, context, name, data.clone(), Origin::Call(request), kind);
     queued.message.trace = delta.spans.current();
     inbox.push(&queued, rules.level(), state)?;

@@ -9,6 +9,7 @@ use crate::entity::document::subject::Subject;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Stop, refuse};
 use crate::entity::write::effects::Rules;
+use crate::history::{events, recorder};
 use crate::rows::State;
 
 pub(crate) fn apply(
@@ -67,6 +68,10 @@ pub(crate) fn apply(
             Code::NoSuchMessage,
             format!("{} has no such parked message", subject.position),
         );
+    }
+    if delta.history.is_on && skipped_by.is_none() {
+        let event = events::event(delta.history.request(request), "retry inbox", None);
+        recorder::record(subject, event, context, state, delta);
     }
     let mut handling = Handling {
         subject,

@@ -9,6 +9,7 @@ use isx_protocol::change::How;
 use isx_protocol::codec;
 use isx_protocol::commit::{Commit, Part};
 use isx_protocol::error::{Code, WireError};
+use isx_protocol::history::{Event, EventOutcome, Excerpt, FAILURES_MAX};
 use isx_protocol::inbox::{
     CallState, HandlerResult, LastError, Origin, Outcome, ResultsReceipt, invalid_result, reason_text,
 };
@@ -26,6 +27,7 @@ use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, outcome, refuse};
 use crate::entity::write::effects::Rules;
 use crate::entity::write::{machine, parts};
+use crate::history::{events, recorder};
 use crate::knobs;
 use crate::marks::{Mark, reached};
 use crate::rows::{State, StateError};
@@ -103,6 +105,27 @@ fn draft_sends(commit: &Commit, rules: &dyn Rules, draft: &mut Draft<'_>) -> Res
 }
 
 impl Handling<'_> {
+    fn is_full(&self) -> bool {
+        self.state.made() > knobs::made_bytes_max() || self.delta.history.is_full(self.context)
+    }
+
+    /// The event of an attempt at this message, if history is on.
+    fn attempt(&self, queued: &Queued, outcome: impl FnOnce() -> EventOutcome) -> Result<Option<Event>, StateError> {
+        if !self.delta.history.is_on {
+            return Ok(None);
+        }
+        let source = recorder::source_of(&self.subject.position, &queued.message.origin, self.state)?;
+        let mut event = events::of_attempt(source, &queued.message);
+        event.outcome = outcome();
+        Ok(Some(event))
+    }
+
+    fn record(&mut self, event: Option<Event>) {
+        if let Some(event) = event {
+            recorder::record(self.subject, event, self.context, self.state, self.delta);
+        }
+    }
+
     fn commit_all(
         &mut self,
         inbox: &mut Inbox,
@@ -130,7 +153,7 @@ impl Handling<'_> {
                 }
                 break;
             }
-            if !is_first && self.state.made() > knobs::made_bytes_max() {
+            if !is_first && self.is_full() {
                 break;
             }
             self.delta.spans.begin_handler(&self.subject.position, &front.message);
@@ -176,7 +199,13 @@ impl Handling<'_> {
         handler
             .check_reply(reply.as_deref())
             .map_err(|why| WireError::new(Code::AgainstSchema, why))?;
-        if !commit.parts().is_empty() {
+        let mut event = self.attempt(front, || EventOutcome::Applied)?;
+        if let Some(event) = &mut event {
+            (event.reply, event.side_effects) = (reply.as_deref().map(Excerpt::of), events::side_effects(commit));
+        }
+        if commit.parts().is_empty() {
+            self.record(event);
+        } else {
             // A handler's commit starts a new chain of messages.
             let mut draft = self.subject.draft(self.context, 0, self.state);
             (draft.id, draft.is_handler) = (message.id, true);
@@ -198,6 +227,9 @@ impl Handling<'_> {
                     number: 0,
                 },
             };
+            if let Some(event) = event {
+                self.delta.history.describe(event);
+            }
             self.subject
                 .commit(decided, how, None, self.context, self.state, self.delta)?;
         }
@@ -252,6 +284,8 @@ impl Handling<'_> {
             .inboxes
             .runs
             .extend(queued.handler().map(|name| (name.to_owned(), Run::Refused)));
+        let event = self.attempt(queued, || events::refusal(reason))?;
+        self.record(event);
         self.end_call(queued, CallState::Refused(reason.to_owned()));
         let returned = match &queued.kind {
             Kind::Callback | Kind::CallWithDeadline | Kind::FirstCall | Kind::Cancelled => return Ok(()),
@@ -339,9 +373,17 @@ impl Handling<'_> {
             text: text.clone(),
         });
         self.delta.inboxes.runs.push((handler.name.clone(), Run::Failed));
+        let failures = front.message.failures.saturating_add(1);
+        let is_parked = may_park && failures >= handler.attempts;
+        if is_parked && !handler.refuses_after_attempts {
+            let event = self.attempt(&front, || EventOutcome::Parked(text.clone()))?;
+            self.record(event);
+        } else if failures <= FAILURES_MAX {
+            let event = self.attempt(&front, || EventOutcome::Failed(text.clone()))?;
+            self.record(event);
+        }
         inbox.edit(&mut front, self.state, |message| {
-            (message.failures, message.error) = (message.failures.saturating_add(1), Some(text));
-            message.is_parked = may_park && message.failures >= handler.attempts;
+            (message.failures, message.error, message.is_parked) = (failures, Some(text), is_parked);
         });
         if front.message.is_parked && handler.refuses_after_attempts {
             inbox.pop(&front, self.state)?;
@@ -403,7 +445,7 @@ impl Handling<'_> {
                 .front
                 .as_ref()
                 .is_none_or(|front| exists && !front.handler.is_empty());
-            if is_for_worker || taken > 0 && self.state.made() > knobs::made_bytes_max() {
+            if is_for_worker || taken > 0 && self.is_full() {
                 break;
             }
             let Some(front) = inbox

@@ -17,6 +17,7 @@ use crate::entity::timers;
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Lasts, Stop, outcome, refuse};
 use crate::entity::write::effects::Rules;
+use crate::history::{events, recorder};
 use crate::knobs;
 use crate::rows::{State, StateError};
 use crate::shard::ShardState;
@@ -178,6 +179,7 @@ pub fn deliver(
         // The rest stays with its sender: one entry writes only so much, and an entity whose own messages get nowhere takes
         // nothing that may cause more of them.
         if legacy::exceeds(state.made(), knobs::made_bytes_max())
+            || delta.history.is_full(context)
             || letter.as_ref().is_some_and(may_cause) && outbox::is_choked(&parcel.to, rules.level(), state)?
         {
             break;
@@ -208,6 +210,7 @@ pub fn deliver(
                 delta,
             )?
         {
+            recorder::record_refusal(&subject, (&sender, letter), &error.text, context, state, delta);
             delta.spans.end(false);
             continue;
         }
@@ -215,7 +218,7 @@ pub fn deliver(
             &mut subject,
             parcel,
             number,
-            (letter, arrival, ""),
+            (&sender, letter, arrival),
             context,
             rules,
             state,
@@ -285,13 +288,7 @@ pub(crate) fn take_from(
     state: &mut dyn State,
     delta: &mut Delta,
 ) -> Result<bool, StateError> {
-    let reason_prefix = match &origin {
-        Origin::Timer { name, due_ms } if rules.level() >= level::PARKED_REFUSALS => {
-            timer::reason_prefix(name, *due_ms)
-        }
-        _ => String::new(),
-    };
-    let (from, session, number) = match origin {
+    let (from, session, number) = match origin.clone() {
         Origin::Message { from, session, number } => (from, session, number),
         Origin::Call(_) | Origin::Timer { .. } => (subject.position.name(), 0, 0),
     };
@@ -306,7 +303,7 @@ pub(crate) fn take_from(
         subject,
         &parcel,
         number,
-        (Some(letter), arrival, &reason_prefix),
+        (&origin, Some(letter), arrival),
         context,
         rules,
         state,
@@ -320,7 +317,7 @@ fn take(
     subject: &mut Subject,
     parcel: &Parcel,
     number: u64,
-    (letter, arrival, reason_prefix): (Option<Letter>, Arrival, &str),
+    (sender, letter, arrival): (&Origin, Option<Letter>, Arrival),
     context: Context,
     rules: &dyn Rules,
     state: &mut dyn State,
@@ -352,6 +349,9 @@ fn take(
         let decided = draft.decided();
         let from = parcel.from.to_string();
         let how = How::Message { from, number };
+        if delta.history.is_on {
+            delta.history.describe(events::of_letter(sender, &letter));
+        }
         subject.commit(decided, how, None, context, state, delta)?;
         call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
         return Ok(true);
@@ -376,6 +376,10 @@ fn take(
             _ => *returned = None,
         }
     }
+    // A parent hears from its children with each of their changes, which would bury its own story.
+    let is_routine = matches!(letter.body, Body::Attach { .. } | Body::Leave { .. })
+        && draft.document.is_none()
+        && draft.sends.is_empty();
     let decided = decided.map(|()| draft.decided());
     call_back(parcel, number, &mut letter.body, context, rules, state, delta)?;
     match outcome(decided)? {
@@ -385,6 +389,9 @@ fn take(
                 _ => parcel.from.to_string(),
             };
             let how = How::Message { from, number };
+            if delta.history.is_on && !is_routine {
+                delta.history.describe(events::of_letter(sender, &letter));
+            }
             subject.commit(decided, how, None, context, state, delta)?;
             if let Some(why) = ignored {
                 let (action, error) = (letter.body.action(), WireError::new(NO_EFFECT, why));
@@ -405,12 +412,19 @@ fn take(
             Ok(true)
         }
         // Of what it is told itself an entity does not complain: there is no end to that. That it was told is remembered.
-        Err(_) if matches!(letter.body, Body::Refused { .. } | Body::Cancelled { .. }) => {
+        Err(error) if matches!(letter.body, Body::Refused { .. } | Body::Cancelled { .. }) => {
+            recorder::record_refusal(subject, (sender, &letter), &error.text, context, state, delta);
             remember(subject, parcel, letter.body, rules, context, state, delta)?;
             Ok(false)
         }
         Err(mut error) => {
-            error.text.insert_str(0, reason_prefix);
+            recorder::record_refusal(subject, (sender, &letter), &error.text, context, state, delta);
+            // A timer's message that was retried comes in a session, and its reason has no prefix.
+            if let (Origin::Timer { name, due_ms }, 0, level::PARKED_REFUSALS..) =
+                (sender, parcel.session, rules.level())
+            {
+                error.text.insert_str(0, &timer::reason_prefix(name, *due_ms));
+            }
             let (action, depth) = (letter.body.action().to_owned(), letter.depth);
             let returns = letter.returns || is_always_returned(&letter.body, parcel, rules);
             let returned = returns.then(|| letter.body.into_returned());

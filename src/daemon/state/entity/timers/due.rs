@@ -9,8 +9,10 @@ use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft;
 use crate::entity::write::effects::Rules;
 use crate::entity::write::machine;
+use crate::history::events;
 use crate::rows::{State, StateError};
 use isx_protocol::change::How;
+use isx_protocol::history::{Event, EventSource};
 use isx_protocol::inbox::DEADLINE_PASSED;
 
 /// Does what a timer is for, if it is still set for that time and the time has come.
@@ -52,6 +54,9 @@ pub fn fire(
     match draft::outcome(decided)? {
         Ok(decided) => {
             set(&timer.entity, timer.what.clone(), None, state, delta);
+            if delta.history.is_on {
+                delta.history.describe(expiry_event(timer));
+            }
             subject.commit(decided, How::Delete, None, context, state, delta)?;
         }
         // Something is in the way: its outbox is full, or others have reserved of it.
@@ -62,6 +67,14 @@ pub fn fire(
     }
     subject.store(state, delta);
     Ok(())
+}
+
+fn expiry_event(timer: &Timer) -> Event {
+    let Some((requester, number)) = operation(&timer.what) else {
+        return events::event(EventSource::Expiry, "expire", None);
+    };
+    let data = serde_json::json!({"requester": requester.to_string(), "reservation": number});
+    events::event(EventSource::Expiry, "expire reservation", events::excerpt(&data))
 }
 
 /// An entity that can't end when its time has come is tried again after this. Unit: ms of the shard's clock.

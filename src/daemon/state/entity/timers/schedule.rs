@@ -19,6 +19,7 @@ use crate::entity::messages::{inbox, outbox};
 use crate::entity::write::context::{Context, Delta};
 use crate::entity::write::draft::{Draft, Stop, refuse};
 use crate::entity::write::effects::Rules;
+use crate::history::recorder;
 use crate::rows::{State, StateError};
 
 pub(crate) const TIMERS: u8 = b't';
@@ -341,6 +342,8 @@ pub fn fire(
         };
         if !is_parked {
             inbox::take_from(&mut subject, (origin, letter, arrival), context, rules, state, delta)?;
+        } else if let Arrival::Refused(error) = &arrival {
+            recorder::record_refusal(&subject, (&origin, &letter), &error.text, context, state, delta);
         }
     }
     subject.store(state, delta);

@@ -67,6 +67,8 @@ impl Subject {
         delta: &mut Delta,
     ) -> Result<Vec<Sent>, StateError> {
         let deletes = decided.document == Some(None);
+        let sends = (decided.sends.iter()).chain(decided.broadcasts.iter().map(|(_, sent)| sent));
+        let entry = delta.history.begin(self, &decided.document, sends, state)?;
         if let Some(document) = decided.document {
             // A watcher that follows the entity's changes would not hear of this one.
             assert!(
@@ -147,6 +149,9 @@ impl Subject {
         )?);
         for (to, more) in decided.opened {
             outbox::count_open(&self.position, to, more, state, delta)?;
+        }
+        if let Some(entry) = entry {
+            entry.finish(self, &sent, context, state, delta);
         }
         Ok(sent)
     }

@@ -45,6 +45,9 @@ pub struct Delta {
     pub residue: isx_protocol::reclaim::Residue,
     /// Changes of inboxes.
     pub inboxes: crate::entity::handlers::News,
+    /// The rows of retained history that it wrote.
+    #[doc(hidden)]
+    pub history: crate::history::recorder::Recorder,
 }
 
 /// A timer's row has changed: for the leader's list.

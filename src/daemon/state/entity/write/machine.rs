@@ -23,6 +23,7 @@ use crate::entity::messages::message::read_row;
 use crate::entity::messages::outbox;
 use crate::entity::pools::settlement;
 use crate::entity::pools::tentative;
+use crate::history::events;
 use crate::knobs;
 use crate::limits::REQUEST_DEDUP;
 use crate::rows::{State, StateError};
@@ -155,6 +156,11 @@ fn perform(
     let decided = draft.decided();
     if let Change::Inbox(change) = &write.change {
         return operate::apply(subject, (write.id, change), context, rules, state, delta).map(|()| Vec::new());
+    }
+    if delta.history.is_on
+        && let Some(event) = events::of_write(&write.change, delta.history.request(write.id))
+    {
+        delta.history.describe(event);
     }
     Ok(subject.commit(decided, How::of(&write.change), Some(write.id), context, state, delta)?)
 }

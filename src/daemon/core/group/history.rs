@@ -1,0 +1,90 @@
+//! Brings the directory's history settings into the logs of the shards that this node leads, and reports what those retain.
+//!
+//! The settings arrive with the quotas. What a shard records depends only on its own log.
+use super::ShardGroup;
+use crate::replica::Replica;
+use crate::replica::history::HistoryBounds;
+use isx_protocol::id::ShardId;
+use isx_protocol::quota::{HistoryUsage, Quotas};
+use isx_state::history::HistoryCommand;
+use isx_state::time::Span;
+
+const PROPOSAL_TIMEOUT: Span = Span::secs(2);
+/// A proposal wakes its shard, and a node can have thousands that sleep.
+const PROPOSALS_PER_REPORT: usize = 512;
+/// An entity may keep this much however small its service's shards are. Unit: bytes.
+const ENTITY_BYTES_MIN: u64 = 1 << 20;
+
+/// The command that gives a shard its service's setting, if it lacks that.
+fn missing_setting(quotas: &Quotas, replica: &Replica) -> Option<HistoryCommand> {
+    let (setting, keep_ms) = match quotas.history.get(replica.shard.range.service()) {
+        Some((setting, limit)) => (*setting, limit.keep_ms),
+        None => replica.keeps_history().then_some((quotas.version, 0))?,
+    };
+    let applied = replica.retained().map_or(0, |history| history.setting);
+    (setting > applied && replica.shard.sealed.is_none()).then_some(HistoryCommand::Set { setting, keep_ms })
+}
+
+impl ShardGroup {
+    /// Runs with each report, so a proposal that was lost is soon repeated.
+    pub(crate) fn tend_history(&mut self) {
+        let quotas = &self.cluster.quotas.status().quotas;
+        if quotas.version == 0 {
+            return;
+        }
+        let is_due = |replica: &&Replica| {
+            missing_setting(quotas, replica).is_some() && !replica.is_to_apply(replica.history_proposed)
+        };
+        let due = self.shards.leaders().filter(is_due).take(PROPOSALS_PER_REPORT);
+        for shard in Vec::from_iter(due.map(|replica| replica.shard.id)) {
+            self.propose_history_setting(shard);
+        }
+    }
+
+    /// Proposes the setting unless the shard has it, or is about to. Returns whether a write that follows needs its caller's name.
+    pub(super) fn propose_history_setting(&mut self, shard: ShardId) -> bool {
+        let Some(replica) = self.shards.replicas.get(&shard) else {
+            return false;
+        };
+        let Some(command) = missing_setting(&self.cluster.quotas.status().quotas, replica) else {
+            return replica.keeps_history();
+        };
+        let (level, now) = (self.cluster.levels.progress().active, self.clock.now);
+        if level < isx_protocol::level::HISTORY {
+            return false;
+        }
+        if !replica.is_to_apply(replica.history_proposed) {
+            self.shards.propose_level(shard, level, now);
+            if let Some(replica) = self.shards.replicas.get_mut(&shard) {
+                replica.propose_history(command, now + PROPOSAL_TIMEOUT);
+                replica.history_proposed = replica.last_index() + 1;
+            }
+            self.touch(shard);
+        }
+        true
+    }
+
+    pub(super) fn history_bounds(&self, shard: ShardId) -> HistoryBounds {
+        let replica = self
+            .shards
+            .replicas
+            .get(&shard)
+            .filter(|replica| replica.history_bytes() > 0);
+        let service = replica.map(|replica| replica.shard.range.service());
+        let sizes = service.and_then(|service| Some(self.cluster.map.services.get(service)?.sizes));
+        HistoryBounds {
+            shortened_ms: service.and_then(|service| self.cluster.quotas.status().shortened_ms(service)),
+            entity_bytes: (sizes.map_or(u64::MAX, |sizes| sizes.split_bytes) / 2).max(ENTITY_BYTES_MIN),
+        }
+    }
+
+    /// The history of the shards that this node leads, in the services that keep one.
+    pub(crate) fn history_usage(&self) -> Vec<(ShardId, HistoryUsage)> {
+        let services = &self.cluster.quotas.status().quotas.history;
+        if services.is_empty() {
+            return Vec::new();
+        }
+        let led = (self.shards.leaders()).filter(|replica| services.contains_key(replica.shard.range.service()));
+        Vec::from_iter(led.map(|replica| (replica.shard.id, replica.history_usage(self.clock))))
+    }
+}

@@ -1,0 +1,115 @@
+//! Retained history: an entity's earlier versions, its timeline, and their erasure.
+use bytes::Bytes;
+use hyper::StatusCode;
+use serde_json::json;
+
+use super::Node;
+use super::call::{Call, json};
+use super::entity::{Answer, unexpected};
+use super::options::parse;
+use super::problem::Problem;
+use super::target::Target;
+use isx_protocol::error::{Class, Code, WireError};
+use isx_protocol::history::json::{Object, array, entry};
+use isx_protocol::history::wire::{HistoryQuery, HistoryResponse};
+use isx_protocol::history::{At, ENTRIES_MAX};
+use isx_protocol::request::{Request, Response};
+use isx_protocol::units::instant_text;
+
+/// The default size of a timeline's page.
+pub(super) const LIMIT: u32 = 100;
+
+async fn ask(call: &mut Call<'_, impl Node>, request: Request) -> Result<HistoryResponse, Problem> {
+    match call.ask(request).await? {
+        Response::Retained(response) => Ok(*response),
+        other => Err(unexpected(&other)),
+    }
+}
+
+async fn read(
+    call: &mut Call<'_, impl Node>,
+    (service, key): (&str, &str),
+    query: HistoryQuery,
+) -> Result<HistoryResponse, Problem> {
+    let (service, key) = (service.to_owned(), key.to_owned());
+    ask(call, Request::Retained { service, key, query }).await
+}
+
+pub(super) async fn at_time(call: &mut Call<'_, impl Node>, entity: (&str, &str), time: &str) -> Answer {
+    revision(call, entity, At::parse_time(time).map_err(Problem::bad_request)?).await
+}
+
+pub(super) async fn at_version(call: &mut Call<'_, impl Node>, entity: (&str, &str), version: &str) -> Answer {
+    let version = parse("the version", Some(version), "a number, such as 7")?;
+    revision(call, entity, At::Version(version.unwrap_or_default())).await
+}
+
+async fn revision(call: &mut Call<'_, impl Node>, (service, key): (&str, &str), at: At) -> Answer {
+    let revision = match read(call, (service, key), HistoryQuery::Revision(at)).await? {
+        HistoryResponse::Revision(revision) => revision,
+        other => return Err(unexpected(&other.into())),
+    };
+    let Some(document) = &revision.document else {
+        let text = revision.absence(&format!("{service}/{key}"), at);
+        return Err(Problem::refused(WireError::new(Code::NotFound, text)));
+    };
+    let members = json!({
+        "service": service, "key": key, "version": revision.version, "updated": instant_text(revision.updated_ms),
+        "expires": revision.expires_ms.map(instant_text),
+    });
+    let body = Object::new(&members).raw("document", document).finish();
+    Ok(json(StatusCode::OK, body + "\n"))
+}
+
+pub(super) async fn timeline(call: &mut Call<'_, impl Node>, (service, key): (&str, &str), target: &Target) -> Answer {
+    let [limit, before, documents, diff] = target.parameters(["limit", "continue", "documents", "diff"])?;
+    let expected = format!("a number from 1 to {ENTRIES_MAX}");
+    let limit = parse("limit", limit, &expected)?.unwrap_or(LIMIT);
+    if !(1..=ENTRIES_MAX).contains(&limit) {
+        return Err(Problem::bad_request(format!("limit is {expected}, and not `{limit}`")));
+    }
+    let with_documents = parse("documents", documents, "true or false")?.unwrap_or(false);
+    let with_diff = parse("diff", diff, "true or false")?.unwrap_or(false);
+    let query = HistoryQuery::Timeline {
+        before: parse("continue", before, "the id of an entry")?,
+        limit,
+        documents: with_documents || with_diff,
+    };
+    let page = match read(call, (service, key), query).await? {
+        HistoryResponse::Timeline(page) => page,
+        other => return Err(unexpected(&other.into())),
+    };
+    let members = json!({
+        "service": service, "key": key, "version": page.version, "reachesBackTo": instant_text(page.reaches_ms),
+        "continue": page.next.map(|id| id.to_string()),
+    });
+    let items = page.entries.iter().map(|item| entry(item, with_documents, with_diff));
+    let body = Object::new(&members).raw("items", array(items)).finish();
+    Ok(json(StatusCode::OK, body + "\n"))
+}
+
+pub(super) async fn erase(call: &mut Call<'_, impl Node>, (service, key): (&str, &str), target: &Target) -> Answer {
+    // A parameter such as `dryRun` must not be ignored.
+    if let Some((name, _)) = target.query.first() {
+        return Err(Problem::bad_request(format!(
+            "erasing history has no parameter `{name}`"
+        )));
+    }
+    let (mut next, mut erased) = (Some(Bytes::new()), 0);
+    while let Some(resume) = next {
+        let request = Request::EraseHistory {
+            service: service.to_owned(),
+            key: key.to_owned(),
+            resume,
+            id: call.id,
+        };
+        match ask(call, request).await {
+            Ok(HistoryResponse::Erased { entries, resume }) => (next, erased) = (resume, erased + entries),
+            Ok(other) => return Err(unexpected(&other.into())),
+            Err(problem) if erased > 0 || problem.code().class() != Class::Refused => return Err(problem.may_be_done()),
+            Err(problem) => return Err(problem),
+        }
+    }
+    let body = json!({"service": service, "key": key, "erased": erased});
+    Ok(json(StatusCode::OK, format!("{body}\n")))
+}
